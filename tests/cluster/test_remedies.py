@@ -149,8 +149,7 @@ FOLLOWED = {
 
 WRITERS = {
     "cli/commands/cluster_status.py": (
-        "_print_status _format_status _upgrade_notes _problem_lines _replica_notes "
-        "_summarize_health"
+        "_print_status _format_status _note_upgrade _list_problems _note_replicas _summarize_health"
     ),
     "cluster/admin/status.py": "describe_replicas _describe_replica_shortages "
     "_describe_stores _describe_node "

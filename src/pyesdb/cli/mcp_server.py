@@ -30,7 +30,7 @@ T = TypeVar("T")
 ANSWER_BYTES_MAX = 64 << 10
 _FRAME_BYTES = 4 << 10
 """The bytes reserved for `next`, which may be an escaped name, and for other small fields."""
-_PAGE, _REASONS = 100, 10
+_PAGE_ITEMS, _REASONS_MAX = 100, 10
 
 INSTRUCTIONS = f"""\
 Read-only access to a PyESDB event store database. A database has stores, a store has streams, and
@@ -131,7 +131,7 @@ class Tools:
 
     def list_streams(self, store: str = "", prefix: str = "", after: str = "") -> str:
         """List a store's streams by name, with their versions and numbers of events."""
-        page = self._ask(store, b.StreamRows(prefix, after, _PAGE))
+        page = self._ask(store, b.StreamRows(prefix, after, _PAGE_ITEMS))
         return _page("streams", [fields_of(row) for row in page.streams], "stream", page.next)
 
     def list_event_types(self, store: str = "", after: str = "") -> str:
@@ -139,13 +139,13 @@ class Tools:
 
         The counts include deleted events until a scavenge. If `exact` is false, they are too low.
         """
-        page = self._ask(store, b.EventTypes(after, _PAGE // 4))
+        page = self._ask(store, b.EventTypes(after, _PAGE_ITEMS // 4))
         types: list[dict[str, object]] = []
         for row in page.types:
             selector = pyesdb.select.event_type(row.type)
             newest = self._ask(store, b.Previews(selector, limit=1, data_bytes=1024, hidden=False))
             if newest.events or newest.timed_out:
-                example = next(map(_event, newest.events), None)
+                example = next(map(_to_row, newest.events), None)
                 types.append({"type": row.type, "events": row.events, "example": example})
         return _page("types", types, "type", page.next, exact=page.exact)
 
@@ -181,7 +181,7 @@ class Tools:
             hidden=False,
         )
         page = self._ask(store, query)
-        return _page("events", [*map(_event, page.events)], "position", page.next, head=page.head)
+        return _page("events", [*map(_to_row, page.events)], "position", page.next, head=page.head)
 
     def list_subscriptions(self, store: str = "", after: str = "") -> str:
         """List a store's persistent subscriptions with their lag, and why events were parked.
@@ -192,7 +192,7 @@ class Tools:
         rows: list[Mapping[str, object]] = []
         for state in page.subscriptions:
             info = state.info
-            reasons = b.ParkedGroups(info.name, _REASONS)
+            reasons = b.ParkedGroups(info.name, _REASONS_MAX)
             groups = self._ask(store, reasons).groups if info.parked else []
             row = fields_of(Subscription.of(info, subscription=info.name))
             rows.append(row | {"parked_reasons": groups})
@@ -217,7 +217,7 @@ class Tools:
         return msgspec.json.encode(answer | {"head": result.head}).decode()
 
 
-def _event(event: b.Preview) -> dict[str, object]:
+def _to_row(event: b.Preview) -> dict[str, object]:
     names = "position", "stream", "version", "type", "id", "created", "time", "tags", "content_type"
     return (
         {name: getattr(event, name) for name in names}

@@ -15,7 +15,7 @@ from pyesdb.eventsourcing.aggregates import PyesdbAggregateRecorder
 from pyesdb.eventsourcing.errors import translate_errors
 
 
-def _topic_selector(topics: Sequence[str]) -> Selector | None:
+def _to_selector(topics: Sequence[str]) -> Selector | None:
     return select.event_type(*topics) if topics else None
 
 
@@ -42,7 +42,7 @@ class PyesdbApplicationRecorder(PyesdbAggregateRecorder, ApplicationRecorder):
         events = self.store.read_all(
             after=after,
             before=None if stop is None else max(0, stop + 1),
-            select=_topic_selector(topics),
+            select=_to_selector(topics),
             limit=limit,
         )
         return [self.streams.notification(event) for event in events]
@@ -69,7 +69,7 @@ class PyesdbSubscription(Subscription[PyesdbApplicationRecorder]):
         self, recorder: PyesdbApplicationRecorder, gt: int | None = None, topics: Sequence[str] = ()
     ) -> None:
         super().__init__(recorder=recorder, gt=gt, topics=topics)
-        self._follower = recorder.store.follow(_topic_selector(topics), after=max(0, gt or 0))
+        self._follower = recorder.store.follow(_to_selector(topics), after=max(0, gt or 0))
         self._stopped = False
         self._pending_event: RecordedEvent | None = None
         """An event from the follower that could not be converted to a notification."""

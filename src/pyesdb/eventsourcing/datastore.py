@@ -21,7 +21,7 @@ MAIN = ("events", "snapshots")
 
 _OWNER_PREFIX = "eventsourcing:"
 _WORD_BOUNDARY = re.compile(r"(?<=[a-z0-9])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])")
-_ID_MAX = 63
+_ID_LENGTH_MAX = 63
 
 
 def store_id_of(name: str) -> str:
@@ -32,7 +32,7 @@ def store_id_of(name: str) -> str:
         text = f"app-{text}".rstrip("-")
     if re.fullmatch(r"con|prn|aux|nul|(com|lpt)[0-9]", text):
         text = f"{text}-app"  # these are device names on some systems
-    return text[:_ID_MAX]
+    return text[:_ID_LENGTH_MAX]
 
 
 class PyesdbDatastore:

@@ -74,13 +74,13 @@ class PyesdbFactory(
 
     def __init__(self, env: Environment | EnvType | None) -> None:
         super().__init__(env)
-        target, options = self._read_target(), self._open_options()
+        target, options = self._read_target(), self._read_open_options()
         try:
             self.datastore = PyesdbDatastore(
                 target,
-                self._store_id(target),
+                self._read_store_id(target),
                 application=self.env.name,
-                originator_id_type=self._originator_id_type(),
+                originator_id_type=self._read_originator_id_type(),
                 create=self._read_flag(self.CREATE_TABLE, default="yes"),
                 **options,
             )
@@ -99,7 +99,7 @@ class PyesdbFactory(
 
     def application_recorder(self) -> PyesdbApplicationRecorder:
         """Create a recorder with a notification log. APPLICATION_RECORDER_TOPIC sets its class."""
-        cls = self._recorder_class(self.APPLICATION_RECORDER_TOPIC, self.application_recorder_class)
+        cls = self._resolve_class(self.APPLICATION_RECORDER_TOPIC, self.application_recorder_class)
         return cls(self.datastore)
 
     def tracking_recorder(
@@ -107,14 +107,14 @@ class PyesdbFactory(
     ) -> PyesdbTrackingRecorder:
         """Create a tracking recorder or a view. TRACKING_RECORDER_TOPIC sets the default class."""
         if tracking_recorder_class is None:
-            cls = self._recorder_class(self.TRACKING_RECORDER_TOPIC, self.tracking_recorder_class)
+            cls = self._resolve_class(self.TRACKING_RECORDER_TOPIC, self.tracking_recorder_class)
         else:
             cls = self._check_subclass(tracking_recorder_class, self.tracking_recorder_class)
         return cls(self.datastore)
 
     def process_recorder(self) -> PyesdbProcessRecorder:
         """Create a recorder of events with tracking. PROCESS_RECORDER_TOPIC sets its class."""
-        cls = self._recorder_class(self.PROCESS_RECORDER_TOPIC, self.process_recorder_class)
+        cls = self._resolve_class(self.PROCESS_RECORDER_TOPIC, self.process_recorder_class)
         return cls(self.datastore)
 
     def dcb_recorder(self) -> DCBRecorder:
@@ -143,7 +143,7 @@ class PyesdbFactory(
         )
         for pair in keys:
             for key in pair:
-                if target := self._exact_setting(key):
+                if target := self._read_exact_setting(key):
                     return target
         raise OSError(
             f"No directory or server for pyesdb in the environment: set one of {self._list_keys()}"
@@ -153,27 +153,27 @@ class PyesdbFactory(
         names = (self.PYESDB_URL, self.PYESDB_DATA_DIR)
         return ", ".join(key for name in names for key in self.env.create_keys(name))
 
-    def _exact_setting(self, key: str) -> str | None:
+    def _read_exact_setting(self, key: str) -> str | None:
         """Return the value of exactly this key, without the application's name."""
         return self.env[key] if key in self.env else None  # noqa: SIM401  (get() adds a prefix)
 
-    def _application_setting(self, key: str) -> str | None:
+    def _read_own_setting(self, key: str) -> str | None:
         """Return the application's own value. `pyesdb.open` itself reads process-wide values."""
         value = self.env.get(key)
         return None if not value or value == os.environ.get(key) else value
 
-    def _store_id(self, target: str) -> str | None:
+    def _read_store_id(self, target: str) -> str | None:
         """Return the id that was set for this application, if any. Raises OSError."""
         if not self.env.name:
-            return self._exact_setting(self.PYESDB_STORE_ID) or None
+            return self._read_exact_setting(self.PYESDB_STORE_ID) or None
         key = f"{self.env.name.upper()}_{self.PYESDB_STORE_ID}"
-        shared = self._exact_setting(self.PYESDB_STORE_ID)
+        shared = self._read_exact_setting(self.PYESDB_STORE_ID)
         if shared and shared != os.environ.get(self.PYESDB_STORE_ID):
             raise OSError(
                 f"{self.PYESDB_STORE_ID}={shared!r:.60} would put every application of this "
                 f"environment into one store: set {key}"
             )
-        if store_id := self._exact_setting(key):
+        if store_id := self._read_exact_setting(key):
             return store_id
         match, derived = _STORE_OF_ADDRESS.match(target), store_id_of(self.env.name)
         if match and match[1] != derived:
@@ -183,12 +183,12 @@ class PyesdbFactory(
             )
         return None
 
-    def _open_options(self) -> dict[str, Any]:
+    def _read_open_options(self) -> dict[str, Any]:
         self._reject_unknown_settings()
         options: dict[str, Any] = {}
-        if durability := self._application_setting(self.PYESDB_DURABILITY):
+        if durability := self._read_own_setting(self.PYESDB_DURABILITY):
             options["durability"] = durability
-        if timeout := self._application_setting(self.PYESDB_TIMEOUT):
+        if timeout := self._read_own_setting(self.PYESDB_TIMEOUT):
             try:
                 options["timeout"] = float(timeout)
             except ValueError:
@@ -218,7 +218,7 @@ class PyesdbFactory(
                     "or change the store with update_store."
                 )
 
-    def _originator_id_type(self) -> OriginatorIdType:
+    def _read_originator_id_type(self) -> OriginatorIdType:
         value = (self.env.get(self.ORIGINATOR_ID_TYPE) or "uuid").lower()
         if value not in ("uuid", "text"):
             raise OSError(f"{self.ORIGINATOR_ID_TYPE} must be 'uuid' or 'text', not {value!r:.60}.")
@@ -231,7 +231,7 @@ class PyesdbFactory(
         except ValueError:
             raise OSError(f"{key} must be 'y' or 'n', not {value!r:.60}.") from None
 
-    def _recorder_class(self, key: str, default: type[R]) -> type[R]:
+    def _resolve_class(self, key: str, default: type[R]) -> type[R]:
         topic = self.env.get(key)
         return self._check_subclass(resolve_topic(topic), default) if topic else default
 

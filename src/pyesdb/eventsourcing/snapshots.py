@@ -99,14 +99,14 @@ class PyesdbSnapshotRecorder(PyesdbRecorder, AggregateRecorder):
             snapshots = [
                 snapshot
                 for snapshot in self.store.list_snapshots(SOURCE, stream)
-                if (gt is None or _aggregate_version(snapshot) > gt)
-                and (lte is None or _aggregate_version(snapshot) <= lte)
+                if (gt is None or _get_version(snapshot) > gt)
+                and (lte is None or _get_version(snapshot) <= lte)
             ]
-            snapshots.sort(key=_aggregate_version, reverse=desc)
+            snapshots.sort(key=_get_version, reverse=desc)
             snapshots = snapshots if limit is None else snapshots[:limit]
         id_ = self.streams.originator_id(stream)
         return [
-            StoredEvent(id_, _aggregate_version(snapshot), snapshot.metadata[TOPIC], snapshot.data)
+            StoredEvent(id_, _get_version(snapshot), snapshot.metadata[TOPIC], snapshot.data)
             for snapshot in snapshots
         ]
 
@@ -117,5 +117,5 @@ class PyesdbSnapshotRecorder(PyesdbRecorder, AggregateRecorder):
             return []
 
 
-def _aggregate_version(snapshot: Snapshot) -> int:
+def _get_version(snapshot: Snapshot) -> int:
     return snapshot.metadata.get(VERSION, snapshot.version + FIRST)

@@ -156,7 +156,7 @@ class Streams:
                 (result.first_version, result.first_position)
             ]
         else:
-            many = self.store.append_many(
+            batch_result = self.store.append_many(
                 [
                     Append(
                         stream,
@@ -167,7 +167,7 @@ class Streams:
                 ],
                 tracking=source,
             )
-            results = [(r.first_version, r.first_position) for r in many.results]
+            results = [(r.first_version, r.first_position) for r in batch_result.results]
         positions = [0] * len(stored_events)
         for (stream, (first, indices)), (version, position) in zip(
             parts.items(), results, strict=True

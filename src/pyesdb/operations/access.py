@@ -22,12 +22,12 @@ if TYPE_CHECKING:
     import pyesdb
 
 _ALL_EXPIRED = "All access tokens have expired, so a server refuses their clients."
-_WAY_BACK = (
+_ALL_EXPIRED_ADVICE = (
     "Renew one: pyesdb access rotate NAME --expires 90d --data DIRECTORY. In a cluster, use --url "
     "with the cluster secret as the token."
 )
-ALL_EXPIRED = f"{_ALL_EXPIRED} {_WAY_BACK}"
-_RENEW = "Renew a token with `pyesdb access rotate NAME --expires 90d`, or remove it."
+ALL_EXPIRED = f"{_ALL_EXPIRED} {_ALL_EXPIRED_ADVICE}"
+_RENEW_ADVICE = "Renew a token with `pyesdb access rotate NAME --expires 90d`, or remove it."
 
 
 def add_token(
@@ -162,15 +162,19 @@ def check_expiries(listed: list[AccessToken]) -> Iterator[Finding]:
     """Report the tokens that have expired or expire soon, and the next token to expire."""
     now = to_datetime(now_us())
     if listed and all(token_expiry.has_expired(token.expires, now) for token in listed):
-        yield Finding("access", "problem", _ALL_EXPIRED, _WAY_BACK)
+        yield Finding("access", "problem", _ALL_EXPIRED, _ALL_EXPIRED_ADVICE)
         return
     for warning in token_expiry.expiry_warnings(listed, now):
-        yield Finding("access", "hint", warning, _RENEW)
+        yield Finding("access", "hint", warning, _RENEW_ADVICE)
     if upcoming := token_expiry.next_to_expire(listed, now):
         name, time = upcoming[0], token_expiry.format_time(upcoming[1])
         yield Finding("access", "ok", f"The next token to expire is {name}, at {time}.")
 
 
-def expiry_warnings(listed: list[AccessToken]) -> list[str]:
+def describe_expiries(listed: list[AccessToken]) -> list[str]:
     """Return the findings of `check_expiries` that need attention, each with its advice."""
-    return [f"{one.what} {one.advice}" for one in check_expiries(listed) if one.level != "ok"]
+    return [
+        f"{finding.what} {finding.advice}"
+        for finding in check_expiries(listed)
+        if finding.level != "ok"
+    ]

@@ -26,11 +26,11 @@ class Sample:
         if previous is None:
             return {}
         seconds = self.clock - previous.clock
-        before = {store.store_id: store.position for store in previous.stores}
+        previous_counts = {store.store_id: store.position for store in previous.stores}
         return {
-            store.store_id: max(0, store.position - before[store.store_id]) / seconds
+            store.store_id: max(0, store.position - previous_counts[store.store_id]) / seconds
             for store in self.stores
-            if store.store_id in before
+            if store.store_id in previous_counts
         }
 
     def calls(self, previous: "Sample | None") -> dict[tuple[str, datetime], float]:
@@ -38,11 +38,13 @@ class Sample:
         if previous is None:
             return {}
         seconds = self.clock - previous.clock
-        before = {(client.address, client.connected): client.calls for client in previous.clients}
+        previous_counts = {
+            (client.address, client.connected): client.calls for client in previous.clients
+        }
         return {
-            key: (client.calls - before[key]) / seconds
+            key: (client.calls - previous_counts[key]) / seconds
             for client in self.clients
-            if (key := (client.address, client.connected)) in before
+            if (key := (client.address, client.connected)) in previous_counts
         }
 
 

@@ -81,14 +81,14 @@ def write(directory: Path, database: str, summary: CatalogSummary, *, always: bo
 
 
 def _replace_file(path: Path, content: bytes) -> None:
-    part = path.with_name(f"{path.name}.{uuid4().hex}.part")
+    temporary_path = path.with_name(f"{path.name}.{uuid4().hex}.part")
     with map_errors(path):
         path.parent.mkdir(parents=True, exist_ok=True)
         try:
-            write_synced(part, content)
-            replace_file(part, path)
+            write_synced(temporary_path, content)
+            replace_file(temporary_path, path)
         finally:
-            remove_file(part, missing_ok=True)
+            remove_file(temporary_path, missing_ok=True)
         files.sync(path.parent)
 
 

@@ -58,7 +58,7 @@ def list_ids(directory: str | PathLike[str]) -> list[str]:
     return sorted(ids)
 
 
-def new_name(directory: Path, store_id: str) -> str:
+def choose_backup_name(directory: Path, store_id: str) -> str:
     """Return the file name for a backup that starts now. Raises OSError.
 
     If the clock has not advanced since the last backup, as on Windows, the new name's timestamp is

@@ -51,7 +51,7 @@ class BackupSchedule:
         self._directory = Path(directory)
         self._every_s = every_s
         self._keep = keep
-        self._due: dict[int, float] = {}
+        self._due_at: dict[int, float] = {}
         """When each store is due (seconds since 1970), by incarnation."""
         self.newest: dict[str, float] = {}
         """The start time of each store's newest non-stale backup; 0 if there is none."""
@@ -62,36 +62,36 @@ class BackupSchedule:
     def back_up_due(self) -> list[str]:
         """Back up the stores that are due now, and return their ids."""
         stores = self._db.list_stores()
-        self._due = {
-            info.incarnation: self._due.get(info.incarnation) or self._first_due_time(info)
+        self._due_at = {
+            info.incarnation: self._due_at.get(info.incarnation) or self._find_first_due_time(info)
             for info in stores.values()
         }
         for store_id in set(self.newest).difference(stores):
             self.newest.pop(store_id, None)
-        attempted: list[str] = []
+        attempted_ids: list[str] = []
         with Summary(logger, BACKED_UP, self._directory) as summary:
             for store_id, info in stores.items():
-                if self._stop.is_set() or self._due[info.incarnation] > now_us() / 1e6:
+                if self._stop.is_set() or self._due_at[info.incarnation] > now_us() / 1e6:
                     continue
                 with node_of(self._db).open_stores.visit(store_id, keep_if_used=False):
                     row, _ = back_up_one(
                         self._db, self._directory, store_id, self._keep, self._check_running
                     )
-                attempted.append(store_id)
+                attempted_ids.append(store_id)
                 count_backup(summary, row)
                 if row.error:
                     logger.error("The backup of store %s failed: %s", store_id, row.error)
                 if row.info is None or row.info.stale:
-                    self._due[info.incarnation] = now_us() / 1e6 + min(RETRY_S, self._every_s)
+                    self._due_at[info.incarnation] = now_us() / 1e6 + min(RETRY_S, self._every_s)
                 else:
                     self.newest[store_id] = parse_start_time(Path(row.info.path))
-                    self._due[info.incarnation] = self.newest[store_id] + self._every_s
-        self._record_catalog(always=bool(attempted))
+                    self._due_at[info.incarnation] = self.newest[store_id] + self._every_s
+        self._record_catalog(always=bool(attempted_ids))
         try:
             rotate_erased(self._directory, self._keep, set(stores), self._every_s)
         except OSError as error:
             logger.error("Backups of erased stores were not deleted: %s", error)
-        return attempted
+        return attempted_ids
 
     def _record_catalog(self, *, always: bool) -> None:
         """Record the catalog. After a failure, the next `back_up_due` tries again."""
@@ -105,13 +105,13 @@ class BackupSchedule:
 
     def _watch_catalog(self) -> None:
         """Record the catalog after each change, and once more when the server stops."""
-        recorded, is_last = -1, False
+        recorded_position, is_last = -1, False
         while True:
             try:
                 position = node_of(self._db).catalog.count()[1]
-                if position != recorded:
+                if position != recorded_position:
                     self._record_catalog(always=False)
-                    recorded = position
+                    recorded_position = position
             except (pyesdb.DatabaseClosed, pyesdb.Forked):
                 return
             except pyesdb.PyesdbError as error:  # `back_up_due` reports an unreadable catalog
@@ -120,7 +120,7 @@ class BackupSchedule:
                 return
             is_last = self._stop.wait(WATCH_S)
 
-    def _first_due_time(self, info: pyesdb.StoreInfo) -> float:
+    def _find_first_due_time(self, info: pyesdb.StoreInfo) -> float:
         """Derive a store's due time from its existing backups, ignoring other histories."""
         now = now_us() / 1e6
         self.newest[info.store_id] = 0.0

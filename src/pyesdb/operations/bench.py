@@ -28,17 +28,17 @@ from pyesdb.platform.resources import count_cores, get_cpu_name
 
 ROUNDS = 5
 SECONDS_MAX = 600
-SPACE_LEFT, SPACE_PER_S = 64 << 20, 400 << 20
+KEEP_FREE, WRITTEN_BYTES_PER_S = 64 << 20, 400 << 20
 """The bytes that must stay free, and the most that a fast disk is expected to write per second."""
 
 SYNC, ALONE, MANY = "disk: write and sync 4 KiB", "append, 1 caller", "append, 64 threads"
-BUSY = 0.5
+CPU_BOUND = 0.5
 """A case that uses this fraction of one CPU is CPU-bound: a faster disk would not help."""
 
-SYNCING = 0.3
+SYNC_BOUND = 0.3
 """The disk counts as the bottleneck if a sync takes at least this fraction of an append."""
 
-ROUGH = 0.1
+FOREIGN_CPU_MAX = 0.1
 """Results are unreliable if other programs use more than this fraction of the cores."""
 
 PREFIX = ".pyesdb-bench-"
@@ -100,11 +100,11 @@ def measure(
         raise pyesdb.InvalidTarget(
             f"{os.fspath(directory)} is not a directory: specify one on the disk to measure."
         )
-    others = ForeignCpuUsage()
+    foreign = ForeignCpuUsage()
     with scratch_directory(base) as folder, ExitStack() as stack:
-        _check_space(base, SPACE_PER_S * seconds)
-        cases = _take_turns(_build_steps(stack, folder), base, seconds, on_progress)
-    busy = others.cores()
+        _check_space(base, WRITTEN_BYTES_PER_S * seconds)
+        cases = _run_interleaved(_build_steps(stack, folder), base, seconds, on_progress)
+    busy = foreign.cores()
     return Bench(
         str(base), detect_file_system(base), get_cpu_name(), count_cores(), system(),
         platform.python_version(), pyesdb.__version__, busy, ROUNDS, seconds, cases,
@@ -112,24 +112,24 @@ def measure(
     )  # fmt: skip
 
 
-def verdict(cases: Sequence[Case], others: float | None, cores: int) -> str:
+def verdict(cases: Sequence[Case], foreign: float | None, cores: int) -> str:
     """Name the bottleneck for one caller and for many, and any interference by other programs."""
     sync, alone, many = (next(c for c in cases if c.case == name) for name in (SYNC, ALONE, MANY))
 
     def limit(case: Case) -> str:
-        if case.cpu_busy >= BUSY:
+        if case.cpu_busy >= CPU_BOUND:
             return "the CPU"
-        return "this disk" if alone.median >= SYNCING * sync.median else "the rest of the system"
+        return "this disk" if alone.median >= SYNC_BOUND * sync.median else "the rest of the system"
 
     text = (
         f"One caller is limited by {limit(alone)} (a sync takes {1000 / sync.median:.2f} ms, the "
         f"CPU is busy {alone.cpu_busy * 100:.0f} % of the time); 64 threads share syncs, they are "
         f"limited by {limit(many)} ({many.cpu_busy * 100:.0f} %)."
     )
-    if others is None or others <= ROUGH * cores:
+    if foreign is None or foreign <= FOREIGN_CPU_MAX * cores:
         return text
     return (
-        f"{text} Other programs kept {others:g} of {cores} cores busy meanwhile: every figure is "
+        f"{text} Other programs kept {foreign:g} of {cores} cores busy meanwhile: every figure is "
         "approximate, ratios less so. Measure again when the machine is idle."
     )
 
@@ -177,7 +177,7 @@ def _build_steps(stack: ExitStack, folder: Path) -> list[Step]:
     ]
 
 
-def _take_turns(
+def _run_interleaved(
     steps: Sequence[Step],
     directory: Path,
     seconds: float,
@@ -188,7 +188,7 @@ def _take_turns(
     for done in range(total := len(steps) * (ROUNDS + 1)):
         number, turn = divmod(done, len(steps))
         step = steps[(turn + number) % len(steps)]  # each round starts with another case
-        _check_space(directory, SPACE_PER_S * seconds / ROUNDS)
+        _check_space(directory, WRITTEN_BYTES_PER_S * seconds / ROUNDS)
         sample = measure_rate(step, seconds / ROUNDS)
         if number:
             samples[step.case].append(sample)
@@ -236,29 +236,29 @@ def measure_rate(step: Step, seconds: float) -> tuple[float, float]:
 
 def _check_space(directory: Path, needed: float) -> None:
     free = shutil.disk_usage(directory).free
-    if free < SPACE_LEFT + needed:
+    if free < KEEP_FREE + needed:
         raise pyesdb.DiskFull(
             f"{free >> 20:,} MiB are free at {directory}, but the benchmark may need "
-            f"{int(SPACE_LEFT + needed) >> 20:,} MiB: no files were left in the directory. Free "
+            f"{int(KEEP_FREE + needed) >> 20:,} MiB: no files were left in the directory. Free "
             "some space, or measure for fewer seconds."
         )
 
 
 @contextmanager
-def scratch_directory(place: Path) -> Generator[Path]:
-    """Create a directory inside `place` for the duration of a block.
+def scratch_directory(parent: Path) -> Generator[Path]:
+    """Create a directory inside `parent` for the duration of a block.
 
     The process holds a lock on the directory, which the kernel releases when the process dies.
     So an unlocked directory belongs to a killed benchmark, and is deleted first.
     """
-    with map_errors(place):
-        for leftover in place.glob(f"{PREFIX}*"):
+    with map_errors(parent):
+        for leftover in parent.glob(f"{PREFIX}*"):
             # Skip a directory that is in use, belongs to another user, or is gone.
             with suppress(OSError):
                 with lock_directory(leftover):
                     pass  # Windows cannot delete a directory while it is locked
                 remove_tree(leftover)
-        folder = Path(tempfile.mkdtemp(prefix=PREFIX, dir=place))
+        folder = Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent))
         try:
             with lock_directory(folder):
                 yield folder

@@ -73,7 +73,7 @@ class Cleaned:
     error: str = ""
 
 
-def last_write_time(db: pyesdb.Database, info: pyesdb.StoreInfo) -> datetime:
+def read_write_time(db: pyesdb.Database, info: pyesdb.StoreInfo) -> datetime:
     """Return when a store's last event was written, or its creation time if it never had one.
 
     If that event has been removed, the result is the time of the last truncation, deletion or
@@ -134,7 +134,7 @@ def _clean_up_store(
     written = info.created
     try:
         if policy.idle_for is not None:
-            written = last_write_time(db, info)
+            written = read_write_time(db, info)
             if moment - written < policy.idle_for:
                 return None
         done = not dry_run and _apply(db, policy, info, written)
@@ -153,7 +153,7 @@ def _apply(db: pyesdb.Database, policy: CleanUp, info: pyesdb.StoreInfo, written
     with attach_reason(str(policy)):
         db.freeze_store(store_id)  # even if frozen: the store may have been thawed meanwhile
         try:
-            if policy.idle_for is not None and last_write_time(db, info) != written:
+            if policy.idle_for is not None and read_write_time(db, info) != written:
                 if was_running:
                     db.thaw_store(store_id)
                 return False
@@ -177,7 +177,7 @@ def find_idle_stores(
     idle: list[tuple[pyesdb.StoreInfo, datetime]] = []
     for info in infos:
         try:
-            written = last_write_time(db, info)
+            written = read_write_time(db, info)
         except pyesdb.PyesdbError as error:
             on_error(error)
             continue

@@ -28,7 +28,7 @@ class Diagnosis(msgspec.Struct, frozen=True):
         return all(finding.level != "problem" for finding in self.findings)
 
 
-def name_list(names: Iterable[str], most: int = 5) -> str:
+def abridge(names: Iterable[str], most: int = 5) -> str:
     """Format the first few names for a message, followed by the number of the others."""
     ordered = sorted(names)
     more = f" and {len(ordered) - most:,} more" if len(ordered) > most else ""

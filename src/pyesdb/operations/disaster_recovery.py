@@ -56,7 +56,7 @@ def restore_if_empty(
     Raises:
         RequestError: The URL has several candidates, so `database` must name one.
     """
-    began, node = time.monotonic(), node_of(db)
+    start, node = time.monotonic(), node_of(db)
     node.check_writable()
     restore = read_state(node).restore
     if restore is not None and restore.is_resumable:
@@ -77,14 +77,14 @@ def restore_if_empty(
         raise next(iter(failures.values()))
     written = report.written.isoformat(timespec="seconds")
     text = "Restored database %s, whose backup was last written %s,"
-    log_done(logger, began, text, folder.database, written, stores=len(report.stores))
+    log_done(logger, start, text, folder.database, written, stores=len(report.stores))
     return report
 
 
 def _check_resumable(
-    folder: BackupFolder, url: str, wanted: str | None, chosen: str
+    folder: BackupFolder, url: str, requested: str | None, chosen: str
 ) -> BackupFolder:
-    if not folder.has_url(url) or wanted not in (None, folder.database, chosen):
+    if not folder.has_url(url) or requested not in (None, folder.database, chosen):
         raise pyesdb.RequestError(
             f"The directory has a part of another backup: {folder.to_options()}. Nothing was "
             "changed. Specify that backup, or use an empty directory."
@@ -92,7 +92,7 @@ def _check_resumable(
     return folder
 
 
-def _begin_restore(db: pyesdb.Database, url: str, wanted: str | None) -> BackupFolder | None:
+def _begin_restore(db: pyesdb.Database, url: str, requested: str | None) -> BackupFolder | None:
     """Choose the database to restore, and record that choice. Returns None if there is none."""
     node, address = node_of(db), parse_bucket_url(url)
     if address.scheme == "file" and not os.path.isdir(address.prefix):
@@ -108,7 +108,7 @@ def _begin_restore(db: pyesdb.Database, url: str, wanted: str | None) -> BackupF
             "backup has later changes. Nothing was restored. Use a new, empty directory."
         )
     folders = databases.read_folders(url, skip=own)
-    latest = databases.choose_latest(url, folders, wanted)
+    latest = databases.choose_latest(url, folders, requested)
     is_new = not (node.catalog.is_guarded() or control.bucket_url(node))
     if latest is None or (latest.summary.empty and not is_new):
         logger.warning(
@@ -125,7 +125,7 @@ def _begin_restore(db: pyesdb.Database, url: str, wanted: str | None) -> BackupF
     index = BucketView(open_bucket(url, folder.database)).refresh().index
     if index.catalog is not None and not read_state(node).lineage.ancestors:
         _restore_clashing_tokens(node, index.catalog.summary.tokens or ())
-    restore_records.record_start(db, folder, index, is_latest=True, chosen=wanted or "")
+    restore_records.record_start(db, folder, index, is_latest=True, chosen=requested or "")
     return folder
 
 

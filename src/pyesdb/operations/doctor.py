@@ -17,8 +17,13 @@ from pyesdb.opening import is_address
 from pyesdb.operations.access import check_expiries, tokens
 from pyesdb.operations.catalog import verify_catalog
 from pyesdb.operations.continuous_backup import backup_status
-from pyesdb.operations.diagnosis import Diagnosis, Finding, name_list
-from pyesdb.operations.engine_checks import check_keys, check_members, is_node_directory, node_files
+from pyesdb.operations.diagnosis import Diagnosis, Finding, abridge
+from pyesdb.operations.engine_checks import (
+    check_keys,
+    check_members,
+    is_node_directory,
+    list_node_files,
+)
 from pyesdb.operations.environment import (
     check_disk,
     check_environment,
@@ -27,7 +32,7 @@ from pyesdb.operations.environment import (
 )
 
 WAL_LARGE = 256 << 20
-NEARLY = 0.9
+LIMIT_HINT_FRACTION = 0.9
 _OWN_NAMES = {"pyesdb.json", "stores", "locks", "trash", "drafts", "swap"}
 _DEVICE = re.compile(r"(con|prn|aux|nul|com|lpt)[-_]?[0-9]*\Z")
 _LIMITS = {"max_events": "events", "max_bytes": "bytes", "max_streams": "streams"}
@@ -110,13 +115,15 @@ def _to_finding(area: str, message: str) -> Finding:
 
 
 def _check_foreign_files(base: Path) -> Iterator[Finding]:
-    own = _OWN_NAMES.union(node_files(base))
+    own_names = _OWN_NAMES.union(list_node_files(base))
     names = [
-        name for name in list_names(base) if name not in own and not name.startswith(".pyesdb")
+        name
+        for name in list_names(base)
+        if name not in own_names and not name.startswith(".pyesdb")
     ]
     if names:
         yield Finding(
-            "database", "hint", f"these files do not belong to pyesdb: {name_list(names)}",
+            "database", "hint", f"these files do not belong to pyesdb: {abridge(names)}",
             "keep other files elsewhere: a database's directory may be moved or erased as a whole",
         )  # fmt: skip
 
@@ -128,7 +135,7 @@ def _check_litestream(base: Path) -> Iterator[Finding]:
     if names:
         yield Finding(
             "stores", "hint",
-            f"Litestream replicates or has replicated {name_list(names)}: it writes pages without "
+            f"Litestream replicates or has replicated {abridge(names)}: it writes pages without "
             "checksums, so calls raise Corrupt while it runs",
             f"stop Litestream, delete its folders {folder}, and use `pyesdb backup ship`",
         )  # fmt: skip
@@ -183,29 +190,29 @@ def _check_directories(
     unknown = [name for name in names if name not in stores and not name.startswith(".")]
     if unknown:
         yield Finding(
-            "database", "hint", f"the catalog does not know stores/{name_list(unknown)}",
+            "database", "hint", f"the catalog does not know stores/{abridge(unknown)}",
             "open the database once for writing: it moves remains of a crash to the trash; if they "
             "stay, move them away",
         )  # fmt: skip
     drafts = [name for name in names if name.startswith(".")] + list_names(base / "drafts")
     if drafts:
         yield Finding(
-            "database", "hint", f"{len(drafts):,} drafts of stores: {name_list(drafts)}",
+            "database", "hint", f"{len(drafts):,} drafts of stores: {abridge(drafts)}",
             "a process is creating, restoring or copying stores; otherwise the next open removes "
             "them",
         )  # fmt: skip
     recoverable = {f"{trashed.store_id}.{trashed.incarnation}" for trashed in db.trash()}
     names = list_names(base / "trash")
-    aside = [name for name in names if ".unknown." in name]
-    if aside:
+    foreign = [name for name in names if ".unknown." in name]
+    if foreign:
         yield Finding(
-            "database", "hint", f"set aside, from another history: {name_list(aside)}",
+            "database", "hint", f"set aside, from another history: {abridge(foreign)}",
             "pyesdb never deletes these: check their contents, then delete them yourself",
         )  # fmt: skip
-    expired = [name for name in names if name not in recoverable and name not in aside]
+    expired = [name for name in names if name not in recoverable and name not in foreign]
     if expired:
         yield Finding(
-            "database", "hint", f"expired in the trash: {name_list(expired)}",
+            "database", "hint", f"expired in the trash: {abridge(expired)}",
             "open the database for writing: it erases them and frees their space",
         )  # fmt: skip
 
@@ -223,7 +230,7 @@ def _check_spellings(stores: Iterable[str]) -> Iterator[Finding]:
     for names in by_spelling.values():
         if len(names) > 1:
             yield Finding(
-                "stores", "hint", f"{name_list(names)} differ only by - and _",
+                "stores", "hint", f"{abridge(names)} differ only by - and _",
                 "choose one spelling: events written to the wrong one go unnoticed",
             )  # fmt: skip
 
@@ -244,7 +251,7 @@ def _check_store(db: pyesdb.Database, info: pyesdb.StoreInfo) -> Iterator[Findin
             yield _report_open_failure(store_id, to_message(info.reason))
         for setting, counter in _LIMITS.items():
             limit, value = getattr(info.config, setting), getattr(stats, counter)
-            if limit is not None and value >= limit * NEARLY:
+            if limit is not None and value >= limit * LIMIT_HINT_FRACTION:
                 yield Finding(
                     "stores", "hint",
                     f"{store_id} has {value:,} {counter} of {setting}={limit:,}",

@@ -11,7 +11,7 @@ from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.directory import CLUSTER_FILES, CLUSTERED, read_marker
 from pyesdb.engine.sqlite.errors import NODE_FILE
 from pyesdb.model.error_text import to_message
-from pyesdb.operations.diagnosis import Finding, name_list
+from pyesdb.operations.diagnosis import Finding, abridge
 
 
 def check_keys(db: pyesdb.Database, store_ids: Iterable[str]) -> Iterator[Finding]:
@@ -31,7 +31,7 @@ def check_keys(db: pyesdb.Database, store_ids: Iterable[str]) -> Iterator[Findin
             yield Finding("settings", "problem", str(error), "correct the key")
     if plain:
         yield Finding(
-            "stores", "hint", f"not encrypted, although there are keys: {name_list(plain)}",
+            "stores", "hint", f"not encrypted, although there are keys: {abridge(plain)}",
             "create keys for them (`pyesdb key new`), then encrypt them with `pyesdb store rekey`; "
             "encryption.required = false marks this as intended",
         )  # fmt: skip
@@ -46,7 +46,7 @@ def is_node_directory(base: Path) -> bool:
     return marker.format == CLUSTERED if marker else os.path.exists(base / NODE_FILE)
 
 
-def node_files(base: Path) -> tuple[str, ...]:
+def list_node_files(base: Path) -> tuple[str, ...]:
     """Return the names that a node uses in this directory, besides a database's names."""
     return CLUSTER_FILES if os.path.exists(base / NODE_FILE) or is_node_directory(base) else ()
 

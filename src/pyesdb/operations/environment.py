@@ -15,7 +15,7 @@ from importlib import metadata
 from pathlib import Path
 
 import pyesdb
-from pyesdb.operations.diagnosis import Finding, name_list
+from pyesdb.operations.diagnosis import Finding, abridge
 from pyesdb.platform import IS_WINDOWS
 from pyesdb.platform.files import (
     belongs_to_another_user,
@@ -37,7 +37,7 @@ SAFE_SQLITE = (3, 51, 3)
 
 FILES_MIN = 1024
 FREE_BYTES_MIN = 100 << 20
-FREE_LITTLE = 0.05
+FREE_FRACTION_MIN = 0.05
 FSYNC_SLOW_MS = 50.0
 _FSYNCS = 5
 
@@ -108,7 +108,7 @@ def check_disk(base: Path) -> Iterator[Finding]:
     free = f"{space.free / (1 << 30):,.1f} GiB are free on the disk ({detect_file_system(base)})"
     if space.free < FREE_BYTES_MIN:
         yield Finding("disk", "problem", free, "free some space, or appends will raise DiskFull")
-    elif space.free < space.total * FREE_LITTLE:
+    elif space.free < space.total * FREE_FRACTION_MIN:
         yield Finding("disk", "hint", free, "less than 5 % is left: free some space soon")
     else:
         yield Finding("disk", "ok", free)
@@ -164,7 +164,7 @@ def check_permissions(base: Path) -> Iterator[Finding]:
     open_to_others: list[str] = []
     owned_by_others: list[str] = []
     unwritable: list[str] = []
-    for path in _database_paths(base):
+    for path in _iter_database_paths(base):
         try:
             status = path.lstat()
         except OSError:
@@ -177,17 +177,17 @@ def check_permissions(base: Path) -> Iterator[Finding]:
             open_to_others.append(str(path))
     if owned_by_others:
         yield Finding(
-            "permissions", "problem", f"these belong to another user: {name_list(owned_by_others)}",
+            "permissions", "problem", f"these belong to another user: {abridge(owned_by_others)}",
             "use the database as one user: chown -R, while no process has it open",
         )  # fmt: skip
     if open_to_others:
         yield Finding(
-            "permissions", "problem", f"other users can read {name_list(open_to_others)}",
+            "permissions", "problem", f"other users can read {abridge(open_to_others)}",
             f"chmod -R go-rwx {base}",
         )  # fmt: skip
     if unwritable and not owned_by_others:
         yield Finding(
-            "permissions", "problem", f"this user cannot write {name_list(unwritable)}",
+            "permissions", "problem", f"this user cannot write {abridge(unwritable)}",
             f"chmod -R u+w {base}, or mount the disk for writing",
         )  # fmt: skip
     if not owned_by_others and not open_to_others and not unwritable:
@@ -197,7 +197,7 @@ def check_permissions(base: Path) -> Iterator[Finding]:
         yield Finding("permissions", "ok", what)
 
 
-def _database_paths(base: Path) -> Iterator[Path]:
+def _iter_database_paths(base: Path) -> Iterator[Path]:
     """Yield the database's own files and directories. Other files are not checked."""
     yield base
     yield base / "pyesdb.json"
@@ -227,17 +227,17 @@ class ForeignCpuUsage:
 
     def __init__(self) -> None:
         self._start = time.monotonic()
-        self._busy = read_total_cpu_s()
-        self._own = _own_cpu_s()
+        self._busy_at_start_s = read_total_cpu_s()
+        self._own_at_start_s = _read_own_cpu_s()
 
     def cores(self) -> float | None:
         """Return the average number of busy cores, or None. Child processes must have exited."""
         busy = read_total_cpu_s()
-        if busy is None or self._busy is None:
+        if busy is None or self._busy_at_start_s is None:
             return None
-        foreign = busy - self._busy - (_own_cpu_s() - self._own)
+        foreign = busy - self._busy_at_start_s - (_read_own_cpu_s() - self._own_at_start_s)
         return round(max(0.0, foreign / (time.monotonic() - self._start)), 2)
 
 
-def _own_cpu_s() -> float:
+def _read_own_cpu_s() -> float:
     return sum(os.times()[:4])  # this process and its children that have ended

@@ -49,10 +49,10 @@ def mark(directory: Path, database: str, erased: Mapping[str, Collection[int]]) 
     """Mark the backups of erased stores. `erased` maps ids to incarnations. Raises OSError."""
     for store_id in sorted(erased.keys() & list_ids(directory)):
         backups = backups_in(directory, store_id)
-        own = [path for path in backups if _belongs_to(path, database, erased[store_id])]
-        for newer, path in enumerate(reversed(own)):
-            if not _mark_of(path).exists():
-                _mark_of(path).write_bytes(msgspec.json.encode(_Mark(newer, now_us())))
+        erased_paths = [path for path in backups if _belongs_to(path, database, erased[store_id])]
+        for newer_count, path in enumerate(reversed(erased_paths)):
+            if not _to_mark_path(path).exists():
+                _to_mark_path(path).write_bytes(msgspec.json.encode(_Mark(newer_count, now_us())))
                 files.sync(path.parent)  # only the file's existence must be durable
 
 
@@ -108,7 +108,7 @@ def _list_marks(folder: Path) -> list[Path]:
     return list_files(folder, folder.name, SUFFIX + MARK)
 
 
-def _mark_of(backup: Path) -> Path:
+def _to_mark_path(backup: Path) -> Path:
     return backup.with_name(backup.name + MARK)
 
 

@@ -14,10 +14,10 @@ from pyesdb.model.members import MemberList
 from pyesdb.model.results import ClusterState, ReplicatedStore
 from pyesdb.model.wording import plural
 
-_BEHIND = "the node that answers does not have the new list of members yet"
+_OUTDATED_MEMBERS = "the node that answers does not have the new list of members yet"
 
 
-def addition_blockers(
+def check_addition(
     state: ClusterState, members: MemberList, requested: MemberList, names: Collection[str]
 ) -> list[str]:
     """Return the reasons why the nodes have not yet joined and received their stores.
@@ -25,7 +25,7 @@ def addition_blockers(
     Raises ConflictError if the addition was cancelled.
     """
     if members.number < requested.number:
-        return [_BEHIND]
+        return [_OUTDATED_MEMBERS]
     if cancelled := sorted(set(names) - members.names("joining", "active")):
         raise ConflictError(
             f"Another command has removed node {cancelled[0]}, so it does not join. `pyesdb "
@@ -33,7 +33,7 @@ def addition_blockers(
         )
     nodes = {node.name: node for node in state.nodes}
     if not nodes.keys() >= set(names):
-        return [_BEHIND]
+        return [_OUTDATED_MEMBERS]
     reasons = [
         f"node {name}: {nodes[name].problem or 'it is joining'}"
         for name in names
@@ -43,7 +43,7 @@ def addition_blockers(
     return [*reasons, *filter(None, [state.problem]), *_describe_problems(stores)]
 
 
-def removal_blockers(
+def check_removal(
     state: ClusterState, members: MemberList, requested: MemberList, names: Collection[str]
 ) -> list[str]:
     """Return the reasons why the nodes have not yet left the cluster.
@@ -51,7 +51,7 @@ def removal_blockers(
     Raises ConflictError if the removal was cancelled.
     """
     if members.number < requested.number:
-        return [_BEHIND]
+        return [_OUTDATED_MEMBERS]
     if cancelled := sorted(members.names("joining", "active").intersection(names)):
         raise ConflictError(
             f"Another command has cancelled the removal of node {cancelled[0]}, so it stays in the "

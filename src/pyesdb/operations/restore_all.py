@@ -51,27 +51,27 @@ class CatalogRestore:
         self._target = backup_catalog.summarize(db)
         self.outcome = Outcome()
         self.record: CatalogRecord | None = None
-        self._linkable: dict[str, dict[str, Any]] = {}
+        self._linkable_templates: dict[str, dict[str, Any]] = {}
         """The recorded settings of each template that is the same in the target."""
         # The first token ends the connection to a server that requires no token.
         is_open = self._target is not None and not self._target.guarded
-        self._tokens_last = is_open and not isinstance(self._backend, EmbeddedDatabase)
+        self._defers_tokens = is_open and not isinstance(self._backend, EmbeddedDatabase)
 
     def begin(self) -> None:
         """Restore the templates. Also restore the tokens if possible, to protect the stores."""
-        if (summary := self._restorable_summary()) is None:
+        if (summary := self._get_summary()) is None:
             self._warn_catalog_skipped()
             return
-        if not self._tokens_last:
+        if not self._defers_tokens:
             self._restore_tokens(summary)
         self._restore_templates(summary)
 
     def finish(self) -> None:
         """Restore the tokens, unless `begin` has done that."""
-        if self._tokens_last and (summary := self._restorable_summary()) is not None:
+        if self._defers_tokens and (summary := self._get_summary()) is not None:
             self._restore_tokens(summary)
 
-    def _restorable_summary(self) -> CatalogSummary | None:
+    def _get_summary(self) -> CatalogSummary | None:
         """Return the recorded summary, or None if it is missing or cannot be restored."""
         can_restore = self._target is not None and self._target.tokens is not None
         return self.record.catalog if self.record is not None and can_restore else None
@@ -88,42 +88,42 @@ class CatalogRestore:
         self.outcome.warnings.append(f"Templates and access tokens are not restored. {reason}")
 
     def _restore_templates(self, summary: CatalogSummary) -> None:
-        before = self._db.templates()
+        existing = self._db.templates()
         for name, settings in summary.templates.items():
-            if name not in before:
+            if name not in existing:
                 self._backend.administer(RestoreCatalog(templates={name: settings}))
-        after = self._db.templates()
+        resulting = self._db.templates()
         for name, settings in summary.templates.items():
-            if name in after and name not in before:
-                self.outcome.templates[name] = dict(after[name])
-            elif name not in after or not _has_same_effect(dict(after[name]), settings):
+            if name in resulting and name not in existing:
+                self.outcome.templates[name] = dict(resulting[name])
+            elif name not in resulting or not _has_same_effect(dict(resulting[name]), settings):
                 self._warn_name_taken("template", name)
                 continue
-            self._linkable[name] = settings
+            self._linkable_templates[name] = settings
 
     def _restore_tokens(self, summary: CatalogSummary) -> None:
         if not summary.guarded:
             return
-        before = set(self._target.tokens or ()) if self._target else set[TokenDigest]()
-        digests = {token.digest for token in before}  # `restore_if_empty` may have renamed one
+        existing = set(self._target.tokens or ()) if self._target else set[TokenDigest]()
+        digests = {token.digest for token in existing}  # `restore_if_empty` may have renamed one
         missing = [token for token in summary.tokens or () if token.digest not in digests]
         batches = list(_batch_tokens(missing))
         try:
             for batch in batches:
                 self._send_tokens(batch)
             current = backup_catalog.summarize(self._db)
-            after = set(current.tokens or ()) if current else before
+            resulting = set(current.tokens or ()) if current else existing
         except pyesdb.Unauthenticated:
-            if not self._tokens_last:
+            if not self._defers_tokens:
                 raise
             if len(batches) > 1:
                 raise pyesdb.Unauthenticated(
                     "The stores and the first access tokens are restored, so the server needs a "
                     "token now. Repeat the restore with the token of an administrator."
                 ) from None
-            after = set(missing)  # the server now requires a token, and had none before
+            resulting = set(missing)  # the server now requires a token, and had none before
         for token in missing:
-            if token in after:
+            if token in resulting:
                 self.outcome.tokens.append(token)
             else:
                 self._warn_name_taken("access token", token.name)
@@ -132,12 +132,12 @@ class CatalogRestore:
                 "The access tokens are not restored, because the backups were made without the "
                 "token of an administrator. Add them again: pyesdb access add"
             )
-        elif not after:
+        elif not resulting:
             self.outcome.warnings.append(
                 "The database has had access tokens, and none is left. A server refuses clients "
                 "without one, also with --insecure. Add one: pyesdb access add"
             )
-        elif all(has_expired(token.expires, to_datetime(now_us())) for token in after):
+        elif all(has_expired(token.expires, to_datetime(now_us())) for token in resulting):
             self.outcome.warnings.append(ALL_EXPIRED)
 
     def _send_tokens(self, batch: tuple[TokenDigest, ...]) -> None:
@@ -148,7 +148,7 @@ class CatalogRestore:
             else:
                 self._backend.administer(RestoreCatalog(tokens=batch, guarded=True))
         except pyesdb.OutcomeUnknown:  # such a server may end the connection before it answers
-            current = backup_catalog.summarize(self._db) if self._tokens_last else None
+            current = backup_catalog.summarize(self._db) if self._defers_tokens else None
             if current is None or not (current.guarded and set(batch) <= set(current.tokens or ())):
                 raise
 
@@ -163,7 +163,7 @@ class CatalogRestore:
             self._refuse(wanted, existing)
 
     def _refuse(self, wanted: WantedStore, existing: ExistingStore) -> NoReturn:
-        if existing.is_as_restored:  # the earlier run may have ended before this step
+        if existing.is_unchanged_restore:  # the earlier run may have ended before this step
             self._link_template(wanted)
         raise existing.error from None
 
@@ -190,9 +190,9 @@ class CatalogRestore:
     def _link_template(self, wanted: WantedStore) -> None:
         """Reassign a store's template, unless that would change the restored settings."""
         name, warnings = wanted.settings["template"], self.outcome.warnings
-        if name not in self._linkable:
+        if name not in self._linkable_templates:
             return
-        if not is_same_template(wanted.settings, self._linkable[name]):
+        if not is_same_template(wanted.settings, self._linkable_templates[name]):
             if unlinked_warning(name) not in warnings:
                 warnings.append(unlinked_warning(name))
             return
@@ -217,8 +217,8 @@ class Restore(CatalogRestore):
         """The backups to restore."""
         self._manifests: dict[Path, Manifest] = {}
         for store_id in list_ids(directory):
-            self._choose(backups_in(directory, store_id))
-        self.record = self._newest_record(directory)
+            self._choose_backup(backups_in(directory, store_id))
+        self.record = self._find_newest_record(directory)
 
     def _describe(self, manifest: Manifest) -> WantedStore:
         wanted = super()._describe(manifest)
@@ -226,7 +226,7 @@ class Restore(CatalogRestore):
             return wanted
         return wanted._replace(settings={"template": None})  # the record has other templates
 
-    def _choose(self, backups: list[Path]) -> None:
+    def _choose_backup(self, backups: list[Path]) -> None:
         if not backups:
             return
         # A new server may have backed up its unused default store before this restore.
@@ -255,7 +255,7 @@ class Restore(CatalogRestore):
         erased = self._target.erased.get(manifest.store_id, ()) if self._target else ()
         return manifest.database == self._backend.identity and manifest.incarnation in erased
 
-    def _newest_record(self, directory: Path) -> CatalogRecord | None:
+    def _find_newest_record(self, directory: Path) -> CatalogRecord | None:
         """Return the newest catalog record of the databases whose stores are restored.
 
         An empty record, or the target's own record, is used only if there is no other.

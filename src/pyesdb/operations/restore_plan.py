@@ -60,11 +60,11 @@ def plan_directory(
     if db is None:
         with pyesdb.open(":memory:") as empty:
             return plan_directory(empty, directory, keys)
-    work = Restore(db, directory)
-    plan = RestorePlan(warnings=work.outcome.warnings)
-    if work.record is not None:
-        plan.stores.append(PlannedStore(SYSTEM, work.record.written, 0))
-    for path in work.backups:
+    restore = Restore(db, directory)
+    plan = RestorePlan(warnings=restore.outcome.warnings)
+    if restore.record is not None:
+        plan.stores.append(PlannedStore(SYSTEM, restore.record.written, 0))
+    for path in restore.backups:
         with bucket_restore.collect_error(plan.errors, path.parent.name):
             plan.stores.append(plan_file(db, path, None, keys))
     return plan
@@ -89,7 +89,7 @@ def plan_store(
     time, database = bucket_restore.to_epoch_us(at), choose_database(url, database)
     with replay.open_source(url, database, None, time) as source:
         incarnation = source.find(store_id)
-        _check_unused(db, bucket_restore.to_wanted(source, incarnation, target))
+        _check_unused(db, bucket_restore.to_wanted_store(source, incarnation, target))
         keys = keys or bucket_restore.load_keys(None)
         planned = source.plan(incarnation, partial(keys.of, target))
         return replace(planned, store_id=target, bytes=planned.bytes + source.log_bytes())
@@ -106,14 +106,14 @@ def plan_database(
     """Plan `restore_database`."""
     time, database = bucket_restore.to_epoch_us(at), choose_database(url, database)
     with replay.open_source(url, database, None, time) as source:
-        report = bucket_restore.new_report(source)
+        report = bucket_restore.create_report(source)
         plan = RestorePlan(
             [PlannedStore(SYSTEM, report.written, source.log_bytes())], report.errors
         )
         missing: dict[str, int] = {}
         for store_id, incarnation in sorted(source.existing().items()):
             with bucket_restore.collect_error(plan.errors, store_id):
-                _check_unused(db, bucket_restore.to_wanted(source, incarnation, store_id))
+                _check_unused(db, bucket_restore.to_wanted_store(source, incarnation, store_id))
                 missing[store_id] = incarnation
         results = _plan_each(source, missing.values(), keys or bucket_restore.load_keys(None))
         for store_id, result in zip(missing, results, strict=True):

@@ -35,9 +35,9 @@ class ScavengeSchedule:
     ) -> None:
         self._db = db
         self._every_s = every_s
-        self._is_own = is_own
+        self._is_responsible = is_own
         self._round = self._current_round()
-        self._failed: set[int] = set()
+        self._failed_incarnations: set[int] = set()
         """The incarnations whose last scavenge did not finish."""
         self._backoff, self._retry_at = Backoff(RETRY_S, math.inf), 0.0
         self._stop = threading.Event()
@@ -51,18 +51,18 @@ class ScavengeSchedule:
         """Run a round, or repeat failed scavenges, if due. Returns the scavenged stores' ids."""
         current = self._current_round()
         is_round = current != self._round
-        if not is_round and not (self._failed and now_us() / 1e6 >= self._retry_at):
+        if not is_round and not (self._failed_incarnations and now_us() / 1e6 >= self._retry_at):
             return []
         stores = self._db.list_stores().values()
         if is_round:
             self._round = current
             self._backoff.reset()
-        failed, self._failed = self._failed, set()
+        retry_incarnations, self._failed_incarnations = self._failed_incarnations, set()
         scavenged_ids: list[str] = []
         with Summary(logger, "Scavenged %s") as summary:
             for info in stores:
-                has_failed = info.incarnation in failed
-                is_due = has_failed or (is_round and self._is_own(info.incarnation))
+                has_failed = info.incarnation in retry_incarnations
+                is_due = has_failed or (is_round and self._is_responsible(info.incarnation))
                 if info.status == pyesdb.StoreStatus.FROZEN or not is_due:
                     continue
                 try:
@@ -73,7 +73,7 @@ class ScavengeSchedule:
                     raise
                 except pyesdb.PyesdbError as error:
                     logger.error("The scavenge of store %s failed: %s", info.store_id, error)
-                    self._failed.add(info.incarnation)
+                    self._failed_incarnations.add(info.incarnation)
         self._retry_at = now_us() / 1e6 + self._backoff.take()
         return scavenged_ids
 
@@ -95,7 +95,7 @@ class ScavengeSchedule:
         periods = node.periods if result.kept_by_cluster else None
         # A shared NATS stream is deleted by age, so another scavenge would not erase it sooner.
         if periods and periods.is_on and not periods.records.streams_with_data(runtime.incarnation):
-            self._failed.add(runtime.incarnation)
+            self._failed_incarnations.add(runtime.incarnation)
         if result.held_by:
             names = ", ".join(result.held_by)
             logger.warning("Store %s keeps hidden events for subscriptions: %s", store_id, names)

@@ -30,12 +30,12 @@ def compare_with_newest(staged: Path) -> int:
 
 def mark(backup: Path) -> None:
     """Mark a backup as stale. Call this before the file gets its final name."""
-    _mark_of(backup).touch()
+    _to_mark_path(backup).touch()
 
 
 def is_marked(backup: Path) -> bool:
     """True if a backup was stale when it was made."""
-    return _mark_of(backup).exists()
+    return _to_mark_path(backup).exists()
 
 
 def delete_unused_marks(folder: Path) -> None:
@@ -45,5 +45,5 @@ def delete_unused_marks(folder: Path) -> None:
             remove_file(path, missing_ok=True)
 
 
-def _mark_of(backup: Path) -> Path:
+def _to_mark_path(backup: Path) -> Path:
     return backup.with_name(backup.name + MARK)

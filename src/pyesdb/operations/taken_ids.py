@@ -15,7 +15,7 @@ from pyesdb.engine.node.backups.restore import ORIGIN
 from pyesdb.engine.node.catalog.catalog import CREATED, UPDATED
 from pyesdb.engine.sqlite.backup_format import Manifest
 
-_COMPLETE = pyesdb.StoreStatus.RUNNING, pyesdb.StoreStatus.FROZEN
+_COMPLETE_STATUSES = pyesdb.StoreStatus.RUNNING, pyesdb.StoreStatus.FROZEN
 
 
 class WantedStore(NamedTuple):
@@ -39,7 +39,7 @@ class ExistingStore(NamedTuple):
     """A store that has the wanted id."""
 
     error: pyesdb.StoreAlreadyExists
-    is_as_restored: bool
+    is_unchanged_restore: bool
     """True if this store came from the wanted backup, and its settings were never changed."""
 
 
@@ -52,10 +52,12 @@ def find_existing(db: pyesdb.Database, wanted: WantedStore) -> ExistingStore | N
     return None
 
 
-def restored_incarnations(db: pyesdb.Database) -> set[int]:
+def list_restored_incarnations(db: pyesdb.Database) -> set[int]:
     """Return the incarnations that were restored here, including stores removed since."""
     failed = {
-        info.incarnation for info in db.list_stores().values() if info.status not in _COMPLETE
+        info.incarnation
+        for info in db.list_stores().values()
+        if info.status not in _COMPLETE_STATUSES
     }
     created = [e.json() for e in db.audit() if e.type == CREATED and e.position not in failed]
     return {data[ORIGIN]["incarnation"] for data in created if ORIGIN in data}
@@ -78,7 +80,7 @@ def describe_existing(db: pyesdb.Database, wanted: WantedStore) -> ExistingStore
     is_same_time = origin.get("chain") == wanted.chain or (
         bool(wanted.source) and origin.get("source") == wanted.source
     )
-    if is_same_store and is_same_time and info.status in _COMPLETE:
+    if is_same_store and is_same_time and info.status in _COMPLETE_STATUSES:
         error = pyesdb.StoreAlreadyExists(f"Store {store_id!r} exists: it is already restored.")
         return ExistingStore(error, all(event.type != UPDATED for event in events))
     problem = "is not known to come from this backup"
@@ -90,4 +92,4 @@ def describe_existing(db: pyesdb.Database, wanted: WantedStore) -> ExistingStore
         f"under another id{remedy}.",
         left_out=True,
     )
-    return ExistingStore(error, is_as_restored=False)
+    return ExistingStore(error, is_unchanged_restore=False)

@@ -31,7 +31,7 @@ class HttpConnection:
 
     def __init__(self, host: str, port: int, tls: ssl.SSLContext | None, end: float) -> None:
         self._protocol = h11.Connection(h11.CLIENT, max_incomplete_event_size=1 << 20)
-        self._start = bytearray()
+        self._received_prefix = bytearray()
         """The first bytes that were received for the current request."""
         self._socket = connect_to_any(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM), end)
         try:
@@ -61,13 +61,13 @@ class HttpConnection:
                 unsent = unsent[self._socket.send(unsent) :]
         except (ConnectionError, ssl.SSLError):  # the endpoint may have refused the request early
             protocol.send_failed()
-        self._start.clear()
+        self._received_prefix.clear()
         try:
             while not isinstance(response := self._receive(end), h11.Response):
                 pass  # an interim response, such as 103
         except (ConnectionError, h11.RemoteProtocolError):
             # an endpoint with malformed headers would otherwise get the same event forever
-            if status := _FINAL_STATUS.search(self._start):
+            if status := _FINAL_STATUS.search(self._received_prefix):
                 return Response(int(status[1]), {}, b"")
             raise
         text = bytearray()
@@ -84,7 +84,7 @@ class HttpConnection:
             self._socket.settimeout(_remaining_s(deadline))
             if not (data := self._socket.recv(ANSWER_BYTES_MAX)):
                 raise ConnectionError("the connection was closed")
-            self._start += data[: ANSWER_BYTES_MAX - len(self._start)]
+            self._received_prefix += data[: ANSWER_BYTES_MAX - len(self._received_prefix)]
             self._protocol.receive_data(data)
         return event
 

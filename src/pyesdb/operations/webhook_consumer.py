@@ -51,7 +51,7 @@ class Pusher:
                     f"{self._gone}. The endpoint is gone, and the event stays in the subscription. "
                     "Use another URL, or remove the subscription."
                 )
-            self._wait(max(self._pause_ends, default=0) - time.monotonic())
+            self._pause(max(self._pause_ends, default=0) - time.monotonic())
             self._pause_ends.clear()
             self._reopen()
 
@@ -76,7 +76,7 @@ class Pusher:
             self._gone = error
             raise _StopConsuming from None
 
-    def _wait(self, seconds: float) -> None:
+    def _pause(self, seconds: float) -> None:
         wait_interruptibly(self._take_wakeup, max(0, seconds))
 
     def _take_wakeup(self, timeout_s: float | None) -> bool:
@@ -95,6 +95,6 @@ class Pusher:
                 if not error.retryable:
                     raise
                 logger.warning("Subscription %r is waiting: %s", self._name, error)
-                self._wait(_RECONNECT_S)
+                self._pause(_RECONNECT_S)
             else:
                 return

@@ -32,7 +32,7 @@ PAUSE_MAX_S = 86_400.0
 _BACKOFF = Backoff(1.0, 30.0)
 _QUOTED_BYTES = 200
 """At most this much of an error response's body is quoted in the event's reason."""
-_DOWN = {408, 502, 503, 504}
+_OUTAGE_STATUSES = {408, 502, 503, 504}
 """Statuses that concern the endpoint as a whole, and not the event."""
 
 
@@ -70,7 +70,7 @@ def parse_secrets(text: str, origin: str) -> list[bytes]:
     return keys
 
 
-def signature_headers(
+def build_signature_headers(
     keys: Sequence[bytes], message_id: str, now_s: int, body: bytes
 ) -> dict[str, str]:
     """Return the headers that sign a body, with one signature for each key."""
@@ -108,7 +108,7 @@ class Endpoint:
         self._host = parts.netloc.lower().removesuffix(":443" if self._tls else ":80")
         self._target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
         self._keys, self._timeout_s = keys, timeout_s
-        self._idle: list[HttpConnection] = []
+        self._idle_connections: list[HttpConnection] = []
         self._backoffs = 0
         self._failures: dict[str, int] = {}
         """The number of consecutive requests that found the endpoint down, by message id."""
@@ -129,7 +129,7 @@ class Endpoint:
     def _post(self, event: RecordedEvent, message_id: str) -> None:
         body = msgspec.json.encode(to_exact_cloudevent(event))
         deadline = time.monotonic() + self._timeout_s
-        headers = signature_headers(self._keys, message_id, now_us() // 1_000_000, body)
+        headers = build_signature_headers(self._keys, message_id, now_us() // 1_000_000, body)
         headers |= {"content-type": "application/cloudevents+json", "user-agent": "pyesdb"}
         headers |= {"host": self._host, "accept-encoding": "identity"}
         headers |= trace_headers(trace_context() or get_trace_context(raw_metadata(event)))
@@ -152,9 +152,9 @@ class Endpoint:
         message = f"{self.name} answered {status}: {quoted}".removesuffix(": ")
         if status == 410:
             return EndpointGone(message)
-        pause_s = _retry_after_s(response.headers)
+        pause_s = _parse_retry_after(response.headers)
         if pause_s is None and status != 429:
-            return EndpointDown(message) if status in _DOWN else EventRefused(message)
+            return EndpointDown(message) if status in _OUTAGE_STATUSES else EventRefused(message)
         if pause_s is None or pause_s <= 0:
             pause_s, self._backoffs = _BACKOFF.after(backoffs + 1), backoffs + 1
         return EndpointBusy(message, min(pause_s, PAUSE_MAX_S))
@@ -162,7 +162,7 @@ class Endpoint:
     def _send(self, headers: dict[str, str], body: bytes, deadline: float) -> Response:
         # there may be no idle connection, or the endpoint may have closed it
         with suppress(IndexError, ConnectionError, ssl.SSLError):
-            return self._exchange(self._idle.pop(), headers, body, deadline)
+            return self._exchange(self._idle_connections.pop(), headers, body, deadline)
         return self._exchange(
             HttpConnection(*self._address, self._tls, deadline), headers, body, deadline
         )
@@ -175,14 +175,14 @@ class Endpoint:
             return connection.post(self._target, headers, body, deadline)
         finally:
             if connection.is_reusable:
-                self._idle.append(connection)
+                self._idle_connections.append(connection)
             else:
                 connection.close()
 
     def close(self) -> None:
         """Close the idle connections."""
-        while self._idle:
-            self._idle.pop().close()
+        while self._idle_connections:
+            self._idle_connections.pop().close()
 
 
 def _invalid_url_error() -> InvalidConfig:
@@ -192,7 +192,7 @@ def _invalid_url_error() -> InvalidConfig:
     )
 
 
-def _retry_after_s(headers: dict[str, str]) -> float | None:
+def _parse_retry_after(headers: dict[str, str]) -> float | None:
     """Return a valid `Retry-After` in seconds. A date is compared with the endpoint's clock."""
     value = headers.get("retry-after", "")
     if re.fullmatch(r"[0-9]+(\.[0-9]+)?", value):

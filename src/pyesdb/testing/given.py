@@ -65,10 +65,10 @@ class Given(Generic[S]):
             decide: Called with the state. It may be a coroutine function.
         """
         try:
-            answer = decide(self.state)
-            if isawaitable(answer) or isasyncgen(answer):
-                answer = _run_coroutine(_await_decision(answer))
-            return When(to_events(answer, NewEvent, Append), None)
+            result = decide(self.state)
+            if isawaitable(result) or isasyncgen(result):
+                result = _run_coroutine(_await_decision(result))
+            return When(to_events(result, NewEvent, Append), None)
         except Exception as error:  # noqa: BLE001  (`raises` and `then` handle the error)
             return When([], error)
 
@@ -137,26 +137,26 @@ class When:
         return raised
 
 
-def _run_coroutine(answer: Coroutine[object, None, object]) -> object:
+def _run_coroutine(result: Coroutine[object, None, object]) -> object:
     """Run a coroutine, even if the caller is inside a running event loop."""
     with ThreadPoolExecutor(1) as pool:
-        return pool.submit(asyncio.run, answer).result()
+        return pool.submit(asyncio.run, result).result()
 
 
 async def _await_decision(
-    answer: "Awaitable[object] | AsyncGeneratorType[object, Never]",
+    result: "Awaitable[object] | AsyncGeneratorType[object, Never]",
 ) -> object:
-    return [item async for item in answer] if isasyncgen(answer) else await answer
+    return [item async for item in result] if isasyncgen(result) else await result
 
 
-def _content(event: NewEvent) -> object:
+def _decode(event: NewEvent) -> object:
     recorded = to_recorded(event, Origin("test", 1), "test", 0, 1, 0)
     return recorded.json() if is_json(event.content_type) else event.data
 
 
 def _to_comparable(event: object) -> object:
     if isinstance(event, NewEvent):
-        return NewEvent, event.type, _content(event), event.metadata, event.tags, event.content_type
+        return NewEvent, event.type, _decode(event), event.metadata, event.tags, event.content_type
     if isinstance(event, Append):
         return Append, event.stream, event.expected, list(map(_to_comparable, event.events))
     return event
@@ -168,7 +168,7 @@ def _to_lines(events: Iterable[object]) -> list[str]:
 
 def _to_text(event: object) -> str:
     if isinstance(event, NewEvent):
-        parts = [repr(event.type), pformat(_content(event), width=90, sort_dicts=False)]
+        parts = [repr(event.type), pformat(_decode(event), width=90, sort_dicts=False)]
         parts += [f"metadata={event.metadata}"] if event.metadata else []
         parts += [f"tags={list(event.tags)}"] if event.tags else []
         return f"NewEvent({', '.join(parts)})"

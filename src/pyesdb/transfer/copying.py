@@ -48,13 +48,13 @@ def copy_events(
     """
     engine.check_batch_size(batch)
     source_info, target_info = source.info(), target.info()
-    if _store_identity(source_info) == _store_identity(target_info):
+    if _identify_store(source_info) == _identify_store(target_info):
         raise pyesdb.RequestError(f"Store {source_info.store_id!r} cannot be copied into itself.")
-    supply = StoreEvents(source, select and source.resolve(select), after, before)
+    reader = StoreEvents(source, select and source.resolve(select), after, before)
     target = target.plain()
-    return engine.run(target, supply, source_id, batch, on_progress, keep_versions=keep_versions)
+    return engine.run(target, reader, source_id, batch, on_progress, keep_versions=keep_versions)
 
 
-def _store_identity(store: pyesdb.StoreInfo) -> object:
+def _identify_store(store: pyesdb.StoreInfo) -> object:
     """Return the values that identify a store. A server hides `data_dir` from some clients."""
     return store.config.data_dir, store.store_id, store.incarnation, store.created

@@ -82,7 +82,7 @@ class HeaderlessFile:
             digest = chain_digest(first[1], b"")
             self.names = (
                 f"lines:{digest[:12].hex()}",
-                *map(tracking_name, whitespace_variants(first[1])),
+                *map(derive_tracking_name, list_variants(first[1])),
             )
             self.row(Item(*first, digest), "")  # nothing is stored if the item is not an event
             self._last_positions.clear()
@@ -103,8 +103,8 @@ class HeaderlessFile:
         self._item = item
         self._source = source
         try:
-            row = self._read(item.raw, self._new_id)
-            stream = export_format.target_stream(row.stream)
+            row = self._read(item.raw, self._derive_id)
+            stream = export_format.to_target_stream(row.stream)
         except UnicodeDecodeError as error:
             raise self.lines.not_utf8_error(error) from None
         except (pyesdb.RequestError, msgspec.MsgspecError, RecursionError) as error:
@@ -113,7 +113,7 @@ class HeaderlessFile:
             self._check_order(*row.old_position)
         return row if stream == row.stream else row._replace(stream=stream)
 
-    def _new_id(self) -> UUID:
+    def _derive_id(self) -> UUID:
         name = self.names[1] if self._source in self.names else self._source
         return derive_event_id(name, self._item.position, self._item.raw)
 
@@ -173,7 +173,7 @@ def normalise_json(data: bytes) -> bytes:
         return data  # declared as JSON but invalid, or nested too deeply: unchanged
 
 
-def whitespace_variants(raw: bytes) -> list[bytes]:
+def list_variants(raw: bytes) -> list[bytes]:
     """Return a line, and the whitespace variants that an earlier import may have seen.
 
     Files are tracked by the bytes of their first line, and an event without an id gets one derived
@@ -186,7 +186,7 @@ def whitespace_variants(raw: bytes) -> list[bytes]:
     return [raw, *(text + end for text in bodies for end in (b"\n", b"\r\n", b""))]
 
 
-def tracking_name(first: bytes) -> str:
+def derive_tracking_name(first: bytes) -> str:
     """Return the tracking name for a file with this first line."""
     return f"lines:{blake2b(first, digest_size=12).hexdigest()}"
 
@@ -203,11 +203,11 @@ def derive_event_id(name: str, position: int, raw: bytes) -> UUID:
 def detect_format(lines: LineReader, first: bytes) -> Documents | None:
     """Detect a file's format. `first` is the first non-blank line, or b"" for an array."""
     if not first:
-        return _json_documents(lines, enumerate(lines.objects(), 1))
+        return _read_json_documents(lines, enumerate(lines.objects(), 1))
     if first.lstrip().startswith(b"{"):
         if is_json_text(first):
-            return _json_documents(lines, chain([(lines.number, first)], _number_lines(lines)))
-        return _json_documents(lines, enumerate(lines.objects(first), 1))
+            return _read_json_documents(lines, chain([(lines.number, first)], _number_lines(lines)))
+        return _read_json_documents(lines, enumerate(lines.objects(first), 1))
     return _read_csv_documents(lines, first)
 
 
@@ -217,7 +217,9 @@ def _number_lines(lines: LineReader) -> Iterator[tuple[int, bytes]]:
             yield lines.number, line
 
 
-def _json_documents(lines: LineReader, objects: Iterator[tuple[int, bytes]]) -> Documents | None:
+def _read_json_documents(
+    lines: LineReader, objects: Iterator[tuple[int, bytes]]
+) -> Documents | None:
     first = next(objects, None)
     if first is None:
         return None
@@ -279,18 +281,18 @@ def _explain_unknown_format(fields: Json) -> str:
 # -- reading its objects
 
 
-def read_native_json(raw: bytes, new: NewId) -> Row:
+def read_native_json(raw: bytes, new_id: NewId) -> Row:
     """Read an event in PyESDB's own format, as `pyesdb read --json` prints it."""
     raw.decode()  # the decoder does not check the encoding of data
     try:
         line = export_format.decode_line(raw)
     except msgspec.ValidationError as error:
-        cells = Cells(raw, new)
+        cells = Cells(raw, new_id)
         if cells.names - _FIELDS or not cells.names >= _REQUIRED_FIELDS:
             raise pyesdb.InvalidEvent(str(error)) from None
-        return _to_row(_convert_query_row(cells, _detect_json_encoding(cells)), new)
+        return _to_row(_convert_query_row(cells, _detect_json_encoding(cells)), new_id)
     _warn_if_double_encoded(line)
-    return _to_row(line, new)
+    return _to_row(line, new_id)
 
 
 def _warn_if_double_encoded(line: export_format.Line) -> None:
@@ -307,9 +309,9 @@ def _warn_if_double_encoded(line: export_format.Line) -> None:
         )
 
 
-def read_native_csv(raw: bytes, new: NewId) -> Row:
+def read_native_csv(raw: bytes, new_id: NewId) -> Row:
     """Read an event in PyESDB's format from a CSV row, in which all fields are text."""
-    cells = Cells(raw, new)
+    cells = Cells(raw, new_id)
     if unknown := cells.names - _FIELDS:
         raise pyesdb.InvalidEvent(
             f"The column {min(unknown)!r} is not a field of an event: put its value into data, as "
@@ -320,7 +322,7 @@ def read_native_csv(raw: bytes, new: NewId) -> Row:
             "data is a Python bytes literal (b'...'): decode the column first."
         )
     cells.require_text("stream")
-    return _to_row(_convert_query_row(cells, "text"), new)
+    return _to_row(_convert_query_row(cells, "text"), new_id)
 
 
 def _to_row(line: export_format.Line, new_id: NewId) -> Row:

@@ -39,31 +39,31 @@ class ImportBatch:
         self.count = 0
         self.position = 0
 
-    def fits(self, arrival: SourceEvent) -> bool:
+    def fits(self, event: SourceEvent) -> bool:
         """True if an event can be added without breaking the order or a limit."""
         if not self.count:
             return True
-        if (next_version := self._next_versions.get(arrival.stream)) is not None:
-            is_in_order = arrival.version == next_version
+        if (next_version := self._next_versions.get(event.stream)) is not None:
+            is_in_order = event.version == next_version
         else:
-            is_new = arrival.stream not in self._next_versions
-            is_in_order = is_new or arrival.stream == self._parts[-1][0]
+            is_new = event.stream not in self._next_versions
+            is_in_order = is_new or event.stream == self._parts[-1][0]
         return (
             is_in_order
             and self.count < self._events_max
-            and self._bytes + arrival.size <= self._bytes_max
+            and self._bytes + event.size <= self._bytes_max
         )
 
-    def add(self, arrival: SourceEvent) -> None:
+    def add(self, event: SourceEvent) -> None:
         """Add an event."""
-        version = arrival.version if self._keep_versions and arrival.stream else None
-        if not self._parts or self._parts[-1][0] != arrival.stream:
-            self._parts.append((arrival.stream, version, []))
-        self._parts[-1][2].append(arrival.event)
-        self._next_versions[arrival.stream] = None if version is None else version + 1
-        self._bytes += arrival.size
+        version = event.version if self._keep_versions and event.stream else None
+        if not self._parts or self._parts[-1][0] != event.stream:
+            self._parts.append((event.stream, version, []))
+        self._parts[-1][2].append(event.event)
+        self._next_versions[event.stream] = None if version is None else version + 1
+        self._bytes += event.size
         self.count += 1
-        self.position = arrival.position
+        self.position = event.position
 
     @property
     def first_stream(self) -> str:
@@ -138,7 +138,7 @@ def check_batch_size(batch: int) -> None:
 
 def run(
     store: pyesdb.Store,
-    supply: EventSource,
+    reader: EventSource,
     source: str | None,
     batch_events: int,
     on_progress: Callable[[int, int], None] | None,
@@ -149,43 +149,43 @@ def run(
     limits = store.info().config
     events_max = min(batch_events, limits.max_append_events)
     bytes_max = min(BATCH_BYTES, limits.max_append_bytes)
-    writer = BatchWriter(store, supply.names if source is None else (source,), supply.after)
+    writer = BatchWriter(store, reader.names if source is None else (source,), reader.after)
     batch = ImportBatch(events_max, bytes_max, keep_versions=keep_versions)
-    arrivals = supply.events(writer.recorded, writer.source)
+    events = reader.events(writer.recorded, writer.source)
     try:
-        for arrival in _check_and_yield(store, writer.source, supply, arrivals):
-            if not batch.fits(arrival):
+        for event in _verify_resume_point(store, writer.source, reader, events):
+            if not batch.fits(event):
                 writer.store(batch)
                 batch = ImportBatch(events_max, bytes_max, keep_versions=keep_versions)
                 if on_progress is not None:
-                    on_progress(*supply.progress())
-            batch.add(arrival)
+                    on_progress(*reader.progress())
+            batch.add(event)
     except InvalidExport as error:
         if batch.count:
             writer.store(batch)
-        supply.on_stored(writer.recorded)
-        error.after_storing(writer.events, writer.source)
+        reader.on_stored(writer.recorded)
+        error.record_stored_count(writer.events, writer.source)
         raise
     if batch.count:
         writer.store(batch)
-    supply.on_stored(writer.recorded)
+    reader.on_stored(writer.recorded)
     if on_progress is not None:
-        on_progress(*supply.progress())
+        on_progress(*reader.progress())
     return ImportResult(
-        writer.source, writer.events, supply.skipped, writer.duplicates, writer.recorded
+        writer.source, writer.events, reader.skipped, writer.duplicates, writer.recorded
     )
 
 
-def _check_and_yield(
-    store: pyesdb.Store, source: str, supply: EventSource, arrivals: Iterator[SourceEvent]
+def _verify_resume_point(
+    store: pyesdb.Store, source: str, reader: EventSource, events: Iterator[SourceEvent]
 ) -> Iterator[SourceEvent]:
     """Yield the events, after checking that the store has the last skipped event."""
-    first = next(arrivals, None)
-    if supply.last_skipped is not None:
-        _check_last_skipped(store, source, supply.last_skipped)
+    first = next(events, None)
+    if reader.last_skipped is not None:
+        _check_last_skipped(store, source, reader.last_skipped)
     if first is not None:
         yield first
-        yield from arrivals
+        yield from events
 
 
 def _check_last_skipped(store: pyesdb.Store, source: str, skipped: SkippedEvent) -> None:

@@ -194,7 +194,7 @@ def copy_of(event: pyesdb.RecordedEvent) -> pyesdb.NewEvent:
 
 
 @lru_cache(maxsize=65536)
-def target_stream(name: str | None) -> str | None:
+def to_target_stream(name: str | None) -> str | None:
     """Return the stream to append to, or None for `$events`. Raises InvalidStreamName."""
     stream = None if name == EVENTS else name
     pyesdb.Append(stream, ())

@@ -56,7 +56,7 @@ def import_events(
     store = store.plain()
     if isinstance(source, (str, PathLike)) and os.path.isfile(source):
         _check_file(source, encoding, store if source_id is None else None)
-    rewind = _rewind_function(source)
+    rewind = _make_rewinder(source)
     for thorough in (False, True):
         with LineReader(source, encoding) as lines:
             events = _detect_format(lines, allow_partial=allow_partial)
@@ -82,7 +82,7 @@ def import_events(
 _CHANGED = "its first events are different now, or there are fewer"
 
 
-def _rewind_function(source: PathOrFile) -> Callable[[], object] | None:
+def _make_rewinder(source: PathOrFile) -> Callable[[], object] | None:
     """Return a function that rewinds the source, or None if it can be read only once."""
     if isinstance(source, (str, PathLike)):
         return (lambda: None) if os.path.isfile(source) else None

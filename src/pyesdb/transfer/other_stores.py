@@ -16,7 +16,7 @@ from pyesdb.model.kurrent_events import stored_metadata
 from pyesdb.transfer.cells import Cells, NewId, Row, normalise_name
 from pyesdb.transfer.export_format import decode_metadata
 
-_Place = tuple[str, int | None, str | None]
+_OldPosition = tuple[str, int | None, str | None]
 """A position in the old store: the field's name, its value, and its stream unless it is global."""
 
 
@@ -26,7 +26,7 @@ def _build_row(
     type_: str,
     content: tuple[bytes, str | None],
     metadata: JsonDict,
-    place: _Place,
+    position: _OldPosition,
     event_id: UUID | None = None,
     time: datetime | None = None,
 ) -> Row:
@@ -39,12 +39,14 @@ def _build_row(
         id=event_id or cells.new_id(),
         time=time,
     )
-    name, number, scope = place
+    name, number, scope = position
     old_position = None if number is None else (name, number, scope)
     return Row(stream, event, event_id is not None, old_position)
 
 
-def _old_position(cells: Cells, position_field: str, version_field: str, stream: str) -> _Place:
+def _read_old_position(
+    cells: Cells, position_field: str, version_field: str, stream: str
+) -> _OldPosition:
     """Return the event's global position in the old store, or else its stream version."""
     number = cells.number(position_field)
     if number is not None:
@@ -60,7 +62,7 @@ def _read_message_db(cells: Cells) -> Row:
         cells.require_text("type"),
         (cells.json("data") or b"{}", "application/json"),
         cells.mapping("metadata"),
-        _old_position(cells, "global_position", "position", stream),
+        _read_old_position(cells, "global_position", "position", stream),
         event_id=cells.uuid("id"),
         time=cells.moment("time", utc=True),  # the column has no zone, and is UTC by definition
     )
@@ -79,7 +81,7 @@ def _read_marten(cells: Cells) -> Row:
         cells.require_text("type"),
         (cells.json("data") or b"{}", "application/json"),
         metadata,
-        _old_position(cells, "seq_id", "version", stream),
+        _read_old_position(cells, "seq_id", "version", stream),
         event_id=cells.uuid("id"),
         time=cells.moment("timestamp"),
     )
@@ -108,7 +110,7 @@ def _read_axon(cells: Cells) -> Row:
         cells.require_text("payload_type"),
         cells.content("payload"),
         metadata,
-        _old_position(cells, "global_index", "sequence_number", stream),
+        _read_old_position(cells, "global_index", "sequence_number", stream),
         event_id=cells.uuid("event_identifier"),
         time=cells.moment("time_stamp"),
     )
@@ -128,7 +130,7 @@ def _read_eventsourcing(cells: Cells) -> Row:
         cells.require_text("topic"),
         cells.content("state"),
         {"originator_version": version},
-        _old_position(cells, "notification_id", "originator_version", stream),
+        _read_old_position(cells, "notification_id", "originator_version", stream),
     )
 
 
@@ -153,17 +155,17 @@ def _read_kurrent(cells: Cells) -> Row:
     if data_type is None and not is_binary:
         raise pyesdb.InvalidEvent("data is not JSON, and no field marks it as binary (isJson).")
     commit = cells.value("commit_position")
-    place: _Place = ("commit_position", cells.number("commit_position"), None)
+    position: _OldPosition = ("commit_position", cells.number("commit_position"), None)
     if commit is None:
         version_fields = ("event_number", "revision", "stream_position")
-        place = ("event_number", cells.number(*version_fields), stream)
+        position = ("event_number", cells.number(*version_fields), stream)
     return _build_row(
         cells,
         stream,
         type_,
         (data, data_type),
         decode_metadata(metadata if metadata.lstrip()[:1] == b"{" else stored_metadata(metadata)),
-        place,
+        position,
         event_id=cells.uuid("event_id", "id"),
         time=cells.moment("created", "recorded_at", "updated", "timestamp"),
     )
@@ -177,9 +179,9 @@ class ForeignFormat(NamedTuple):
     """Separated by spaces."""
     read: Callable[[Cells], Row]
 
-    def row(self, raw: bytes, new: NewId) -> Row:
+    def row(self, raw: bytes, new_id: NewId) -> Row:
         """Convert a JSON object in this format to an event."""
-        return self.read(Cells(raw, new))
+        return self.read(Cells(raw, new_id))
 
 
 FOREIGN_FORMATS = (

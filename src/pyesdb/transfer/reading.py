@@ -22,7 +22,7 @@ from pyesdb.transfer.export_format import LINE_BYTES_MAX
 from pyesdb.transfer.files import PathOrFile, import_zstd, refuse_database_file
 
 T = TypeVar("T")
-_BLOCK = 1 << 16
+_BLOCK_BYTES = 1 << 16
 _SIGNATURE_BYTES = 16
 """Number of leading bytes that suffice to identify the kind of a file."""
 _ZSTD_WINDOW_LOG = 27
@@ -71,7 +71,7 @@ def _skip_number(_: str) -> None:
     """Numbers are not decoded here."""
 
 
-_OBJECTS = json.JSONDecoder(parse_int=_skip_number, parse_float=_skip_number)
+_OBJECT_DECODER = json.JSONDecoder(parse_int=_skip_number, parse_float=_skip_number)
 
 
 class _Readable(Protocol):
@@ -83,30 +83,30 @@ class _RawReader(io.RawIOBase):
 
     def __init__(self, source: _Readable) -> None:
         self._source: Callable[[int], bytes] = getattr(source, "read1", source.read)
-        self._ended = False
-        self._rest = b""
-        while len(self._rest) < _SIGNATURE_BYTES and (block := self._read(_BLOCK)):
-            self._rest += block  # a pipe may return only a few bytes at first
+        self._at_eof = False
+        self._pending_bytes = b""
+        while len(self._pending_bytes) < _SIGNATURE_BYTES and (block := self._read(_BLOCK_BYTES)):
+            self._pending_bytes += block  # a pipe may return only a few bytes at first
 
     def _read(self, size: int) -> bytes:
         """Read the next bytes. Never read again after EOF, because a terminal would block."""
-        block = b"" if self._ended else self._source(size)
-        self._ended = not block
+        block = b"" if self._at_eof else self._source(size)
+        self._at_eof = not block
         return block
 
     def readable(self) -> bool:
         return True
 
     def readinto(self, buffer: Any) -> int:
-        block = self._rest or self._read(len(buffer))
+        block = self._pending_bytes or self._read(len(buffer))
         size = min(len(block), len(buffer))
         buffer[:size] = block[:size]
-        self._rest = block[size:]
+        self._pending_bytes = block[size:]
         return size
 
 
 def _to_buffered(source: _Readable) -> io.BufferedReader:
-    return io.BufferedReader(_RawReader(source), _BLOCK)
+    return io.BufferedReader(_RawReader(source), _BLOCK_BYTES)
 
 
 class _Utf8Transcoder:
@@ -117,7 +117,7 @@ class _Utf8Transcoder:
         self._decoder = codecs.getincrementaldecoder(encoding)()
 
     def read(self, _: int) -> bytes:
-        while block := self._source.read1(_BLOCK):
+        while block := self._source.read1(_BLOCK_BYTES):
             if text := self._decoder.decode(block):
                 return text.encode()
         return self._decoder.decode(b"", final=True).encode()
@@ -266,12 +266,12 @@ class LineReader(Iterator[bytes]):
 
     def read_block(self, size: int) -> bytes:
         """Read at least `size` bytes, or the rest of the file."""
-        return self._convert_errors(lambda: self._file.read(max(_BLOCK, size)))
+        return self._convert_errors(lambda: self._file.read(max(_BLOCK_BYTES, size)))
 
-    def invalid(self, why: str, number: int = 0) -> InvalidExport:
+    def invalid(self, reason: str, number: int = 0) -> InvalidExport:
         """Return the error for an invalid line, by default the line that was read last."""
         number = number or self.number
-        return InvalidExport(f"{self.name}, line {number}: {why}", file=self.name, line=number)
+        return InvalidExport(f"{self.name}, line {number}: {reason}", file=self.name, line=number)
 
     def not_utf8_error(self, error: UnicodeDecodeError) -> InvalidExport:
         """Build the error for a file that is not UTF-8."""
@@ -281,9 +281,9 @@ class LineReader(Iterator[bytes]):
             "(Windows in Western Europe: cp1252)"
         )
 
-    def truncated_error(self, why: str) -> TruncatedExport:
+    def truncated_error(self, reason: str) -> TruncatedExport:
         """Build the error for a truncated file."""
-        text = f"{self.name} was cut off at line {self.number}: {why}"
+        text = f"{self.name} was cut off at line {self.number}: {reason}"
         return TruncatedExport(text, file=self.name, line=self.number)
 
     def __enter__(self) -> Self:
@@ -301,7 +301,7 @@ class _JsonScanner:
         self._lines = lines
         self._decoder = codecs.getincrementaldecoder("utf-8")()
         self._offset = self._uncounted_lines = 0
-        self._ended = False
+        self._at_eof = False
         self._text = ""
         if first:
             self._append_block(first)
@@ -313,7 +313,7 @@ class _JsonScanner:
             text = self._decoder.decode(block, final=not block)
         except UnicodeDecodeError as error:
             raise self._lines.not_utf8_error(error) from None
-        self._text, self._offset, self._ended = self._text[self._offset :] + text, 0, not block
+        self._text, self._offset, self._at_eof = self._text[self._offset :] + text, 0, not block
 
     def next(self) -> str:
         """Peek at the next non-whitespace character ("" at EOF). `lines.number` is its line."""
@@ -324,7 +324,7 @@ class _JsonScanner:
             end = match.end() if match else self._offset
             self._lines.number += self._text.count("\n", self._offset, end)
             self._offset = end
-            if end < len(self._text) or self._ended:
+            if end < len(self._text) or self._at_eof:
                 return self._text[end : end + 1]
             self._append_block(self._lines.read_block(0))
 
@@ -346,7 +346,7 @@ class _JsonScanner:
     def _find_object_end(self) -> int:
         """Return the offset at which the current object ends, or 0 if more text is needed."""
         try:
-            return _OBJECTS.raw_decode(self._text, self._offset)[1]
+            return _OBJECT_DECODER.raw_decode(self._text, self._offset)[1]
         except RecursionError:
             raise self._lines.invalid("an event is nested too deeply") from None
         except json.JSONDecodeError as error:
@@ -356,7 +356,7 @@ class _JsonScanner:
                 raise self._lines.invalid(
                     f"this is not JSON: {error.msg}{PG_COPY_HINT if is_pg_copy else ''}", number
                 ) from None
-        if self._ended:
+        if self._at_eof:
             raise self._lines.truncated_error("its last event is incomplete")
         if len(self._text) - self._offset > LINE_BYTES_MAX:
             raise self._lines.invalid(f"an event is longer than {LINE_BYTES_MAX:,} bytes")
@@ -367,6 +367,6 @@ class _JsonScanner:
         if error.msg.startswith("Unterminated"):
             return True
         rest = self._text[error.pos :]
-        if self._ended:
+        if self._at_eof:
             return any(word.startswith(rest.strip()) for word in ("true", "false", "null"))
         return len(rest) < _TOKEN_LENGTH_MAX

@@ -24,8 +24,8 @@ from pyesdb.transfer.csv_and_json import (
     Item,
     chain_digest,
     derive_event_id,
+    list_variants,
     normalise_json,
-    whitespace_variants,
 )
 from pyesdb.transfer.engine import has_lost_events
 from pyesdb.transfer.errors import SourceConflict
@@ -105,7 +105,7 @@ class DeduplicatedFile:
 
     def __init__(self, store: pyesdb.Store, records: HeaderlessFile, *, thorough: bool) -> None:
         self._store = store
-        self._records = records
+        self._file = records
         self._thorough = thorough
         self.names = records.names
         self.progress = records.progress
@@ -115,44 +115,44 @@ class DeduplicatedFile:
         self._last: Item | None = None
         """The last event that was skipped or returned."""
 
-    def events(self, past: int, source: str) -> Iterator[SourceEvent]:
+    def events(self, resume_at: int, source: str) -> Iterator[SourceEvent]:
         """Yield the events after a position, once all earlier events are proven to be stored.
 
         Raises SourceConflict, SealMismatch.
         """
         self._seal_name = f"import-seal:{blake2b(source.encode(), digest_size=16).hexdigest()}"
         self._seal = self._store.tracked(self._seal_name) or 0
-        names = self.names[1:] if source in self.names else [source] * len(whitespace_variants(b""))
-        look_up = _StoredEventCheck(self._store, source, names, strict=self._thorough)
+        names = self.names[1:] if source in self.names else [source] * len(list_variants(b""))
+        lookup = _StoredEventCheck(self._store, source, names, strict=self._thorough)
         self._legacy_names = names[:1] if source in self.names else []
-        sealed = 0 if self._thorough else min(self._seal >> _DIGEST_BITS, past)
-        for item in self._records.items():
+        sealed = 0 if self._thorough else min(self._seal >> _DIGEST_BITS, resume_at)
+        for item in self._file.items():
             if self._last is not None:
                 self._tail_name = self._tail.add(item.raw) or self._tail_name
-            if item.position > past:
-                if past:
-                    self._verify_seal(sealed, look_up)
-                    past = 0
-                row = self._records.row(item, source)
+            if item.position > resume_at:
+                if resume_at:
+                    self._verify_seal(sealed, lookup)
+                    resume_at = 0
+                row = self._file.row(item, source)
                 self._last = item
                 yield SourceEvent(item.position, row.stream, row.event, 2 * len(item.raw))
                 continue
             if item.position > sealed:
                 self._verify_seal(sealed)
-                look_up.add(item, self._records.row(item, source))
+                lookup.add(item, self._file.row(item, source))
             elif item.position == sealed and _seal(item) != self._seal:
                 raise SealMismatch
             self._last = item
             self.skipped += 1
-        if past:
-            self._verify_seal(sealed, look_up)
+        if resume_at:
+            self._verify_seal(sealed, lookup)
 
-    def _verify_seal(self, sealed: int, look_up: "_StoredEventCheck | None" = None) -> None:
+    def _verify_seal(self, sealed: int, lookup: "_StoredEventCheck | None" = None) -> None:
         """Check that the file had the sealed event, and that the store has all later ones."""
         if sealed and (self._last is None or self._last.position < sealed):
             raise SealMismatch  # the file has fewer events than were stored
-        if look_up is not None:
-            look_up.finish()
+        if lookup is not None:
+            lookup.finish()
 
     def on_stored(self, position: int) -> None:
         """Record the proof that all events up to `position` are stored.
@@ -205,15 +205,15 @@ class _StoredEventCheck:
         self._pending: dict[str, list[_FileEvent]] = {}
         self._events = self._bytes = 0
         self._last = 0
-        self._versions: dict[str, int] = {}
+        self._search_versions: dict[str, int] = {}
         """The version at which the search in a stream continues."""
         self._has_match = False
-        self._lost: _FileEvent | None = None
+        self._first_lost_event: _FileEvent | None = None
 
     def add(self, item: Item, row: Row) -> None:
         """Look up this event, now or together with later ones."""
-        sought = _FileEvent(item.position, item.raw, row)
-        self._pending.setdefault(row.stream or export_format.EVENTS, []).append(sought)
+        record = _FileEvent(item.position, item.raw, row)
+        self._pending.setdefault(row.stream or export_format.EVENTS, []).append(record)
         self._events += 1
         self._bytes += len(item.raw)
         self._last = item.position
@@ -223,9 +223,9 @@ class _StoredEventCheck:
     def finish(self) -> None:
         """Raise SourceConflict unless all added events are stored."""
         self._look_up()
-        if self._lost is not None and not self._has_match:
+        if self._first_lost_event is not None and not self._has_match:
             raise self._conflict_error(
-                self._lost, "cannot be found, and its stream was truncated since"
+                self._first_lost_event, "cannot be found, and its stream was truncated since"
             )
 
     def _look_up(self) -> None:
@@ -235,15 +235,17 @@ class _StoredEventCheck:
             raise self._conflict_error(min(missing), "was never stored")
         self._pending.clear()
         self._events = self._bytes = 0
-        if len(self._versions) > _CURSORS_MAX:
-            self._versions.clear()
+        if len(self._search_versions) > _CURSORS_MAX:
+            self._search_versions.clear()
 
     def _find_first_missing(self, name: str, records: list[_FileEvent]) -> _FileEvent | None:
         missing: dict[UUID, list[_FileEvent]] = {}
         for record in records:
             missing.setdefault(record.row.event.id, []).append(record)
-        aliases = {} if all(record.row.own_id for record in records) else self._other_ids(records)
-        start = self._versions.get(name, 0)
+        aliases = (
+            {} if all(record.row.own_id for record in records) else self._map_id_aliases(records)
+        )
+        start = self._search_versions.get(name, 0)
         with self._store.read(name, from_version=start, missing_ok=True) as events:
             for event in events:
                 id_ = aliases.get(event.id, event.id)
@@ -261,38 +263,38 @@ class _StoredEventCheck:
                 if not missing[id_]:
                     del missing[id_]
                 self._has_match = True
-                self._versions[name] = event.version + 1
+                self._search_versions[name] = event.version + 1
                 if not missing:
                     return None
         first = min(records[0] for records in missing.values())
         if self._strict or not has_lost_events(self._store, name):
             return first
-        self._lost = self._lost or first
+        self._first_lost_event = self._first_lost_event or first
         return None
 
-    def _other_ids(self, records: list[_FileEvent]) -> dict[UUID, UUID]:
+    def _map_id_aliases(self, records: list[_FileEvent]) -> dict[UUID, UUID]:
         """Map the ids derived from each event's whitespace variants to its current id."""
         return {
             derive_event_id(name, record.position, raw): record.row.event.id
             for record in records
             if not record.row.own_id
-            for name, raw in zip(self._names, whitespace_variants(record.raw), strict=True)
+            for name, raw in zip(self._names, list_variants(record.raw), strict=True)
         }
 
-    def _conflict_error(self, sought: _FileEvent, problem: str) -> SourceConflict:
+    def _conflict_error(self, record: _FileEvent, problem: str) -> SourceConflict:
         return conflict(
             self._source,
             self._last,
-            f"event {sought.position} of the file ({sought.row.event.type!r} of "
-            f"{sought.row.stream or export_format.EVENTS!r}) {problem}",
+            f"event {record.position} of the file ({record.row.event.type!r} of "
+            f"{record.row.stream or export_format.EVENTS!r}) {problem}",
         )
 
 
-def _is_same(sought: _FileEvent, event: pyesdb.RecordedEvent) -> bool:
+def _is_same(record: _FileEvent, event: pyesdb.RecordedEvent) -> bool:
     """True if the stored event equals the event in the file."""
-    expected = sought.row.event
+    expected = record.row.event
     has_same_content = (
-        _core_metadata(expected.metadata) == _core_metadata(event.metadata)
+        _strip_metadata(expected.metadata) == _strip_metadata(event.metadata)
         and (
             expected.data == event.data
             or normalise_json(expected.data) == normalise_json(event.data)
@@ -306,7 +308,7 @@ def _is_same(sought: _FileEvent, event: pyesdb.RecordedEvent) -> bool:
     )
 
 
-def _core_metadata(metadata: Mapping[str, object]) -> Mapping[str, object]:
+def _strip_metadata(metadata: Mapping[str, object]) -> Mapping[str, object]:
     """Return the metadata without the CloudEvent attributes that version 0.1.0 did not record."""
     cloudevent = metadata.get("cloudevent")
     if not is_object(cloudevent):
@@ -317,12 +319,12 @@ def _core_metadata(metadata: Mapping[str, object]) -> Mapping[str, object]:
     return {**metadata, "cloudevent": attributes}
 
 
-def conflict(source: str, position: int, why: str) -> SourceConflict:
+def conflict(source: str, position: int, reason: str) -> SourceConflict:
     """Build the error for a source name that was used for other events."""
     return SourceConflict(
-        f"Source {source!r} was imported before, up to {position} or further, but {why}: this is "
-        "another file, or events in it were changed. Nothing from this file was stored. To store "
-        "all of its events, give this import its own source name.",
+        f"Source {source!r} was imported before, up to {position} or further, but {reason}: this "
+        "is another file, or events in it were changed. Nothing from this file was stored. To "
+        "store all of its events, give this import its own source name.",
         source=source,
         position=position,
     )

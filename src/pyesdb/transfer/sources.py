@@ -13,7 +13,7 @@ from pyesdb.transfer import export_format
 from pyesdb.transfer.errors import InvalidExport, TruncatedExport
 from pyesdb.transfer.reading import LineReader
 
-_TOO_OLD = "it was written by a newer version of pyesdb: upgrade pyesdb"
+_NEWER_EXPORT = "it was written by a newer version of pyesdb: upgrade pyesdb"
 _CACHED_STREAMS_MAX = 65_536
 
 
@@ -49,7 +49,7 @@ class EventSource(Protocol):
     last_skipped: SkippedEvent | None
     skipped: int
 
-    def events(self, past: int, source: str) -> Iterator[SourceEvent]:
+    def events(self, resume_at: int, source: str) -> Iterator[SourceEvent]:
         """Yield the events after a position."""
         ...
 
@@ -76,7 +76,7 @@ class ExportFile:
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             raise self._to_file_error(error) from None
         if self.header.pyesdb_export != export_format.VERSION:
-            raise lines.invalid(_TOO_OLD)
+            raise lines.invalid(_NEWER_EXPORT)
         self.names = (self.header.source,)
         self.after = self.header.after
 
@@ -93,15 +93,15 @@ class ExportFile:
             for _ in self._read_lines():
                 pass
 
-    def events(self, past: int, source: str) -> Iterator[SourceEvent]:
+    def events(self, resume_at: int, source: str) -> Iterator[SourceEvent]:
         """Yield the events after a position, and then check the trailer."""
         try:
-            yield from self._events(past)
+            yield from self._events(resume_at)
         except TruncatedExport:
             if not self._allow_partial:
                 raise
 
-    def _events(self, past: int) -> Iterator[SourceEvent]:
+    def _events(self, resume_at: int) -> Iterator[SourceEvent]:
         last = self.after
         for raw in self._read_lines():
             line = self._decode_line(raw)
@@ -109,8 +109,8 @@ class ExportFile:
             if line.id is None:
                 raise self.lines.invalid("every event of an export must have an id")
             try:
-                stream = export_format.target_stream(line.stream)
-                if last <= past:
+                stream = export_format.to_target_stream(line.stream)
+                if last <= resume_at:
                     self.skipped += 1
                     self.last_skipped = SkippedEvent(last, stream or export_format.EVENTS, line.id)
                     continue
@@ -187,23 +187,23 @@ class StoreEvents:
         self.last_skipped: SkippedEvent | None = None
         self.skipped = 0
 
-    def events(self, past: int, source: str) -> Iterator[SourceEvent]:
+    def events(self, resume_at: int, source: str) -> Iterator[SourceEvent]:
         """Yield the events after a position, up to the current head."""
-        if past:
-            self._find_last_stored(past)
+        if resume_at:
+            self._find_last_stored(resume_at)
         events = self._store.read_all(
-            after=max(past, self.after), before=self._before, select=self._select
+            after=max(resume_at, self.after), before=self._before, select=self._select
         )
         self._head = events.head
         for event in filter_visible(self._store, events):
             self._last_position = event.position
             copy = export_format.copy_of(event)
-            stream = export_format.target_stream(event.stream)
+            stream = export_format.to_target_stream(event.stream)
             yield SourceEvent(event.position, stream, copy, _estimate_size(event), event.version)
 
-    def _find_last_stored(self, past: int) -> None:
+    def _find_last_stored(self, resume_at: int) -> None:
         """Find the last event that an earlier run stored. An event visible now was visible then."""
-        events = self._store.read_all(before=past + 1, select=self._select, backwards=True)
+        events = self._store.read_all(before=resume_at + 1, select=self._select, backwards=True)
         with events:
             last = next(filter_visible(self._store, events), None)
         if last is not None:

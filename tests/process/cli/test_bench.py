@@ -77,7 +77,7 @@ def turns(*_):
     while True:
         pass
 
-bench._take_turns = turns
+bench._run_interleaved = turns
 main(["bench", "--data", sys.argv[1], "--seconds", "0.005"])
 """
 

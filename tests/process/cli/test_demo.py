@@ -195,7 +195,7 @@ def test_a_missing_event_is_reported_as_a_mismatch(
     sample: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The loaders are not started again after the kill."""
-    monkeypatch.setattr(loaders, "to_the_end", lambda *_: 0)
+    monkeypatch.setattr(loaders, "load_to_the_end", lambda *_: 0)
     monkeypatch.setattr(story, "STEPS", story.STEPS[:3])
     found = steps(tmp_path / "data", sample, code=1)
     assert [step["ok"] for step in found] == [True, False, False, False]

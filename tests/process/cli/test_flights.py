@@ -46,7 +46,7 @@ def story(path: Path) -> list[tuple[str, str, str]]:
     (planned,) = flights.read(path).values()
     events = [
         (one.stream, flights.to_event(planned[one.row], one))
-        for one in flights.sorted_occurrences(planned)
+        for one in flights.list_occurrences(planned)
     ]
     return [(stream, e.type, f"{e.time:%d %H:%M}") for stream, e in events]
 
@@ -85,7 +85,7 @@ def test_flights_that_did_not_arrive_are_cancelled_or_diverted(tmp_path: Path) -
 def test_the_events_have_the_tags_and_data_of_their_flight(tmp_path: Path) -> None:
     planned = flights.read(write(tmp_path / "f.csv", TO_HOUSTON))["UA"]
     scheduled, departed, arrived = (
-        flights.to_event(planned[0], o) for o in flights.sorted_occurrences(planned)
+        flights.to_event(planned[0], o) for o in flights.list_occurrences(planned)
     )
     assert scheduled.tags == ("origin:EWR", "destination:IAH", "carrier:UA")
     assert b'"departs":"2013-01-01T10:15Z"' in scheduled.data
@@ -102,7 +102,7 @@ def test_batches_are_ordered_by_day_and_each_stream_by_time(
     january: dict[str, list[flights.Flight]],
 ) -> None:
     for carrier in ("OO", "HA", "US"):
-        whole = flights.sorted_occurrences(january[carrier])
+        whole = flights.list_occurrences(january[carrier])
         wanted: dict[str, list[tuple[str, int]]] = {}
         for one in whole:
             wanted.setdefault(one.stream, []).append((flights.KINDS[one.kind], one.minute))
@@ -134,7 +134,7 @@ def test_airlines_are_divided_evenly_among_the_loaders(
 
 def test_batches_resume_after_any_position(january: dict[str, list[flights.Flight]]) -> None:
     hawaiian = january["HA"]
-    whole = flights.sorted_occurrences(hawaiian)
+    whole = flights.list_occurrences(hawaiian)
     for after in range(len(whole) + 1):
         rest = list(loader.iter_batches(hawaiian, after))
         assert sum(batch.size for batch in rest) == len(whole) - after
@@ -146,10 +146,10 @@ def test_the_loader_and_the_independent_count_agree_on_january(
 ) -> None:
     expected = independent_count.count_file(source.JANUARY)
     assert (expected.flights, expected.events) == (27_004, 80_491)
-    assert sorted(january) == sorted(expected.types) == sorted(source.airline_names())
+    assert sorted(january) == sorted(expected.types) == sorted(source.read_airline_names())
     assert len(january) == 16
     for carrier, planned in january.items():
-        found = Counter(flights.KINDS[one.kind] for one in flights.sorted_occurrences(planned))
+        found = Counter(flights.KINDS[one.kind] for one in flights.list_occurrences(planned))
         assert found == expected.types[carrier]
 
 

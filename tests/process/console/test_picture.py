@@ -34,7 +34,7 @@ def consume(store: pyesdb.Store, report: live.Report, consumers: live.ReportCons
 @pytest.mark.timeout(600)
 def test_the_picture_shows_the_demo(clock: Clock, tmp_path: Path) -> None:
     clock.move(seconds=(START - clock.now).total_seconds())
-    planned, names = flights.read(source.january().path), source.airline_names()
+    planned, names = flights.read(source.january().path), source.read_airline_names()
     with pyesdb.open(tmp_path / "flights") as db:
         for carrier in planned:
             db.create_store(source.store_id(carrier), description=names[carrier])

@@ -45,7 +45,7 @@ def test_the_order_of_cases_alternates_and_the_ratio_is_the_median_of_the_rounds
 
     monkeypatch.setattr(bench, "measure_rate", rate)
     steps = [Step(SYNC, "", lambda _: 1), Step("a", "", lambda _: 1)]
-    sync, case = bench._take_turns(steps, tmp_path, 1, None)
+    sync, case = bench._run_interleaved(steps, tmp_path, 1, None)
     assert turns == [SYNC, "a", "a", SYNC] * 3
     assert (sync.median, sync.samples, sync.ratio) == (2, [2, 10, 3, 2, 2], None)
     assert (case.median, case.ratio, case.cpu_busy) == (2, 1, 0.5)

@@ -116,4 +116,4 @@ def test_the_demo_reports_a_failed_projection(monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr(DelayProjector, "_project", full)
     updater = DelayProjector(run)
     updater.run_until_stopped()
-    assert run.delays_failed == "OperationalError: database or disk is full"
+    assert run.projection_error == "OperationalError: database or disk is full"

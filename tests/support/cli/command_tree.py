@@ -7,9 +7,9 @@ from collections.abc import Iterator
 import click
 
 from pyesdb.cli import main
-from pyesdb.cli.commands.schema import json_output_types
+from pyesdb.cli.commands.schema import find_json_output_types
 
-ANSWERS = json_output_types(main)
+ANSWERS = find_json_output_types(main)
 
 
 def commands(group: click.Group, path: tuple[str, ...] = ()) -> Iterator[tuple[str, click.Command]]:

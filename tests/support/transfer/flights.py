@@ -20,7 +20,7 @@ Told = tuple[str, str, int]
 
 
 def _timed(code: str, rows: list[flights.Flight]) -> Iterator[tuple[str, flights.Occurrence]]:
-    return ((code, one) for one in flights.sorted_occurrences(rows))
+    return ((code, one) for one in flights.list_occurrences(rows))
 
 
 def _place(item: tuple[str, flights.Occurrence]) -> tuple[int, str]:

@@ -79,7 +79,7 @@ def test_a_store_that_is_written_during_the_cleanup_is_not_removed(
     aged: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A write between the look and the freeze: the second look sees it."""
-    looked = module.last_write_time
+    looked = module.read_write_time
 
     def late(db: Any, info: Any) -> Any:
         found = looked(db, info)
@@ -88,7 +88,7 @@ def test_a_store_that_is_written_during_the_cleanup_is_not_removed(
         return found
 
     writes: list[Any] = []
-    monkeypatch.setattr(module, "last_write_time", late)
+    monkeypatch.setattr(module, "read_write_time", late)
     rows = clean_up(aged, CleanUp(action="remove", idle_for=30 * DAY), now=aged.now)
     assert ids(rows) == ["empty"]
     assert len(writes) == 1
@@ -137,7 +137,7 @@ def test_a_frozen_store_that_was_thawed_and_written_to_stays(
     aged: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Somebody thaws it after the first look, writes, and goes on."""
-    looked, writes = module.last_write_time, []
+    looked, writes = module.read_write_time, []
 
     def late(db: Any, info: Any) -> Any:
         found = looked(db, info)
@@ -147,7 +147,7 @@ def test_a_frozen_store_that_was_thawed_and_written_to_stays(
         return found
 
     aged.freeze_store("old")
-    monkeypatch.setattr(module, "last_write_time", late)
+    monkeypatch.setattr(module, "read_write_time", late)
     rows = clean_up(aged, CleanUp(action="remove", idle_for=30 * DAY), now=aged.now)
     assert ids(rows) == ["empty"]
     assert aged.get_store_status("old") == "running"
@@ -170,13 +170,13 @@ def test_now_must_have_a_time_zone(aged: Any) -> None:
 def test_a_store_that_is_not_removed_keeps_its_latest_status(
     aged: Any, monkeypatch: pytest.MonkeyPatch, listed: str, status: str, fails: bool
 ) -> None:
-    written_at = module.last_write_time
+    written_at = module.read_write_time
 
     def fail(*_: object) -> None:
         raise pyesdb.Unavailable
 
     def change_after_the_check(db: Any, info: Any) -> Any:
-        monkeypatch.setattr(module, "last_write_time", fail if fails else written_at)
+        monkeypatch.setattr(module, "read_write_time", fail if fails else written_at)
         written = written_at(db, info)
         db.thaw_store("old")
         db.store("old").append("s", NewEvent("Late"))
@@ -186,6 +186,6 @@ def test_a_store_that_is_not_removed_keeps_its_latest_status(
 
     if listed == "frozen":
         aged.freeze_store("old")
-    monkeypatch.setattr(module, "last_write_time", change_after_the_check)
+    monkeypatch.setattr(module, "read_write_time", change_after_the_check)
     clean_up(aged, CleanUp(action="remove", idle_for=30 * DAY, prefix="old"), now=aged.now)
     assert aged.get_store_status("old") == status

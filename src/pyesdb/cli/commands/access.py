@@ -79,7 +79,7 @@ def add(
 def list_() -> None:
     """List the tokens, without their secrets. Warn of those that expire soon, or have expired."""
     from pyesdb import operations
-    from pyesdb.operations.access import expiry_warnings
+    from pyesdb.operations.access import describe_expiries
 
     with database(read_only=True) as db:
         tokens = operations.tokens(db)
@@ -88,7 +88,7 @@ def list_() -> None:
         for t in tokens
     )
     show.print_list(map(Token.of, tokens), ("name", "stores", "may", "created", "expires"), rows)
-    warn(*expiry_warnings(tokens))
+    warn(*describe_expiries(tokens))
 
 
 @access.command(cls=show.JsonCommand, prints=TokenSecret)

@@ -60,7 +60,7 @@ class Expected(ParamType):
         )
 
 
-def _read_stdin_events(event_of: Callable[[bytes, str], pyesdb.NewEvent]) -> list[pyesdb.NewEvent]:
+def _read_stdin_events(decode: Callable[[bytes, str], pyesdb.NewEvent]) -> list[pyesdb.NewEvent]:
     """Decode one event from each line that is not blank. An error names the line."""
     from pyesdb.transfer.reading import LineReader
 
@@ -69,31 +69,31 @@ def _read_stdin_events(event_of: Callable[[bytes, str], pyesdb.NewEvent]) -> lis
         for line in lines:
             if line.isspace():
                 continue
-            what = f"Line {lines.number} of stdin"
+            origin = f"Line {lines.number} of stdin"
             try:
-                events.append(event_of(line, what))
+                events.append(decode(line, origin))
             except pyesdb.RequestError as error:
-                raise click.UsageError(f"{what}: {error}") from None
+                raise click.UsageError(f"{origin}: {error}") from None
     return events
 
 
-def _decode_event(line: bytes, what: str, shared: dict[str, Any]) -> pyesdb.NewEvent:
+def _decode_event(line: bytes, origin: str, shared: dict[str, Any]) -> pyesdb.NewEvent:
     """Decode an event in the format that `pyesdb read --json` prints."""
     from pyesdb.transfer.cells import parse_time
 
-    fields = parse_object(line, what)
+    fields = parse_object(line, origin)
     if unknown := fields.keys() - EVENT_FIELDS - STORED_FIELDS:
-        raise click.UsageError(f"{what} has the unknown field {min(unknown)!r}.")
+        raise click.UsageError(f"{origin} has the unknown field {min(unknown)!r}.")
     if "type" not in fields:
-        raise click.UsageError(f'{what} has no type: {{"type": ..., "data": ...}}')
+        raise click.UsageError(f'{origin} has no type: {{"type": ..., "data": ...}}')
     for name, kind, word in (("tags", list, "array"), ("metadata", dict, "object")):
         if fields.get(name) is None:
             fields[name] = kind()
         if not isinstance(fields[name], kind):
-            raise click.UsageError(f"{what}: {name} must be a JSON {word}")
+            raise click.UsageError(f"{origin}: {name} must be a JSON {word}")
     tags: list[str] = fields["tags"]
-    raw = split_object(line, what)
-    metadata = split_object(bytes(raw["metadata"]), what) if fields["metadata"] else {}
+    raw = split_object(line, origin)
+    metadata = split_object(bytes(raw["metadata"]), origin) if fields["metadata"] else {}
     try:
         encoded = fields.get("data_base64")
         data = raw.get("data") if encoded is None else base64.b64decode(encoded, validate=True)
@@ -105,7 +105,7 @@ def _decode_event(line: bytes, what: str, shared: dict[str, Any]) -> pyesdb.NewE
         raw_time = fields.get("time")
         time = shared["time"] if raw_time is None else parse_time(raw_time, "time")
     except (ValueError, TypeError, AttributeError) as error:
-        raise click.UsageError(f"{what}: {error}") from None
+        raise click.UsageError(f"{origin}: {error}") from None
     return pyesdb.NewEvent(
         fields["type"],
         data,
@@ -124,14 +124,14 @@ def _parse_events(
     if event_type == STDIN:
         if data is not None or event_id is not None:
             raise click.UsageError("With TYPE -, each line of stdin has the type, data and id.")
-        return _read_stdin_events(lambda line, what: _decode_event(line, what, shared))
+        return _read_stdin_events(lambda line, origin: _decode_event(line, origin, shared))
     if data == STDIN:
         if event_id is not None:
             raise click.UsageError(
                 "--id applies to one event, but stdin has several. Put an id in each line."
             )
         return _read_stdin_events(
-            lambda line, what: pyesdb.NewEvent(event_type, json_text(line, what), **shared)
+            lambda line, origin: pyesdb.NewEvent(event_type, json_text(line, origin), **shared)
         )
     value = None if data is None else json_text(data, "DATA")
     return [pyesdb.NewEvent(event_type, value, id=event_id, **shared)]

@@ -105,7 +105,7 @@ def dev(nodes: int | None) -> int:
             )
         show.print_result(f"the cluster is at {local.url}", LocalNode(url=local.url))
         for node in local.iter_exits():
-            warn(_exit_message(node))
+            warn(_describe_exit(node))
     except KeyboardInterrupt:
         return exits.OK  # Ctrl-C is the normal way to stop
     finally:
@@ -113,7 +113,7 @@ def dev(nodes: int | None) -> int:
     return exits.FAILED
 
 
-def _exit_message(node: "NodeProcess") -> str:
+def _describe_exit(node: "NodeProcess") -> str:
     from pyesdb.cluster.dev import find_removed
 
     with suppress(Corrupt):  # the node's own log reports a damaged file

@@ -90,7 +90,7 @@ def init(
         show.line(document)
         return
     print_folders(folder, document.nodes)
-    show.say("", *_list_next_steps(result.nodes), *_connection_lines(document))
+    show.say("", *_list_next_steps(result.nodes), *_explain_connecting(document))
 
 
 def check_folder(folder: str) -> Path:
@@ -136,7 +136,7 @@ def _list_next_steps(nodes: "list[NodeFolder]") -> list[str]:
     return steps or ["All folders are up to date."]
 
 
-def _connection_lines(cluster: InitializedCluster) -> list[str]:
+def _explain_connecting(cluster: InitializedCluster) -> list[str]:
     return [
         "To connect as an administrator:",
         f"  {format_export('PYESDB_URL', cluster.url)}",

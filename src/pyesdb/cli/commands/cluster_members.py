@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 POLL_S = 1.0
 
-_Pending = Callable[[ClusterState, MemberList, MemberList, Collection[str]], list[str]]
+_CheckProgress = Callable[[ClusterState, MemberList, MemberList, Collection[str]], list[str]]
 
 
 def _folder_option(text: str) -> Callable[[Callable[..., None]], Callable[..., None]]:
@@ -61,7 +61,7 @@ def add(nodes: tuple[str, ...], folder: str | None, valid_for: float, wait: bool
     """
     from pyesdb.cluster.members import parse_nodes
     from pyesdb.operations import cluster
-    from pyesdb.operations.member_progress import addition_blockers
+    from pyesdb.operations.member_progress import check_addition
 
     new = parse_nodes(",".join(nodes))
     names = [node.name for node in new]
@@ -69,8 +69,8 @@ def add(nodes: tuple[str, ...], folder: str | None, valid_for: float, wait: bool
     lifetime = timedelta(seconds=valid_for)
     with database() as db:
         members = _fetch_members(db)
-        staying = [node for node in _parse_members(members) if node.name not in names]
-        _plan_folder(path, members.cluster, [*staying, *new], names, lifetime)
+        others = [node for node in _parse_members(members) if node.name not in names]
+        _plan_folder(path, members.cluster, [*others, *new], names, lifetime)
         members = cluster.add_nodes(db, ",".join(map(str, new)))
     change = _plan_folder(path, members.cluster, _parse_members(members), names, lifetime)
     _write_folder(change)
@@ -84,11 +84,11 @@ def add(nodes: tuple[str, ...], folder: str | None, valid_for: float, wait: bool
         updated=change.updated if change else [],
     )
     if not current().json:
-        _print_addition(document, folder, will_wait=wait, has_single_node=len(staying) == 1)
-    if len(staying) == 1:
-        _warn_of_single_node(staying[0].name, document.nodes, folder)
+        _print_addition(document, folder, will_wait=wait, has_single_node=len(others) == 1)
+    if len(others) == 1:
+        _warn_of_single_node(others[0].name, document.nodes, folder)
     if wait:
-        _wait_for(addition_blockers, members, names)
+        _wait_for(check_addition, members, names)
         document.joining = []
         show.say(*(f"node {name} is a member, and has its stores" for name in names))
     if current().json:
@@ -200,7 +200,7 @@ def remove(nodes: tuple[str, ...], folder: str | None, yes: bool) -> None:
     """
     from pyesdb.cluster.members import check_node_name
     from pyesdb.operations import cluster
-    from pyesdb.operations.member_progress import removal_blockers
+    from pyesdb.operations.member_progress import check_removal
 
     names = sorted({check_node_name(name) for word in nodes for name in word.split(",")})
     path = None if folder is None else cluster_init.check_folder(folder)
@@ -208,9 +208,9 @@ def remove(nodes: tuple[str, ...], folder: str | None, yes: bool) -> None:
         members = _fetch_members(db)
         _plan_folder(path, members.cluster, _parse_members(members))
         if active := sorted(members.names("active").intersection(names)):
-            show.confirm(f"Remove {_name_nodes(active)} from cluster {members.cluster}?", yes=yes)
+            show.confirm(f"Remove {_format_nodes(active)} from cluster {members.cluster}?", yes=yes)
         members = cluster.remove_nodes(db, *names)
-    members = _wait_for(removal_blockers, members, names)
+    members = _wait_for(check_removal, members, names)
     change = _plan_folder(path, members.cluster, _parse_members(members))
     _write_folder(change)
     _warn_of_even_size(members)
@@ -259,19 +259,19 @@ def _fetch_members(db: pyesdb.Database) -> MemberList:
         ) from None
 
 
-def _wait_for(pending: _Pending, requested: MemberList, names: Collection[str]) -> MemberList:
+def _wait_for(check: _CheckProgress, requested: MemberList, names: Collection[str]) -> MemberList:
     """Print what blocks a change until it completes, and then return the members."""
-    shown: list[str] = []
+    printed_reasons: list[str] = []
     for answer in _poll(requested, names):
         if isinstance(answer, pyesdb.PyesdbError):
             reasons = [f"no answer, so the command connects again ({answer})"]
-        elif not (reasons := pending(*answer, requested, names)):
+        elif not (reasons := check(*answer, requested, names)):
             return answer[1]
         if not current().json:
             for reason in reasons:
-                if reason not in shown:
+                if reason not in printed_reasons:
                     click.echo(text.printable(f"waiting: {reason}"), err=True)
-        shown = reasons
+        printed_reasons = reasons
         sleep(POLL_S)
     raise AssertionError("The polling never ends.")
 
@@ -349,5 +349,5 @@ def _write_folder(change: "PlannedChange | None") -> None:
 # -- text
 
 
-def _name_nodes(names: Sequence[str]) -> str:
+def _format_nodes(names: Sequence[str]) -> str:
     return f"node{'s' * (len(names) > 1)} {' and '.join(names)}"

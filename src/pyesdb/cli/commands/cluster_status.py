@@ -7,7 +7,7 @@ import click
 import pyesdb
 from pyesdb.cli import exits
 from pyesdb.cli.failures import FailureReporter
-from pyesdb.cli.options.completion import store_ids
+from pyesdb.cli.options.completion import complete_ids
 from pyesdb.cli.options.settings import current, database, database_options
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import (
@@ -37,7 +37,7 @@ _store_option = click.option(
     "pattern",
     metavar="PATTERN",
     help="Only these stores, such as 'tenant-*'.",
-    shell_complete=store_ids,
+    shell_complete=complete_ids,
 )
 
 
@@ -109,7 +109,13 @@ def _print_status(report: ClusterStatus, limit: int) -> None:
     show.print_table(
         ("store", "leader", "entries", "log KiB", *[f"on {name}" for name in names]),
         (
-            (store.store, _leader(store), store.last, store.log_bytes >> 10, *_cells(store, names))
+            (
+                store.store,
+                _format_leader(store),
+                store.last,
+                store.log_bytes >> 10,
+                *_to_cells(store, names),
+            )
             for store in stores[:limit]
         ),
     )
@@ -121,7 +127,7 @@ def _print_status(report: ClusterStatus, limit: int) -> None:
             f"{f'{broken:,} of them' if broken else 'none'} with a problem: --store PATTERN"
         )
     click.echo()
-    show.say(*_upgrade_notes(report), *_replica_notes(report), *_problem_lines(report, limit))
+    show.say(*_note_upgrade(report), *_note_replicas(report), *_list_problems(report, limit))
     click.echo(_summarize_health(report))
 
 
@@ -138,13 +144,13 @@ def _format_status(node: ClusterNode) -> str:
     return "running"
 
 
-def _leader(store: ClusterStore) -> str:
+def _format_leader(store: ClusterStore) -> str:
     if store.shared_stream:
         return f"{store.leader} (shared)".lstrip()
     return "(asleep)" if store.asleep else store.leader
 
 
-def _cells(store: ClusterStore, names: Iterable[str]) -> list[str]:
+def _to_cells(store: ClusterStore, names: Iterable[str]) -> list[str]:
     """Return the replica's state on each node, or "" for a node that does not host the store."""
     states = {copy.node: _format_replica(copy) for copy in store.copies}
     return [states.get(name, "unknown" if name in store.hosts else "") for name in names]
@@ -158,7 +164,7 @@ def _format_replica(copy: ClusterCopy) -> str:
     return "equal" if copy.equal else "ok"
 
 
-def _upgrade_notes(report: ClusterStatus) -> Iterable[str]:
+def _note_upgrade(report: ClusterStatus) -> Iterable[str]:
     """Describe an unfinished upgrade. It counts as healthy, because each step waits for that."""
     nodes = [node for node in report.nodes if node.machine is not None]
     if len({(node.version, node.machine) for node in nodes}) > 1:
@@ -174,7 +180,7 @@ def _upgrade_notes(report: ClusterStatus) -> Iterable[str]:
         )
 
 
-def _problem_lines(report: ClusterStatus, limit: int) -> Iterable[str]:
+def _list_problems(report: ClusterStatus, limit: int) -> Iterable[str]:
     for warning in report.warnings:
         yield f"warning: {warning}"
     if report.problem:
@@ -197,10 +203,10 @@ def _get_remedy(store_id: str, copy: ClusterCopy) -> str:
     return copy.remedy or (advise_replacement(store_id, copy.node) if copy.equal is False else "")
 
 
-def _replica_notes(report: ClusterStatus) -> Iterable[str]:
+def _note_replicas(report: ClusterStatus) -> Iterable[str]:
     """Warn of stores with one replica, which are unavailable if their node is stopped."""
-    if single := sum(len(store.hosts) == 1 for store in report.stores):
-        stores = text.plural(single, "store")
+    if single_count := sum(len(store.hosts) == 1 for store in report.stores):
+        stores = text.plural(single_count, "store")
         yield f"note: {stores} with one copy. Such a store is unavailable while its node is down"
 
 
@@ -242,12 +248,12 @@ def verify(pattern: str | None) -> int:
                     failures.add(error)
                     continue
                 ok = result.ok and copy.equal is not False
-                _show(VerifiedCopy.of(result, store=store.store, node=copy.node, ok=ok,
+                _print_result(VerifiedCopy.of(result, store=store.store, node=copy.node, ok=ok,
                                       equal=copy.equal), copy.remedy)  # fmt: skip
                 all_ok = all_ok and ok
-    listed = {copy.node for store in report.stores for copy in store.copies}
+    verified = {copy.node for store in report.stores for copy in store.copies}
     members = [node for node in report.nodes if node.state != "joining"]  # joining nodes are empty
-    missing = [node for node in members if report.stores and node.node not in listed]
+    missing = [node for node in members if report.stores and node.node not in verified]
     show.say(*(f"node {node.node} was not verified: {node.problem}" for node in missing))
     if not report.stores:
         show.say(f"no store matches {store_pattern!r}")
@@ -256,7 +262,7 @@ def verify(pattern: str | None) -> int:
     return failures.code or (exits.OK if all_ok and not missing else exits.FAILED)
 
 
-def _show(result: VerifiedCopy, remedy: str) -> None:
+def _print_result(result: VerifiedCopy, remedy: str) -> None:
     if current().json:
         show.line(result)
         return

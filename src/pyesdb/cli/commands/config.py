@@ -35,7 +35,7 @@ def show() -> None:
             store_config = db.get_store_config(settings.store)
         names = pyesdb.StoreSettings.__annotations__
         rows = {name: (getattr(store_config, name), store_config.origin(name)) for name in names}
-        head = {"store": settings.store, "data_dir": store_config.data_dir}
+        extra_fields = {"store": settings.store, "data_dir": store_config.data_dir}
     elif settings.url is not None:
         raise click.UsageError(
             "The server defines the settings of new stores. Run this command on the server's "
@@ -46,25 +46,25 @@ def show() -> None:
         rows = {name: tuple(loaded.get_effective(name)) for name in SETTINGS}
         file = settings.config or os.environ.get("PYESDB_CONFIG")
         rows |= {f"{SERVE}.{name}": (value, file) for name, value in loaded.serve.items()}
-        head = {
+        extra_fields = {
             "encryption": loaded.encryption is not None,
             "unknown_variables": find_unknown_variables(os.environ),
         }
-    _print_settings(head, rows)
+    _print_settings(extra_fields, rows)
 
 
-def _print_settings(head: dict[str, Any], rows: dict[str, tuple[Any, ...]]) -> None:
+def _print_settings(extra_fields: dict[str, Any], rows: dict[str, tuple[Any, ...]]) -> None:
     if current().json:
         settings = {
             name: Setting(value=value, origin=origin) for name, (value, origin) in rows.items()
         }
-        output.line(Settings(**head, settings=settings))
+        output.line(Settings(**extra_fields, settings=settings))
         return
     output.print_table(
         ("setting", "value", "origin"),
         ((name, text.setting(name, value), origin) for name, (value, origin) in rows.items()),
     )
-    unknown: dict[str, str] = head.get("unknown_variables", {})
+    unknown: dict[str, str] = extra_fields.get("unknown_variables", {})
     for name, suggestion in unknown.items():
         hint = f": did you mean {suggestion}?" if suggestion else ""
         click.echo(f"{name} is not a setting of pyesdb{hint}", err=True)

@@ -75,10 +75,10 @@ def _rebuild_catalog(directory: str | None) -> "list[Finding]":
         what = f"{len(result.lost):,} stores lost settings that only the catalog had: "
         advice = "check their template, tags, description and timeout: `pyesdb store update`"
         findings.append(Finding("catalog", "hint", what + ", ".join(result.lost), advice))
-    for where, why in result.left:
+    for location, reason in result.left:
         advice = (
             "it is not listed as a store now: repair it, then rebuild again before the database is "
             "opened (creating a store with its id moves it to trash/)"
         )
-        findings.append(Finding("catalog", "problem", f"{where}: {why}", advice))
+        findings.append(Finding("catalog", "problem", f"{location}: {reason}", advice))
     return findings

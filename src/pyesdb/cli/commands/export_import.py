@@ -22,7 +22,7 @@ from pyesdb.cli.output.documents import ConvertedPosition
 from pyesdb.cli.output.progress import progress
 from pyesdb.model.names import check_store_id
 
-STD = "-"
+STDIO = "-"
 OTHER_FORMATS = {
     ".csv": "CSV", ".tsv": "CSV", ".xlsx": "a workbook", ".xls": "a workbook", ".ods": "a workbook",
     ".parquet": "Parquet", ".avro": "Avro", ".arrow": "Arrow", ".feather": "Arrow",
@@ -77,7 +77,7 @@ def export(
             ".jsonl.gz or .jsonl.zst, or pipe it (-) into a program that converts it."
         )
     selector = build_selector()
-    target = sys.stdout.buffer if file == STD else file
+    target = sys.stdout.buffer if file == STDIO else file
     settings = current()
     with database(read_only=True) as db, _translate_file_errors(file), progress("exporting") as bar:
         result = export_events(
@@ -92,7 +92,7 @@ def export(
         )
         warn_of_near_misses(db.store(settings.store), selector, after=after or 0, before=before)
     text = f"{formats.plural(result.events, 'event')} up to position {result.head} to {file}"
-    _print_result(result, text, err=file == STD)
+    _print_result(result, text, err=file == STDIO)
 
 
 def _is_address(text: str) -> bool:
@@ -151,15 +151,15 @@ def import_(
     if skip_stream or no_compare:
         option = "--skip-stream" if skip_stream else "--no-compare"
         raise click.UsageError(f"{option} is only for an import from KurrentDB.")
-    incoming = sys.stdin.buffer if file == STD else file
+    incoming = sys.stdin.buffer if file == STDIO else file
     if create:
         check_store_id(current().store or "default")
-        if file != STD and Path(file).is_file():
+        if file != STDIO and Path(file).is_file():
             with _translate_file_errors(file):
                 check_format(file, encoding)
     with database(create=create) as db, _translate_file_errors(file), progress("importing") as bar:
         result = import_events(
-            _target_store(db, create=create),
+            _open_target_store(db, create=create),
             incoming,
             source_id=source,
             allow_partial=allow_partial,
@@ -177,7 +177,7 @@ def import_(
     _print_result(result, f"{stored} stored{skipped}{duplicates} (source {result.source})")
 
 
-def _target_store(db: pyesdb.Database, *, create: bool) -> pyesdb.Store:
+def _open_target_store(db: pyesdb.Database, *, create: bool) -> pyesdb.Store:
     store_id = current().store
     if create and store_id is not None:
         db.create_store(store_id, exist_ok=True)
@@ -197,7 +197,7 @@ def _import_kurrentdb(
             connection.head()
     with database(create=create) as db, progress("importing") as bar:
         result = import_kurrentdb(
-            _target_store(db, create=create),
+            _open_target_store(db, create=create),
             address,
             source_id=source,
             skip_streams=skip_streams,

@@ -20,7 +20,9 @@ from pyesdb.cli.output.documents import Event, StreamName
 Options = dict[str, Any]
 
 
-def _check(stream: str | None, everything: bool, for_stream: Options, for_all: Options) -> None:
+def _check_options(
+    stream: str | None, everything: bool, for_stream: Options, for_all: Options
+) -> None:
     """Refuse options that do not apply to this kind of read, before the database is opened."""
     if everything == (stream is not None):
         raise click.UsageError("Specify a STREAM, or --all for the whole store.")
@@ -68,7 +70,7 @@ def read(
     stream_options: Options = {"--from": first, "--to": last}
     all_options: Options = {**read_filter_options(), "--after": after, "--before": before}
     all_options["--no-hidden"] = no_hidden or None
-    _check(name, everything, stream_options, all_options)
+    _check_options(name, everything, stream_options, all_options)
     common: Options = {"limit": limit, "backwards": backwards, "as_of": as_of}
     settings = current()
     with database(read_only=True) as db:

@@ -83,15 +83,15 @@ def redact(
             reason=reason,
             keep_snapshots=keep_snapshots,
         )
-        shown: Sequence[str] = ()
+        printed_warnings: Sequence[str] = ()
         if not dry_run and show.will_prompt(yes=yes) and (preview := run(dry_run=True)).events:
             _print_result(store.id, preview, dry_run=True)
-            print_warnings(shown := preview.warnings)
+            print_warnings(printed_warnings := preview.warnings)
             show.confirm("Replace these values permanently?", yes=yes)
         with progress(f"redacting {store.id}") as bar:
             result = run(dry_run=dry_run, on_progress=bar.at)
     _print_result(store.id, result, dry_run=dry_run)
-    print_warnings(warning for warning in result.warnings if warning not in shown)
+    print_warnings(warning for warning in result.warnings if warning not in printed_warnings)
 
 
 def _parse_pairs(pairs: Sequence[str]) -> dict[str, object]:

@@ -10,21 +10,21 @@ from pyesdb.cli.options.settings import NO_DATABASE, refuse_url
 from pyesdb.cli.output.show import JsonCommand
 
 
-def json_output_types(command: click.Command, *path: str) -> dict[str, type[msgspec.Struct]]:
+def find_json_output_types(command: click.Command, *path: str) -> dict[str, type[msgspec.Struct]]:
     """Map the full name of each subcommand that has --json to the type of its document."""
     if isinstance(command, JsonCommand):
         kind = command.prints
         return {" ".join(path): resolve_name(kind) if isinstance(kind, str) else kind}
     documents: dict[str, type[msgspec.Struct]] = {}
     for name, child in sorted(getattr(command, "commands", {}).items()):
-        documents |= json_output_types(child, *path, name)
+        documents |= find_json_output_types(child, *path, name)
     return documents
 
 
 def _complete_command(context: click.Context, _: click.Parameter, word: str) -> list[str]:
     """Complete the next word of a command's name, such as "store" and then "list"."""
     prefix: tuple[str, ...] = context.params.get("command") or ()
-    paths = [tuple(name.split()) for name in json_output_types(context.find_root().command)]
+    paths = [tuple(name.split()) for name in find_json_output_types(context.find_root().command)]
     candidates = {path[len(prefix)] for path in paths if path[: len(prefix)] == prefix != path}
     return sorted(candidate for candidate in candidates if candidate.startswith(word))
 
@@ -40,7 +40,7 @@ def schema(command: tuple[str, ...]) -> None:
     \b
     pyesdb schema store list
     """  # noqa: D301
-    documents = json_output_types(click.get_current_context().find_root().command)
+    documents = find_json_output_types(click.get_current_context().find_root().command)
     name = " ".join(command)
     if name not in documents:
         raise click.UsageError(f"{name!r} has no schema. Choose from: {', '.join(documents)}")

@@ -82,7 +82,7 @@ def _subscription_options(*, preset: bool) -> Callable[[F], F]:
     return add
 
 
-def _specified_settings(settings: dict[str, Any]) -> Any:
+def _parse_given_settings(settings: dict[str, Any]) -> Any:
     changes = {name: value for name, value in settings.items() if value is not None}
     if (custom := changes.get("custom")) is not None:
         changes["custom"] = None if custom == "none" else split_object(custom, "--custom")
@@ -132,7 +132,7 @@ def create(
             after=after,
             exist_ok=exist_ok,
             replaces=replaces,
-            **_specified_settings(settings),
+            **_parse_given_settings(settings),
         )
     _print_summary(info)
 
@@ -143,7 +143,7 @@ def create(
 @common_options
 def update(name: str, **settings: Any) -> None:
     """Change settings of a subscription, effective immediately."""
-    changes = _specified_settings(settings)
+    changes = _parse_given_settings(settings)
     if not changes:
         raise click.UsageError("Specify at least one setting, like --window 100")
     with database() as db:
@@ -282,7 +282,7 @@ def parked(name: str, after: int, limit: int | None) -> None:
 @common_options
 def replay(name: str, positions: Sequence[int], everything: bool) -> None:
     """Deliver parked events again, in order, from attempt 1."""
-    selected_positions = _selected_positions(positions, everything)
+    selected_positions = _check_positions(positions, everything)
     with database() as db:
         count = db.store(current().store).replay_parked(name, selected_positions)
     show.print_result(
@@ -302,7 +302,7 @@ def discard(name: str, positions: Sequence[int], everything: bool, yes: bool) ->
 
     The events stay in the store.
     """
-    selected_positions = _selected_positions(positions, everything)
+    selected_positions = _check_positions(positions, everything)
     show.confirm(f"Never deliver the parked events of {name}?", yes=yes)
     with database() as db:
         count = db.store(current().store).discard_parked(name, selected_positions)
@@ -312,7 +312,7 @@ def discard(name: str, positions: Sequence[int], everything: bool, yes: bool) ->
     )
 
 
-def _selected_positions(positions: Sequence[int], everything: bool) -> list[int] | None:
+def _check_positions(positions: Sequence[int], everything: bool) -> list[int] | None:
     if everything == bool(positions):
         raise click.UsageError("Specify each POSITION, or --all.")
     return None if everything else list(positions)

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from pyesdb.worker import AsyncWorker, Worker
 
 _TASKS = "--listen", "--status", "--rebuild", "--remove-consumer"
-_NAMED_MAX = 10
+_LISTED_STORES_MAX = 10
 _TASK_OF_OPTION = {
     "--store": "--rebuild",
     "--outdated": "--rebuild",
@@ -202,10 +202,10 @@ def _print_status(worker: "Worker | AsyncWorker", target: str | None) -> int:
                 err=True,
             )
     if frozen:
-        more = ", ..." * (len(frozen) > _NAMED_MAX)
+        more = ", ..." * (len(frozen) > _LISTED_STORES_MAX)
         note = (
             f"The lag of {text.plural(len(frozen), 'frozen store')} was not checked, because no "
-            f"worker serves a frozen store: {', '.join(frozen[:_NAMED_MAX])}{more}"
+            f"worker serves a frozen store: {', '.join(frozen[:_LISTED_STORES_MAX])}{more}"
         )
         failures.print_warnings([note])
     return exits.FAILED if any(entry.error or entry.outdated for entry in entries) else exits.OK
@@ -246,12 +246,12 @@ def _rebuild(
             keep_going=store_id is None,
             outdated=outdated,
         )
-        gone = run_in_loop(call)
+        missing_stores = run_in_loop(call)
     has_count = outdated or not count  # a wrong prefix or database must not look like a rebuild
     click.echo(f"rebuilt {name}" + f" for {text.plural(count, 'store')}" * has_count)
-    if gone:
+    if missing_stores:
         click.echo(
-            f"These stores are gone, but still have a checkpoint: {', '.join(gone)}. "
+            f"These stores are gone, but still have a checkpoint: {', '.join(missing_stores)}. "
             "Projection.forget() deletes their rows.",
             err=True,
         )
@@ -294,11 +294,13 @@ def _log_to_stderr(form: "Form | None", level: str | None, *, is_task: bool) -> 
 
     logger = logging.getLogger("pyesdb")
     # The application's dictConfig disables existing loggers, which include PyESDB's loggers.
-    for name, each in logging.root.manager.loggerDict.copy().items():
-        if name.partition(".")[0] == "pyesdb" and isinstance(each, logging.Logger):
-            each.disabled = False
-    own = [handler for handler in logger.handlers if not isinstance(handler, logging.NullHandler)]
-    is_configured = bool(own or logging.getLogger().handlers)
+    for name, child in logging.root.manager.loggerDict.copy().items():
+        if name.partition(".")[0] == "pyesdb" and isinstance(child, logging.Logger):
+            child.disabled = False
+    handlers = [
+        handler for handler in logger.handlers if not isinstance(handler, logging.NullHandler)
+    ]
+    is_configured = bool(handlers or logging.getLogger().handlers)
     with ExitStack() as stack:
         stack.callback(setattr, logger, "propagate", logger.propagate)
         if level or ((form or not is_configured) and not logger.level):
@@ -307,7 +309,7 @@ def _log_to_stderr(form: "Form | None", level: str | None, *, is_task: bool) -> 
             stack.enter_context(log_to_stderr(form or "text", ""))
         elif form or (is_task and level):
             logger.propagate = False
-            for handler in own:
+            for handler in handlers:
                 logger.removeHandler(handler)
                 stack.callback(logger.addHandler, handler)
             stack.enter_context(log_to_stderr(form or "text", "pyesdb"))

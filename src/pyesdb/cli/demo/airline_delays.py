@@ -67,7 +67,7 @@ class DelayProjector:
                 if self._stopped.wait(PAUSE_S):
                     return
         except (pyesdb.PyesdbError, sqlite3.Error) as error:
-            self.run.delays_failed = f"{type(error).__name__}: {error}"
+            self.run.projection_error = f"{type(error).__name__}: {error}"
 
     def _project(self, carrier: str) -> None:
         store = self.run.store(carrier)
@@ -133,7 +133,7 @@ def delays_per_airline(run: DemoRun) -> Step:
             "rebuilt": len(run.rebuilt),
             "seconds": seconds,
         },
-        run.delays_failed or mismatch,
+        run.projection_error or mismatch,
     )
 
 

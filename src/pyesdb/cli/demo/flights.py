@@ -97,7 +97,7 @@ def to_day_number(minute: int) -> int:
     return (minute - DAY_STARTS) // 1440
 
 
-def sorted_occurrences(flights: list[Flight]) -> list[Occurrence]:
+def list_occurrences(flights: list[Flight]) -> list[Occurrence]:
     """Return all occurrences of these flights, in order of time."""
     occurrences: list[Occurrence] = []
     for row, flight in enumerate(flights):

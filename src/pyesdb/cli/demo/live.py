@@ -168,7 +168,7 @@ def run(path: Path | None, *, year: bool, keep: bool, port: int) -> int:
     """Run until Ctrl-C. Returns the exit code."""
     dataset, settings = source.choose_source(path, year=year), current()
     reporter = Reporter(as_json=settings.json)
-    planned, names = flights.read(dataset.path), source.airline_names()
+    planned, names = flights.read(dataset.path), source.read_airline_names()
     carriers = sorted(planned, key=lambda carrier: (-len(planned[carrier]), carrier))
     store_ids = [source.store_id(carrier) for carrier in carriers]
     with demo_directory(settings.data, keep=keep) as data, pyesdb.open(data) as db:

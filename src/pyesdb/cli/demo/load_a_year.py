@@ -38,28 +38,30 @@ def create_stores(run: DemoRun) -> Step:
 def load_flights(run: DemoRun) -> Step:
     """Kill the loaders half-way and start them again. Every event must be stored exactly once."""
     total, before = run.expected.events, run.stored_count()
-    todo = total - before
+    remaining = total - before
     watch = Stopwatch()
-    with run.reporter.progress(todo) as show_progress:
+    with run.reporter.progress(remaining) as show_progress:
         with run.open_to_loaders():
-            loaders = load.load_until_killed(run.data, run.source.path, todo // 2, show_progress)
+            loaders = load.load_until_killed(
+                run.data, run.source.path, remaining // 2, show_progress
+            )
         killed = run.stored_count()
         with run.open_to_loaders() if IS_WINDOWS else airline_delays.project_in_background(run):
-            resumed = load.to_the_end(
+            resumed = load.load_to_the_end(
                 run.data, run.source.path, lambda n: show_progress(killed - before + n)
             )
-    figure = watch.rate(todo, "events")
+    figure = watch.rate(remaining, "events")
     after = run.stored_count()
     exact = after == killed + resumed == total
-    how = "" if IS_WINDOWS else " with SIGKILL"
-    who = "one process, kill it" if IS_WINDOWS else "two processes, kill both"
+    method = "" if IS_WINDOWS else " with SIGKILL"
+    loader_text = "one process, kill it" if IS_WINDOWS else "two processes, kill both"
     summary = (
-        f"{loaders} loader{'s' * (loaders > 1)} killed{how} at {killed - before:,} events; "
+        f"{loaders} loader{'s' * (loaders > 1)} killed{method} at {killed - before:,} events; "
         f"started again for the other {resumed:,}: none lost, none stored twice"
     )
     earlier = f"{before:,} events from an earlier run are here and are not stored again"
     return Step(
-        f"Load the flights in {who} half-way, start {'it' if IS_WINDOWS else 'them'} again",
+        f"Load the flights in {loader_text} half-way, start {'it' if IS_WINDOWS else 'them'} again",
         figure,
         "store.append_many(appends, tracking=(source, position)); store.tracked(source)",
         [
@@ -68,7 +70,7 @@ def load_flights(run: DemoRun) -> Step:
             "an append_many per airline and day, each answered after fsync",
         ],
         {
-            "events": todo,
+            "events": remaining,
             "seconds": watch.seconds,
             "before": before,
             "killed_at": killed,
@@ -83,7 +85,7 @@ def count_everything(run: DemoRun) -> Step:
     """Read all stores and compare them with the independent count of the csv."""
     watch = Stopwatch()
     for carrier in run.airline_codes:
-        run.counted[carrier] = _read(run, carrier)
+        run.counted[carrier] = _count_store(run, carrier)
     total = sum(counts.types.total() for counts in run.counted.values())
     figure = watch.rate(total, "events")
     lines = [f"{'':28}" + "".join(f"{name[6:]:>11}" for name in TYPES)]
@@ -110,7 +112,7 @@ def count_everything(run: DemoRun) -> Step:
     )
 
 
-def _read(run: DemoRun, carrier: str) -> StoreCounts:
+def _count_store(run: DemoRun, carrier: str) -> StoreCounts:
     counts = StoreCounts()
     types: Counter[str] = counts.types
     latest: dict[str, datetime] = {}

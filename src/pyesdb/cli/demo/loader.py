@@ -39,7 +39,7 @@ def iter_batches(planned: list[flights.Flight], after: int, days: int = 1) -> It
     """
     batch: dict[str, list[pyesdb.NewEvent]] = {}
     period, size, last = 0, 0, after
-    for occurrence in flights.sorted_occurrences(planned)[after:]:
+    for occurrence in flights.list_occurrences(planned)[after:]:
         now = flights.to_day_number(occurrence.minute) // days
         if batch and (now != period or size >= EVENTS_MAX):
             yield FlightBatch(batch, size, last)
@@ -56,7 +56,7 @@ def assign_airlines(planned: dict[str, list[flights.Flight]], part: int, parts: 
     return sorted(planned, key=lambda code: (-len(planned[code]), code))[part::parts]
 
 
-def _pending_batches(
+def _iter_pending_batches(
     db: pyesdb.Database,
     source: str,
     planned: dict[str, list[flights.Flight]],
@@ -88,7 +88,7 @@ def main() -> None:
     planned = flights.read(source.path)
     codes = assign_airlines(planned, options.part, options.parts)
     with pyesdb.open(options.data, create=False) as db:
-        work = _pending_batches(db, source.name, planned, codes, options.days)
+        work = _iter_pending_batches(db, source.name, planned, codes, options.days)
         _run(work, source.name, hold_last=options.hold_last)
 
 

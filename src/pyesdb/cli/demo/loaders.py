@@ -45,7 +45,9 @@ def load_until_killed(data: Path, source: Path, half: int, report: Callable[[int
     return codes.count(KILLED)
 
 
-def to_the_end(data: Path | str, source: Path, report: Callable[[int], None], *flags: str) -> int:
+def load_to_the_end(
+    data: Path | str, source: Path, report: Callable[[int], None], *flags: str
+) -> int:
     """Run the loaders on a directory or server until done. Return how many events they stored."""
     stored = 0
     with _run_loaders(data, source, *flags) as processes:

@@ -25,9 +25,9 @@ class Log:
 
 def follow_an_aircraft(run: DemoRun) -> Step:
     """Print the route log of the busiest aircraft, read from its stream."""
-    carrier, stream = _busiest_aircraft(run)
+    carrier, stream = _find_busiest_aircraft(run)
     watch = Stopwatch()
-    log = _route_log(run.store(carrier), stream)
+    log = _read_route_log(run.store(carrier), stream)
     seconds = watch.seconds
     rows = run.expected.legs[carrier, stream.removeprefix("aircraft-")]
     flown = log.outcomes["FlightArrived"]
@@ -45,7 +45,7 @@ def follow_an_aircraft(run: DemoRun) -> Step:
     )
 
 
-def _busiest_aircraft(run: DemoRun) -> tuple[str, str]:
+def _find_busiest_aircraft(run: DemoRun) -> tuple[str, str]:
     sizes = {
         (carrier, stream): size
         for carrier, counts in run.counted.items()
@@ -55,7 +55,7 @@ def _busiest_aircraft(run: DemoRun) -> tuple[str, str]:
     return max(sizes, key=lambda key: (sizes[key], key))
 
 
-def _route_log(store: Store, stream: str) -> Log:
+def _read_route_log(store: Store, stream: str) -> Log:
     log = Log()
     miles: dict[str, int] = {}
     for number, event in enumerate(store.read(stream)):
@@ -127,7 +127,7 @@ def _sum_delays(store: Store, selector: Selector) -> tuple[int, int]:
 
 def world_as_of(run: DemoRun) -> Step:
     """Read all stores as of the start of a day. Bisection finds the position of that date."""
-    moment = _middle_day_start(run)
+    moment = _find_middle_day_start(run)
     watch = Stopwatch()
     counts: Counter[str] = Counter()
     departed: Counter[str] = Counter()
@@ -151,7 +151,7 @@ def world_as_of(run: DemoRun) -> Step:
     )
 
 
-def _middle_day_start(run: DemoRun) -> datetime:
+def _find_middle_day_start(run: DemoRun) -> datetime:
     """Return the start of the flights' middle day, or of the second day if there are only two."""
     all_counts = run.counted.values()
     first = min(counts.first for counts in all_counts if counts.first)

@@ -24,7 +24,7 @@ def race_for_gates(run: DemoRun) -> Step:
         outcomes = [_race_for_gate(store, gate, dispatchers) for gate in GATES]
     seconds = watch.seconds
     winners = Counter(name for taken in outcomes for name in taken)
-    fair = all(len(taken) == 1 for taken in outcomes)
+    is_exclusive = all(len(taken) == 1 for taken in outcomes)
     return Step(
         f"Let two dispatchers race for a gate, {len(GATES)} times",
         f"{len(GATES)} gates, {winners.total()} winners, "
@@ -32,7 +32,7 @@ def race_for_gates(run: DemoRun) -> Step:
         "store.append(None, event, condition=AppendCondition(select.tags(gate), after=seen.head))",
         [", ".join(f"{flight} got {winners[flight]}" for flight in FLIGHTS)],
         {"gates": len(GATES), "winners": winners.total(), "seconds": seconds},
-        "" if fair else f"gates given: {outcomes}",
+        "" if is_exclusive else f"gates given: {outcomes}",
     )
 
 
@@ -40,12 +40,12 @@ def _race_for_gate(store: pyesdb.Store, gate: str, dispatchers: ThreadPoolExecut
     """Return the flights that got the gate. The append condition must admit only one."""
     start = Barrier(len(FLIGHTS))
     selector = select.tags(gate)
-    if previous_holder := _gate_holder(store.read_all(select=selector)):
+    if previous_holder := _find_gate_holder(store.read_all(select=selector)):
         store.append(None, NewEvent("GateReleased", {"flight": previous_holder}, tags=[gate]))
 
     def dispatch(flight: str) -> bool:
         seen = store.read_all(select=selector)
-        holder = _gate_holder(seen)
+        holder = _find_gate_holder(seen)
         start.wait(timeout=60)
         if holder is not None:
             return False
@@ -60,7 +60,7 @@ def _race_for_gate(store: pyesdb.Store, gate: str, dispatchers: ThreadPoolExecut
     return [flight for flight, won in zip(FLIGHTS, outcomes, strict=True) if won]
 
 
-def _gate_holder(events: pyesdb.Events) -> str | None:
+def _find_gate_holder(events: pyesdb.Events) -> str | None:
     """Return the flight that holds a gate, according to the gate's events."""
     flight = None
     for event in events:
@@ -80,8 +80,8 @@ def remove_an_airline(run: DemoRun) -> Step:
     run.db.remove_store(removed)
     seconds = watch.seconds
     mismatches = [
-        what
-        for what, ok in {
+        problem
+        for problem, ok in {
             "still listed": removed not in run.db.list_stores(),
             "still found": _raises(lambda: run.db.store(removed).info(), pyesdb.StoreNotFound),
             "old handle works": _raises(lambda: handle.exists("x"), pyesdb.StoreRemoved),

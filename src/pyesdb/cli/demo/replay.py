@@ -21,9 +21,9 @@ class Replay:
 
     def __init__(self, db: pyesdb.Database, planned: dict[str, list[Flight]], source: str) -> None:
         """`source` is the tracking source, with which each store records its progress."""
-        ordered = {carrier: flights.sorted_occurrences(own) for carrier, own in planned.items()}
-        first = min(own[0].minute for own in ordered.values())
-        length = max(own[-1].minute for own in ordered.values()) - first
+        ordered = {carrier: flights.list_occurrences(items) for carrier, items in planned.items()}
+        first = min(items[0].minute for items in ordered.values())
+        length = max(items[-1].minute for items in ordered.values()) - first
         period = (length // DAY + 1) * DAY
         self._airlines = [
             Airline(db, carrier, planned[carrier], ordered[carrier], period, source)
@@ -35,7 +35,7 @@ class Replay:
     def catch_up(self) -> None:
         """Append the events that are missing up to the current minute."""
         for airline in self._airlines:
-            airline.fly_until(self._minute)
+            airline.append_until(self._minute)
 
     def advance(self, minutes: int) -> None:
         """Append the events of the next minutes. Time in which nothing happens is skipped."""
@@ -57,23 +57,23 @@ class Airline:
         source: str,
     ) -> None:
         self._db, self._store_id, self._source = db, store_id(carrier), source
-        self._planned, self._ordered, self._period = planned, ordered, period
+        self._flights, self._occurrences, self._period = planned, ordered, period
         self.done = db.store(self._store_id).tracked(source) or 0
         """The number of events that were replayed."""
-        self._latest: dict[int, pyesdb.RecordedEvent] = {}
+        self._last_events: dict[int, pyesdb.RecordedEvent] = {}
         """The last event of each flight that has not ended, by the flight's row."""
 
     def to_minute(self, number: int) -> int:
         """Return when an event of the replay happens."""
-        rounds, index = divmod(number, len(self._ordered))
-        return self._ordered[index].minute + rounds * self._period
+        rounds, index = divmod(number, len(self._occurrences))
+        return self._occurrences[index].minute + rounds * self._period
 
-    def fly_until(self, minute: int) -> None:
+    def append_until(self, minute: int) -> None:
         """Append the events up to a minute. An event and its cause are in separate appends."""
         while self.to_minute(self.done) <= minute:
             batch: dict[int, tuple[str, pyesdb.NewEvent]] = {}
             while self.to_minute(self.done) <= minute and len(batch) < BATCH_MAX:
-                occurrence = self._ordered[self.done % len(self._ordered)]
+                occurrence = self._occurrences[self.done % len(self._occurrences)]
                 if occurrence.row in batch:
                     break
                 batch[occurrence.row] = occurrence.stream, self._build_event(occurrence)
@@ -83,12 +83,12 @@ class Airline:
                 self._append(batch)
 
     def _build_event(self, occurrence: Occurrence) -> pyesdb.NewEvent:
-        flight, shift = self._planned[occurrence.row], self.to_minute(self.done) - occurrence.minute
+        flight, shift = self._flights[occurrence.row], self.to_minute(self.done) - occurrence.minute
         event = flights.to_event(
             flight._replace(scheduled=flight.scheduled + shift),
             occurrence._replace(minute=occurrence.minute + shift),
         )
-        cause = self._latest.pop(occurrence.row, None)
+        cause = self._last_events.pop(occurrence.row, None)
         return event if cause is None or event.type == flights.SCHEDULED else event.caused_by(cause)
 
     def _append(self, batch: dict[int, tuple[str, pyesdb.NewEvent]]) -> None:
@@ -101,4 +101,4 @@ class Airline:
         rows = {event.id: row for row, (_, event) in batch.items()}
         for event in store.read_all(after=last - len(batch), before=last + 1):
             if event.type in (flights.SCHEDULED, flights.DEPARTED):
-                self._latest[rows[event.id]] = event
+                self._last_events[rows[event.id]] = event

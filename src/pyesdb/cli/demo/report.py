@@ -37,7 +37,7 @@ class Reporter:
 
     def __init__(self, *, as_json: bool) -> None:
         self._json = as_json
-        self._console = None if as_json else show.rich_console()
+        self._console = None if as_json else show.create_rich_console()
 
     def say(self, text: str, style: str = "dim") -> None:
         """Print a line of text; nothing under --json."""

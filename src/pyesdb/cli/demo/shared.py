@@ -26,12 +26,12 @@ MARKER = "demo"
 
 
 DAY = timedelta(days=1)
-EARLY = timedelta(minutes=DAY_STARTS)
+DAY_OFFSET = timedelta(minutes=DAY_STARTS)
 
 
 def start_of_day(moment: datetime) -> datetime:
     """Return the latest 05:00 UTC at or before `moment`."""
-    return (moment - EARLY).replace(hour=0, minute=0, second=0, microsecond=0) + EARLY
+    return (moment - DAY_OFFSET).replace(hour=0, minute=0, second=0, microsecond=0) + DAY_OFFSET
 
 
 @dataclass
@@ -63,7 +63,7 @@ class DemoRun:
     removed: str = ""
     rebuilt: set[str] = field(default_factory=set[str])
     """The airlines whose projection was rebuilt during the load."""
-    delays_failed: str = ""
+    projection_error: str = ""
     """The error that ended the projection during the load, if any."""
 
     def store(self, carrier: str) -> pyesdb.Store:

@@ -56,7 +56,7 @@ def find_full_year() -> Source:
     )
 
 
-def airline_names() -> dict[str, str]:
+def read_airline_names() -> dict[str, str]:
     """Return the names of all 16 airlines by their codes."""
     with (DATA / "airlines.csv").open(newline="", encoding="utf-8") as file:
         return {row["carrier"]: row["name"] for row in csv.DictReader(file)}

@@ -61,7 +61,7 @@ def run_demo(
         again = claim_directory(db, dataset)
         reporter.say(f"PyESDB demo: {expected.flights:,} {dataset.title}", "bold")
         reporter.say(f"in {data}{', again' if again else ''}")
-        airlines = {code: code for code in expected.types} | source.airline_names()
+        airlines = {code: code for code in expected.types} | source.read_airline_names()
         run = DemoRun(db, data, dataset, expected, airlines, reporter, scratch, again)
         with closing(run):
             mismatches = reporter.steps(step(run) for step in STEPS)
@@ -85,10 +85,12 @@ def _print_summary(
     ]
     call = 'with pyesdb.open("my-data") as db: ...'
     reporter.step(len(STEPS) + 1, to_last_step(figure, call, lines, seconds, mismatches, kept_dir))
-    reporter.say(f"\nTo watch the flights arrive in your browser: {_command()} demo --live", "bold")
+    reporter.say(
+        f"\nTo watch the flights arrive in your browser: {_find_program_name()} demo --live", "bold"
+    )
 
 
-def _command() -> str:
+def _find_program_name() -> str:
     """Return how to run pyesdb. After `make demo`, the virtual environment is not on the PATH."""
     program = sys.argv[0]
     is_off_path = Path(program).name == "pyesdb" and shutil.which("pyesdb") != program

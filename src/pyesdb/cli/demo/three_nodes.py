@@ -41,14 +41,14 @@ class NodeOutage:
     again_at: int | None = None
     pause: float = 0.0
     """The longest gap between two appends, which is the time that the failover takes."""
-    _latest: float = field(default_factory=time.monotonic)
+    _last_append_time: float = field(default_factory=time.monotonic)
 
     def at(self, stored: int) -> None:
         """Record the progress after an append, and kill or restart the node when that is due."""
         now = time.monotonic()
         if self.killed_at is not None:
-            self.pause = max(self.pause, now - self._latest)
-        self._latest = now
+            self.pause = max(self.pause, now - self._last_append_time)
+        self._last_append_time = now
         if self.killed_at is None:
             if stored >= self.half:
                 self.killed_at = stored
@@ -86,7 +86,7 @@ def run_demo(path: Path | None, *, year: bool, keep: bool) -> int:
             # otherwise the restarted node might answer while it still lags
             with pyesdb.open(f"{cluster.url}?consistency=linearizable", timeout=TIMEOUT_S) as db:
                 again = claim_directory(db, dataset)
-                airlines = {code: code for code in expected.types} | source.airline_names()
+                airlines = {code: code for code in expected.types} | source.read_airline_names()
                 run = DemoRun(db, data, dataset, expected, airlines, reporter, data, again)
                 mismatches = reporter.steps(_run_steps(run, cluster, seconds))
         finally:
@@ -125,20 +125,20 @@ def _create_stores(run: DemoRun, cluster: LocalCluster, seconds: float) -> Step:
 def _load(run: DemoRun, cluster: LocalCluster) -> Step:
     """Load everything through the node that is killed half-way."""
     before = run.stored_count()
-    todo = run.expected.events - before
-    outage = NodeOutage(cluster, todo // 2)
+    remaining = run.expected.events - before
+    outage = NodeOutage(cluster, remaining // 2)
     name = outage.node.name
     watch = Stopwatch()
-    with run.reporter.progress(todo) as show_progress:
+    with run.reporter.progress(remaining) as show_progress:
 
         def report(stored: int) -> None:
             show_progress(stored)
             outage.at(stored)
 
-        loaders.to_the_end(cluster.url, run.source.path, report, "--days", str(DAYS))
-    figure = watch.rate(todo, "events")
+        loaders.load_to_the_end(cluster.url, run.source.path, report, "--days", str(DAYS))
+    figure = watch.rate(remaining, "events")
     if outage.again_at is None:  # a small load ends before the restart is due
-        outage.restart(todo)
+        outage.restart(remaining)
     cluster.wait_until_ready()
     after = run.stored_count()
     mismatch = (
@@ -156,7 +156,7 @@ def _load(run: DemoRun, cluster: LocalCluster) -> Step:
             "an append_many per airline and week, each answered after fsync on two of three nodes",
         ],
         {
-            "events": todo,
+            "events": remaining,
             "seconds": watch.seconds,
             "killed_at": outage.killed_at,
             "again_at": outage.again_at,

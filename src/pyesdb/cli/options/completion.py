@@ -15,7 +15,7 @@ STREAMS_MAX = 200
 """The maximum number of stream names to offer. Typing more letters narrows the choice."""
 
 
-def store_ids(context: click.Context, _: click.Parameter, word: str) -> list[CompletionItem]:
+def complete_ids(context: click.Context, _: click.Parameter, word: str) -> list[CompletionItem]:
     """Complete a store id."""
     return _read_candidates(context, word, lambda db, _: db.list_stores(prefix=word))
 

@@ -24,13 +24,13 @@ def apply_serve_table(command: Callable[..., int]) -> Callable[..., int]:
         if (data := table.pop("data", None)) and settings.data is None:
             settings.data = os.environ.get("PYESDB_DATA_DIR") or data
         options = {option.opts[0]: option for option in context.command.params}
-        for key, given in table.items():
+        for key, table_value in table.items():
             option = options[flag(key)]
             name = option.name or ""
             if context.get_parameter_source(name) is not ParameterSource.DEFAULT:
                 continue
             context.set_parameter_source(name, ParameterSource.DEFAULT_MAP)
-            value = option.type_cast_value(context, given)
+            value = option.type_cast_value(context, table_value)
             if option.callback is not None:
                 value = option.callback(context, option, value)
             if option.expose_value:

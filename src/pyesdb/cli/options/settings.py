@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 import click
 
 import pyesdb
-from pyesdb.cli.options.completion import complete_directories, complete_files, one_of, store_ids
+from pyesdb.cli.options.completion import complete_directories, complete_files, complete_ids, one_of
 from pyesdb.config import text
 from pyesdb.config.mistyped_addresses import check_not_an_address
 from pyesdb.config.settings import TABLE, Setting, check_settings
@@ -88,23 +88,23 @@ def _check_one_target(context: click.Context) -> None:
 
 
 def _option(*names: str, **attributes: Any) -> Callable[[F], F]:
-    keep = {"--data": _on_data_option, "--url": _on_url_option}.get(names[0], _save_option)
-    attributes.setdefault("callback", keep)
+    callback = {"--data": _on_data_option, "--url": _on_url_option}.get(names[0], _save_option)
+    attributes.setdefault("callback", callback)
     return click.option(*names, expose_value=False, **attributes)
 
 
-ON_ITS_MACHINE = (
+NEEDS_FILES = (
     "this command needs the files of the database: run it on the server's machine, with --data"
 )
 NO_DATABASE = "it uses no database. Omit --url"
 
 
-def refuse_url(why: str) -> Callable[[F], F]:
-    """Add a hidden --url that fails with the reason `why`, before or after the command's name."""
+def refuse_url(reason: str) -> Callable[[F], F]:
+    """Add a hidden --url that fails with `reason`, before or after the command's name."""
 
     def check(context: click.Context, _: click.Parameter, value: str | None) -> None:
         if value is not None or context.ensure_object(Settings).url:
-            raise click.UsageError(f"{context.command_path} does not take --url: {why}", context)
+            raise click.UsageError(f"{context.command_path} does not take --url: {reason}", context)
 
     return click.option("--url", hidden=True, expose_value=False, callback=check)
 
@@ -137,7 +137,7 @@ store_option = _option(
     "--store",
     metavar="ID",
     help="The event store, if not the default store.",
-    shell_complete=store_ids,
+    shell_complete=complete_ids,
 )
 config_option = _option(
     "--config",
@@ -148,7 +148,7 @@ config_option = _option(
 json_option = _option("--json", is_flag=True, help="Print results and errors as JSON.")
 
 
-store_argument = click.argument("store_id", shell_complete=store_ids)
+store_argument = click.argument("store_id", shell_complete=complete_ids)
 
 
 def common_options(command: F) -> F:
@@ -168,7 +168,7 @@ def database_options(command: F) -> F:
 
 def directory_options(command: F) -> F:
     """Add --data, --config and --json, for commands that need the files of the database."""
-    return data_option(refuse_url(ON_ITS_MACHINE)(config_option(json_option(command))))
+    return data_option(refuse_url(NEEDS_FILES)(config_option(json_option(command))))
 
 
 def is_remote() -> bool:
@@ -182,7 +182,7 @@ def local_directory(path: str | None = None) -> str | None:
     directory = path or current().data
     target = resolve_target(directory)
     if directory is None and is_address(target):
-        raise click.UsageError(f"PYESDB_URL names a server, but {ON_ITS_MACHINE} DIRECTORY.")
+        raise click.UsageError(f"PYESDB_URL names a server, but {NEEDS_FILES} DIRECTORY.")
     if target is not None:
         check_not_an_address(target)
     return directory

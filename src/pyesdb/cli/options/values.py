@@ -142,14 +142,14 @@ def to_utf8(word: str | bytes) -> bytes:
     return data.removeprefix(codecs.BOM_UTF8)
 
 
-def parse_json(word: str | bytes, what: str) -> Any:
-    """Decode a JSON text. `what` names the argument in the usage error."""
+def parse_json(word: str | bytes, origin: str) -> Any:
+    """Decode a JSON text. `origin` names the argument in the usage error."""
     data = to_utf8(word)
     try:
         value = json.loads(data, parse_constant=_reject_constant)  # for errors that give a position
         msgspec.json.decode(data)  # also apply the stricter parser that will read the event
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
-        raise click.UsageError(f"{what} is not JSON: {explain_malformed(data, error)}") from None
+        raise click.UsageError(f"{origin} is not JSON: {explain_malformed(data, error)}") from None
     return value
 
 
@@ -157,23 +157,23 @@ def _reject_constant(word: str) -> None:
     raise ValueError(f"{word} is not a JSON number: use null or a string")
 
 
-def json_text(word: str | bytes, what: str) -> msgspec.Raw:
+def json_text(word: str | bytes, origin: str) -> msgspec.Raw:
     """Validate JSON and return it verbatim, so that numbers lose no precision."""
-    parse_json(word, what)
+    parse_json(word, origin)
     return msgspec.json.decode(to_utf8(word), type=msgspec.Raw)
 
 
-def parse_object(word: str | bytes, what: str) -> dict[str, Any]:
+def parse_object(word: str | bytes, origin: str) -> dict[str, Any]:
     """Decode a JSON object."""
-    value = parse_json(word, what)
+    value = parse_json(word, origin)
     if not isinstance(value, dict):
-        raise click.UsageError(f'{what} must be a JSON object, like {{"key": 1}}')
+        raise click.UsageError(f'{origin} must be a JSON object, like {{"key": 1}}')
     return cast("dict[str, Any]", value)
 
 
-def split_object(word: str | bytes, what: str) -> dict[str, msgspec.Raw]:
+def split_object(word: str | bytes, origin: str) -> dict[str, msgspec.Raw]:
     """Split a JSON object into its verbatim field values. Returns an empty dict for `null`."""
     if to_utf8(word).strip() == b"null":
         return {}
-    parse_object(word, what)
+    parse_object(word, origin)
     return msgspec.json.decode(to_utf8(word), type=dict[str, msgspec.Raw])

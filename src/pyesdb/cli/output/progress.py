@@ -19,28 +19,28 @@ _WIDTH = 32
 class _PlainBar:
     """A bar without rich: one line that is overwritten, once per percent."""
 
-    def __init__(self, what: str) -> None:
-        self._what = what
-        self._shown = -1
+    def __init__(self, label: str) -> None:
+        self._label = label
+        self._shown_percent = -1
 
     def at(self, done: int, total: int) -> None:
         percent = min(100, 100 * done // total) if total else 0
-        if percent != self._shown:
-            self._shown = percent
+        if percent != self._shown_percent:
+            self._shown_percent = percent
             full = "#" * (_WIDTH * percent // 100)
-            click.echo(f"\r{self._what} [{full:<{_WIDTH}}] {percent:>3} %", err=True, nl=False)
+            click.echo(f"\r{self._label} [{full:<{_WIDTH}}] {percent:>3} %", err=True, nl=False)
 
     def end(self) -> None:
-        if self._shown >= 0:
-            click.echo(f"\r{'':<{len(self._what) + _WIDTH + 9}}\r", err=True, nl=False)
+        if self._shown_percent >= 0:
+            click.echo(f"\r{'':<{len(self._label) + _WIDTH + 9}}\r", err=True, nl=False)
 
 
 class _RichBar:
     """A progress bar drawn by the `rich` package."""
 
-    def __init__(self, what: str, bar: "Progress") -> None:
+    def __init__(self, label: str, bar: "Progress") -> None:
         self._bar = bar
-        self._task = bar.add_task(what, total=None)
+        self._task = bar.add_task(label, total=None)
         bar.start()
 
     def at(self, done: int, total: int) -> None:
@@ -61,21 +61,21 @@ class _NoBar:
 Bar = _PlainBar | _RichBar | _NoBar
 
 
-def _new_bar(what: str) -> Bar:
+def _create_bar(label: str) -> Bar:
     if current().json or not sys.stderr.isatty():
         return _NoBar()
     try:
         from rich.console import Console
         from rich.progress import Progress
     except ImportError:
-        return _PlainBar(what)
-    return _RichBar(what, Progress(console=Console(stderr=True), transient=True))
+        return _PlainBar(label)
+    return _RichBar(label, Progress(console=Console(stderr=True), transient=True))
 
 
 @contextmanager
-def progress(what: str) -> Generator[Bar]:
+def progress(label: str) -> Generator[Bar]:
     """Show a bar. Pass its `at(done, total)` as `on_progress=`. A total of 0 means unknown."""
-    bar = _new_bar(what)
+    bar = _create_bar(label)
     try:
         yield bar
     finally:

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 
 _HEADERS = {"written": "last written"}
-SHORT = 20
+UNWRAPPED_WIDTH = 20
 """Cells up to this length, like times, are not broken into two lines."""
 _NOT_ASCII = re.compile(r"[^\x00-\x7f]+")
 
@@ -79,19 +79,19 @@ class JsonCommand(click.Command):
         self.prints = prints
 
 
-def print_result(words: str, document: Document) -> None:
-    """Print a command's single result: `document` under --json, otherwise `words`."""
+def print_result(message: str, document: Document) -> None:
+    """Print a command's single result: `document` under --json, otherwise `message`."""
     if current().json:
         line(document)
     else:
-        say(words)
+        say(message)
 
 
 def say(*lines: str) -> None:
     """Print lines for people, with control characters escaped. Under --json, print nothing."""
     if not current().json:
-        for words in lines:
-            click.echo(text.printable(words))
+        for message in lines:
+            click.echo(text.printable(message))
 
 
 def will_prompt(*, yes: bool) -> bool:
@@ -121,7 +121,7 @@ def print_table(headers: Sequence[str], rows: Iterable[Sequence[object]]) -> Non
     values = [list(row) for row in rows]
     texts = [[text.format_cell(value) for value in row] for row in values]
     right_aligned = [all(map(text.is_number, column)) for column in zip(*values, strict=True)]
-    console = rich_console()
+    console = create_rich_console()
     if console is None:
         _print_columns(headers, texts, right_aligned or [False] * len(headers))
     else:
@@ -152,7 +152,7 @@ def _draw_table(
         console.print("none", style="dim")
         return
     widths = [max(map(len, column)) for column in zip(headers, *rows, strict=True)]
-    if sum(min(width, SHORT) + 1 for width in widths) > console.width:
+    if sum(min(width, UNWRAPPED_WIDTH) + 1 for width in widths) > console.width:
         _print_stacked(console, headers, rows)
         return
     from rich.table import Table
@@ -163,7 +163,7 @@ def _draw_table(
             header,
             overflow="fold",
             justify="right" if is_right else "left",
-            no_wrap=max(map(len, column)) <= SHORT,
+            no_wrap=max(map(len, column)) <= UNWRAPPED_WIDTH,
         )
     for row in rows:
         rich_table.add_row(*map(_apply_style, row))
@@ -176,12 +176,12 @@ def _print_stacked(console: "Console", headers: Sequence[str], rows: list[list[s
     for first, *others in rows:
         console.print(_apply_style(first), soft_wrap=True)
         for header, word in zip(headers[1:], others, strict=True):
-            parts = "  ", (f"{header:<{width}}", "bold"), "  ", (word, text.cell_colour(word))
+            parts = "  ", (f"{header:<{width}}", "bold"), "  ", (word, text.get_cell_colour(word))
             console.print(_to_rich_text(*parts), soft_wrap=True)
 
 
 def _apply_style(word: str) -> "Text":
-    return _to_rich_text((word, text.cell_colour(word)))
+    return _to_rich_text((word, text.get_cell_colour(word)))
 
 
 def _to_rich_text(*parts: str | tuple[str, str]) -> "Text":
@@ -191,7 +191,7 @@ def _to_rich_text(*parts: str | tuple[str, str]) -> "Text":
     return Text.assemble(*parts)
 
 
-def rich_console() -> "Console | None":
+def create_rich_console() -> "Console | None":
     """Return a rich console if rich is installed and stdout is a terminal, else None."""
     try:
         from rich.console import Console
@@ -207,7 +207,7 @@ def print_events(events: Iterable[pyesdb.RecordedEvent]) -> None:
         for event in events:
             print_event(event)
         return
-    console = rich_console()
+    console = create_rich_console()
     for event in events:
         _print_event_line(event, console)
 
@@ -259,16 +259,16 @@ def _print_event_line(recorded: pyesdb.RecordedEvent, console: "Console | None")
     """Print an event as one human-readable line."""
     moment = text.when(recorded.time)
     stream = text.printable(recorded.stream)
-    place = f"{recorded.position:>8}  {moment}  {stream}@{recorded.version}"
+    prefix = f"{recorded.position:>8}  {moment}  {stream}@{recorded.version}"
     data = f"<{len(recorded.data):,} bytes of {recorded.content_type}>"
     if is_json(recorded.content_type) and _is_valid_json(recorded):
         data = text.prettify_json(recorded.data)
     tags = text.printable("".join(f" #{tag}" for tag in recorded.tags))
     kind = text.printable(recorded.type)
     if console is None:
-        click.echo(f"{place}  {kind}  {data}{tags}")
+        click.echo(f"{prefix}  {kind}  {data}{tags}")
         return
-    parts = (place, "dim"), "  ", (kind, "bold cyan"), "  ", data, (tags, "magenta")
+    parts = (prefix, "dim"), "  ", (kind, "bold cyan"), "  ", data, (tags, "magenta")
     console.print(_to_rich_text(*parts), soft_wrap=True)
 
 

@@ -73,13 +73,13 @@ def format_cell(value: object) -> str:
 
 def colourise(word: str, width: int = 0) -> str:
     """Pad and colour a status word. `click.echo` strips the colour outside a terminal."""
-    padded, style_name = f"{word:<{width}}", cell_colour(word)
+    padded, style_name = f"{word:<{width}}", get_cell_colour(word)
     if not style_name or os.environ.get("NO_COLOR"):
         return padded
     return click.style(padded, fg=style_name.split()[-1], bold="bold" in style_name)
 
 
-def cell_colour(word: str) -> str:
+def get_cell_colour(word: str) -> str:
     """Return the colour of a cell, "" for none."""
     return _STYLES.get(word, "")
 

@@ -110,16 +110,16 @@ class _Import:
         self._events_max = min(batch, self._limits.max_append_events)
         self._target = TargetStreams(store, name, self._limits.max_append_events)
         positions.read_head(store)  # makes a cluster node catch up
-        self._recorded = self._copied_position = store.tracked(name)
+        self._tracked = self._copied_position = store.tracked(name)
         self._batch = self._new_batch()
         self._states: dict[str, SourceStream] = {}
         self._next_revisions: dict[str, int] = {}
         """The next revision of the streams that this run has appended to."""
         self._changed_streams: dict[str, tuple[int, int] | None] = {}
-        """The streams to synchronize, each with the revision and position of a hidden last event."""
-        self._events = self._skipped = self._hidden = 0
+        """The streams to update, each with the revision and position of a hidden last event."""
+        self._stored = self._skipped = self._hidden = 0
         self._streams_by_warning: defaultdict[str, set[str]] = defaultdict(set)
-        self._absent: set[str] = set()
+        self._absent_streams: set[str] = set()
         """Streams that had events only in the source when their state was copied."""
 
     def _new_batch(self) -> engine.ImportBatch:
@@ -129,8 +129,8 @@ class _Import:
     def run(self, on_progress: Callable[[int, int], None] | None, *, compare: bool) -> ImportResult:
         head = self._source.head()
         self._check_source(head)
-        last_whole_commit = position = self._recorded
-        for count, event in enumerate(self._source.events(self._recorded, head), 1):
+        last_whole_commit = position = self._tracked
+        for count, event in enumerate(self._source.events(self._tracked, head), 1):
             if event.commit_position != position:
                 last_whole_commit, position = position, event.commit_position
             self._import_event(event)
@@ -150,18 +150,20 @@ class _Import:
         for text, streams in self._streams_by_warning.items():
             warnings.append(f"{text}: {len(streams):,}, such as {min(streams)!r}.")
         differing, differences = self._compare() if compare else (0, [])
-        counts = self._events, self._skipped, 0, head, self._hidden
+        counts = self._stored, self._skipped, 0, head, self._hidden
         return ImportResult(self._name, *counts, groups, (*warnings, *differences), differing)
 
     def _compare(self) -> tuple[int, list[str]]:
-        absent = (stream for stream in sorted(self._absent) if not self._store.exists(stream))
+        absent = (
+            stream for stream in sorted(self._absent_streams) if not self._store.exists(stream)
+        )
         streams = chain(self._store.streams(), absent)
         included = (stream for stream in streams if stream not in self._skipped_streams)
         return compare_streams(self._store, self._source, self._name, included)
 
     def _check_source(self, head: int) -> None:
         """Check that the source has the last imported event, unless its absence is expected."""
-        is_same = head >= (self._recorded or 0)
+        is_same = head >= (self._tracked or 0)
         imported_events = positions.read_imported_events(self._store, self._name, backwards=True)
         last = next((pair for pair in imported_events if pair[0].type != PLACEHOLDER), None)
         if is_same and last is not None:
@@ -175,17 +177,21 @@ class _Import:
                 f"{self._name!r}, or KurrentDB at {self._source.hosts} has lost events since. "
                 "Nothing was stored. Check the address.",
                 source=self._name,
-                position=self._recorded or 0,
+                position=self._tracked or 0,
             )
 
     def _may_be_absent(
-        self, event: pyesdb.RecordedEvent, old: int, at_old: KurrentEvent | None
+        self, event: pyesdb.RecordedEvent, old: int, original: KurrentEvent | None
     ) -> bool:
         """True if the event was scavenged, or is part of a transaction with one position."""
         state = self._source.stream(event.stream)
         if state.hides(event.version):
             return state.state != "missing" or bool(self._source.metadata(event.stream).document)
-        if at_old is not None and at_old.commit_position == old and at_old.prepare_position == old:
+        if (
+            original is not None
+            and original.commit_position == old
+            and original.prepare_position == old
+        ):
             return False
         in_stream = self._source.read_event_from(event.stream, event.version)
         if in_stream is None:
@@ -228,7 +234,7 @@ class _Import:
     def _convert_event(self, event: KurrentEvent) -> SourceEvent:
         """Convert an event. If the store would refuse it, store the earlier events and raise."""
         stream, revision, old = event.stream_name, event.stream_position, event.commit_position
-        tag, limit = positions.position_tag(self._name, old), self._limits.max_event_bytes
+        tag, limit = positions.to_position_tag(self._name, old), self._limits.max_event_bytes
         try:
             converted = new_event(
                 event.id,
@@ -265,8 +271,12 @@ class _Import:
             if any(e.id == event.id for e in positions.events_at(self._store, self._name, old)):
                 self._skipped += 1
                 return False
-            shown = self._source.read_event_from(stream, revision)
-            if shown is not None and shown.stream_position == revision and shown.id != event.id:
+            visible_event = self._source.read_event_from(stream, revision)
+            if (
+                visible_event is not None
+                and visible_event.stream_position == revision
+                and visible_event.id != event.id
+            ):
                 self._hidden += 1  # `$all` has this revision twice; the other event is visible
                 return False
             self._store_batch()
@@ -310,9 +320,7 @@ class _Import:
     def _store_batch(self) -> None:
         """Store the batch, and track the position up to which the import is complete."""
         batch, position = self._batch, self._copied_position
-        tracking = (
-            None if position is None or position == self._recorded else (self._name, position)
-        )
+        tracking = None if position is None or position == self._tracked else (self._name, position)
         if not (batch.count or tracking):
             return
         self._batch = self._new_batch()
@@ -331,8 +339,8 @@ class _Import:
         if result.duplicate:
             self._skipped += batch.count
         else:
-            self._events += batch.count
-            self._recorded = position
+            self._stored += batch.count
+            self._tracked = position
 
     def _copy_stream_states(self, position: int | None) -> None:
         """Store the batch, and copy the states of the streams that have changed."""
@@ -348,7 +356,7 @@ class _Import:
             if hidden is not None and state.first is None and keeps_revision:
                 self._target.hide_before(stream, hidden[0] + 1, hidden[1])
             if state.first is not None and not (info and has_revision and info.state == "active"):
-                self._absent.add(stream)
+                self._absent_streams.add(stream)
             metadata = {} if state.state == "tombstoned" else self._read_metadata(stream)
             self._target.apply_state(stream, state, metadata)
             self._next_revisions.pop(stream, None)
@@ -395,7 +403,7 @@ def compare_streams(
 
 
 def _compare_stream(store: pyesdb.Store, source: KurrentSource, name: str, stream: str) -> str:
-    revision, last = source.last_revision(stream), _end_of(store, stream, backwards=True)
+    revision, last = source.last_revision(stream), _read_end_event(store, stream, backwards=True)
     if last is None:
         return (
             "" if revision is None else f"it ends at revision {revision} in KurrentDB, but is empty"
@@ -407,13 +415,15 @@ def _compare_stream(store: pyesdb.Store, source: KurrentSource, name: str, strea
         return f"it is empty in KurrentDB, but ends at revision {last.version}"
     if revision != last.version:
         return f"it ends at revision {revision} in KurrentDB, but at {last.version}"
-    first = _end_of(store, stream, backwards=False) or last
+    first = _read_end_event(store, stream, backwards=False) or last
     if first.version and not (state := source.stream(stream)).hides(first.version - 1):
         return f"it begins at revision {state.first} in KurrentDB, but at {first.version}"
     return ""
 
 
-def _end_of(store: pyesdb.Store, stream: str, *, backwards: bool) -> pyesdb.RecordedEvent | None:
+def _read_end_event(
+    store: pyesdb.Store, stream: str, *, backwards: bool
+) -> pyesdb.RecordedEvent | None:
     try:
         return store.read(stream, backwards=backwards, limit=1, missing_ok=True).first()
     except pyesdb.StreamTombstoned:

@@ -8,7 +8,7 @@ SOURCE = "kurrentdb"
 """The default name under which a store tracks the import."""
 
 
-def position_tag(source: str, old_position: int) -> str:
+def to_position_tag(source: str, old_position: int) -> str:
     """Return the tag that records a KurrentDB position."""
     return f"{source}:{old_position}"
 
@@ -44,7 +44,7 @@ def read_imported_events(
 
 def events_at(store: pyesdb.Store, source: str, old_position: int) -> list[pyesdb.RecordedEvent]:
     """Return the imported events that had this position in KurrentDB."""
-    return list(store.read_all(select=pyesdb.select.tags(position_tag(source, old_position))))
+    return list(store.read_all(select=pyesdb.select.tags(to_position_tag(source, old_position))))
 
 
 def position_from_kurrentdb(
@@ -69,9 +69,9 @@ def position_from_kurrentdb(
         text = f"commit_position must be an int of at least 0, not {commit_position!r:.40}."
         raise pyesdb.RequestError(text)
     head = read_head(store)
-    reached = store.tracked(source)
-    if reached is None or commit_position > reached:
-        state = "has no import" if reached is None else f"has imported up to position {reached}"
+    tracked = store.tracked(source)
+    if tracked is None or commit_position > tracked:
+        state = "has no import" if tracked is None else f"has imported up to position {tracked}"
         raise pyesdb.RequestError(
             f"Store {store.id!r} {state} from the source {source!r}, so position "
             f"{commit_position} is not known. Run the import first."

@@ -36,7 +36,7 @@ _ADDRESS = re.compile(
     rf"(?P<hosts>{_HOST}(?:,{_HOST})*)/?(?P<options>\?.*)?",
     re.IGNORECASE,
 )
-_REPEAT = "The events that were imported so far are kept, and a repeated import continues."
+_RESUME_ADVICE = "The events that were imported so far are kept, and a repeated import continues."
 _SECONDS_END = 2**63 // 10**7 + 1
 """The exclusive upper bound of a .NET TimeSpan, in seconds."""
 _INTEGER_ENDS = {
@@ -149,25 +149,25 @@ class KurrentSource:
         if isinstance(error, errors.AccessDeniedError):
             return pyesdb.AccessDenied(
                 f"{where} denied access: {reason}. The import needs a user who may read $all, such "
-                f"as a member of $admins. {_REPEAT}"
+                f"as a member of $admins. {_RESUME_ADVICE}"
             )
         return SourceUnavailable(
             f"Cannot read from {where}: {reason}. Check the address and its options tls and "
-            f"tlsCaFile. {_REPEAT}"
+            f"tlsCaFile. {_RESUME_ADVICE}"
         )
 
-    def _read_one_of_all(self, timeout: float, **options: object) -> RecordedEvent | None:
+    def _read_first_in_all(self, timeout: float, **options: object) -> RecordedEvent | None:
         with self._client.read_all(timeout=timeout, limit=1, **options) as events:
             return next(iter(events), None)
 
     def head(self) -> int:
         """Return the position of the last event, which may be a system event."""
-        last = self._call(lambda: self._read_one_of_all(CONNECT_S, backwards=True))
+        last = self._call(lambda: self._read_first_in_all(CONNECT_S, backwards=True))
         return 0 if last is None else last.commit_position
 
     def has_metadata_events(self) -> bool:
         """False if the source is PyESDB, whose `$all` has no metadata or deletion events."""
-        first = self._call(lambda: self._read_one_of_all(CALL_S))
+        first = self._call(lambda: self._read_first_in_all(CALL_S))
         return first is None or (first.stream_name, first.type) != ("$store", "$StoreCreated")
 
     def read_event_at(self, position: int) -> RecordedEvent | None:
@@ -177,7 +177,7 @@ class KurrentSource:
 
         def read() -> RecordedEvent | None:
             with suppress(*invalid, errors.UnknownError):
-                return self._read_one_of_all(CALL_S, commit_position=position)
+                return self._read_first_in_all(CALL_S, commit_position=position)
 
         return self._call(read)
 
@@ -202,7 +202,7 @@ class KurrentSource:
                     size += len(event.data) + len(event.metadata)
         return page
 
-    def _read_one_of_stream(
+    def _read_from_stream(
         self, stream: str, revision: int | None
     ) -> tuple[_State, StreamEvent | None]:
         """Return the state of a stream, and the event at or after a revision (None: the last)."""
@@ -220,21 +220,21 @@ class KurrentSource:
 
     def stream(self, stream: str) -> SourceStream:
         """Return a stream's state. A deleted stream is reported as missing."""
-        state, first = self._read_one_of_stream(stream, 0)
+        state, first = self._read_from_stream(stream, 0)
         return SourceStream(state, None if first is None else first.stream_position)
 
     def read_event_from(self, stream: str, revision: int) -> StreamEvent | None:
         """Return a stream's first visible event at or after a revision, or None."""
-        return self._read_one_of_stream(stream, revision)[1]
+        return self._read_from_stream(stream, revision)[1]
 
     def last_revision(self, stream: str) -> int | None:
         """Return the last visible revision of a stream, or None."""
-        _, last = self._read_one_of_stream(stream, None)
+        _, last = self._read_from_stream(stream, None)
         return None if last is None else last.stream_position
 
     def metadata(self, stream: str) -> SourceMetadata:
         """Return the metadata of a stream, as KurrentDB applies it."""
-        _, last = self._read_one_of_stream(f"$${stream}", None)
+        _, last = self._read_from_stream(f"$${stream}", None)
         return SourceMetadata({}) if last is None else parse_metadata(last.data, last.content_type)
 
     def groups(self) -> list[SubscriptionInfo]:

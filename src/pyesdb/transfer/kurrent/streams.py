@@ -11,7 +11,7 @@ from pyesdb.model.kurrent_events import DELETED
 from pyesdb.runtime.telemetry.tracing import untraced
 from pyesdb.transfer.engine import BATCH
 from pyesdb.transfer.errors import TargetChanged
-from pyesdb.transfer.kurrent.positions import get_old_position, position_tag
+from pyesdb.transfer.kurrent.positions import get_old_position, to_position_tag
 from pyesdb.transfer.kurrent.source import SourceStream
 
 PLACEHOLDER = "$Omitted"
@@ -54,7 +54,7 @@ class TargetStreams:
     @untraced()
     def fill(self, stream: str, start: int, end: int, old_position: int) -> None:
         """Append placeholders for the revisions from `start` up to, but not including, `end`."""
-        tags = [position_tag(self._source, old_position)]
+        tags = [to_position_tag(self._source, old_position)]
         for first in range(start, end, self._events_max):
             count = min(self._events_max, end - first)
             events = [pyesdb.NewEvent(PLACEHOLDER, tags=tags) for _ in range(count)]
@@ -62,8 +62,8 @@ class TargetStreams:
 
     def update_metadata(self, info: pyesdb.StreamInfo, metadata: JsonDict) -> None:
         """Apply the source's metadata, but not its truncation or deletion."""
-        settings = _source_settings(metadata)
-        if _target_settings(info) != _normalize_settings(settings):
+        settings = _parse_settings(metadata)
+        if _get_settings(info) != _normalize_settings(settings):
             self.check(info)
             self._store.set_stream_metadata(info.stream, **settings, missing_ok=True)
 
@@ -80,9 +80,9 @@ class TargetStreams:
         if source.state == "missing" and info is not None and info.state == "active":
             self.check(info)
             info = store.delete_stream(stream, expected=expected)
-        settings = _source_settings(metadata)
+        settings = _parse_settings(metadata)
         first = last + 1 if source.first is None else min(source.first, last + 1)
-        if _target_settings(info) != _normalize_settings(settings) or (
+        if _get_settings(info) != _normalize_settings(settings) or (
             info and info.first_version < first
         ):
             self.check(info)
@@ -99,7 +99,7 @@ def target_changed_error(stream: str) -> TargetChanged:
     )
 
 
-def _source_settings(metadata: JsonDict) -> JsonDict:
+def _parse_settings(metadata: JsonDict) -> JsonDict:
     """Return the arguments of `set_stream_metadata`. `$acl` is left out: it is not enforced."""
     custom = {key: value for key, value in metadata.items() if key != "$acl"}
     if custom.get("$tb") == DELETED:
@@ -113,9 +113,9 @@ def _source_settings(metadata: JsonDict) -> JsonDict:
     return {"max_count": count, "max_age": age, "custom": custom}
 
 
-def _target_settings(info: pyesdb.StreamInfo | None) -> JsonDict:
+def _get_settings(info: pyesdb.StreamInfo | None) -> JsonDict:
     if info is None:
-        return _source_settings({})
+        return _parse_settings({})
     age = info.max_age and info.max_age.total_seconds()
     return {"max_count": info.max_count, "max_age": age, "custom": dict(info.custom)}
 

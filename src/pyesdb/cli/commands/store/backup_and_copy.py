@@ -17,7 +17,7 @@ import pyesdb
 from pyesdb.cli import exits
 from pyesdb.cli.commands.backup import at_option, choose_successor, database_id_option, format_as_of
 from pyesdb.cli.failures import FailureReporter, warn, warn_of_near_misses
-from pyesdb.cli.options.completion import store_ids
+from pyesdb.cli.options.completion import complete_ids
 from pyesdb.cli.options.selection import build_selector, selection_options
 from pyesdb.cli.options.settings import (
     backup_options,
@@ -52,7 +52,7 @@ _frozen_option = click.option(
 
 
 @click.command(cls=show.JsonCommand, prints=Backup)
-@click.argument("store_id", required=False, shell_complete=store_ids)
+@click.argument("store_id", required=False, shell_complete=complete_ids)
 @click.argument("path", required=False, type=_PATH)
 @click.option("--all", "everything", is_flag=True, help="Back up every store into --dir.")
 @click.option(
@@ -124,7 +124,7 @@ def _back_up_all(directory: str, keep: int, every: float | None) -> int:
     while True:
         with _open_source() as db, progress("backing up") as bar:
             rows = back_up(db, directory, keep=keep, on_progress=bar.at)
-            warning = _catalog_warning(db)
+            warning = _describe_catalog_omissions(db)
         for row in rows:
             _print_row(row)
         if any(row.info and row.info.stale and not row.error for row in rows):
@@ -140,7 +140,7 @@ def _back_up_all(directory: str, keep: int, every: float | None) -> int:
         time.sleep(every)
 
 
-def _catalog_warning(db: pyesdb.Database) -> str:
+def _describe_catalog_omissions(db: pyesdb.Database) -> str:
     """Return a warning about catalog data that a backup through this server omits, or ""."""
     from pyesdb.operations.backup_catalog import summarize
 
@@ -422,19 +422,19 @@ def _print_catalog(outcome: "Outcome", time: datetime | None) -> None:
     """List templates and tokens. Under --json they go to stderr, as stdout lists only stores."""
     as_json, written = current().json, time.isoformat(timespec="seconds") if time else ""
 
-    def say(message: str, **fields: object) -> None:
+    def report(message: str, **fields: object) -> None:
         if as_json:
             click.echo(show.to_json({"code": "restored", **fields, "as_of": written}), err=True)
         else:
             click.echo(formats.printable(message))
 
     for name, settings in outcome.templates.items():
-        say(f"template {name} is restored", template=name, settings=settings)
+        report(f"template {name} is restored", template=name, settings=settings)
     for token in outcome.tokens:
         rights = f"may {','.join(token.may)} on {' '.join(token.stores)}"
         message = f"access token {token.name} is restored as of {written}: {rights}"
         until = f", until {formats.when(token.expires)}" if token.expires else ""
-        say(
+        report(
             message + until,
             token=token.name,
             stores=token.stores,
@@ -461,7 +461,7 @@ def _print_restored(store: pyesdb.Store, rebuilt: RestoredStore | None = None) -
 
 
 @click.command(cls=show.JsonCommand, prints=Copied)
-@click.argument("source", shell_complete=store_ids)
+@click.argument("source", shell_complete=complete_ids)
 @click.argument("target")
 @click.option(
     "--as-of", type=AsOf(), metavar="WHEN", help="Copy the store as it was at a position or a time."

@@ -7,7 +7,7 @@ import click
 
 import pyesdb
 from pyesdb.cli.failures import FailureReporter, warn
-from pyesdb.cli.options.completion import store_ids
+from pyesdb.cli.options.completion import complete_ids
 from pyesdb.cli.options.settings import F
 
 
@@ -26,7 +26,7 @@ def filter_options(command: F) -> F:
 
 def store_or_filter(command: F) -> F:
     """Add the optional argument `store_id`, and the parameters `prefix` and `with_tags`."""
-    argument = click.argument("store_id", required=False, shell_complete=store_ids)
+    argument = click.argument("store_id", required=False, shell_complete=complete_ids)
     return argument(filter_options(command))
 
 

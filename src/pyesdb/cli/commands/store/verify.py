@@ -8,7 +8,7 @@ import click
 import pyesdb
 from pyesdb.cli import exits
 from pyesdb.cli.commands.store.selection import StoreSelection, filter_options
-from pyesdb.cli.options.completion import store_ids
+from pyesdb.cli.options.completion import complete_ids
 from pyesdb.cli.options.settings import current, database, database_options, is_remote
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import Verified
@@ -17,7 +17,7 @@ from pyesdb.engine.store import damage
 
 
 @click.command(cls=show.JsonCommand, prints=Verified)
-@click.argument("store_ids", nargs=-1, metavar="STORE_ID...", shell_complete=store_ids)
+@click.argument("store_ids", nargs=-1, metavar="STORE_ID...", shell_complete=complete_ids)
 @click.option("--all", "everything", is_flag=True, help="Every store, and the catalog ($system).")
 @filter_options
 @database_options
