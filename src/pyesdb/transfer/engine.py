@@ -164,7 +164,7 @@ def run(
         if batch.count:
             writer.store(batch)
         reader.on_stored(writer.recorded)
-        error.record_stored_count(writer.events, writer.source)
+        error.after_storing(writer.events, writer.source)
         raise
     if batch.count:
         writer.store(batch)

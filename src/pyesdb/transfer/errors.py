@@ -11,7 +11,7 @@ class InvalidExport(pyesdb.Fault, pyesdb.RequestError):
     stored: int = 0
     source: str = ""
 
-    def record_stored_count(self, stored: int, source: str) -> None:
+    def after_storing(self, stored: int, source: str) -> None:
         """Record in this error how many events the import had already stored."""
         self.stored, self.source = stored, source
         before = "1 event before it was" if stored == 1 else f"{stored:,} events before it were"
