@@ -10,7 +10,7 @@ import click
 
 from pyesdb.cli import exits
 from pyesdb.cli.commands import cluster_init, cluster_members, cluster_recovery, cluster_status
-from pyesdb.cli.failures import require_extra, warn
+from pyesdb.cli.failures import warn
 from pyesdb.cli.options.cluster import refuse_nodes_on_windows
 from pyesdb.cli.options.settings import (
     NO_DATABASE,
@@ -21,6 +21,7 @@ from pyesdb.cli.options.settings import (
     database_options,
     json_option,
     refuse_url,
+    require_extra,
 )
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import LocalNode, UpgradedCluster

@@ -7,9 +7,9 @@ from urllib.parse import quote
 
 import click
 
-from pyesdb.cli.failures import require_extra, warn
+from pyesdb.cli.failures import warn
 from pyesdb.cli.options.completion import complete_directories
-from pyesdb.cli.options.settings import NO_DATABASE, current, json_option, refuse_url
+from pyesdb.cli.options.settings import NO_DATABASE, current, json_option, refuse_url, require_extra
 from pyesdb.cli.options.values import LIFETIME
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import InitializedCluster, InitializedNode

@@ -8,9 +8,8 @@ import click
 
 import pyesdb
 from pyesdb.cli import exits
-from pyesdb.cli.failures import require_extra
 from pyesdb.cli.options.completion import complete_directories
-from pyesdb.cli.options.settings import current, directory_options, local_directory
+from pyesdb.cli.options.settings import current, directory_options, local_directory, require_extra
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Serving
 from pyesdb.model.access import new_secret

@@ -4,9 +4,8 @@ from pathlib import Path
 
 import click
 
-from pyesdb.cli.failures import require_extra
 from pyesdb.cli.options.cluster import refuse_nodes_on_windows
-from pyesdb.cli.options.settings import demo_data_option, json_option, refuse_url
+from pyesdb.cli.options.settings import demo_data_option, json_option, refuse_url, require_extra
 
 
 @click.command()

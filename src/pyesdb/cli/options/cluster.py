@@ -6,9 +6,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from pyesdb.cli.failures import require_extra
 from pyesdb.cli.options.completion import complete_files
-from pyesdb.cli.options.settings import F
+from pyesdb.cli.options.settings import F, require_extra
 from pyesdb.config.text import decode_file
 from pyesdb.model.errors import RequestError
 from pyesdb.platform import IS_WINDOWS

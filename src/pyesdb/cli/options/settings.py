@@ -3,10 +3,11 @@
 Common options may precede or follow the command name. If one is repeated, the last value wins.
 """
 
+import importlib.util
 import json
 import os
 from collections.abc import Callable, Generator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
@@ -169,6 +170,14 @@ def database_options(command: F) -> F:
 def directory_options(command: F) -> F:
     """Add --data, --config and --json, for commands that need the files of the database."""
     return data_option(refuse_url(NEEDS_FILES)(config_option(json_option(command))))
+
+
+def require_extra(feature: str, extra: str, *modules: str) -> None:
+    """Raise UsageError unless the modules that a feature needs are installed."""
+    with suppress(ModuleNotFoundError):  # a module's parent package is missing
+        if all(map(importlib.util.find_spec, modules)):
+            return
+    raise click.UsageError(f'{feature} needs more packages: pip install "pyesdb[{extra}]"')
 
 
 def is_remote() -> bool:
