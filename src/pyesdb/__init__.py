@@ -107,8 +107,8 @@ from pyesdb.model.subscriptions import (
     ParkedEvent,
     SubscriptionInfo,
     SubscriptionSettings,
+    TypedEvent,
 )
-from pyesdb.model.typed_event import TypedEvent
 from pyesdb.model.versions import Cursor, Token
 from pyesdb.opening import open, open_async  # noqa: A004
 
@@ -148,12 +148,9 @@ if not TYPE_CHECKING:  # hidden from type checkers, so that they report misspelt
         if name in _LAZY_IMPORTS:
             value: _Any = getattr(import_module(_LAZY_IMPORTS[name]), name)
         elif name == "__version__":
-            from importlib import metadata
+            from pyesdb.wire.messages import package_version
 
-            try:
-                value = metadata.version("pyesdb")
-            except metadata.PackageNotFoundError:  # run from a source tree that is not installed
-                value = "unknown"
+            value = package_version()
         else:
             raise AttributeError(f"module 'pyesdb' has no attribute {name!r}")
         globals()[name] = value

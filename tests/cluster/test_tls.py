@@ -14,7 +14,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.client.credentials import get_tls_context
+from pyesdb.client.address import get_tls_context
 from pyesdb.cluster.certificates import (
     CertificateCopy,
     Tls,

@@ -22,6 +22,7 @@ from pyesdb.model.event_ids import assign_ids, derive_ids, record_failure
 from pyesdb.model.events import NewEvent, Place, Store
 from pyesdb.model.ids import is_effect_id, uuid7_bytes
 from pyesdb.model.names import check_label, check_stream_str
+from pyesdb.model.refusals import over_limit
 from pyesdb.model.results import AppendManyResult, AppendResult
 from pyesdb.model.selectors import AppendCondition
 from pyesdb.model.states import StreamState
@@ -165,12 +166,10 @@ def validate_appends(appends: object) -> list[Append]:
 def _check_many(parts: list[c.StreamAppend]) -> None:
     events = sum(len(part.events) for part in parts)
     if events > limits.APPEND_EVENTS_MAX:
-        raise limit_error(
-            "Events in one append", "max_append_events", limits.APPEND_EVENTS_MAX, events
-        )
+        raise over_limit("max_append_events", limits.APPEND_EVENTS_MAX, events)
     size = sum(part.size for part in parts)
     if size > limits.APPEND_BYTES_MAX:
-        raise limit_error("Bytes in one append", "max_append_bytes", limits.APPEND_BYTES_MAX, size)
+        raise over_limit("max_append_bytes", limits.APPEND_BYTES_MAX, size)
     if len(parts) > limits.APPEND_EVENTS_MAX:
         raise limit_error(
             "Streams in one append", "max_append_events", limits.APPEND_EVENTS_MAX, len(parts)
@@ -180,7 +179,8 @@ def _check_many(parts: list[c.StreamAppend]) -> None:
 def _check_condition(condition: object, types: Types | None) -> c.Condition:
     if not isinstance(condition, AppendCondition):
         raise RequestError(f"condition must be an AppendCondition, not {type(condition).__name__}.")
-    return c.to_condition(resolve_selector(condition.fail_if_events_match, types), condition.after)
+    selector = resolve_selector(condition.fail_if_events_match, types)
+    return c.Condition(selector.clauses, condition.after or 0)
 
 
 def _check_tracking(tracking: object) -> tuple[str, int]:

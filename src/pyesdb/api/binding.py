@@ -27,10 +27,6 @@ class Binding(Generic[S]):
         self.incarnation: int | None = None
         """The only incarnation that the handle accepts, or None while it accepts any."""
 
-    def expect(self, incarnation: int | None) -> None:
-        """Bind a new handle to an incarnation before its first call."""
-        self.incarnation = incarnation
-
     def bind(self, store: S) -> S:
         """Bind the handle to `store`. Raises StoreRemoved if the incarnation has changed."""
         self._check_history()

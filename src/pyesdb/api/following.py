@@ -24,11 +24,6 @@ _SERVER_WAIT_MIN_S = 1.0
 """The minimum time that a call with a timeout waits for an unreachable server."""
 
 
-def has_expired(end: float | None) -> bool:
-    """Return True if the deadline `end` (monotonic seconds, or None for never) has passed."""
-    return end is not None and time.monotonic() >= end
-
-
 def is_past(after: object, head: int) -> bool:
     """True if `after` is a cursor past the head. A plain position past the head is allowed."""
     return isinstance(after, Cursor) and after.position > head

@@ -21,9 +21,9 @@ from pyesdb.model.access import mask_secrets
 from pyesdb.model.calls import browsing as b
 from pyesdb.model.calls.queries import Query
 from pyesdb.model.error_text import to_message
-from pyesdb.model.filters import filter_selector
 from pyesdb.model.formats.encoding import is_json
 from pyesdb.model.formats.json_text import escape_separators
+from pyesdb.model.selectors import filter_selector
 from pyesdb.model.sql import VIEWS, to_json_rows
 
 T = TypeVar("T")

@@ -197,7 +197,6 @@ def _end_transfer(ask: Ask, transfer: bytes) -> None:
 
 
 def _check_outside_database(target: Path) -> None:
-    """Raise RequestError for a path among the files of a local database."""
     path = target.parent.resolve() / target.name
     for base in path.parents:
         if path.relative_to(base).parts[0] in _DATA_ENTRIES and (base / "pyesdb.json").is_file():

@@ -109,7 +109,6 @@ class BlockingConnection:
 
     @property
     def _is_link_unchanged(self) -> bool:
-        """Whether the link has stayed connected since this connection was opened."""
         return self._link.connected and self._welcome is self._link.welcome
 
     def _ask(self, call: OutgoingCall, end: float) -> Value:

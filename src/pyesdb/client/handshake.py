@@ -12,14 +12,15 @@ import logging
 import ssl
 import threading
 import time
+import urllib.request
 from http import HTTPStatus
+from ipaddress import IPv6Address, ip_address
 from socket import SOCK_STREAM
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 from weakref import WeakSet
 
-from pyesdb.client.credentials import read_token
-from pyesdb.client.proxies import uses_proxy
+from pyesdb.client.address import read_token
 from pyesdb.model.access import Secret
 from pyesdb.model.errors import (
     AccessDenied,
@@ -225,7 +226,6 @@ def _explain_abort(address: Address, error: Exception) -> str:
 
 
 def _upgrade_error(address: Address, response: Response, token: Secret) -> PyesdbError:
-    """Build the error for an HTTP response that refuses the WebSocket upgrade."""
     body, status = bytes(response.body or b""), response.status_code
     is_own = m.REFUSAL_HEADER in response.headers or body.startswith(_UNMARKED_REFUSALS)
     text = body.decode("utf-8", "replace")
@@ -246,3 +246,36 @@ def _upgrade_error(address: Address, response: Response, token: Secret) -> Pyesd
     if status == HTTPStatus.FORBIDDEN:
         return AccessDenied(f"{address} refused the connection: {why}")
     return Unavailable(f"{address} is not accepting connections: {why}")
+
+
+# -- proxies
+
+_LOOKUP_S = 1.0
+"""The timeout for resolving a host name. Often only the proxy can resolve the name."""
+
+
+async def uses_proxy(host: str, port: int, *, tls: bool) -> bool:
+    """Return True if the environment sets a proxy for the host, unless the host is this machine."""
+    schemes = ("wss", "socks", "https") if tls else ("ws", "socks", "https", "http")
+    if _is_loopback(host) or urllib.request.getproxies().keys().isdisjoint(schemes):
+        return False
+    if urllib.request.proxy_bypass(f"{host}:{port}"):
+        return False
+    try:
+        async with asyncio.timeout(_LOOKUP_S):
+            loop = asyncio.get_running_loop()
+            addresses = await loop.getaddrinfo(host, port, type=SOCK_STREAM)
+    except (OSError, UnicodeError):
+        return True
+    return not all(_is_loopback(str(address[0])) for *_, address in addresses)
+
+
+def _is_loopback(host: str) -> bool:
+    """Return True for a loopback host, and for 0.0.0.0 and ::, which also reach this machine."""
+    try:
+        address = ip_address(host)
+    except ValueError:
+        return host.rstrip(".").rpartition(".")[2] == "localhost"
+    if isinstance(address, IPv6Address):
+        address = address.ipv4_mapped or address
+    return address.is_loopback or address.is_unspecified

@@ -387,10 +387,6 @@ class Link:
 
     # -- connections
 
-    async def start(self, timeout_s: float | None = None) -> None:
-        """Connect, or raise the connection error. Afterwards the link reconnects automatically."""
-        await self.reconnector.start(timeout_s)
-
     def attach(self, welcome: m.Welcome) -> None:
         """Start to use a new connection."""
         self.welcome, self.connected = welcome, True
@@ -554,7 +550,6 @@ def _unknown_outcome(call: OutgoingCall, reason: str) -> OutcomeUnknown:
 
 
 def _pack_frames(messages: list[bytes]) -> list[bytes]:
-    """Pack messages into as few frames as their size allows."""
     if sum(map(len, messages)) <= m.FRAME_BYTES_MAX // 2:
         return [m.frame(messages)]
     frames: list[bytes] = []

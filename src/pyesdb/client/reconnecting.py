@@ -50,16 +50,11 @@ class Calls(Protocol):
     def end(self, error: PyesdbError) -> None: ...  # noqa: D102
 
 
-class _Transport(Protocol):
-    def close(self) -> None: ...
-    def abort(self) -> None: ...
-
-
 class Socket(Protocol):
     """The part of `WebSocket` that a link uses. `WebSocket` documents these members."""
 
     @property
-    def transport(self) -> _Transport: ...  # noqa: D102
+    def transport(self) -> transports.Transport: ...  # noqa: D102
     @property
     def is_receiving(self) -> bool: ...  # noqa: D102
     def send_now(self, frames: list[bytes]) -> None: ...  # noqa: D102
@@ -108,8 +103,8 @@ class Reconnector:
         self._is_loss_logged = False
         """Whether the last logged message says that the connection is lost."""
 
-    async def start(self, timeout_s: float | None) -> None:
-        """Make the first connection, or raise the connection error."""
+    async def start(self, timeout_s: float | None = None) -> None:
+        """Make the first connection, or raise its error. Later connections are made as needed."""
         if timeout_s is not None:  # split the timeout, so one silent host cannot use it all
             self._host_timeout_s = timeout_s / len(self.address.hosts)
         waits = [self._started, self._begin()]

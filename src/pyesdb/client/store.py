@@ -94,7 +94,7 @@ class RemoteStore:
     def _call_command(self, command: Command, timeout_s: float | None) -> OutgoingCall:
         self.connection.check_writable()
         limit = self.timeout_s if timeout_s is None else timeout_s
-        return self._call("command", codec.encode_command(command), limit, command.id)
+        return self._call("command", m.encode(command), limit, command.id)
 
     def _query_call(self, query: q.Query[T], timeout_s: float | None) -> OutgoingCall:
         limit = self.timeout_s if timeout_s is None else timeout_s
@@ -102,18 +102,7 @@ class RemoteStore:
         latest = latest and not q.accepts_lag.get()
         applied = m.LATEST if latest else self.history.seen.entry
         body, follows = codec.encode_query(query), type(query) in _FOLLOWING
-        return OutgoingCall(
-            "query",
-            self.store_id,
-            self.incarnation,
-            body,
-            limit,
-            b"",
-            applied,
-            "",
-            follows,
-            self.history,
-        )
+        return self._call("query", body, limit, applied=applied, follows=follows)
 
     def read_ahead(self, read: q.ReadStream | q.ReadAll) -> ReadAhead:
         """Create the prefetcher for a long read."""
@@ -123,21 +112,20 @@ class RemoteStore:
     def _call_job(self, job: Job[T]) -> OutgoingCall:
         if job.CHANGES:
             self.connection.check_writable()
-        return self._call("job", codec.encode_job(job), JOB_S)
+        return self._call("job", m.encode(job), JOB_S)
 
     def _call(
-        self, kind: m.Kind, body: bytes, timeout_s: float, id_: bytes = b"", applied: int = 0
+        self,
+        kind: m.Kind,
+        body: bytes,
+        timeout_s: float,
+        id_: bytes = b"",
+        *,
+        applied: int = 0,
+        follows: bool = False,
     ) -> OutgoingCall:
-        return OutgoingCall(
-            kind,
-            self.store_id,
-            self.incarnation,
-            body,
-            timeout_s,
-            id_,
-            applied,
-            history=self.history,
-        )
+        store = self.store_id, self.incarnation
+        return OutgoingCall(kind, *store, body, timeout_s, id_, applied, "", follows, self.history)
 
     def _barrier_call(self, timeout_s: float) -> OutgoingCall | None:
         """Build a call that makes a node catch up. None for a single server, which never lags."""

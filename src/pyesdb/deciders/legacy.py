@@ -83,7 +83,6 @@ def _attribute_parts(owner: object) -> Iterator[bytes]:
 
 
 def _closure_values(function: object) -> list[object]:
-    """Return the values in a function's closure."""
     values: list[object] = []
     for cell in getattr(function, "__closure__", None) or ():
         with suppress(ValueError):  # the cell is empty
@@ -149,7 +148,6 @@ def function_of(evolve: object) -> object:
 
 
 def _underlying_function(layer: object) -> object:
-    """Return the function of a bound method or a callable object."""
     layer = getattr(layer, "__func__", layer)
     if not hasattr(layer, "__code__") and not isinstance(layer, type):
         layer = getattr(type(layer), "__call__", layer)  # noqa: B004

@@ -125,7 +125,7 @@ def check_grant(
                 "characters, ? for one."
             )
     if unknown := rights.difference(RIGHTS):
-        raise RequestError(f"Unknown right {min(map(str, unknown))!r:.80}: use {_format_rights()}")
+        raise RequestError(f"Unknown right {min(map(str, unknown))!r:.80}: use {', '.join(RIGHTS)}")
     if not rights or not patterns or len(patterns) > _PATTERNS_MAX:
         raise RequestError(f"A token needs 1-{_PATTERNS_MAX} store patterns and a right.")
     if "admin" in rights and "*" not in patterns:
@@ -135,7 +135,3 @@ def check_grant(
     if calls_per_second is not None and not 0 < calls_per_second <= 1_000_000:
         raise RequestError("calls_per_second must be from 1 to 1,000,000.")
     return patterns, tuple([right for right in RIGHTS if right in rights])
-
-
-def _format_rights() -> str:
-    return ", ".join(RIGHTS)

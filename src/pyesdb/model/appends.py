@@ -10,6 +10,7 @@ from pyesdb.model.errors import LimitExceeded, RequestError
 from pyesdb.model.event_classes import kind_of, to_event_list
 from pyesdb.model.events import NewEvent, new_events
 from pyesdb.model.names import EVENTS, check_target
+from pyesdb.model.refusals import over_limit
 from pyesdb.model.states import ExpectedVersion, StreamState
 from pyesdb.model.versions import ANY, encode_expected
 
@@ -104,19 +105,15 @@ def build_part(stream: object, events: object, expected: object) -> c.StreamAppe
     name, code = target_of(stream, expected)
     records = new_events(events)
     if len(records) > limits.APPEND_EVENTS_MAX:
-        raise limit_error(
-            "Events in one append", "max_append_events", limits.APPEND_EVENTS_MAX, len(records)
-        )
+        raise over_limit("max_append_events", limits.APPEND_EVENTS_MAX, len(records))
     part = c.stream_append(name, code, records)
     if part.size > limits.APPEND_BYTES_MAX:
-        raise limit_error(
-            "Bytes in one append", "max_append_bytes", limits.APPEND_BYTES_MAX, part.size
-        )
+        raise over_limit("max_append_bytes", limits.APPEND_BYTES_MAX, part.size)
     return part
 
 
 def limit_error(what: str, setting: str, limit: int, value: int) -> LimitExceeded:
-    """Build the error for a call that exceeds a size limit."""
+    """Like `over_limit`, for a quantity that its table does not describe."""
     return LimitExceeded(
         f"{what}: {value:,} is more than {setting} = {limit:,}; split "
         + THE_CALL

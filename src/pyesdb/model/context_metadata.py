@@ -11,12 +11,12 @@ import msgspec
 from msgspec.structs import replace
 
 from pyesdb.model import limits
-from pyesdb.model.appends import limit_error
 from pyesdb.model.commands import AppendEvents, StreamAppend, stream_append
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.events import Record
 from pyesdb.model.formats import encoding
 from pyesdb.model.redaction import MARK
+from pyesdb.model.refusals import over_limit
 
 _RESERVED = ("schema_version", MARK)
 _split = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
@@ -41,8 +41,7 @@ class ContextMetadata:
         context = [missing[metadata] for metadata in own]
         size = sum([part.size for part in command.appends]) + sum(map(len, context))
         if size > limits.APPEND_BYTES_MAX:
-            limit = limits.APPEND_BYTES_MAX
-            raise limit_error("Bytes in one append", "max_append_bytes", limit, size)
+            raise over_limit("max_append_bytes", limits.APPEND_BYTES_MAX, size)
         return replace(command, context=context) if context else command
 
     def _find_missing(self, metadata: bytes) -> bytes:

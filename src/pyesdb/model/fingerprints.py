@@ -151,7 +151,6 @@ class _Describer:
 
 
 def _closure_values(function: FunctionType) -> dict[str, object]:
-    """Return a function's closure variables by name."""
     values: dict[str, object] = {}
     for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
         with suppress(ValueError):  # the cell is empty
@@ -203,7 +202,6 @@ _Node = ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda
 
 @lru_cache(maxsize=64)
 def _map_code_to_ast(filename: str, lines: str) -> dict[CodeType, _Node]:
-    """Map the code object of each function in a file to its AST node."""
     try:
         tree = ast.parse(lines, filename)
         module = compile(lines, filename, "exec", dont_inherit=True)

@@ -260,7 +260,6 @@ def _finds(search: Search, clause: Clause) -> bool:
 
 
 def _wildcard_clauses(clause: Clause) -> Iterator[Clause]:
-    """Yield a clause for each name and each value that contains a *."""
     yield from (Clause(streams=(name,)) for name in clause.streams or () if "*" in name)
     yield from (Clause(types=(name,)) for name in clause.types or () if "*" in name)
     yield from (Clause(tags=(tag,)) for tag in clause.tags if "*" in tag)

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from functools import partial
-from typing import Annotated, Any, Literal, TypedDict, cast
+from typing import Annotated, Any, Generic, Literal, TypedDict, TypeVar, cast
 
 import msgspec
 from msgspec.structs import astuple
@@ -154,10 +154,6 @@ def to_delivered(event: RecordedEvent, attempt: int, reason: str, lease: Lease) 
     return _make(*astuple(event), attempt, reason, lease)
 
 
-def _check_retries(value: object) -> int:
-    return check_int_setting(value, "max_retries", 0, limits.SUBSCRIPTION_RETRIES_MAX)
-
-
 def _check_window(value: object) -> int:
     return check_int_setting(value, "window", 1, limits.SUBSCRIPTION_WINDOW_MAX)
 
@@ -189,7 +185,9 @@ def _check_choice(value: object, name: str, allowed: tuple[str, ...]) -> str:
 
 
 _CHECKS = {
-    "max_retries": _check_retries,
+    "max_retries": partial(
+        check_int_setting, name="max_retries", least=0, most=limits.SUBSCRIPTION_RETRIES_MAX
+    ),
     "ack_timeout": _check_ack_timeout,
     "window": _check_window,
     "order": partial(_check_choice, name="order", allowed=("stream", "none")),
@@ -231,3 +229,18 @@ def check_replaces(name: object, replaces: object) -> tuple[str, ...]:
 def check_share(window: object) -> int | None:
     """Validate a consumer's share of the window. None is allowed."""
     return None if window is None else _check_window(window)
+
+
+B_co = TypeVar("B_co", covariant=True)
+
+
+class TypedEvent(DeliveredEvent, Generic[B_co], frozen=True, gc=False, eq=False):
+    """For annotations only: the event of a handler that is registered for classes.
+
+    `body` has the given class. Only the event of a consumer has `attempt` and `last_reason`.
+    """
+
+    @property
+    def body(self) -> B_co:
+        """The data as an object of the given class; see `RecordedEvent.body`."""
+        return super().body

@@ -1,10 +1,13 @@
-"""Points in a store's history: stream versions, consistency tokens and cursors."""
+"""Points in a store's history: stream versions, consistency tokens, cursors and ETags."""
 
 from functools import total_ordering
 from typing import Self
 
 import msgspec
+from msgspec.structs import astuple
 
+from pyesdb.model.errors import HistoryChanged, RequestError
+from pyesdb.model.patterns import compile_lazily
 from pyesdb.model.states import ExpectedVersion, StreamState, StreamVersion
 
 # A command carries its expected version as a number: a version, or one of these codes.
@@ -19,8 +22,6 @@ def encode_expected(expected: object) -> int:
         return _BY_STATE[expected]
     if type(expected) is int and 0 <= expected < 2**62:
         return expected
-    from pyesdb.model.errors import RequestError
-
     raise RequestError(
         f"expected must be a version (0, 1, 2, ...) or a StreamState, not {expected!r:.100}."
     )
@@ -44,28 +45,18 @@ def _parse_point(text: object, prefix: str, what: str) -> tuple[int, int]:
         and all(p.isascii() and p.isdigit() for p in parts[1:])
     ):
         return int(parts[1]), int(parts[2])
-    from pyesdb.model.errors import RequestError
-
     raise RequestError(f"Not a {what}: {text!r:.80}; pass the text that str({what}) returned.")
 
 
 class _Mark(msgspec.Struct, frozen=True, gc=False):
     incarnation: int
 
-    def _comparable_value(self, other: object) -> int:
+    def __lt__(self, other: object) -> bool:
         if not isinstance(other, type(self)):
             raise TypeError(f"Cannot compare {type(self).__name__} with {type(other).__name__}.")
         if other.incarnation != self.incarnation:
-            from pyesdb.model.errors import HistoryChanged
-
             raise HistoryChanged(f"{other} and {self} belong to different histories.")
-        return other._value()
-
-    def _value(self) -> int:
-        return 0
-
-    def __lt__(self, other: object) -> bool:
-        return self._value() < self._comparable_value(other)
+        return astuple(self) < astuple(other)
 
 
 @total_ordering
@@ -73,9 +64,6 @@ class Token(_Mark, frozen=True, gc=False):
     """A consistency token, which identifies a write's log entry. Comparable within one history."""
 
     applied: int
-
-    def _value(self) -> int:
-        return self.applied
 
     def __str__(self) -> str:
         return f"t1.{self.incarnation}.{self.applied}"
@@ -99,9 +87,6 @@ class Cursor(_Mark, frozen=True, gc=False):
 
     position: int
 
-    def _value(self) -> int:
-        return self.position
-
     def __str__(self) -> str:
         return f"c1.{self.incarnation}.{self.position}"
 
@@ -116,3 +101,22 @@ class Cursor(_Mark, frozen=True, gc=False):
             RequestError: The text is not a cursor.
         """
         return cls(*_parse_point(text, "c1", "cursor"))
+
+
+# -- ETags. A restored store reuses versions for other events, so they include its incarnation.
+
+_MISSING = "none"
+_ETAG = compile_lazily(rf'(?:W/)?"([0-9]{{1,19}})\.([0-9]{{1,18}}|{_MISSING})(?:[-;:]+[a-z]+)*"')
+"""Also accepts the weak prefix and the encoding suffix that compressing proxies add."""
+
+
+def to_etag(incarnation: int, version: StreamVersion) -> str:
+    """Return the value of an ETag header, with its quotes."""
+    return f'"{incarnation}.{version if isinstance(version, int) else _MISSING}"'
+
+
+def parse_etag(text: str) -> tuple[int, StreamVersion] | None:
+    """Return the incarnation and the version of an ETag, or None if the text has another form."""
+    if (match := _ETAG.fullmatch(text)) is None:
+        return None
+    return int(match[1]), StreamState.NO_STREAM if match[2] == _MISSING else int(match[2])

@@ -61,10 +61,8 @@ def _has_same_encoding(new: object, old: object) -> bool:
                 return False
             return not has_dataclasses(cls) or _class_counts(new) == _class_counts(old)
         # unlike JSON, msgpack distinguishes bytes from text
-        left, right = (
-            _packer.encode(fill_omitted_fields(new)),
-            _packer.encode(fill_omitted_fields(old)),
-        )
+        left = _packer.encode(fill_omitted_fields(new))
+        right = _packer.encode(fill_omitted_fields(old))
     except (TypeError, ValueError, OverflowError, RecursionError):
         return False
     return left == right or _unpacker.decode(left) == _unpacker.decode(right)

@@ -216,14 +216,10 @@ class _Resolver:
             if len(entries) > 1:
                 listing = ", ".join(f"{name_of(cls)} at version {n}" for cls, n in entries)
                 is_redefined = len({name_of(cls) for cls, _ in entries}) < len(entries)
-                advice = (
-                    "create a new EventTypes wherever the event class is redefined"
-                    if is_redefined
-                    else ""
-                )
-                self._add_problem(
+                advice = "create a new EventTypes wherever the event class is redefined"
+                self._problems.append(
                     f"event type {name!r} is registered more than once ({listing}): "
-                    f"{advice or 'keep one'}"
+                    f"{advice if is_redefined else 'keep one'}"
                 )
         chains = self._build_upcaster_chains(
             {name: entries[-1][1] for name, entries in self._classes.items()}
@@ -233,7 +229,7 @@ class _Resolver:
             try:
                 codecs.append(Codec(name, cls, version, chains[name]))
             except NoCodec as error:
-                self._add_problem(f"event type {name!r}: {error}")
+                self._problems.append(f"event type {name!r}: {error}")
         if self._problems:
             count = len(self._problems)
             summary = "a problem" if count == 1 else f"{count} problems"
@@ -243,9 +239,6 @@ class _Resolver:
         classes, upcasters, taggers = self._types.__reduce__()[1]
         # a stored event needs no taggers, and a lambda cannot be pickled
         return ResolvedTypes(codecs, partial(_pickle_types, (classes, upcasters)), taggers)
-
-    def _add_problem(self, text: str) -> None:
-        self._problems.append(text)
 
     def _build_upcaster_chains(self, versions: dict[str, int]) -> dict[str, tuple[Upcaster, ...]]:
         """Return the upcasters of each event type, from version 1 on."""
@@ -257,14 +250,14 @@ class _Resolver:
             if name not in versions:
                 matches = get_close_matches(name, versions, 1)
                 hint = f" (did you mean {matches[0]!r}?)" if matches else ""
-                self._add_problem(f"{label}: no class is registered for {name!r}{hint}")
+                self._problems.append(f"{label}: no class is registered for {name!r}{hint}")
             elif start >= versions[name]:
-                self._add_problem(
+                self._problems.append(
                     f"{label} leads beyond version {versions[name]}, which is registered: "
                     f"register the class at version {start + 1}, under each of its names"
                 )
             elif start in chains[name]:
-                self._add_problem(
+                self._problems.append(
                     f"{label}: {function_name(chains[name][start])} converts the same version: "
                     "keep only one of the two upcasters"
                 )
@@ -276,7 +269,7 @@ class _Resolver:
             chains |= {entry.name: complete_chain(entry, names) for entry in names}
         for name, chain in chains.items():
             if missing := [n for n in range(1, versions[name]) if n not in chain]:
-                self._add_problem(
+                self._problems.append(
                     f"event type {name!r} is at version {versions[name]} and has no upcaster from "
                     f"version {', '.join(map(str, missing))}"
                 )

@@ -194,7 +194,6 @@ class ResolvedTypes:
         )
 
     def _find_base(self, cls: type) -> type | None:
-        """Return a registered base class of this class."""
         return next((base for base in cls.__mro__[1:] if base in self._by_class), None)
 
     # -- pickling and copying

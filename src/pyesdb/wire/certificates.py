@@ -5,24 +5,51 @@ and otherwise warns (`check_for_clients`). A node also rejects a certificate tha
 own Python would refuse, and warns if only a newer Python would refuse it (`check_for_nodes`).
 """
 
+import re
 import ssl
 import sys
-from collections.abc import Generator
+from base64 import b64decode
+from collections.abc import Generator, Iterator, Sequence
 from contextlib import contextmanager
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import NamedTuple
 
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import RequestError
 from pyesdb.runtime.telemetry.clock import now_us
-from pyesdb.wire import x509
 
 WARN_BEFORE = timedelta(days=30)
 IS_STRICT = sys.version_info >= (3, 13)
 """Whether this Python connects to other nodes with VERIFY_X509_STRICT."""
 _INVALID_PURPOSE = 26
 """X509_V_ERR_INVALID_PURPOSE of OpenSSL."""
+
+
+class X509(NamedTuple):
+    """The certificate fields that the server's checks need."""
+
+    serial: int
+    issuer: bytes
+    subject: bytes
+    not_before: datetime
+    not_after: datetime
+    key: str
+    """One of COMMON_KEYS, or "" for any other kind."""
+    has_alt_names: bool
+    key_id: bytes
+    authority_key_id: bytes
+    """The whole extension, which contains the `key_id` of the issuer; empty if it is missing."""
+
+    @property
+    def is_self_issued(self) -> bool:
+        """True if the certificate is its own issuer, and so ends its chain."""
+        return self.issuer == self.subject
+
+    def is_issued_by(self, other: "X509") -> bool:
+        """True if this certificate names `other` as its issuer. The signature is not checked."""
+        has_key = not self.authority_key_id or other.key_id in self.authority_key_id
+        return self.issuer == other.subject and has_key
 
 
 class ValidCertificate(NamedTuple):
@@ -52,7 +79,7 @@ def check_for_clients(cert: Path, key: Path) -> ValidCertificate:
         if getattr(error, "verify_code", _INVALID_PURPOSE) == _INVALID_PURPOSE:
             raise RequestError(
                 f"Clients would refuse the certificate {cert}: {_reason(error)}. It must be "
-                f"allowed for servers, and have one of these keys: {', '.join(x509.COMMON_KEYS)}"
+                f"allowed for servers, and have one of these keys: {', '.join(COMMON_KEYS)}"
             )
         warnings.append(f"Some clients will refuse the certificate {cert}: {_reason(error)}")
     elif reason := _reason(_handshake(server, strict)) or _key_id_problem(chain[0]):
@@ -153,12 +180,12 @@ def _load_authorities(context: ssl.SSLContext, ca: Path | None) -> None:
         context.load_verify_locations(ca)
 
 
-def _read_chain(cert: Path, ca: Path | None = None) -> list[x509.X509]:
-    leaf, *others = x509.parse(cert.read_bytes())
-    return x509.build_chain(leaf, others if ca is None else others + x509.parse(ca.read_bytes()))
+def _read_chain(cert: Path, ca: Path | None = None) -> list[X509]:
+    leaf, *others = parse_certificates(cert.read_bytes())
+    return build_chain(leaf, others if ca is None else others + parse_certificates(ca.read_bytes()))
 
 
-def _check_dates(cert: Path, leaf: x509.X509) -> None:
+def _check_dates(cert: Path, leaf: X509) -> None:
     if has_expired(leaf.not_after):
         raise RequestError(
             f"The certificate {cert} expired on {_to_utc(leaf.not_after)}, so clients would refuse "
@@ -171,18 +198,18 @@ def _check_dates(cert: Path, leaf: x509.X509) -> None:
         )
 
 
-def _key_id_problem(leaf: x509.X509) -> str:
+def _key_id_problem(leaf: X509) -> str:
     """Report a missing key id. OpenSSL checks it only with the issuer, which may be unknown."""
     is_missing = not (leaf.is_self_issued or leaf.authority_key_id)
     return "it has no authorityKeyIdentifier" if is_missing else ""
 
 
-def _nats_problem(chain: list[x509.X509]) -> str:
+def _nats_problem(chain: list[X509]) -> str:
     """Return why nats-server would refuse a chain that OpenSSL may accept, or ""."""
     if not chain[0].has_alt_names:
         return "it has no subjectAltName, and nats-server ignores the common name"
     if not all(member.key for member in chain):
-        return f"nats-server needs one of these keys in the chain: {', '.join(x509.COMMON_KEYS)}"
+        return f"nats-server needs one of these keys in the chain: {', '.join(COMMON_KEYS)}"
     if any(member.serial < 0 for member in chain):
         return "nats-server refuses a negative serial number"
     return ""
@@ -217,3 +244,87 @@ def _reason(error: ssl.SSLError | None) -> str:
 
 def _to_utc(time: datetime) -> str:
     return f"{time:%Y-%m-%d %H:%M} UTC"
+
+
+# -- X.509 (RFC 5280). `ssl` exposes these fields only for a verified certificate, and never exposes
+# the key type. OpenSSL, not this parser, decides whether a certificate is trusted.
+
+_PEM = re.compile(rb"-----BEGIN (?:TRUSTED |X509 )?CERTIFICATE-----([^-]*)-----END")
+_OID, _UTC_TIME, _VERSION, _EXTENSIONS = 0x06, 0x17, 0xA0, 0xA3
+"""DER tags."""
+_SUBJECT_KEY_ID, _ALT_NAMES, _AUTHORITY_KEY_ID = b"\x55\x1d\x0e", b"\x55\x1d\x11", b"\x55\x1d\x23"
+_KEYS = {
+    bytes.fromhex("2a864886f70d010101"): "RSA",
+    bytes.fromhex("2b6570"): "Ed25519",
+    bytes.fromhex("2a8648ce3d030107"): "P-256",
+    bytes.fromhex("2b81040022"): "P-384",
+    bytes.fromhex("2b81040023"): "P-521",
+}
+"""The key types that both OpenSSL and Go support in TLS, by the OID of the algorithm or curve."""
+COMMON_KEYS = tuple(_KEYS.values())
+
+
+def parse_certificates(pem: bytes) -> list[X509]:
+    """Parse the certificates in a PEM file, in order. Raises ValueError."""
+    try:
+        return [_parse_certificate(b64decode(body)) for body in _PEM.findall(pem)]
+    except IndexError:
+        raise ValueError("a certificate is incomplete") from None
+
+
+def build_chain(leaf: X509, others: Sequence[X509]) -> list[X509]:
+    """Build a certificate's chain from `others`. A renewed issuer replaces the old issuer."""
+    chain = [leaf]
+    while not chain[-1].is_self_issued:
+        issuers = [cert for cert in others if cert not in chain and chain[-1].is_issued_by(cert)]
+        if not issuers:
+            break
+        chain.append(max(issuers, key=lambda cert: cert.not_after))
+    return chain
+
+
+def _parse_certificate(der: bytes) -> X509:
+    signed = _parse_values(_parse_values(der)[0])[0]
+    fields = [(tag, value) for tag, value in _iter_der(signed) if tag != _VERSION]
+    serial, _, issuer, validity, subject, public_key = [value for _, value in fields[:6]]
+    not_before, not_after = [_parse_time(tag, value) for tag, value in _iter_der(validity)]
+    oids = [value for tag, value in _iter_der(_parse_values(public_key)[0]) if tag == _OID]
+    sequences = [_parse_values(value)[0] for tag, value in fields[6:] if tag == _EXTENSIONS]
+    extensions = {
+        parts[0]: parts[-1] for parts in map(_parse_values, _parse_values(b"".join(sequences)))
+    }
+    return X509(
+        int.from_bytes(serial, signed=True),
+        issuer,
+        subject,
+        not_before,
+        not_after,
+        _KEYS.get(oids[-1], ""),
+        _ALT_NAMES in extensions,
+        b"".join(_parse_values(extensions.get(_SUBJECT_KEY_ID, b""))),
+        extensions.get(_AUTHORITY_KEY_ID, b""),
+    )
+
+
+def _parse_time(tag: int, value: bytes) -> datetime:
+    text = value.decode("ascii")
+    if tag == _UTC_TIME:  # a two-digit year is between 1950 and 2049
+        text = ("19" if text >= "50" else "20") + text
+    return datetime.strptime(text, "%Y%m%d%H%M%S%z").astimezone(UTC)
+
+
+def _parse_values(der: bytes) -> list[bytes]:
+    return [value for _, value in _iter_der(der)]
+
+
+def _iter_der(der: bytes) -> Iterator[tuple[int, bytes]]:
+    at = 0
+    while at < len(der):
+        tag, length = der[at], der[at + 1]
+        at += 2
+        if length & 0x80:  # the other bits are the size of the length field
+            size = length & 0x7F
+            length = int.from_bytes(der[at : at + size])
+            at += size
+        yield tag, der[at : at + length]
+        at += length

@@ -4,11 +4,14 @@ from contextlib import suppress
 from typing import Protocol
 
 
-class _Transport(Protocol):
-    def abort(self) -> None: ...
+class Transport(Protocol):
+    """The methods that end an asyncio transport."""
+
+    def close(self) -> None: ...  # noqa: D102
+    def abort(self) -> None: ...  # noqa: D102
 
 
-def abort(transport: _Transport) -> None:
+def abort(transport: Transport) -> None:
     """Close a transport at once, even if it is already closed.
 
     In early versions of Python 3.11, `abort` raises if a TLS transport was closed twice.

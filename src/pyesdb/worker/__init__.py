@@ -14,7 +14,7 @@
 `AsyncWorker` is the async API.
 """
 
-from pyesdb.model.typed_event import TypedEvent
+from pyesdb.model.subscriptions import TypedEvent
 from pyesdb.worker.aio import AsyncWorker
 from pyesdb.worker.all_stores import SomeStoresFailed
 from pyesdb.worker.declaration import Defer

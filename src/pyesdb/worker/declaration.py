@@ -22,8 +22,7 @@ from pyesdb.model.event_classes import split_union
 from pyesdb.model.limits import CLAIM_EVENTS_MAX, SUBSCRIPTION_WINDOW_MAX
 from pyesdb.model.names import check_label, check_tags
 from pyesdb.model.selectors import ClassSelector
-from pyesdb.model.subscriptions import Rules, check_int_setting, check_replaces
-from pyesdb.model.typed_event import TypedEvent
+from pyesdb.model.subscriptions import Rules, TypedEvent, check_int_setting, check_replaces
 from pyesdb.projections.declaration import B1, B2, B3, B4, BaseProjection
 from pyesdb.projections.status import ProjectionStatus
 from pyesdb.projections.target import Target, read_model

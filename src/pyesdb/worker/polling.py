@@ -4,16 +4,16 @@ That covers backlogs, retries, deferred events, expired leases and the writes of
 A poll never waits for events. It returns when the next event is due, and the feed reports changes.
 """
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from math import inf
-from typing import TypeVar, cast
+from typing import TypeVar
 
 from msgspec.structs import replace
 
 from pyesdb.api import requests
-from pyesdb.api.consuming.claims import Ask, Steps, Submit
+from pyesdb.api.consuming.claims import Steps, run_steps
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.for_workers import EitherBackend
 from pyesdb.model import commands as c
@@ -176,25 +176,8 @@ class Poller:
                 if not consumers:
                     self._stranded.pop(key, None)
 
-    async def _run(self, consumer: ConsumerSteps, start: Callable[[EitherWaiter], Steps[T]]) -> T:
-        """Run the steps of a consumer on its sync or async store, and return their result."""
-        steps = start(waiter := self._new_waiter())
-        store = cast(EitherBackend, consumer.store)
-        try:
-            step = next(steps)
-            while True:
-                try:
-                    if isinstance(step, Ask):
-                        result = await result_of(store.ask(*step))
-                    elif isinstance(step, Submit):
-                        result = await result_of(store.submit(*step))
-                    else:
-                        result = await result_of(waiter.wait(step.timeout_s))
-                except BaseException as error:  # noqa: BLE001  (the generator handles the error)
-                    step = steps.throw(error)
-                else:
-                    step = steps.send(result)
-        except StopIteration as end:
-            return cast(T, end.value)
-        finally:
-            steps.close()
+    def _run(
+        self, consumer: ConsumerSteps, start: Callable[[EitherWaiter], Steps[T]]
+    ) -> Awaitable[T]:
+        waiter = self._new_waiter()
+        return run_steps(start(waiter), consumer.store, waiter)

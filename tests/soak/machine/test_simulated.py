@@ -142,7 +142,7 @@ def some_append(random: Random, number: int, stream: str) -> c.AppendEvents:
     parts = [c.stream_append(stream, expected, new)]
     if random.random() < 0.3:
         parts.append(c.stream_append("shared", ANY, new[:1]))
-    condition = c.to_condition(select.tags("t1", "t2"), number // 2)
+    condition = c.Condition(select.tags("t1", "t2").clauses, number // 2)
     return c.append_events(
         number.to_bytes(16),
         parts,

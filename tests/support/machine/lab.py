@@ -81,7 +81,7 @@ class Lab:
         tracking: tuple[str, int] | None = None,
         many: bool = False,
     ) -> c.AppendEvents:
-        found = None if condition is None else c.to_condition(condition, after)
+        found = None if condition is None else c.Condition(condition.clauses, after or 0)
         made = [c.stream_append(*part) for part in parts]
         return c.append_events(id or self.id(), made, found, tracking, many=many)
 

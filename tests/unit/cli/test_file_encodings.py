@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import pyesdb
-from pyesdb.client.credentials import get_tls_context
+from pyesdb.client.address import get_tls_context
 from pyesdb.model.limits import SQL_TEXT_BYTES_MAX
 from tests.support.cli.fixtures import Shell
 from tests.support.server.serve_command import make_certificate

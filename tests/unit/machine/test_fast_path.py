@@ -42,7 +42,7 @@ def some_append(random: Random, number: int) -> c.AppendEvents:
     if random.random() < 0.05:
         parts.append(c.stream_append("other", ANY, new))
     clause = select.tags(*random.sample(["a", "b", "c"], random.randint(1, 2)))
-    condition = c.to_condition(clause, random.randrange(number + 1))
+    condition = c.Condition(clause.clauses, random.randrange(number + 1))
     return c.append_events(
         (number if random.random() < 0.95 else max(1, number - 3)).to_bytes(16),
         parts,

@@ -24,7 +24,7 @@ FROM event e JOIN type t ON t.id = e.type WHERE e.stream = ? ORDER BY e.version
 def digest_of(stream: int, rows: list[tuple[Any, ...]]) -> bytes:
     """The digest of one append's events as they stand in the file, computed from nothing else."""
     records = [(*row[3:9], tuple(decode_json(row[9], "tags")) if row[9] else ()) for row in rows]
-    content = c.events_digest(records)  # type: ignore[arg-type]
+    content = c.digest_of(records)  # type: ignore[arg-type]
     return stored_digest(content, stream, rows[0][0], rows[0][1], rows[0][10], len(rows))
 
 

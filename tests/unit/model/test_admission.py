@@ -41,7 +41,7 @@ def samples() -> list[c.Command]:
     """A good command of each kind that a client may send."""
     nacks = (c.Nack(2, "retry", "why", 5),)
     made = [
-        append(condition=c.to_condition(TAGGED, 1), tracking=("feed", 7)),
+        append(condition=c.Condition(TAGGED.clauses, 1), tracking=("feed", 7)),
         append(c.stream_append("s", 0, events(2)), c.stream_append("t", ANY, events(1)), many=True),
         append(c.stream_append("s", ANY, [FULL])),
         c.with_digest(c.DeleteStream, ID, "s", ANY, tombstone=True),
@@ -192,7 +192,7 @@ def test_a_time_that_sqlite_cannot_store_is_refused() -> None:
 def test_the_size_of_a_command_counts_names_and_conditions() -> None:
     names = [f"{n:05}{'x' * 500}" for n in range(2200)]
     large = pyesdb.Query([pyesdb.QueryItem(tags=[name]) for name in names[:999]])
-    assert append(condition=c.to_condition(large, 0)).condition is not None  # 0.5 MB
+    assert append(condition=c.Condition(large.clauses, 0)).condition is not None  # 0.5 MB
     streams = tuple(sorted(names))
     with pytest.raises(pyesdb.LimitExceeded, match="selector_bytes = 1,048,576") as caught:
         append(condition=c.Condition((Clause(streams=streams),), 0))

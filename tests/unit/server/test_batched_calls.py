@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from pyesdb import NewEvent, operations
 from pyesdb.model import commands as c
-from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 from tests.support.server.direct import append_command
 from tests.support.server.raw_client import HELLO, raw
@@ -33,7 +32,7 @@ def test_a_wrong_call_among_appends_fails_alone(database: Any, server: Serving) 
     incarnation = database._backend.node.runtime("default").incarnation
 
     def call(command: Any, store: str = "default", of: int = incarnation) -> m.Call:
-        return m.Call(0, "command", store, of, 60_000, codec.encode_command(command))
+        return m.Call(0, "command", store, of, 60_000, m.encode(command))
 
     wrong = [
         (call(append_command("x"), "other"), "access_denied"),
@@ -70,7 +69,7 @@ def test_appends_to_several_stores_keep_their_order(
         database.create_store(id_)
     places = [(id_, database._backend.node.runtime(id_).incarnation) for id_ in ids]
     finds = [m.Call(n, "find", id_, None, 60_000) for n, id_ in enumerate(ids, 1000)]
-    bodies = [codec.encode_command(append_command(f"s{n}")) for n in range(count)]
+    bodies = [m.encode(append_command(f"s{n}")) for n in range(count)]
     calls = [m.Call(n + 1, "command", *places[n // 2 % 3], 60_000, b) for n, b in enumerate(bodies)]
     with raw(server, token) as socket:
         socket.send(m.frame([HELLO]))

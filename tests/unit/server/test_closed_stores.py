@@ -14,7 +14,6 @@ from pyesdb.embedded.database import node_of
 from pyesdb.server.calls import shared
 from pyesdb.server.calls.queries import ClientQueries
 from pyesdb.server.calls.shared import SharedState
-from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 from tests.support.server.direct import append_command
 from tests.support.server.raw_client import HELLO, raw
@@ -92,7 +91,7 @@ def test_commands_keep_their_order_while_their_store_is_looked_up(
     with raw(server, token) as socket:
         socket.send(m.frame([HELLO]))
         for number in range(1, count + 1):
-            body = codec.encode_command(append_command(f"s{number}"))
+            body = m.encode(append_command(f"s{number}"))
             socket.send(
                 m.frame([m.encode(m.Call(number, "command", "a", incarnation, 60_000, body))])
             )

@@ -18,7 +18,7 @@ from pyesdb.engine.store.reading import columns as joining
 from pyesdb.model.calls import queries as q
 from pyesdb.model.errors import RequestError
 from pyesdb.model.events import ANSWER_BYTES, Origin
-from pyesdb.wire import codec, columns
+from pyesdb.wire import codec
 from tests.support.server.tools import serving
 
 STREAMS = ["long", "a,b", 'quote"\\', "0s,1s", "名前😀", "$events"]
@@ -200,8 +200,8 @@ def test_a_malformed_page_raises_a_typed_error(database: Any) -> None:
 
 @pytest.mark.slow
 def test_a_client_asks_for_columns(data_dir: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    rng, pages = random.Random(2), []
-    monkeypatch.setattr(codec, "events_of", lambda *a: pages.append(a) or columns.events_of(*a))
+    rng, pages, build = random.Random(2), [], codec.events_of
+    monkeypatch.setattr(codec, "events_of", lambda *a: pages.append(a) or build(*a))
     with pyesdb.open(data_dir, durability="os") as local:
         for _ in range(5):
             local.store().append("s", [generated(rng) for _ in range(1000)])

@@ -21,8 +21,7 @@ import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.client import blocking
 from pyesdb.client.address import parse
-from pyesdb.client.handshake import Dialer
-from pyesdb.client.proxies import uses_proxy
+from pyesdb.client.handshake import Dialer, uses_proxy
 from pyesdb.server.calls.service import Service
 from tests.support.server.serve_command import make_certificate
 from tests.support.server.tools import serving
@@ -112,7 +111,7 @@ def add_token(database: Any, name: str) -> str:
 def test_local_addresses_are_reached_without_a_proxy(
     host: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("pyesdb.client.proxies._LOOKUP_S", 60.0)
+    monkeypatch.setattr("pyesdb.client.handshake._LOOKUP_S", 60.0)
     monkeypatch.setenv("HTTPS_PROXY", "http://proxy.test")
     assert not asyncio.run(uses_proxy(host, 2115, tls=True))
     assert asyncio.run(uses_proxy(FAR, 2115, tls=True))

@@ -14,7 +14,6 @@ import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.server.calls import commands, quotas
-from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 from tests.support.crash.faults import Gate
 from tests.support.server.direct import append_command
@@ -41,7 +40,7 @@ class Lone:
 
     def append(self, stream: str) -> int:
         self._n += 1
-        body = codec.encode_command(append_command(stream))
+        body = m.encode(append_command(stream))
         self.send(m.Call(self._n, "command", "default", self._incarnation, 60_000, body))
         return self._n
 

@@ -193,7 +193,7 @@ def test_a_command_round_trips_through_the_codec(texts: list[bytes], count: int)
     """What is encoded is decoded as it was, whatever its events have."""
     events = new_events([pyesdb.NewEvent("E", data) for data in [*texts, b"x" * count]])
     command = append_events(b"1" * 16, [stream_append("s", -2, events)], None, many=False)
-    assert codec.decode_command(codec.encode_command(command)) == command
+    assert codec.decode_command(m.encode(command)) == command
 
 
 def test_a_malformed_message_ends_only_its_connection(database: Any) -> None:

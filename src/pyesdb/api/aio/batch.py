@@ -51,8 +51,8 @@ async def claim_batch(
     steps = _BatchSteps(store, name, await store.ask(q.SubscriptionToConsume(name)), limit, wait_s)
     steps.hidden = check_hidden(hidden)
 
-    async def start() -> tuple[AsyncStoreBackend, ConsumerSteps]:
-        return store, steps
+    async def start() -> ConsumerSteps:
+        return steps
 
     async with AsyncConsumer(start, BoundLoop()) as consumer:
         first = await consumer.get(wait_s)
@@ -96,11 +96,9 @@ class _BatchSteps(ConsumerSteps):
         size = 0
         while redeliveries and size < BATCH_BYTES:
             page = yield from super()._read_redeliveries(redeliveries[:_READ_EVENTS], lease)
-            events, size, redeliveries = (
-                events + page,
-                size + _total_bytes(page),
-                redeliveries[_READ_EVENTS:],
-            )
+            events += page
+            size += _total_bytes(page)
+            redeliveries = redeliveries[_READ_EVENTS:]
         self.in_flight.return_unread([position for position, _, _ in redeliveries])
         return events
 

@@ -6,29 +6,19 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from datetime import datetime, timedelta
 from inspect import isawaitable
 from types import TracebackType
-from typing import TYPE_CHECKING, Literal, Self
+from typing import Literal, Self
 
-from pyesdb.api.consuming.claims import Ask, Steps, Submit, T
+from pyesdb.api.consuming.claims import run_steps
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.consuming.in_flight import Owner
 from pyesdb.api.handler_outage import stray_cancellation_error
-from pyesdb.api.sync.consumer import (
-    Consumer,
-    Handler,
-    check_run,
-    settle_after_handler,
-    warn_if_unclosed,
-)
+from pyesdb.api.sync.consumer import Consumer, Handler, Handling, check_run, warn_if_unclosed
 from pyesdb.model.docstrings import documented_like
 from pyesdb.model.durations import Duration, wait_s
 from pyesdb.model.errors import RequestError
 from pyesdb.model.subscriptions import DeliveredEvent, check_share
 from pyesdb.runtime.concurrency.loops import BoundLoop
 from pyesdb.runtime.concurrency.signals import AsyncWaiter
-from pyesdb.runtime.telemetry.spans import NO_SPAN, process_span
-
-if TYPE_CHECKING:
-    from pyesdb.api.backend import AsyncStoreBackend
 
 
 def has_task_ended(owner: Owner) -> bool:
@@ -46,20 +36,15 @@ class AsyncHandling:
     """See `Handling`. If the task is cancelled inside the block, the event stays unsettled."""
 
     def __init__(self, steps: ConsumerSteps, event: DeliveredEvent) -> None:
-        self._steps = steps
-        self._event = event
-        self._span = NO_SPAN
+        self._handling = Handling(steps, event)
 
     async def __aenter__(self) -> DeliveredEvent:
-        self._span = process_span(self._steps.name, (self._event,))
-        self._span.__enter__()
-        return self._event
+        return self._handling.__enter__()
 
     async def __aexit__(
         self, t: type[BaseException] | None, e: BaseException | None, tb: TracebackType | None
     ) -> bool:
-        self._span.__exit__(t, e, tb)
-        return settle_after_handler(self._steps, self._event, e)
+        return self._handling.__exit__(t, e, tb)
 
 
 @documented_like(Consumer)
@@ -76,14 +61,13 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
 
     def __init__(
         self,
-        start: "Callable[[], Awaitable[tuple[AsyncStoreBackend, ConsumerSteps]]]",
+        start: Callable[[], Awaitable[ConsumerSteps]],
         loop: BoundLoop,
         share: int | None = None,
     ) -> None:
         self._begin = start
         self._share = share
         self._loop = loop
-        self._store: AsyncStoreBackend | None = None
         self._steps: ConsumerSteps | None = None
         self._stopped = False
 
@@ -102,37 +86,13 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
         if self._steps is not None:
             return self._steps
         self._loop.check()
-        store, steps = await self._begin()
+        steps = await self._begin()
         if self._steps is None:  # if two tasks started the consumer, the first one wins
-            self._store, self._steps = store, steps
+            self._steps = steps
             steps.set_window(self._share)  # the window may have changed during startup
             if self._stopped:
                 steps.stop()
         return self._steps
-
-    async def _run_steps(self, steps: Steps[T], waiter: AsyncWaiter) -> T:
-        """Run the steps without blocking the event loop, and return their result."""
-        store = self._store
-        try:
-            step = next(steps)
-            while True:
-                try:
-                    if store is None:
-                        raise AssertionError(step)
-                    if isinstance(step, Ask):
-                        result = await store.ask(*step)
-                    elif isinstance(step, Submit):
-                        result = await store.submit(step.command, step.timeout_s)
-                    else:
-                        result = await waiter.wait(step.timeout_s)
-                except BaseException as error:  # noqa: BLE001  (the generator handles the error)
-                    step = steps.throw(error)
-                else:
-                    step = steps.send(result)
-        except StopIteration as end:
-            return end.value
-        finally:
-            steps.close()
 
     async def _next_event(self, timeout_s: float | None) -> DeliveredEvent | None:
         if self._stopped:
@@ -142,7 +102,7 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
         event = steps.take(owner)
         if event is None:
             waiter = AsyncWaiter(self._loop.check())
-            event = await self._run_steps(steps.get(owner, waiter, timeout_s), waiter)
+            event = await run_steps(steps.get(owner, waiter, timeout_s), steps.store, waiter)
         return event
 
     def __aiter__(self) -> Self:
@@ -195,7 +155,7 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
         """See `Consumer.flush`."""
         steps = await self._start()
         waiter = AsyncWaiter(self._loop.check())
-        await self._run_steps(steps.flush(waiter), waiter)
+        await run_steps(steps.flush(waiter), steps.store, waiter)
 
     async def run(self, handler: Handler, *, workers: int = 1) -> None:
         """See `Consumer.run`. `handler` may be a function or a coroutine function."""
@@ -240,7 +200,7 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
         self._stopped = True
         if self._steps is not None:
             waiter = AsyncWaiter(self._loop.check())
-            await self._run_steps(self._steps.close(waiter, cause), waiter)
+            await run_steps(self._steps.close(waiter, cause), self._steps.store, waiter)
 
     async def __aenter__(self) -> Self:
         await self._start()

@@ -95,7 +95,6 @@ class AsyncEvents(AsyncIterator[RecordedEvent]):
         return bool(self._page)
 
     def _has_more(self, read: "AsyncRead") -> bool:
-        """Return True if more pages remain. Most streams fit into one page."""
         return not read.is_done or self._pending_fetch is not None
 
     async def _fetch_page(self, read: "AsyncRead") -> list[RecordedEvent]:

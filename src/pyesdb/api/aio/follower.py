@@ -110,9 +110,8 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
                 try:
                     await self._fill(store, follow, end)
                 except PyesdbError as error:
-                    if not follow.outage.on_error(error) or (
-                        end is not None and loop.time() >= end
-                    ):
+                    is_overdue = end is not None and loop.time() >= end
+                    if not follow.outage.on_error(error) or is_overdue:
                         raise
                     continue
                 event = follow.take()

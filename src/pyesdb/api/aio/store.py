@@ -16,9 +16,8 @@ from pyesdb.api.aio.follower import AsyncFollower
 from pyesdb.api.binding import Binding
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.following import FollowState, check_not_past, is_past
-from pyesdb.api.redacting import build_redaction_job, check_still_readable, plan_reads
 from pyesdb.api.requests import PARKED_PAGE, UNCHANGED, UnparkSteps
-from pyesdb.api.sync.store import Store, SubscriptionCalls
+from pyesdb.api.sync.store import Store
 from pyesdb.api.typed import resolve_selector
 from pyesdb.model.appends import Append
 from pyesdb.model.calls import administration as a
@@ -69,8 +68,9 @@ T = TypeVar("T")
 _NO_WAIT = "local", None, None
 
 
-class AsyncStoreCalls:
-    """The private helpers through which an asynchronous store handle calls its backend."""
+@documented_like(Store)
+class AsyncStore:
+    """Like `Store`, for asyncio. Created by `AsyncDatabase.store` and `create_store`."""
 
     def __init__(
         self,
@@ -150,10 +150,7 @@ class AsyncStoreCalls:
                 raise requests.not_reached_error(at_least)
             await asyncio.sleep(requests.CHECK_S)
 
-
-@documented_like(SubscriptionCalls)
-class AsyncSubscriptionCalls(AsyncStoreCalls):
-    """Persistent subscriptions of one store. The methods behave like the methods of `Store`."""
+    # -- persistent subscriptions
 
     async def _resolve_start(self, after: int | datetime | Literal["end"]) -> int | Literal["end"]:
         if not isinstance(after, datetime):
@@ -232,10 +229,10 @@ class AsyncSubscriptionCalls(AsyncStoreCalls):
         hidden_flag = requests.check_hidden(hidden)
         self._database.check_writable()
 
-        async def start() -> "tuple[AsyncStoreBackend, ConsumerSteps]":
+        async def start() -> ConsumerSteps:
             store = await self._store()
             row = await store.ask(q.SubscriptionToConsume(name))
-            return store, ConsumerSteps(
+            return ConsumerSteps(
                 store, name, row, share, has_task_ended, self._database.check, hidden=hidden_flag
             )
 
@@ -274,11 +271,6 @@ class AsyncSubscriptionCalls(AsyncStoreCalls):
             outcome = await self._submit(command)
             unparking.done(outcome.value if isinstance(outcome, Done) else (0, None))
         return unparking.count
-
-
-@documented_like(Store)
-class AsyncStore(AsyncSubscriptionCalls):
-    """Like `Store`, for asyncio. Created by `AsyncDatabase.store` and `create_store`."""
 
     async def append(
         self,
@@ -527,10 +519,10 @@ class AsyncStore(AsyncSubscriptionCalls):
         check_progress(on_progress)
         options = {"keep_snapshots": keep_snapshots, "dry_run": dry_run}
         target = resolve_selector(target, self._types)
-        job = build_redaction_job(target, data, metadata, whole_data, reason, **options)
-        for bounds in plan_reads(job) if self._types is not None else ():
+        job = requests.build_redaction_job(target, data, metadata, whole_data, reason, **options)
+        for bounds in requests.plan_reads(job) if self._types is not None else ():
             async for event in self.read_all(**bounds):
-                check_still_readable(event, job)
+                requests.check_still_readable(event, job)
         return await self._run(job, on_progress)
 
     async def scavenge(
@@ -604,16 +596,16 @@ class AsyncStore(AsyncSubscriptionCalls):
         from pyesdb.api.decisions import check_handle
 
         order = check_handle(
-            decider, target, decide, retries, snapshot_every, command_id, self._types, expected
+            decider, target, self._types, decide, retries, snapshot_every, command_id, expected
         )
         return await AsyncRunner(self, order, await self._timeout_s(timeout)).handle()
 
     async def state(self, decider: "Decider[S]", target: str | Selector) -> "CurrentState[S]":
         """See `Store.state`."""
         from pyesdb.api.aio.handle import AsyncRunner
-        from pyesdb.api.decisions import check_load
+        from pyesdb.api.decisions import check_handle
 
-        order = check_load(decider, target, self._types)
+        order = check_handle(decider, target, self._types)
         return await AsyncRunner(self, order, await self._timeout_s(None)).state()
 
     def follow(
@@ -688,5 +680,5 @@ class AsyncStore(AsyncSubscriptionCalls):
         if self._types is None and self._context is None:
             return self
         handle = AsyncStore(self._database, self.id, None, self._owner)
-        handle._binding.expect(self._binding.incarnation)
+        handle._binding.incarnation = self._binding.incarnation
         return handle

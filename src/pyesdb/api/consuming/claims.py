@@ -7,11 +7,11 @@ Invariants:
 
 import time
 from collections.abc import Callable, Generator, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar, cast
 
 from msgspec import UNSET, UnsetType
 
-from pyesdb.api.backend import RunningStore
+from pyesdb.api.backend import AsyncStoreBackend, RunningStore, StoreBackend
 from pyesdb.api.consuming.background import BackgroundSender
 from pyesdb.api.consuming.in_flight import InFlight, Settlements
 from pyesdb.model import commands as c
@@ -23,7 +23,8 @@ from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.limits import CLAIM_EVENTS_MAX
 from pyesdb.model.subscriptions import DeliveredEvent, Lease, to_delivered
 from pyesdb.platform.mutexes import new_lock
-from pyesdb.runtime.concurrency.signals import Waiter
+from pyesdb.runtime.concurrency.blocking import result_of
+from pyesdb.runtime.concurrency.signals import AsyncWaiter, SyncWaiter, Waiter
 
 
 class Ask(NamedTuple):
@@ -47,8 +48,7 @@ class Wait(NamedTuple):
 
 
 Step = Ask | Submit | Wait
-"""The next operation that a consumer needs. `Consumer` runs it on its thread, and `AsyncConsumer`
-awaits it. Both send the result back to the generator."""
+"""The next operation that a consumer needs; see `run_steps`."""
 T = TypeVar("T")
 Steps = Generator[Step, Any, T]
 """A generator of steps that returns a T. Each step's query or command types its result."""
@@ -57,6 +57,29 @@ Redelivery = tuple[int, int, str]
 
 _EXPIRED_S = 150.0
 """If a command has no recorded outcome this long after its creation, it will never be stored."""
+
+
+async def run_steps(steps: Steps[T], store: RunningStore, waiter: SyncWaiter | AsyncWaiter) -> T:
+    """Run a consumer's steps on its sync or async store, and return their result."""
+    backend = cast("StoreBackend | AsyncStoreBackend", store)
+    try:
+        step = next(steps)
+        while True:
+            try:
+                if isinstance(step, Ask):
+                    result = await result_of(backend.ask(*step))
+                elif isinstance(step, Submit):
+                    result = await result_of(backend.submit(*step))
+                else:
+                    result = await result_of(waiter.wait(step.timeout_s))
+            except BaseException as error:  # noqa: BLE001  (the generator handles the error)
+                step = steps.throw(error)
+            else:
+                step = steps.send(result)
+    except StopIteration as end:
+        return end.value
+    finally:
+        steps.close()
 
 
 class ClaimSizer:
@@ -272,7 +295,6 @@ class ClaimSender:
         ]
 
     def _settle(self, timeout_s: float) -> Steps[None]:
-        """Store the next acks and nacks."""
         yield from self._send(self._build_settle, [], timeout_s)
 
     def _build_settle(self, batch: Settlements) -> c.Command | None:

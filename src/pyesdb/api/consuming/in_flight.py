@@ -244,7 +244,6 @@ class InFlight:
         )
 
     def _record_duration(self, held: LeasedEvent | None) -> None:
-        """Record how long the handler took, if its lease has expired."""
         overdue_s = 0 if held is None else time.monotonic() - held.until
         if overdue_s > 0:
             self.slow_s = max(self.slow_s, overdue_s + self.lease_s)
@@ -282,10 +281,8 @@ class InFlight:
         with self._mutex:
             if self._is_redelivered(delivery):
                 return  # the redelivery supersedes this nack
-            was_acked, previous = (
-                delivery.position in self._postponed_acks,
-                self._previous.get(delivery.position),
-            )
+            was_acked = delivery.position in self._postponed_acks
+            previous = self._previous.get(delivery.position)
             if not self._settle(delivery):
                 return
             if was_acked:  # the earlier delivery was acknowledged late
@@ -509,7 +506,6 @@ class InFlight:
 
 
 def _count_fitting(nacks: list[Nack]) -> int:
-    """Return how many of these nacks fit into one command."""
     characters = 0
     for count, nack in enumerate(nacks[:CLAIM_EVENTS_MAX]):
         characters += len(nack.reason)

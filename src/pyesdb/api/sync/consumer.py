@@ -15,8 +15,7 @@ from threading import current_thread
 from types import TracebackType
 from typing import Literal, Protocol, Self
 
-from pyesdb.api.backend import StoreBackend
-from pyesdb.api.consuming.claims import Ask, Steps, Submit, T
+from pyesdb.api.consuming.claims import Steps, T, run_steps
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.consuming.in_flight import Owner
 from pyesdb.api.handler_outage import KnownOutage, is_outage
@@ -25,6 +24,7 @@ from pyesdb.model.errors import RequestError
 from pyesdb.model.subscriptions import DeliveredEvent, Kept, check_share
 from pyesdb.platform.signals import wait_interruptibly
 from pyesdb.runtime.concurrency.backoff import Backoff
+from pyesdb.runtime.concurrency.blocking import finish
 from pyesdb.runtime.concurrency.signals import SyncWaiter
 from pyesdb.runtime.telemetry.log import worker_logger as logger
 from pyesdb.runtime.telemetry.spans import NO_SPAN, process_span
@@ -53,20 +53,6 @@ def is_handler_kind(handler: object, *kinds: Callable[[object], bool]) -> bool:
     return any(predicate(handler) or predicate(call_method) for predicate in kinds)
 
 
-def run(consumer: "Consumer", handler: Handler, workers: int) -> None:
-    """Handle events until the consumer is stopped."""
-    count = check_run(handler, workers)
-    if is_handler_kind(handler, inspect.iscoroutinefunction):
-        raise _awaitable_error(handler)
-    try:
-        if count == 1:
-            _run_worker(consumer, handler)
-        else:
-            _run_workers(consumer, handler, count)
-    except _UnawaitedError:
-        raise _awaitable_error(handler) from None
-
-
 class _UnawaitedError(BaseException):
     """A handler returned an awaitable. As a BaseException, this leaves the event unsettled."""
 
@@ -90,7 +76,6 @@ def _run_worker(consumer: "Consumer", handler: Handler) -> None:
 
 
 def _run_workers(consumer: "Consumer", handler: Handler, count: int) -> None:
-    """Run `count` workers until one of them ends."""
     errors: list[BaseException] = []
 
     def work() -> None:
@@ -250,37 +235,17 @@ class Consumer(Iterator[DeliveredEvent]):
     many events as the window allows.
     """
 
-    def __init__(self, store: StoreBackend, steps: ConsumerSteps, owner: object) -> None:
+    def __init__(self, steps: ConsumerSteps, owner: object) -> None:
         """`owner` is the `Database`. This reference keeps it open while the consumer is in use."""
-        self._store = store
         self._steps = steps
         self._take = steps.take
         self._owner = owner  # held here: the reference cycle in `steps` would delay its collection
 
     def __repr__(self) -> str:
-        return f"<Consumer of {self._steps.name!r} in {self._store.store_id!r}>"
+        return f"<Consumer of {self._steps.name!r} in {self._steps.store.store_id!r}>"
 
     def _run_steps(self, steps: Steps[T], waiter: SyncWaiter) -> T:
-        """Run the steps on this thread and return their result."""
-        store = self._store
-        try:
-            step = next(steps)
-            while True:
-                try:
-                    if isinstance(step, Ask):
-                        result = store.ask(*step)
-                    elif isinstance(step, Submit):
-                        result = store.submit(step.command, step.timeout_s)
-                    else:
-                        result = waiter.wait(step.timeout_s)
-                except BaseException as error:  # noqa: BLE001  (the generator handles the error)
-                    step = steps.throw(error)
-                else:
-                    step = steps.send(result)
-        except StopIteration as end:
-            return end.value
-        finally:
-            steps.close()
+        return finish(run_steps(steps, self._steps.store, waiter))
 
     def _next_event(self, timeout_s: float | None) -> DeliveredEvent | None:
         if self._steps.stopped:
@@ -418,7 +383,16 @@ class Consumer(Iterator[DeliveredEvent]):
                 and an AsyncConsumer uses tasks.
         """
         with self:
-            run(self, handler, workers)
+            count = check_run(handler, workers)
+            if is_handler_kind(handler, inspect.iscoroutinefunction):
+                raise _awaitable_error(handler)
+            try:
+                if count == 1:
+                    _run_worker(self, handler)
+                else:
+                    _run_workers(self, handler, count)
+            except _UnawaitedError:
+                raise _awaitable_error(handler) from None
 
     def stop(self) -> None:
         """Stop delivering and wake waiting callers. Safe in any thread or signal handler."""

@@ -6,7 +6,7 @@ from types import TracebackType
 from typing import Self
 
 from pyesdb.api.backend import StoreBackend
-from pyesdb.api.following import FollowState, has_expired
+from pyesdb.api.following import FollowState
 from pyesdb.model.calls import queries as q
 from pyesdb.model.durations import Duration, wait_s
 from pyesdb.model.errors import PyesdbError
@@ -118,7 +118,8 @@ class Follower(Iterator[RecordedEvent]):
         try:
             part = self._store.ask(query, self._follow.query_timeout_s(end))
         except PyesdbError as error:
-            if not self._follow.outage.on_error(error) or has_expired(end):
+            is_overdue = end is not None and time.monotonic() >= end
+            if not self._follow.outage.on_error(error) or is_overdue:
                 raise
             return False
         self._follow.put(part, failures)

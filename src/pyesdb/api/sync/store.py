@@ -12,7 +12,6 @@ from msgspec.structs import replace
 from pyesdb.api import appending, requests
 from pyesdb.api.binding import Binding
 from pyesdb.api.following import FollowState, check_not_past, is_past
-from pyesdb.api.redacting import build_redaction_job, check_still_readable, plan_reads
 from pyesdb.api.requests import PARKED_PAGE, UNCHANGED, UnparkSteps
 from pyesdb.api.sync.events import Events, Loaded
 from pyesdb.api.sync.follower import Follower
@@ -64,8 +63,8 @@ S = TypeVar("S")
 T = TypeVar("T")
 
 
-class StoreCalls:
-    """The private helpers through which a synchronous store handle calls its backend."""
+class Store:
+    """One event store. Thread-safe. Created by `Database.store` and `create_store`."""
 
     def __init__(
         self,
@@ -108,7 +107,6 @@ class StoreCalls:
             raise translated from None
 
     def _submit(self, command: "Command", timeout: object = None) -> Outcome:
-        """Submit a command and return its outcome. Raises an error if the command is refused."""
         if OPENTELEMETRY in modules and (self._starts_traces or is_in_span()):
             with call_span(command, self.id, peer=self._database):
                 self._database.check_writable()
@@ -151,9 +149,7 @@ class StoreCalls:
                 raise requests.not_reached_error(at_least)
             time.sleep(requests.CHECK_S)
 
-
-class SubscriptionCalls(StoreCalls):
-    """Persistent subscriptions of one store."""
+    # -- persistent subscriptions
 
     def _resolve_start(self, after: int | datetime | Literal["end"]) -> int | Literal["end"]:
         if not isinstance(after, datetime):
@@ -310,7 +306,7 @@ class SubscriptionCalls(StoreCalls):
         steps = ConsumerSteps(
             store, name, row, share, has_thread_ended, self._database.check, hidden=hidden_flag
         )
-        return Consumer(store, steps, self._owner)
+        return Consumer(steps, self._owner)
 
     def parked(
         self, name: str, *, after: int = 0, limit: int | None = None
@@ -374,10 +370,6 @@ class SubscriptionCalls(StoreCalls):
             outcome = self._submit(command)
             unparking.done(outcome.value if isinstance(outcome, Done) else (0, None))
         return unparking.count
-
-
-class Store(SubscriptionCalls):
-    """One event store. Thread-safe. Created by `Database.store` and `create_store`."""
 
     # -- appending
 
@@ -856,10 +848,10 @@ class Store(SubscriptionCalls):
         check_progress(on_progress)
         options = {"keep_snapshots": keep_snapshots, "dry_run": dry_run}
         target = resolve_selector(target, self._types)
-        job = build_redaction_job(target, data, metadata, whole_data, reason, **options)
-        for bounds in plan_reads(job) if self._types is not None else ():
+        job = requests.build_redaction_job(target, data, metadata, whole_data, reason, **options)
+        for bounds in requests.plan_reads(job) if self._types is not None else ():
             for event in self.read_all(**bounds):
-                check_still_readable(event, job)
+                requests.check_still_readable(event, job)
         return self._run(job, on_progress)
 
     def scavenge(
@@ -1028,10 +1020,10 @@ class Store(SubscriptionCalls):
             Unavailable: In a cluster, `decide` has raised, and no majority can confirm the state.
         """
         from pyesdb.api.decisions import check_handle
-        from pyesdb.api.sync.handle import BlockingRunner
+        from pyesdb.api.handling import BlockingRunner
 
         order = check_handle(
-            decider, target, decide, retries, snapshot_every, command_id, self._types, expected
+            decider, target, self._types, decide, retries, snapshot_every, command_id, expected
         )
         return finish(BlockingRunner(self, order, self._timeout_s(timeout)).handle())
 
@@ -1048,10 +1040,10 @@ class Store(SubscriptionCalls):
         Raises:
             InvalidEvent: An event cannot be decoded as its registered class.
         """
-        from pyesdb.api.decisions import check_load
-        from pyesdb.api.sync.handle import BlockingRunner
+        from pyesdb.api.decisions import check_handle
+        from pyesdb.api.handling import BlockingRunner
 
-        order = check_load(decider, target, self._types)
+        order = check_handle(decider, target, self._types)
         return finish(BlockingRunner(self, order, self._timeout_s(None)).state())
 
     # -- following
@@ -1169,5 +1161,5 @@ class Store(SubscriptionCalls):
         if self._types is None and self._context is None:
             return self
         handle = Store(self._database, self.id, None, self._owner)
-        handle._binding.expect(self._binding.incarnation)
+        handle._binding.incarnation = self._binding.incarnation
         return handle

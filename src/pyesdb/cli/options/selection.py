@@ -6,7 +6,7 @@ import click
 
 import pyesdb
 from pyesdb.cli.options.settings import F
-from pyesdb.model.filters import filter_selector
+from pyesdb.model.selectors import filter_selector
 
 _META_KEY = "pyesdb.selection"
 

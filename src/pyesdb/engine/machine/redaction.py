@@ -25,7 +25,7 @@ from pyesdb.engine.machine.stored_appends import (
 from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model import limits, redaction
 from pyesdb.model.calls.outcomes import Done, Refused
-from pyesdb.model.commands import Redact, RedactEvents, encoded_bytes
+from pyesdb.model.commands import Redact, RedactEvents, encoded_size
 from pyesdb.model.errors import LimitExceeded
 
 _STEP_BYTES = 512 << 10
@@ -117,7 +117,7 @@ def _write_redacted(tx: Tx, change: _RedactedAppend) -> int:
         drop_payloads(tx, position, old)
         if tx.settings.indexed_payload:
             index_payload(tx, [new], position)
-        tx.state.bytes += encoded_bytes(new) - encoded_bytes(old)
+        tx.state.bytes += encoded_size(new) - encoded_size(old)
     tx.flush()
     return len(events)
 

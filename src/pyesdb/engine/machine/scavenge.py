@@ -28,7 +28,7 @@ from pyesdb.engine.machine.subscriptions import decode_clauses
 from pyesdb.engine.machine.transaction import Tx
 from pyesdb.engine.sqlite.statements import Row
 from pyesdb.model.calls.outcomes import Done
-from pyesdb.model.commands import Scavenge, encoded_bytes
+from pyesdb.model.commands import Scavenge, encoded_size
 from pyesdb.model.events import Record
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.selectors import Selector, selects
@@ -232,4 +232,4 @@ def _drop_event(tx: Tx, row: Row) -> int:
         tx.reload_newest_position(tag, position)
     drop_payloads(tx, position, record)
     tx.run("drop_event", position)
-    return encoded_bytes(record)
+    return encoded_size(record)

@@ -4,7 +4,7 @@ from pyesdb.engine.machine.append import payload_rows, stored_digest
 from pyesdb.engine.machine.tidy import unfinished_indexes
 from pyesdb.engine.machine.transaction import Tx
 from pyesdb.engine.sqlite.statements import Row
-from pyesdb.model.commands import events_digest
+from pyesdb.model.commands import digest_of
 from pyesdb.model.events import Record
 from pyesdb.model.formats.encoding import decode_tags, is_json
 
@@ -29,7 +29,7 @@ def append_from(tx: Tx, stream: int, version: int) -> list[Row]:
 
 def hash_rows(stream: int, rows: list[Row]) -> bytes:
     """Compute the stored digest of an append that consists of these events."""
-    content = events_digest([record_of(row) for row in rows])
+    content = digest_of([record_of(row) for row in rows])
     return stored_digest(content, stream, rows[0][0], rows[0][1], rows[0][10], len(rows))
 
 

@@ -94,7 +94,6 @@ def admit(command: c.Command) -> None:  # noqa: C901, PLR0912 (one closed match)
 
 
 def _check_common_fields(command: c.Command) -> None:
-    """Check the fields that all commands share, including the digest."""
     if len(command.id) != 16:
         raise RequestError("The id of a command must have 16 bytes.")
     _check_int(command.expires, "expires")

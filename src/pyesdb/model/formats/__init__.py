@@ -1,1 +1,1 @@
-"""Conversions to and from standard formats: JSON, CloudEvents, times, ETags and trace context."""
+"""Conversions to and from standard formats: JSON, CloudEvents, times and trace context."""

@@ -98,7 +98,6 @@ def _names_and_aliases(cls: object) -> tuple[set[str], set[str], bool]:
 
 
 def _write_only_aliases(cls: object) -> Iterator[str]:
-    """Aliases that are used for writing but not for reading."""
     for fields in _iter_fields(cls):
         for name, field in fields.items():
             alias = field.get("serialization_alias")
@@ -139,12 +138,10 @@ def has_dataclasses(cls: object) -> bool:
 
 
 def _iter_fields(cls: object) -> Iterator[Mapping[str, Any]]:
-    """The fields of a model and of its nested models."""
     return (node["fields"] for node in _walk_schema(cls) if node.get("type") == "model-fields")
 
 
 def _walk_schema(cls: object) -> Iterator[Mapping[str, Any]]:
-    """Yield every node in a model's pydantic core schema."""
     stack: list[object] = [getattr(cls, "__pydantic_core_schema__", None)]
     while stack:
         node = stack.pop()

@@ -23,6 +23,7 @@ from pyesdb.runtime.telemetry.spans import is_change
 from pyesdb.server.access.rights import required_rights
 from pyesdb.server.calls.call import ClientCall, ClientState, deadline_error, halted_error
 from pyesdb.wire import codec
+from pyesdb.wire import messages as m
 
 _Key = tuple[str, int | None, bool]
 """A store's id, its incarnation, and whether the look-up waits for this node's replica."""
@@ -208,4 +209,4 @@ def _answer_all(commands: list[_QueuedCommand]) -> None:
 
 def _answer(call: ClientCall, store: EmbeddedStore, outcome: Outcome) -> None:
     refusal = outcome.code if isinstance(outcome, Refused) else ""
-    call.finish(codec.encode_outcome(outcome), store.runtime.applier.newest, refusal)
+    call.finish(m.encode(outcome), store.runtime.applier.newest, refusal)

@@ -338,7 +338,7 @@ class Forwarder:
         loop = BoundLoop()
         connection = RemoteConnection(address, loop, loop.check(), self._caller)
         try:
-            await asyncio.wait_for(connection.link.start(), CONNECT_S)
+            await asyncio.wait_for(connection.link.reconnector.start(), CONNECT_S)
             welcome = connection.link.welcome
             if welcome is None or welcome.caller != self._caller.name:
                 raise Unavailable(f"{address} does not accept forwarded calls. Upgrade that node.")

@@ -8,9 +8,8 @@ from msgspec import Meta, defstruct, field
 
 from pyesdb.model import limits
 from pyesdb.model.errors import InvalidSelector
-from pyesdb.model.filters import filter_selector
 from pyesdb.model.formats.encoding import key_to_scalar
-from pyesdb.model.selectors import Query, QueryItem, Selector, any_stream, select
+from pyesdb.model.selectors import Query, QueryItem, Selector, any_stream, filter_selector, select
 from pyesdb.server.http.fields import Parameters, StreamName, Strict, Tag, TypeName, doc, rule
 
 P = TypeVar("P", bound=Parameters)

@@ -14,8 +14,8 @@ from pyesdb.model.errors import (
     StreamNotFound,
     WrongExpectedVersion,
 )
-from pyesdb.model.formats.etags import parse_etag, to_etag
 from pyesdb.model.states import ExpectedVersion, StreamState
+from pyesdb.model.versions import parse_etag, to_etag
 from pyesdb.server.http.fields import Expected, Keyed, doc
 from pyesdb.server.http.problems import set_status
 from pyesdb.server.http.request import Request

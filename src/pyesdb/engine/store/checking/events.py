@@ -16,7 +16,7 @@ from pyesdb.engine.sqlite.errors import FAILURES
 from pyesdb.engine.sqlite.statements import Row
 from pyesdb.engine.store.checking.problems import COPY, REINDEX, RESTORE, Findings, OnStep
 from pyesdb.engine.store.reader import Reader
-from pyesdb.model.commands import encoded_bytes, events_digest
+from pyesdb.model.commands import digest_of, encoded_size
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.events import Record
 from pyesdb.model.formats.encoding import decode_tags, is_json
@@ -161,7 +161,7 @@ class EventCheck:
                 message = "the digest differs from the one that a scavenge recorded"
                 self.findings.add("pruned", self._format_location(group), message, RESTORE)
         records = self._decode_records(group)
-        self.bytes += sum(map(encoded_bytes, records)) + array_header_bytes(original_count)
+        self.bytes += sum(map(encoded_size, records)) + array_header_bytes(original_count)
         if partial:
             return 0
         if digest is None:
@@ -330,7 +330,7 @@ def _is_one_append(group: list[Row]) -> bool:
 
 def _compute_digest(group: list[Row], records: list[Record]) -> bytes:
     head = group[0]
-    content = events_digest(records)
+    content = digest_of(records)
     return stored_digest(
         content, head[STREAM], head[VERSION], head[POSITION], head[CREATED], len(group)
     )

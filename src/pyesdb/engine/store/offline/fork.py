@@ -33,7 +33,7 @@ from pyesdb.engine.sqlite.cipher import Keys, read_check
 from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.sqlite.statements import Row
 from pyesdb.model.calls.outcomes import Appended, decode_outcome
-from pyesdb.model.commands import KEYS_SINCE, RECOVERS_SINCE, encoded_bytes, events_digest
+from pyesdb.model.commands import KEYS_SINCE, RECOVERS_SINCE, digest_of, encoded_size
 from pyesdb.model.events import Record
 from pyesdb.model.formats.encoding import decode_tags
 
@@ -116,7 +116,7 @@ def _tail_bytes(tx: Tx, split_events: list[Row], after: int) -> int:
     while rows := tx.all("cut_tail", after, _EVENTS):
         for row in rows:
             length += 1
-            size += encoded_bytes(_to_record(row))
+            size += encoded_size(_to_record(row))
             if row[8] is not None:
                 size += array_header_bytes(original_counts.get(row[0], length))
                 length = 0
@@ -130,7 +130,7 @@ def _to_record(row: Row) -> Record:
 
 def _remainder_digest(append: list[Row]) -> bytes:
     position, (created, stream, version) = append[0][0], append[0][9:]
-    content = events_digest([_to_record(row) for row in append])
+    content = digest_of([_to_record(row) for row in append])
     return stored_digest(content, stream, version, position, created, len(append))
 
 
