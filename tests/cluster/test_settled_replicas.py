@@ -76,7 +76,7 @@ def test_the_reconciler_catches_up_replicas_without_using_the_write_pool(
 ) -> None:
     """After a restart, clients' calls would wait there behind the files of all late replicas."""
     drop_runtime(node)
-    monkeypatch.setattr(node.leaders, "run", lambda _: True)
+    monkeypatch.setattr(node.write_pool, "run", lambda _: True)
     write(nodes, "shop")
     assert are_equal(nodes, "shop")
 
@@ -94,7 +94,9 @@ def test_a_restart_creates_no_runtime_for_an_idle_replica(
     )
     nodes.open()
     node = node_of(nodes.databases[2])
-    soon(lambda: node.reconciler._indexed.get(key) and incarnation in node.reconciler._settled)
+    soon(
+        lambda: node.reconciler._indexed_since.get(key) and incarnation in node.reconciler._settled
+    )
     assert are_equal(nodes, "shop")
     assert "shop" not in created
     write(nodes, "shop")

@@ -72,20 +72,20 @@ class AsyncEmbeddedStore(LocalStore):
         """Submit a command and return its outcome. Raises an error if the command is refused."""
         loop = self._database.loop.check()
         self.node.check_writable()
-        limit = self.runtime.config.timeout if timeout_s is None else timeout_s
+        limit_s = self.runtime.config.timeout if timeout_s is None else timeout_s
         if self.runtime.config.record_traceparent:
             command = self._store.attach_trace(command, trace_context())
         if command.__class__ is AppendEvents or not isinstance(command, FREEING):
-            return self.runtime.submit_async(command, limit, loop)
-        return self._submit_freeing(command, limit, loop)
+            return self.runtime.submit_async(command, limit_s, loop)
+        return self._submit_freeing(command, limit_s, loop)
 
     async def _submit_freeing(
-        self, command: Command, limit: float, loop: asyncio.AbstractEventLoop
+        self, command: Command, limit_s: float, loop: asyncio.AbstractEventLoop
     ) -> Outcome:
         try:
-            outcome = await self.runtime.submit_async(command, limit, loop)
+            outcome = await self.runtime.submit_async(command, limit_s, loop)
         except DiskFull:
-            return await self._database.run_in_pool(lambda: self._store.submit(command, limit))
+            return await self._database.run_in_pool(lambda: self._store.submit(command, limit_s))
         self.on_submitted(command)
         return outcome
 

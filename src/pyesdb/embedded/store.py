@@ -133,13 +133,13 @@ class EmbeddedStore(LocalStore):
         detect_fork()  # first, because a parent's thread may have held a required lock
         if node.ended is not None or node.read_only:
             node.check_writable()
-        limit = self.runtime.config.timeout if timeout_s is None else timeout_s
+        limit_s = self.runtime.config.timeout if timeout_s is None else timeout_s
         if self.runtime.config.record_traceparent:
             command = self.attach_trace(command, trace_context())
         if command.__class__ is AppendEvents or not isinstance(command, full_disk.FREEING):
-            return self.runtime.submit(command, limit)
+            return self.runtime.submit(command, limit_s)
         with full_disk.use_reserve(self.node.layout):
-            action = partial(self.runtime.submit, command, limit)
+            action = partial(self.runtime.submit, command, limit_s)
             outcome = full_disk.retry_with_room(self.node, self.runtime, action)
         self.on_submitted(command)
         return outcome
@@ -166,8 +166,8 @@ class EmbeddedStore(LocalStore):
         with importing():
             from pyesdb.engine.store.reading.sql import run_sql
 
-        limit = self.timeout_s if timeout_s is None else timeout_s
-        return run_sql(self.runtime, query, limit, check_cancelled)
+        limit_s = self.timeout_s if timeout_s is None else timeout_s
+        return run_sql(self.runtime, query, limit_s, check_cancelled)
 
     def catch_up(self, timeout_s: float) -> None:
         """Wait until reads see everything that was committed before this call."""

@@ -50,8 +50,8 @@ def parse(target: str | PathLike[str] | None) -> str:
     if isinstance(target, PathLike):
         target = os.fspath(target)
     if not isinstance(target, str) or not target or "\0" in target:  # pyright: ignore[reportUnnecessaryIsInstance]
-        shown = f"{mask_secrets(repr(target)):.80}"
-        raise InvalidTarget(f'A target is a directory or ":memory:", not {shown}.')
+        masked_target = f"{mask_secrets(repr(target)):.80}"
+        raise InvalidTarget(f'A target is a directory or ":memory:", not {masked_target}.')
     check_not_an_address(target)
     if target != ":memory:" and is_reserved_path(target):
         raise InvalidTarget(
@@ -95,8 +95,8 @@ def open_target(
     if read_only and exclusive:
         raise RequestError("read_only and exclusive cannot be combined.")
     loaded = load(config, os.environ)
-    keys = _key_source(loaded)
-    server = {**loaded.get_store_defaults(), **_settings_from_arguments(durability, timeout)}
+    keys = _build_key_source(loaded)
+    server = {**loaded.get_store_defaults(), **_to_settings(durability, timeout)}
     if taking_over or read_only:  # no store will be created with this setting
         server.pop("replicas", None)
     else:
@@ -142,13 +142,13 @@ def resolve_unopened(
     if location == ":memory:":
         raise InvalidTarget('":memory:" has no files to work on: specify a directory.')
     loaded = load(config, os.environ)
-    keys = _key_source(loaded)
+    keys = _build_key_source(loaded)
     base = directory(location, depth=2)
     check_local(base, exists=True, allowed=_allows_any_file_system(loaded))
     return base, keys
 
 
-def directory(place: str, depth: int = 1) -> Path:
+def directory(target: str, depth: int = 1) -> Path:
     """Resolve a target to an absolute directory, expanding `~` as a shell does.
 
     `depth` is the number of stack frames to skip, so that a warning points at the user's code.
@@ -156,19 +156,19 @@ def directory(place: str, depth: int = 1) -> Path:
     Early releases treated `~` as an ordinary name, so an existing database in such a directory is
     still opened. Raises InvalidTarget if both paths have a database.
     """
-    literal = Path(os.path.realpath(place))
-    expanded = os.path.expanduser(place)
-    home = literal if expanded == place else Path(os.path.realpath(expanded))
+    literal = Path(os.path.realpath(target))
+    expanded = os.path.expanduser(target)
+    home = literal if expanded == target else Path(os.path.realpath(expanded))
     if home == literal or not is_database(literal):
         return home
     if is_database(home):
         raise InvalidTarget(
-            f"{place} may mean {home} or {literal}, and there is a database in both: specify the "
+            f"{target} may mean {home} or {literal}, and there is a database in both: specify the "
             "full path of the intended directory."
         )
     move = f"mv {shlex.quote(str(literal))} {shlex.quote(str(home))}"
     warnings.warn(
-        f"{place} is a database in the directory {literal}, whose name begins with '~', and not "
+        f"{target} is a database in the directory {literal}, whose name begins with '~', and not "
         f"in the home directory. Move it while no process has it open: {move}",
         UserWarning,
         stacklevel=depth + 2,
@@ -186,7 +186,7 @@ def _reject_unexpanded_variable(target: str) -> None:
         )
 
 
-def _key_source(loaded: LoadedConfig) -> KeySource | None:
+def _build_key_source(loaded: LoadedConfig) -> KeySource | None:
     if loaded.encryption is None:
         return None
     from pyesdb.config.keys import KeySource
@@ -198,7 +198,7 @@ def _allows_any_file_system(loaded: LoadedConfig) -> bool:
     return loaded.get("file_system") == "any"
 
 
-def _settings_from_arguments(durability: object, timeout: object) -> dict[str, Any]:
+def _to_settings(durability: object, timeout: object) -> dict[str, Any]:
     """Return the arguments of `open` that differ from their defaults, as settings."""
     settings = check_settings({"durability": durability, "timeout": timeout})
     return {name: value for name, value in settings.items() if value != BY_NAME[name].default}

@@ -15,7 +15,7 @@ from pyesdb.api.sync.database import backend_of
 from pyesdb.config.settings import CLUSTER_SINCE
 from pyesdb.embedded.database import EmbeddedDatabase
 from pyesdb.engine.node.backups.backup import is_same_template
-from pyesdb.engine.node.backups.restore import unlinked_warning
+from pyesdb.engine.node.backups.restore import describe_unlinked_template
 from pyesdb.engine.sqlite.backup_format import Manifest, read_manifest
 from pyesdb.model.calls.administration import RestoreCatalog, RestoreExpiringTokens
 from pyesdb.model.catalog_summary import CatalogSummary, TokenDigest, has_expiry
@@ -193,8 +193,8 @@ class CatalogRestore:
         if name not in self._linkable_templates:
             return
         if not is_same_template(wanted.settings, self._linkable_templates[name]):
-            if unlinked_warning(name) not in warnings:
-                warnings.append(unlinked_warning(name))
+            if describe_unlinked_template(name) not in warnings:
+                warnings.append(describe_unlinked_template(name))
             return
         try:
             self._db.update_store(

@@ -111,7 +111,7 @@ def plan_database(
             [PlannedStore(SYSTEM, report.written, source.log_bytes())], report.errors
         )
         missing: dict[str, int] = {}
-        for store_id, incarnation in sorted(source.existing().items()):
+        for store_id, incarnation in sorted(source.list_existing().items()):
             with bucket_restore.collect_error(plan.errors, store_id):
                 _check_unused(db, bucket_restore.to_wanted_store(source, incarnation, store_id))
                 missing[store_id] = incarnation

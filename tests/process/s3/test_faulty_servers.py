@@ -381,7 +381,7 @@ def test_a_command_sends_at_most_one_request_to_an_unresponsive_server(
     operations.ship(shop, fake_s3.url)
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(buckets, "REQUEST_S", 0.2)
-    monkeypatch.setattr(buckets._library, "silences", {})
+    monkeypatch.setattr(buckets._library, "breakers", {})
     monkeypatch.setattr(bucket_module, "monotonic", lambda: now)
     fake_s3.intercept, now = hang, time.monotonic()
     fake_s3.requests.clear()
@@ -408,7 +408,7 @@ def test_a_restore_from_an_unresponsive_server_does_not_time_out_once_per_store(
         write(shop, f"tenant-{number}", "a")
     operations.ship(shop, fake_s3.url)
     monkeypatch.setattr(bucket_module, "SILENCE_S", 3600.0)
-    monkeypatch.setattr(buckets._library, "silences", {})
+    monkeypatch.setattr(buckets._library, "breakers", {})
     with replay.open_source(fake_s3.url, node_of(shop).database, None, None) as source:
         monkeypatch.setattr(buckets, "REQUEST_S", 0.05)
         fake_s3.intercept, source.view.bucket = (
@@ -416,8 +416,8 @@ def test_a_restore_from_an_unresponsive_server_does_not_time_out_once_per_store(
             open_bucket(fake_s3.url, node_of(shop).database),
         )
         fake_s3.requests.clear()
-        for key in source.preloading(source.existing().values()):
-            rebuilding = source.rebuilt(key, Keyring(None).of, None)
+        for key in source.preload_each(source.list_existing().values()):
+            rebuilding = source.rebuild(key, Keyring(None).of, None)
             with pytest.raises(pyesdb.Unavailable, match="in time"), rebuilding:
                 pass
     assert len({request.name for request in fake_s3.requests}) <= replay._STORES_AHEAD

@@ -107,7 +107,7 @@ def test_a_store_is_reported_again_when_its_lock_is_released(
 def check_until_at_rest(db: Any) -> None:
     """Run checks until the detector has accounted for all other processes."""
     watch = node_of(db).watch
-    until(lambda: watch._check() or watch._detector._unchecked == set())
+    until(lambda: watch._check() or watch._detector._unchecked_keys == set())
 
 
 @pytest.fixture
@@ -148,7 +148,7 @@ def test_a_write_by_a_short_lived_process_between_two_checks_is_detected(
         monkeypatch.setattr(commit_detector, "ROTATION_MAX", 1)
         watch._detector._notices_above = 100
         for store_id in ("default", "t-1", "t-2"):
-            watch._detector._notices.discard(store_id)
+            watch._detector._watcher.discard(store_id)
             until(lambda id_=store_id: watch._watch_files(id_) or id_ not in watch._detector.busy)
     cursor = report(watched)[0]
     subprocess.run([sys.executable, "-c", APPEND, data_dir, "default", "t-1", "t-2"], check=True)

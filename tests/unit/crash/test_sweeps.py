@@ -30,7 +30,7 @@ class Tenants:
 
     def __init__(self, db: pyesdb.Database) -> None:
         self.stores = [db.create_store(f"tenant-{number}") for number in range(5)]
-        self.pool: pool.WritePool = db._backend.node.leaders
+        self.pool: pool.WritePool = db._backend.node.write_pool
         self.wakes: SimpleQueue[list[RemoteCall]] = SimpleQueue()
         self.calls: list[RemoteCall] = []
 

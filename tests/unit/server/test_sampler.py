@@ -226,7 +226,9 @@ def test_a_sample_opens_only_changed_stores_and_closes_them(
     served.sample(60)
     assert served.ask(m.SumUpStores()).events == 1
     assert set(node.open_stores.all()) <= before
-    assert node.open_stores._closed <= before  # else the next expiry run would open them all
+    assert (
+        node.open_stores._recently_closed <= before
+    )  # else the next expiry run would open them all
     monkeypatch.setattr(statistics, "status_of", None)  # an idle store costs not even that
     assert served.sample(60) == "idle"
 

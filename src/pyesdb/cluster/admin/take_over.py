@@ -143,7 +143,7 @@ class TakeOver:
                     broken.append(record.store_id)
                 continue
             keys = node.keys.of(record.store_id)
-            if node.keys.key_problem(record.store_id, path):
+            if node.keys.describe_key_problem(record.store_id, path):
                 keyless.append(record.store_id)
             elif (record.exists and node.failure(record)) or not _can_be_read(path, keys):
                 broken.append(record.store_id)

@@ -209,11 +209,11 @@ def read_marker(base: Path) -> Marker | None:
     base = StrictPath(base)
     if base.exists() and not base.is_dir():
         raise InvalidTarget(f"{base} is a file. Specify a directory.")
-    content = _marker_bytes(base)
+    content = _read_marker_file(base)
     if content is None:
         if not base.exists() or all(map(_may_precede_marker, os.listdir(base))):
             return None
-        content = _marker_bytes(base)  # another process may have created the database meanwhile
+        content = _read_marker_file(base)  # another process may have created the database meanwhile
     if content is None:
         raise NotADatabase(
             f"{base} holds other files and no pyesdb database"
@@ -238,7 +238,7 @@ def _may_precede_marker(name: str) -> bool:
     return name.startswith(".pyesdb") or name in CLUSTER_FILES or is_system_entry(name)
 
 
-def _marker_bytes(base: Path) -> bytes | None:
+def _read_marker_file(base: Path) -> bytes | None:
     try:
         return (base / MARKER).read_bytes()
     except FileNotFoundError:

@@ -118,7 +118,7 @@ def _make_room(node: Context, runtime: StoreRuntime) -> Iterator[bool]:
     if runtime is not node.system:
         _shorten_wal(node, runtime, Compactor.empty_wal)
     yield True
-    others = _stores_by_wal_size(node)
+    others = _list_stores_by_wal_size(node)
     for store in others:
         _shorten_wal(node, store, Compactor.truncate_wal_tail)
     for store in others:
@@ -126,7 +126,7 @@ def _make_room(node: Context, runtime: StoreRuntime) -> Iterator[bool]:
             yield True
 
 
-def _stores_by_wal_size(node: Context) -> list[StoreRuntime]:
+def _list_stores_by_wal_size(node: Context) -> list[StoreRuntime]:
     ready_ids = [id_ for id_, record in node.catalog.records().items() if record.ready]
     ready_ids.sort(key=lambda id_: size_of(f"{node.layout.file(id_)}-wal"), reverse=True)
     runtimes: list[StoreRuntime] = []

@@ -43,21 +43,21 @@ def rekey_store(node: Node, store_id: str, timeout_s: float) -> bool:
     if store_id == SYSTEM:
         raise RequestError(f"The catalog, {SYSTEM}, keeps the key that it was created with.")
     runtime = node.runtime(check_store_id(store_id))
-    offered = node.keys.find_keys(store_id)
-    if not offered:
+    keys = node.keys.find_keys(store_id)
+    if not keys:
         raise InvalidConfig(
             f"No key is configured for store {store_id!r}: configure the new key first, followed "
             "by the old one, and keep both until this call has returned."
         )
     check = cipher.read_check(runtime.path)
-    if check is not None and check.matches(offered[0]):
+    if check is not None and check.matches(keys[0]):
         return False
     deadline = time.monotonic() + timeout_s
-    action = partial(_replace_file, node, runtime, check, offered[0])
-    replaced = run_without_writers(node, runtime, deadline, action)
-    if replaced:
+    action = partial(_replace_file, node, runtime, check, keys[0])
+    is_replaced = run_without_writers(node, runtime, deadline, action)
+    if is_replaced:
         _record_rekey(node, store_id, runtime.incarnation)
-    return replaced
+    return is_replaced
 
 
 def _replace_file(node: Node, runtime: StoreRuntime, check: KeyCheck | None, key: Key) -> bool:

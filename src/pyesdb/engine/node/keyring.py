@@ -91,7 +91,7 @@ class Keyring:
             )
         return key
 
-    def key_problem(self, store_id: str, path: Path) -> str:
+    def describe_key_problem(self, store_id: str, path: Path) -> str:
         """Explain why the configured keys cannot open a store's file; "" if they can."""
         try:
             check = cipher.read_check(path)

@@ -42,21 +42,21 @@ def run_without_writers(
 
 def run_locked(node: Context, store_id: str, deadline: float, action: Callable[[], T]) -> T:
     """Run `action` under a store's lock file. Raises Unavailable at `deadline` (monotonic)."""
-    turn = _LockRequest(node.lock_file(store_id))
+    request = _LockRequest(node.lock_file(store_id))
     try:
-        while not turn.is_acquired():
+        while not request.is_acquired():
             if time.monotonic() >= deadline:
-                raise _timeout_error(turn.lock)
-            turn.queue()
+                raise _timeout_error(request.lock)
+            request.queue()
             time.sleep(_POLL_S)
         result = action()
-        turn.end()
+        request.end()
     except BaseException:
         # One C call, which no signal handler can interrupt. The new thread receives no signals.
         try:
-            _thread.start_new_thread(turn.end, ())
+            _thread.start_new_thread(request.end, ())
         except RuntimeError:  # no thread can be started, as after the end of the main thread
-            turn.end()
+            request.end()
         raise
     return result
 
@@ -71,7 +71,7 @@ class _LockRequest:
 
     def __init__(self, lock: LockFile) -> None:
         self.lock = lock
-        self._queued = self._acquired = False
+        self._is_queued = self._is_acquired = False
         self._error: BaseException | None = None
         self._end_guard = threading.Lock()
         """Both the caller and a waiting thread call `end`. The first to do so takes this lock."""
@@ -80,13 +80,13 @@ class _LockRequest:
         """Return whether the lock is held. If acquiring it has failed, raise that error."""
         if self._error is not None:
             raise self._error
-        return self._acquired if self._queued else self.lock.try_acquire(self)
+        return self._is_acquired if self._is_queued else self.lock.try_acquire(self)
 
     def queue(self) -> None:
         """Start a thread that waits for the lock. If no thread starts, the caller keeps polling."""
-        if not self._queued:
-            self._queued = True  # set first: a signal may interrupt after the thread has started
-            self._queued = start_thread(self._wait)
+        if not self._is_queued:
+            self._is_queued = True  # set first: a signal may interrupt after the thread has started
+            self._is_queued = start_thread(self._wait)
 
     def _wait(self) -> None:
         try:
@@ -94,11 +94,11 @@ class _LockRequest:
         except BaseException as error:  # noqa: BLE001  (raised by `is_acquired`)
             self._error = error
         self.end()
-        self._acquired = True  # last: from now on only the caller releases the lock
+        self._is_acquired = True  # last: from now on only the caller releases the lock
 
     def end(self) -> None:
         """Release the lock. If the thread is still waiting, it releases the lock later."""
-        if not self._queued or not self._end_guard.acquire(blocking=False):
+        if not self._is_queued or not self._end_guard.acquire(blocking=False):
             self.lock.release_and_close(self)
 
 

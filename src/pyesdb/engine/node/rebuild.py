@@ -139,19 +139,19 @@ class Survey:
 
 def _add_advice(error: PyesdbError, path: Path) -> None:
     """Extend an error that ends the survey with its effect on the rebuild, and a remedy."""
-    what = f"{str(error).rstrip('.')}. The rebuild needs this store, so nothing was changed"
-    error.args = (f"{what}: correct the cause, or move {path} to another place, then try again.",)
+    text = f"{str(error).rstrip('.')}. The rebuild needs this store, so nothing was changed"
+    error.args = (f"{text}: correct the cause, or move {path} to another place, then try again.",)
 
 
-def survey_stores(layout: Layout, database: str, ring: Keyring) -> Survey:
+def survey_stores(layout: Layout, database: str, keyring: Keyring) -> Survey:
     """Find the stores whose files belong to this database. Duplicates are skipped."""
-    result = Survey(database)
+    survey = Survey(database)
     folders = [(path, path.name, False) for path in _list_directory(layout.stores)]
     folders += [(path, path.name.partition(".")[0], True) for path in _list_directory(layout.trash)]
     for path, store_id, trashed in folders:
         if not (path.name.startswith(".") or store_id == SYSTEM or ".unknown." in path.name):
-            result.add(path, store_id, ring, trashed=trashed)
-    return result
+            survey.add(path, store_id, keyring, trashed=trashed)
+    return survey
 
 
 def _list_directory(folder: Path) -> list[Path]:
@@ -219,9 +219,9 @@ def _read_catalog(path: Path, keys: Keys) -> tuple[Meta, list[RecordedEvent]]:
     try:
         meta = _read_meta(path, reader)
         source = OneConnection(reader, Origin(SYSTEM, 0))
-        front = _salvage(reader, source, "all_forwards", 0)
-        last = front[-1].position if front else 0
-        return meta, front + _salvage(reader, source, "all_backwards", last)[::-1]
+        first_events = _salvage(reader, source, "all_forwards", 0)
+        last = first_events[-1].position if first_events else 0
+        return meta, first_events + _salvage(reader, source, "all_backwards", last)[::-1]
     finally:
         reader.connection.close()
 
@@ -234,23 +234,23 @@ def _read_meta(path: Path, reader: Reader) -> Meta:
         return {}
 
 
-def _salvage(reader: Reader, source: OneConnection, name: str, after: int) -> list[RecordedEvent]:
+def _salvage(reader: Reader, source: OneConnection, query: str, after: int) -> list[RecordedEvent]:
     """Read a catalog forwards or backwards, up to the first unreadable event."""
     events: list[RecordedEvent] = []
     low, high, size = after, POSITION_MAX, _PAGE
     while True:
         try:
-            page = build(reader, source, reader.all(name, low, high, size))
+            page = build(reader, source, reader.all(query, low, high, size))
         except _DAMAGE_ERRORS as error:
             if size > 1:
                 size = 1  # continue with single events, up to the damaged one
                 continue
-            logger.warning("The catalog cannot be read further (%s): %s", name, error)
+            logger.warning("The catalog cannot be read further (%s): %s", query, error)
             return events
         if not page:
             return events
         events += page
-        if name == "all_forwards":
+        if query == "all_forwards":
             low = page[-1].position
         else:
             high = page[-1].position
@@ -350,7 +350,7 @@ def _rebuild(layout: Layout, marker: Marker, keyring: Keyring, backup: BackupFol
             identity,
             keyring,
             random_start_position(highest),
-            chain(_events_by_stream(stores, old), _backup_events(backup, old)),
+            chain(_iter_stream_events(stores, old), _iter_backup_events(backup, old)),
         )
         report = verify_file(draft / "store.db", identity, keys=keyring.of(SYSTEM))
         if not report.ok:
@@ -399,7 +399,7 @@ def _install_catalog(layout: Layout, draft: Path) -> str:
 # -- events of the new catalog
 
 
-def _events_by_stream(stores: list[StoreFile], old: OldCatalog) -> Iterator[list[c.Change]]:
+def _iter_stream_events(stores: list[StoreFile], old: OldCatalog) -> Iterator[list[c.Change]]:
     """Yield the events of each stream. Of the stores with one id, removed stores come first."""
     if old.guarded:  # tokens are not copied, because the event of a removal may be unreadable
         yield [(tokens.ACCESS_STREAM, -1, tokens.REQUIRED, {})]
@@ -411,19 +411,19 @@ def _events_by_stream(stores: list[StoreFile], old: OldCatalog) -> Iterator[list
         stream = c.store_stream(store.store_id)
         streams.setdefault(stream, []).extend(
             (stream, -1, kind, {"incarnation": store.incarnation, **data})
-            for kind, data in _lifecycle_events(store, old)
+            for kind, data in _iter_lifecycle_events(store, old)
         )
     yield from streams.values()
 
 
-def _backup_events(backup: BackupFolder, old: OldCatalog) -> Iterator[list[c.Change]]:
+def _iter_backup_events(backup: BackupFolder, old: OldCatalog) -> Iterator[list[c.Change]]:
     """Keep continuous backup on. Otherwise a purge would not know that a bucket has the store."""
     data = {"url": backup.url, "database": backup.database or old.backup_folder}
     if any(data.values()):
         yield [(shipping.STREAM, -1, shipping.STARTED if backup.url else shipping.STOPPED, data)]
 
 
-def _lifecycle_events(store: StoreFile, old: OldCatalog) -> Iterator[tuple[str, c.NewData]]:
+def _iter_lifecycle_events(store: StoreFile, old: OldCatalog) -> Iterator[tuple[str, c.NewData]]:
     record = old.records.get(store.incarnation)
     trashed_as = "" if record is None else record.trashed_as
     yield c.RECOVERED, {"from": trashed_as, "record": _merge_record(store, record, old)}

@@ -72,11 +72,11 @@ def reconcile(node: Context, store_id: str, deadline: float) -> None:
     """Reconcile one store id. `deadline` (monotonic) limits the wait for the store's lock file."""
     for _ in range(4):
         record = node.catalog.get(store_id)
-        moving = replace_directory.is_pending(node.layout.folder(store_id))
-        if record is None or (matches(node, record) and not moving):
+        is_moving = replace_directory.is_pending(node.layout.folder(store_id))
+        if record is None or (matches(node, record) and not is_moving):
             return
-        if record.last in (c.REMOVED, c.ERASED, c.LEFT):
-            if node.replication and record.last == c.REMOVED:
+        if record.last_event in (c.REMOVED, c.ERASED, c.LEFT):
+            if node.replication and record.last_event == c.REMOVED:
                 node.seal_shared(record, deadline)
                 if node.catalog.get(store_id) != record:  # recovered meanwhile, and in use
                     continue
@@ -104,19 +104,19 @@ def _event_data(node: Context, record: c.Record, kind: str) -> dict[str, object]
 
 def matches(node: Context, record: c.Record) -> bool:
     """Whether the directories of a store match its catalog record."""
-    if record.last == c.REMOVED:
+    if record.last_event == c.REMOVED:
         return not record.purge and not node.layout.folder(record.store_id).exists()
-    if record.last == c.ERASED:
+    if record.last_event == c.ERASED:
         trashed = node.layout.trash_dir(record.store_id, record.incarnation)
         return not trashed.exists() and not node.layout.folder(record.store_id).exists()
-    if record.last == c.RECOVERED:
+    if record.last_event == c.RECOVERED:
         if not node.layout.folder(record.store_id).exists():
             return not trash_folder(node, record).exists()
         ids = (record.store_id, record.trashed_as)  # the folder may hold the store it replaces
         return not any(node.layout.trash_dir(id_, record.incarnation).exists() for id_ in ids)
-    if record.last == c.LEFT and node.replication:
+    if record.last_event == c.LEFT and node.replication:
         return not node.layout.folder(record.store_id).exists()
-    return record.last != c.CREATED
+    return record.last_event != c.CREATED
 
 
 def trash_folder(node: Context, record: c.Record) -> Path:
@@ -134,7 +134,7 @@ def _reconcile_step(node: Context, store_id: str) -> tuple[c.Record, str] | None
     layout = node.layout
     with map_errors(layout.folder(store_id)):
         replace_directory.finish(layout.folder(store_id))
-        match record.last:
+        match record.last_event:
             case c.CREATED:
                 return record, c.READY if _create_store_file(node, record) else c.CREATE_FAILED
             case c.REMOVED:
@@ -302,17 +302,17 @@ def _discard_on_error(draft: Path, folder: Path) -> Generator[None]:
         yield
     except BaseException as error:
         remove_tree(draft, ignore_errors=True)  # retries must not fill the disk
-        reported = error
+        public_error = error
         if isinstance(error, CommitInDoubtError):  # the file is deleted, so nothing was stored
-            reported = error.error
+            public_error = error.error
         elif isinstance(error, FAILURES) and not isinstance(error, PyesdbError):
-            reported = translate(error, folder)
-        if isinstance(reported, PyesdbError):
-            reported.args = (
-                to_message(reported).map(lambda part: part.replace(str(draft), str(folder))),
+            public_error = translate(error, folder)
+        if isinstance(public_error, PyesdbError):
+            public_error.args = (
+                to_message(public_error).map(lambda part: part.replace(str(draft), str(folder))),
             )
-        if reported is not error:
-            raise reported from error
+        if public_error is not error:
+            raise public_error from error
         raise
 
 
@@ -410,7 +410,7 @@ def sweep_trash(node: Context) -> None:
     with map_errors(node.layout.trash):
         for name in os.listdir(node.layout.trash):
             number = name.rpartition(".")[2]
-            incarnation = int(number) if number.isdecimal() else _set_aside_incarnation(node, name)
+            incarnation = int(number) if number.isdecimal() else _read_incarnation(node, name)
             if incarnation is None or not node.catalog.is_erased(incarnation):
                 continue
             try:
@@ -422,7 +422,7 @@ def sweep_trash(node: Context) -> None:
             delete_folder(node.layout, node.layout.trash / name)
 
 
-def _set_aside_incarnation(node: Context, name: str) -> int | None:
+def _read_incarnation(node: Context, name: str) -> int | None:
     """The incarnation of a set-aside replica, whose store another node may have erased."""
     if not node.replication or ASIDE.fullmatch(name) is None:
         return None
@@ -430,10 +430,10 @@ def _set_aside_incarnation(node: Context, name: str) -> int | None:
     return commit.incarnation_of(path, node.keys.of(name.rsplit(".", 2)[0]), node.database)
 
 
-def delete_folder(layout: Layout, place: Path) -> None:
+def delete_folder(layout: Layout, folder: Path) -> None:
     """Durably delete a directory from the trash."""
     try:
-        remove_tree(place)
+        remove_tree(folder)
     except FileNotFoundError:
         return  # another process has deleted the folder
     files.sync(layout.trash)

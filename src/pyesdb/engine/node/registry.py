@@ -99,7 +99,7 @@ def open_memory(keys: KeySource | None = None) -> Node:
     base = Path(tempfile.mkdtemp(prefix="pyesdb-memory-"))
     with _registry_lock:
         node = Node(base, create=True, read_only=False, exclusive=True, keys=keys)
-        node.temporary = True
+        node.is_temporary = True
         _registry[_registry_key(base, read_only=False)] = node
         node.handles = 1
         return node
@@ -144,7 +144,7 @@ def _release(node: Node, keys: KeySource | None) -> None:
             read_only_node = _registry.get((device, inode, True))
             if read_only_node is not None and not read_only:
                 read_only_node.set_has_writer(has_writer=False)
-    if node.temporary:
+    if node.is_temporary:
         remove_tree(node.base, ignore_errors=True)
 
 
@@ -190,7 +190,7 @@ def flush_acks_at_exit() -> None:
     runtimes = [runtime for node in list(_registry.values()) for runtime in node.runtimes()]
     close_members([runtime.changes.groups for runtime in runtimes], of_all=True)
     for node in list(_registry.values()):
-        if node.temporary and not isinstance(node.ended, Forked):
+        if node.is_temporary and not isinstance(node.ended, Forked):
             if IS_WINDOWS:  # Windows cannot delete open files
                 node.close(DatabaseClosed(), unlock=True)
             remove_tree(node.base, ignore_errors=True)

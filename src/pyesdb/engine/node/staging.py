@@ -83,7 +83,7 @@ def encrypt(node: Context, draft: Draft, store_id: str, key: Key | None) -> dict
         rekeying.rekey_staging(draft.file, lambda: [key] if key else [], new_key)
     check = cipher.read_check(draft.file)
     assert check is not None
-    return encryption_data(node, store_id, check)
+    return build_key_fields(node, store_id, check)
 
 
 def missing_key_error(store_id: str) -> AccessDenied:
@@ -135,7 +135,7 @@ def _release(path: Path, lock: LockFile | None) -> None:
 def _clean_up_draft(node: Context, draft: Draft) -> None:
     """Delete the remains of a draft. In a forked child, the catalog raises Forked first."""
     try:
-        if draft.name not in _referenced_drafts(node):
+        if draft.name not in _list_referenced_drafts(node):
             remove_tree(draft.folder, ignore_errors=True)
         draft.lock.delete()
     except (PyesdbError, OSError) as error:  # the next sweep cleans up
@@ -144,8 +144,9 @@ def _clean_up_draft(node: Context, draft: Draft) -> None:
         _release(draft.lock.path, draft.lock)
 
 
-def _referenced_drafts(node: Context) -> set[str]:
-    return {record.draft for record in node.catalog.records().values() if record.last == CREATED}
+def _list_referenced_drafts(node: Context) -> set[str]:
+    records = node.catalog.records().values()
+    return {record.draft for record in records if record.last_event == CREATED}
 
 
 def delete_orphans(node: Context) -> None:
@@ -161,7 +162,7 @@ def delete_orphans(node: Context) -> None:
 def _delete_if_orphaned(node: Context, path: Path, name: str) -> None:
     lock = LockFile(path)
     try:
-        if lock.try_acquire(lock) and name not in _referenced_drafts(node):
+        if lock.try_acquire(lock) and name not in _list_referenced_drafts(node):
             remove_tree(node.layout.draft_dir(name), ignore_errors=True)
             lock.delete()
     finally:
@@ -173,9 +174,9 @@ def delete_empty_stores(node: Context) -> None:
     with map_errors(node.layout.stores):
         names = os.listdir(node.layout.stores)
     for match in filter(None, map(_EMPTY.fullmatch, names)):
-        sweep_one = partial(_delete_empty, node, node.layout.stores / match[0], *match.groups())
+        delete = partial(_delete_empty, node, node.layout.stores / match[0], *match.groups())
         try:
-            run_locked(node, match[1], time.monotonic(), sweep_one)
+            run_locked(node, match[1], time.monotonic(), delete)
         except PyesdbError as error:
             # another process may be creating the store; the next open tries again
             logger.info("Leftover files in %s could not be removed: %s", match[0], error)
@@ -184,11 +185,11 @@ def delete_empty_stores(node: Context) -> None:
 def _delete_empty(node: Context, folder: Path, store_id: str, incarnation: str) -> None:
     """Delete an unfinished store unless the catalog needs it. The caller holds the lock."""
     record = node.catalog.get(store_id)
-    if record is None or (record.last, record.incarnation) != (CREATED, int(incarnation)):
+    if record is None or (record.last_event, record.incarnation) != (CREATED, int(incarnation)):
         remove_tree(folder, ignore_errors=True)
 
 
-def encryption_data(node: Context, store_id: str, check: KeyCheck) -> dict[str, object]:
+def build_key_fields(node: Context, store_id: str, check: KeyCheck) -> dict[str, object]:
     """Return the fields of an encrypted store's StoreCreated. Raises NewerFormat."""
     if node.replication is None:
         return {"encrypted": True}

@@ -42,13 +42,13 @@ class _CachedSample(NamedTuple):
     sample: StoreSample
     record: Record
     path: str
-    seen: Stamp = ()
+    checked_stamp: Stamp = ()
     """The stamp when the status was last checked."""
     stamp: Stamp = ()
     """The stamp before the store was last read."""
     applied: int = 0
     """The last entry at the time of that read. A stamp alone misses a commit in progress."""
-    read: float = 0.0
+    read_at: float = 0.0
 
 
 class StoreSampler:
@@ -84,37 +84,37 @@ class StoreSampler:
             for incarnation in set(self._cache).difference([r.incarnation for r in records]):
                 del self._cache[incarnation]
             candidates = [
-                self._cached_sample(node, record) for record in records if visible(record.store_id)
+                self._load_sample(node, record) for record in records if visible(record.store_id)
             ]
             deadline = time.monotonic() + BUDGET_S
             first_reads_left_s = BUDGET_S if first_reads_s is None else first_reads_s
             samples: list[StoreSample] = []
             for cached in sorted(candidates, key=_read_priority):
                 started = time.monotonic()
-                may_read = started < deadline and (cached.read > 0 or first_reads_left_s > 0)
+                may_read = started < deadline and (cached.read_at > 0 or first_reads_left_s > 0)
                 is_periodic = first_reads_s is not None
                 if is_periodic and _can_reuse_sample(node, cached, may_read=may_read):
                     samples.append(cached.sample)
                     continue
                 samples.append(self._refresh_sample(node, cached, may_read=may_read))
-                if not cached.read:
+                if not cached.read_at:
                     first_reads_left_s -= time.monotonic() - started
             return sorted(samples, key=lambda sample: sample.figures.store_id)
 
     def sample_store(self, node: Node, record: Record) -> StoreSample | None:
         """Sample one store without waiting for `all`. Returns None if this node has no replica."""
-        cached = self._cached_sample(node, record)
+        cached = self._load_sample(node, record)
         if node.replication is not None and not os.path.exists(cached.path):
             return None
         return self._refresh_sample(node, cached, may_read=True)
 
-    def _cached_sample(self, node: Node, record: Record) -> _CachedSample:
+    def _load_sample(self, node: Node, record: Record) -> _CachedSample:
         cached = self._cache.get(record.incarnation)
         if cached is not None and cached.record is record:
             return cached
         path = str(node.layout.file(record.store_id))
         if cached is not None:
-            return cached._replace(record=record, path=path, seen=())
+            return cached._replace(record=record, path=path, checked_stamp=())
         figures = StoreFigures(record.store_id, StoreStatus.STARTING)
         return _CachedSample(StoreSample(record.incarnation, figures), record, path)
 
@@ -128,7 +128,7 @@ class StoreSampler:
         if has_changed and may_read and status is not StoreStatus.STARTING:
             try:
                 sample = _peek_sample(node, record, status)
-                cached = cached._replace(stamp=stamp, applied=applied, read=time.monotonic())
+                cached = cached._replace(stamp=stamp, applied=applied, read_at=time.monotonic())
                 if status is StoreStatus.FAILED:  # reading has fetched a missing replica
                     status, reason = status_of(node, record)
             except PyesdbError:  # the status reports the cause
@@ -138,7 +138,7 @@ class StoreSampler:
         sample = replace(sample, incarnation=record.incarnation, figures=figures, reason=reason)
         if sample == cached.sample:  # callers detect a change by identity
             sample = cached.sample
-        self._cache[record.incarnation] = cached._replace(sample=sample, seen=stamp)
+        self._cache[record.incarnation] = cached._replace(sample=sample, checked_stamp=stamp)
         return sample
 
 
@@ -150,16 +150,16 @@ def _is_here(node: Node, record: Record) -> bool:
 
 def _read_priority(cached: _CachedSample) -> tuple[bool, float, int]:
     """Sort failed stores last, and otherwise by the age of their sample and their last change."""
-    return bool(cached.sample.reason), cached.read, -max(cached.seen[1::2], default=0)
+    return bool(cached.sample.reason), cached.read_at, -max(cached.checked_stamp[1::2], default=0)
 
 
 def _can_reuse_sample(node: Node, cached: _CachedSample, *, may_read: bool) -> bool:
-    if cached.sample.reason or content_stamp(cached.path) != cached.seen:
+    if cached.sample.reason or content_stamp(cached.path) != cached.checked_stamp:
         return False
     runtime = node.running(cached.record.store_id)
     if runtime is not None and (runtime.health.failure or runtime.applier.newest > cached.applied):
         return False
-    return cached.seen == cached.stamp or not may_read
+    return cached.checked_stamp == cached.stamp or not may_read
 
 
 def _last_applied(node: Node, record: Record) -> int:

@@ -41,7 +41,7 @@ _BATCH_SIZE = 100
 """A command redacts at most this many events, because each may have a few KiB of text."""
 
 
-def removal_data(record: c.Record, keep_s: float, *, purge: bool) -> c.NewData:
+def build_removal(record: c.Record, keep_s: float, *, purge: bool) -> c.NewData:
     """Return the data of a StoreRemoved event."""
     until = now_us() + round(keep_s * 1e6)
     return {"incarnation": record.incarnation, "purge": purge, "trash_until": until}

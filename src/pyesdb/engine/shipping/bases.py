@@ -62,8 +62,8 @@ def is_due(span: Span, now: int, window_us: int) -> bool:
 def is_delayed(history: History, now: int) -> bool:
     """Whether a new span must wait. Otherwise a failing journal would cause a base per round."""
     excess = sum(span.since > now - _DAY_US for span in history.spans) - _UNDELAYED_SPANS
-    waited = abs(now - history.spans[-1].since)
-    return excess >= 0 and waited / 1e6 < _SPAN_DELAY.after(excess + 1)
+    waited_us = abs(now - history.spans[-1].since)
+    return excess >= 0 and waited_us / 1e6 < _SPAN_DELAY.after(excess + 1)
 
 
 def write_base(
@@ -105,9 +105,9 @@ def _back_up(
 
     with node.open_stores.visit(store_id, keep_if_used=False):
         runtime = node.runtime(store_id)
-        needed = 2 * files.size_with_wal(runtime.path)
-        if shutil.disk_usage(path.parent).free < needed:  # a full disk would fail the appends
-            raise DiskFull(f"A base needs {needed:,} free bytes in the database's directory.")
+        needed_bytes = 2 * files.size_with_wal(runtime.path)
+        if shutil.disk_usage(path.parent).free < needed_bytes:  # a full disk would fail the appends
+            raise DiskFull(f"A base needs {needed_bytes:,} free bytes in the database's directory.")
         if not order.span:  # a stale replica must not start the newest span
             runtime.catch_up(CATCH_UP_S)
         write_backup(node, store_id, path, on_progress, sync=False)

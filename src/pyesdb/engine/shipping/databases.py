@@ -121,37 +121,37 @@ def choose_latest(url: str, folders: list[Folder], wanted: str | None) -> Folder
     all these folders were deleted, the chain consists of that database's other successors.
     """
     names = {folder.summary.database for folder in folders}
-    line = [
+    chain = [
         folder
         for folder in folders
         if wanted in (None, folder.summary.database) or wanted == folder.lineage.chosen
     ] or [folder for folder in folders if wanted in folder.lineage.ancestors]
-    if wanted is not None and not line:
+    if wanted is not None and not chain:
         raise ambiguous_url_error(url, f"no database {wanted!r:.60}", folders)
     usable = [
         folder
-        for folder in line
+        for folder in chain
         if folder.summary.finished
         or folder.has_changes
         or folder.summary.database == wanted
         or names.isdisjoint(folder.lineage.ancestors)
     ]
     ends = [folder for folder in usable if not _successors(folder, usable)]
-    with_data = [folder for folder in ends if not folder.summary.empty]
-    for folder in with_data:  # a lost pack can make a finished backup look unfinished
+    candidates = [folder for folder in ends if not folder.summary.empty]
+    for folder in candidates:  # a lost pack can make a finished backup look unfinished
         if folder.damage and not (folder.summary.finished or folder.summary.database == wanted):
             raise Corrupt(
                 f"{folder.damage} in the folder of database {describe(folder)}. Nothing was "
                 "restored. Put back what is missing, or choose a database with --database. "
                 "`pyesdb backup databases URL` lists them."
             )
-    if len(with_data) > 1:
+    if len(candidates) > 1:
         raise ambiguous_url_error(url, "several databases with data of their own", folders)
-    if not with_data:  # an empty database may have templates and tokens
+    if not candidates:  # an empty database may have templates and tokens
         return next((folder for folder in reversed(ends) if folder.has_base), None)
-    if not (with_data[0].summary.finished or with_data[0].summary.database == wanted):
+    if not (candidates[0].summary.finished or candidates[0].summary.database == wanted):
         raise ambiguous_url_error(url, "only an unfinished backup, which lacks stores", folders)
-    return with_data[0]
+    return candidates[0]
 
 
 def choose_successor(url: str) -> Folder | None:
@@ -162,7 +162,7 @@ def choose_successor(url: str) -> Folder | None:
     return None
 
 
-def neighbour_notice(own: BackupFolder, *, is_node: bool) -> str:
+def describe_neighbour(own: BackupFolder, *, is_node: bool) -> str:
     """Return a warning if an empty server's URL holds another database with data; otherwise ""."""
     with suppress(PyesdbError):  # the credentials may reach only the database's own folder
         others = iter_folders(own.url, skip=own.database)
@@ -196,8 +196,8 @@ def describe(folder: Folder) -> str:
 def list_stores(summary: BackedUpDatabase) -> str:
     """Format the number of a database's stores, and their first ids."""
     count = len(summary.stores)
-    shown = " ".join(summary.stores[:_STORES_SHOWN]) + " ..." * (count > _STORES_SHOWN)
-    return f"{count:,} store{'s' * (count != 1)}: {shown}" if count else "no stores"
+    first_ids = " ".join(summary.stores[:_STORES_SHOWN]) + " ..." * (count > _STORES_SHOWN)
+    return f"{count:,} store{'s' * (count != 1)}: {first_ids}" if count else "no stores"
 
 
 def state_of(summary: BackedUpDatabase) -> str:

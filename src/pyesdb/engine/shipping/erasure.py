@@ -20,7 +20,7 @@ from pyesdb.engine.shipping import control, folding, lineage, objects, relatives
 from pyesdb.engine.shipping.bucket import open_bucket
 from pyesdb.engine.shipping.history import PURGED, Change
 from pyesdb.engine.shipping.probe import probe
-from pyesdb.engine.shipping.requests import list_windows, requested_erasures
+from pyesdb.engine.shipping.requests import list_erasures, list_windows
 from pyesdb.engine.shipping.shipper import Shipper
 from pyesdb.engine.shipping.view import BucketView
 from pyesdb.engine.shipping.windows import FOREVER_US
@@ -42,22 +42,22 @@ def request_erasure(node: Node, store_id: str) -> None:
     """Request the erasure of the existing backups for every incarnation of `store_id`."""
     control.require_url(node)
     is_copy = control.may_be_copy(node)  # the original may have stores that this catalog lacks
-    if known := node.catalog.list_incarnations(store_id):
-        _record_erasure(node, store_id, known)
+    if incarnations := node.catalog.list_incarnations(store_id):
+        _record_erasure(node, store_id, incarnations)
         with suppress(PyesdbError):  # `finish_erasure` reports a failing bucket
             if not is_copy:
-                _erase_unknown(node, store_id)
+                _erase_unknown_stores(node, store_id)
     elif is_copy:
-        raise StoreNotFound(f"The database has no store {store_id!r}. {_copy_obstacle(node)}")
+        raise StoreNotFound(f"The database has no store {store_id!r}. {_describe_copy(node)}")
     elif not (
-        _erase_unknown(node, store_id)
-        or requested_erasures(node, store_id)
+        _erase_unknown_stores(node, store_id)
+        or list_erasures(node, store_id)
         or _describe_copies(node, store_id)
     ):
         raise StoreNotFound(f"Neither the database nor its bucket has a store {store_id!r}.")
 
 
-def _erase_unknown(node: Node, store_id: str) -> bool:
+def _erase_unknown_stores(node: Node, store_id: str) -> bool:
     """Request the erasure of stores that a rebuilt catalog lacks. Returns whether there are any."""
     stored = [window.incarnation for window in list_windows(node, store_id)]
     if unknown := [key for key in stored if not node.catalog.id_of(key)]:
@@ -74,7 +74,7 @@ def _record_erasure(node: Node, store_id: str, incarnations: list[int]) -> None:
 def finish_erasure(context: RequestContext, store_id: str) -> bool:
     """Wait briefly for the erasures of an id. Returns whether no bucket has the erased data."""
     began, node = time.monotonic(), context.node
-    if erasures := control.bucket_url(node) and requested_erasures(node, store_id):
+    if erasures := control.bucket_url(node) and list_erasures(node, store_id):
         try:
             if control.may_be_copy(node) or not _wait_for_erasures(context, erasures):
                 return False
@@ -94,8 +94,8 @@ def _wait_for_erasures(context: RequestContext, erasures: dict[int, int]) -> boo
     if journals.has_shipper(node):
         journals.flush(node, max(erasures))
     elif not (node.replication or node.read_only):
-        with closing(Shipper(node, folder.url, is_extra=True)) as own, suppress(Unavailable):
-            own.ship()
+        with closing(Shipper(node, folder.url, is_extra=True)) as shipper, suppress(Unavailable):
+            shipper.ship()
         deadline = -inf
     while not folding.has_erased(view.refresh(), erasures):
         if time.monotonic() >= deadline:
@@ -108,13 +108,13 @@ def _wait_for_erasures(context: RequestContext, erasures: dict[int, int]) -> boo
 
 def list_obstacles(node: Node, store_id: str) -> list[str]:
     """Explain why buckets still hold the erased data of an id, and what an operator must do."""
-    url, erasures = control.bucket_url(node), requested_erasures(node, store_id)
+    url, erasures = control.bucket_url(node), list_erasures(node, store_id)
     if node.catalog.list_incarnations(store_id) and not erasures:
         return []
     obstacles: list[str] = []
     if url and erasures:
         is_copy = control.may_be_copy(node)
-        obstacles += [_copy_obstacle(node)] if is_copy else _probe(control.current_folder(node))
+        obstacles += [_describe_copy(node)] if is_copy else _probe(control.current_folder(node))
     try:
         return obstacles + _describe_copies(node, store_id)
     except PyesdbError as error:
@@ -123,28 +123,28 @@ def list_obstacles(node: Node, store_id: str) -> list[str]:
 
 def _describe_copies(node: Node, store_id: str) -> list[str]:
     """Describe each other folder that may have a store of an id. Raises if the listing fails."""
-    formers = _find_former_copies(node, store_id)
+    copies = _find_previous_copies(node, store_id)
     texts = [
         f"The earlier backup {_to_path(folder)} may still have store {id_}. "
-        f"{_erasure_remedy(folder, id_)} If you have deleted that folder, run `pyesdb backup "
+        f"{_format_remedy(folder, id_)} If you have deleted that folder, run `pyesdb backup "
         f"forget {folder.to_options()}`."
-        for folder, id_ in formers
+        for folder, id_ in copies
     ]
     own = control.current_folder(node)
     if not own.url or control.may_be_copy(node):
         return texts
     ids = {store_id}.union(*node.catalog.ids_by_incarnation(store_id).values())
-    named = {(folder.key, id_) for folder, id_ in formers}
+    reported = {(folder.key, id_) for folder, id_ in copies}
     for folder, id_or_error in relatives.find_copies(own, read_state(node).lineage, ids):
         if isinstance(id_or_error, PyesdbError):
             texts.append(
                 f"The backup {_to_path(folder)} cannot be read, and may have store {store_id}. "
                 f"{id_or_error} If you no longer need that folder, delete it."
             )
-        elif (folder.key, id_or_error) not in named:
+        elif (folder.key, id_or_error) not in reported:
             texts.append(
                 f"The backup {_to_path(folder)} is linked to this database by a restore, and may "
-                f"still have store {id_or_error}. {_erasure_remedy(folder, id_or_error)}"
+                f"still have store {id_or_error}. {_format_remedy(folder, id_or_error)}"
             )
     return texts
 
@@ -153,7 +153,7 @@ def _to_path(folder: BackupFolder) -> str:
     return f"{folder.url.partition('?')[0].rstrip('/')}/{folder.database}"
 
 
-def _erasure_remedy(folder: BackupFolder, store_id: str) -> str:
+def _format_remedy(folder: BackupFolder, store_id: str) -> str:
     return (
         "Unless another database still backs up there, run "
         f"`pyesdb backup erase {store_id} --from {folder.to_options()}`."
@@ -170,7 +170,7 @@ def _probe(folder: BackupFolder) -> list[str]:
         return [str(error)]
 
 
-def _copy_obstacle(node: Node) -> str:
+def _describe_copy(node: Node) -> str:
     url = shlex.quote(control.bucket_url(node))
     return (
         "The bucket is not erased, because this directory may be a copy of the one that backs up "
@@ -179,7 +179,7 @@ def _copy_obstacle(node: Node) -> str:
     )
 
 
-def _find_former_copies(node: Node, store_id: str) -> list[tuple[BackupFolder, str]]:
+def _find_previous_copies(node: Node, store_id: str) -> list[tuple[BackupFolder, str]]:
     """Like `lineage.find_previous_copies`, but check the folders at the database's own URL.
 
     For other URLs, this process may lack the credentials, or see another machine's disk.
@@ -245,7 +245,7 @@ def _describe_stores(view: BucketView, folder: BackupFolder, store_id: str) -> l
     """Describe the stores that may be the erased one. They may also be another tenant's."""
     texts = [
         f"Store {store_id} was renamed to {new_id} in that backup, and its data was not deleted. "
-        + _erasure_remedy(folder, new_id)
+        + _format_remedy(folder, new_id)
         for new_id in sorted(set(view.find_stores({store_id}).values()) - {store_id})
     ]
     described = {key for key, history in view.index.stores.items() if history.descriptions}

@@ -94,7 +94,7 @@ def _delete_replaced(view: BucketView, index: Index) -> None:
 
 def is_interrupted(view: BucketView) -> bool:
     """Whether the last fold has not finished its deletions."""
-    return any(_is_replaced(name, view.index.number, view.folded) for name in view.names)
+    return any(_is_replaced(name, view.index.number, view.folded_packs) for name in view.names)
 
 
 def is_erasing(view: BucketView) -> bool:
@@ -143,6 +143,6 @@ def has_erased(view: BucketView, erasures: dict[int, int]) -> bool:
         if view.get_erasure(incarnation) < erasure:
             return False
         stored = objects.parse_names(bucket.names(f"{objects.STORES}/{incarnation}"))
-        if late := [item.name for item in stored if item.erasure < erasure]:
-            bucket.delete(late)  # a shipper has crashed after an upload that overlapped the fold
+        if stray_names := [item.name for item in stored if item.erasure < erasure]:
+            bucket.delete(stray_names)  # left by a shipper that crashed during the fold
     return True

@@ -105,18 +105,18 @@ class LocalStore:
         offset = self.cursor[1] if self.cursor[0] == end.seq else 0
         if offset and self.trimmed_to == end.seq:
             in_open_file = _iter_records(f"{self.folder}/{journal.NAME}", offset)
-            if records := self._committed_records(end, state, size, in_open_file):
+            if records := self._select_committed(end, state, size, in_open_file):
                 self.trimmed_to = records[-1].seq
                 return records
         for start in (offset, 0, 0):  # a writer may close a file during a read
-            if records := self._committed_records(
+            if records := self._select_committed(
                 end, state, size, self._read_records(end.seq, start)
             ):
                 return records
         self.missing_link = end.chain
         return []
 
-    def _committed_records(
+    def _select_committed(
         self, end: Point, state: Point, size: int, source: _Records
     ) -> list[journal.Record]:
         """Return the records whose commit is confirmed by `state` or by a later record."""

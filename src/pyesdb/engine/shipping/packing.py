@@ -90,13 +90,13 @@ class PackWriter:
         window = state.window.at(now_us()) if state.window else stored.window if stored else 0
         return replace(self._catalog, window=window, lineage=lineage)
 
-    def _is_newer(self, own: CatalogState) -> bool:
+    def _is_newer(self, catalog: CatalogState) -> bool:
         """Whether the bucket lacks a change of the templates, tokens, window or lineage."""
         stored = self._view.index.catalog
         encode = msgspec.msgpack.encode  # it encodes lists and tuples alike
         return stored is None or (
-            own.position >= stored.position
-            and encode(replace(own, position=stored.position)) != encode(stored)
+            catalog.position >= stored.position
+            and encode(replace(catalog, position=stored.position)) != encode(stored)
         )
 
     @property
@@ -141,10 +141,9 @@ class PackWriter:
         catalog = self._read_catalog()
         if len(catalog.summary.tokens or ()) > REPEATED_TOKENS_MAX and not self._is_newer(catalog):
             catalog = None
-        confirmed = self.confirmation  # invalid if its pack is gone, or is in another bucket
-        idle_until = (
-            confirmed.time if (confirmed.number, confirmed.session) == self._last_pack() else 0
-        )
+        confirmation = self.confirmation  # invalid if its pack is gone, or is in another bucket
+        is_valid = (confirmation.number, confirmation.session) == self._last_pack()
+        idle_until = confirmation.time if is_valid else 0
         times = complete_until, idle_until
         pack = Pack(objects.VERSION, *origin, catalog, self.changes, self._parts, *times)
         name, header = objects.pack_name(self._name, number), objects.encode(pack)

@@ -44,14 +44,14 @@ def probe(bucket: Bucket, node: str) -> Findings:
     The object's name depends only on `node`, so a bucket that denies deletions does not fill up.
     """
     name, content = objects.probe_name(node), objects.to_frame(b"probe")
-    version = lack = ""
+    version = flaw = ""
     for _ in range(_ATTEMPTS):
         version = _write(bucket, name, content)
-        if not (lack := _find_lack(bucket, name, content)):
+        if not (flaw := _find_defect(bucket, name, content)):
             break
     can_delete = _try_delete(bucket, name)
-    if lack:
-        raise InvalidConfig(f"The bucket's server {lack}. Nothing was shipped. Use another server.")
+    if flaw:
+        raise InvalidConfig(f"The bucket's server {flaw}. Nothing was shipped. Use another server.")
     return Findings(can_delete, bucket.keeps_version(name, version))
 
 
@@ -65,7 +65,7 @@ def _write(bucket: Bucket, name: str, content: bytes) -> str:
         return ""
 
 
-def _find_lack(bucket: Bucket, name: str, content: bytes) -> str:
+def _find_defect(bucket: Bucket, name: str, content: bytes) -> str:
     is_replaced = False
     with suppress(AccessDenied):  # the server may check the right to overwrite first
         is_replaced = bucket.create(name, content)

@@ -25,7 +25,7 @@ class Relative(NamedTuple):
     lineage: Lineage
 
 
-def _other_folders(own: BackupFolder) -> list[BackupFolder]:
+def _list_other_folders(own: BackupFolder) -> list[BackupFolder]:
     with suppress(AccessDenied):  # the credentials may reach only the database's own folder
         return [BackupFolder(own.url, name) for name in list_ids(own.url) if name != own.database]
     return []
@@ -62,31 +62,32 @@ def find_copies(
 
     For an unreadable folder, the error is yielded instead of an id.
     """
-    for folder in _other_folders(own):
+    for folder in _list_other_folders(own):
         try:
             if _read_relative(folder, own, lineage) is None:
                 continue
-            kept = find_ids(BucketView(open_bucket(folder.url, folder.database)).refresh(), ids)
+            view = BucketView(open_bucket(folder.url, folder.database)).refresh()
+            store_ids = find_ids(view, ids)
         except PyesdbError as error:
             yield folder, error
             continue
-        yield from ((folder, store_id) for store_id in sorted(kept))
+        yield from ((folder, store_id) for store_id in sorted(store_ids))
 
 
 def find_ids(view: BucketView, ids: set[str]) -> set[str]:
     """The newest ids of the stores in a folder that have, or may have, had one of `ids`."""
-    if kept := set(view.find_stores(ids).values()):
-        return kept
+    if store_ids := set(view.find_stores(ids).values()):
+        return store_ids
     return ids if view.lost or folding.is_erasing(view) or has_lost_log(view) else set()
 
 
-def split_notices(own: BackupFolder, lineage: Lineage, since: int) -> tuple[str, ...]:
+def describe_splits(own: BackupFolder, lineage: Lineage, since: int) -> tuple[str, ...]:
     """Return a warning for each relative that has diverged. Raises if the listing fails.
 
     A database with the same source counts only if it has written after the time `since`.
     """
     notices: list[str] = []
-    for folder in _other_folders(own):
+    for folder in _list_other_folders(own):
         with suppress(PyesdbError):  # another database's damage is not a fault of this backup
             relative = _read_relative(folder, own, lineage)
             if relative and (fact := _describe_split(relative, own, lineage, since)):

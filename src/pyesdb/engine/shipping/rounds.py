@@ -63,14 +63,14 @@ class RoundRunner:
         self.packer.confirmation = previous.confirmation
         self._orders: dict[int, BaseOrder] = {}
         """The bases that are being written, by incarnation."""
-        self._written: dict[int, WrittenBase] = {}
+        self._written_bases: dict[int, WrittenBase] = {}
         """The results of `_orders`, until a pack has recorded them."""
         self._must_refresh = True
         """Whether the next round reads the bucket even if no store has changed."""
-        self.checked = previous.complete_until
+        self.checked_at = previous.complete_until
         """When the last successful round began."""
-        self._inherited = previous.complete_until
-        """The initial value of `checked`. It may be a guess, or refer to another bucket."""
+        self._initial_checked_at = previous.complete_until
+        """The initial value of `checked_at`. It may be a guess, or refer to another bucket."""
         self._window_us = 0
         """The backup window of the current or last round."""
         self.position = 0
@@ -101,13 +101,13 @@ class RoundRunner:
                 is_urgent = urgent is None or store.record.incarnation in urgent
                 if self._ship(store, is_urgent=is_urgent):
                     waiting.discard(store)
-            self.packer.changes += self._gaps_of_unreadable_stores()
+            self.packer.changes += self._mark_unreadable_stores()
             self.packer.write(self._complete_until(waiting, began))
             for store in changed:
                 self._on_shipped(store, began)
             self._generation, self.position = self._view.generation, self.stores.position
             self._must_refresh = False
-        self.checked = began
+        self.checked_at = began
         if not any(store.behind for store in self.stores.active):
             self.packer.confirm(began)
         self._new_bases.flush_if_due(expects_more=self.has_orders)
@@ -134,7 +134,7 @@ class RoundRunner:
     @property
     def is_writing_bases(self) -> bool:
         """Whether an ordered base has no result yet."""
-        return len(self._orders) > len(self._written)
+        return len(self._orders) > len(self._written_bases)
 
     def awaits_first_base(self, incarnation: int) -> bool:
         """Whether a store's entries wait for the base that begins their span."""
@@ -143,7 +143,7 @@ class RoundRunner:
 
     def finish_order(self, order: BaseOrder, result: WrittenBase) -> None:
         """Accept an uploaded base. The next round records it."""
-        self._written[order.store.record.incarnation] = result
+        self._written_bases[order.store.record.incarnation] = result
 
     def drop_order(self, order: BaseOrder) -> None:
         """Drop an order that has produced no base. A later round may repeat the order."""
@@ -153,23 +153,25 @@ class RoundRunner:
         """See `Pack.complete_until`. The pack has no entries of the `waiting` stores."""
         # A store with a gap does not lower the time, because its restore reports the gap.
         behind = [(store.record.incarnation, store.behind[1]) for store in waiting if store.behind]
-        times = [time for key, time in behind if self._gap(key)]
-        return 0 if self._inherited in times else min([began, *times])
+        times = [time for key, time in behind if self._to_gap(key)]
+        return 0 if self._initial_checked_at in times else min([began, *times])
 
     def _has_other_changes(self) -> bool:
         erasures = self._node.catalog.shipping.erasures  # this node may have to fold for them
         is_erasing = any(map(self._has_pending_erasure, erasures))
-        has_results = bool(self._written or self._gaps_of_unreadable_stores())
+        has_results = bool(self._written_bases or self._mark_unreadable_stores())
         return is_erasing or has_results or self.position != self.stores.position
 
-    def _gaps_of_unreadable_stores(self) -> list[Change]:
+    def _mark_unreadable_stores(self) -> list[Change]:
         """Return gap markers for unreadable stores, to which other processes may still write."""
         if self._node.replication:  # another replica ships them
             return []
         failed = [store.record for store in self.stores.active if store.error and not store.state]
-        return [gap for record in failed if record.ready for gap in self._gap(record.incarnation)]
+        return [
+            gap for record in failed if record.ready for gap in self._to_gap(record.incarnation)
+        ]
 
-    def _gap(self, incarnation: int) -> list[Change]:
+    def _to_gap(self, incarnation: int) -> list[Change]:
         """The change that marks a gap after the newest span, unless the gap is marked already."""
         span = self._view.newest_span(incarnation)
         if span is None or span.has_gap:
@@ -183,7 +185,7 @@ class RoundRunner:
             yield
         except (PyesdbError, OSError) as error:
             self._node.check()
-            store.state, store.behind = None, store.behind or (0, self.checked)
+            store.state, store.behind = None, store.behind or (0, self.checked_at)
             if not isinstance(error, (StoreRemoved, StoreNotFound)):
                 store.error = f"Store {store.record.store_id} is not backed up: {error}"
 
@@ -194,7 +196,7 @@ class RoundRunner:
             store.state = self.stores.read_state(store)
             store.update_key()
             if store.state is not None and not self._is_shipped(store):
-                store.behind = store.behind or (store.state.seq, self.checked)
+                store.behind = store.behind or (store.state.seq, self.checked_at)
                 return True
             store.mark_shipped()
             span = self._view.newest_span(store.record.incarnation)
@@ -202,7 +204,7 @@ class RoundRunner:
                 self.stores.settle(store)
         return False
 
-    def _usable_span(self, store: LocalStore) -> Span | None:
+    def _find_usable_span(self, store: LocalStore) -> Span | None:
         """The newest span, unless an erasure or a new key has ended the span."""
         incarnation = store.record.incarnation
         span = self._view.newest_span(incarnation)
@@ -214,7 +216,7 @@ class RoundRunner:
         return requested > self._view.get_erasure(incarnation)
 
     def _is_shipped(self, store: LocalStore) -> bool:
-        span, state = self._usable_span(store), store.state
+        span, state = self._find_usable_span(store), store.state
         if state is None:
             return True
         if span is None or span.has_gap:
@@ -228,7 +230,7 @@ class RoundRunner:
         is_reloaded = self._generation != self._view.generation
         if not is_reloaded and self.position == self.stores.position:
             return set()
-        catalog, known = self._node.catalog, self.stores.all
+        catalog, stores = self._node.catalog, self.stores.all
         purged = {key: PURGED for keys in catalog.purged_by_id().values() for key in keys}
         erasures = catalog.shipping.erasures | purged
         for key, erasure in erasures.items():
@@ -238,14 +240,14 @@ class RoundRunner:
         ids = {record.store_id for record in records}
         if ids:
             self._record_vanished_stores(erasures)
-            for store in [store for store in known.values() if store.record.store_id in ids]:
+            for store in [store for store in stores.values() if store.record.store_id in ids]:
                 self._add_description(store)
-        suspects = (
-            known.values() if is_reloaded else [known[key] for key in erasures if key in known]
+        candidates = (
+            stores.values() if is_reloaded else [stores[key] for key in erasures if key in stores]
         )
         return {
             store
-            for store in suspects
+            for store in candidates
             if not self._is_shipped(store) and self._detect_change(store)
         }
 
@@ -269,7 +271,7 @@ class RoundRunner:
         description = Description(position, *fields, 0 if record.ready else record.removed)
         self.packer.changes.append(Change(record.incarnation, description))
         if not node.replication and store.was_removed_without_journal():
-            self.packer.changes += self._gap(record.incarnation)
+            self.packer.changes += self._to_gap(record.incarnation)
 
     def _event_time(self, position: int) -> int:
         """The time of an event of the catalog."""
@@ -286,12 +288,12 @@ class RoundRunner:
             if history.descriptions and history.exists_at(None) and not is_erased:
                 last = history.descriptions[-1]
                 removed = replace(last, position=last.position + 1, time=now, removed=now)
-                self.packer.changes += Change(key, removed), *self._gap(key)  # its journal is gone
+                self.packer.changes += Change(key, removed), *self._to_gap(key)  # journal is gone
 
     def _record_bases(self) -> set[LocalStore]:
         """Record the uploaded bases in a pack, so that entries can follow. Returns their stores."""
         finished: list[int] = []
-        for key, (base, change, _, _) in list(self._written.items()):
+        for key, (base, change, _, _) in list(self._written_bases.items()):
             order, span = self._orders[key], self._view.newest_span(key)
             if order.erasure < self._view.get_erasure(key):
                 self._view.bucket.delete([base.name])
@@ -299,7 +301,7 @@ class RoundRunner:
                 pass  # a fold may be about to delete the base
             elif not order.span:
                 self.packer.changes.append(change)
-            elif span and span is self._usable_span(order.store) and span.id == order.span:
+            elif span and span is self._find_usable_span(order.store) and span.id == order.span:
                 if span.end.seq >= base.point.seq:
                     self.packer.changes.append(change)
                 elif not span.has_gap and key in self.stores.all:
@@ -309,26 +311,26 @@ class RoundRunner:
         if finished:
             self.packer.write()
         for key in finished:
-            base, change, position, work_s = self._written[key]
+            base, change, position, work_s = self._written_bases[key]
             if id(change) in changes:
                 store_id = self._orders[key].store.record.store_id
                 self._new_bases.add(store_id, position, work_s, bytes=base.size)
-            del self._written[key], self._orders[key]
+            del self._written_bases[key], self._orders[key]
         stores = filter(None, map(self.stores.all.get, finished))
         return {store for store in stores if self._detect_change(store)}
 
     def _is_home_or_overdue(self, store: LocalStore, rounds: int) -> bool:
-        waited = now_us() - store.behind[1] if store.behind else 0
-        is_overdue = waited > rounds * self._options.round_us
+        waited_us = now_us() - store.behind[1] if store.behind else 0
+        is_overdue = waited_us > rounds * self._options.round_us
         return is_overdue or self._options.is_home(store.record.incarnation)
 
     def _ship(self, store: LocalStore, *, is_urgent: bool) -> bool:
         """Add a store's entries to the pack, or order a base. Return True if nothing is left."""
-        key, state, span = store.record.incarnation, store.state, self._usable_span(store)
+        key, state, span = store.record.incarnation, store.state, self._find_usable_span(store)
         if state is None or self._is_shipped(store):
             return state is not None
         if span and store.behind and span.end.seq >= store.behind[0] and span.end.seq < state.seq:
-            store.behind = state.seq, max(store.behind[1], min(span.end.time, self.checked))
+            store.behind = state.seq, max(store.behind[1], min(span.end.time, self.checked_at))
         if not (is_urgent or self._is_home_or_overdue(store, TAKE_OVER_ROUNDS)):
             return False
         if span and self._add_entries(store, span, state):
@@ -336,7 +338,7 @@ class RoundRunner:
             return store.state is not None
         if span and self._may_link_later(store, span, state):
             return False
-        self.packer.changes += self._gap(key)
+        self.packer.changes += self._to_gap(key)
         if span and not is_urgent and bases.is_delayed(self._view.index.stores[key], now_us()):
             store.error = (
                 f"The journal of store {store.record.store_id} keeps losing entries, so its next "
@@ -378,7 +380,7 @@ class RoundRunner:
         return True
 
     def _on_shipped(self, store: LocalStore, began: int) -> None:
-        span, state = self._usable_span(store), store.state
+        span, state = self._find_usable_span(store), store.state
         if state is None:
             return
         if self._is_shipped(store):
@@ -391,7 +393,7 @@ class RoundRunner:
 
     def request_base_if_due(self, store: LocalStore, now: int) -> None:
         """Order a new base for a store's newest span, if one is due."""
-        span = self._usable_span(store)
+        span = self._find_usable_span(store)
         is_due = span is not None and bases.is_due(span, now, self._window_us)
         if span and is_due and store.state and self._options.is_home(store.record.incarnation):
             self._request_base(store, span.id)

@@ -35,26 +35,26 @@ class EntrySpool:
 
     def __init__(self, file: IO[bytes]) -> None:
         self._file = file
-        self._places: defaultdict[tuple[int, str], array[int]] = defaultdict(lambda: array("q"))
+        self._offsets: defaultdict[tuple[int, str], array[int]] = defaultdict(lambda: array("q"))
         self.after: dict[tuple[int, str], int] = {}
         """The entry that precedes the first frame, by incarnation and span."""
 
     def clear(self) -> None:
         """Drop all frames."""
         self._file.truncate(0)
-        self._places.clear()
+        self._offsets.clear()
         self.after.clear()
 
     def add(self, part: Part, frame: bytes) -> None:
         """Store the next frame of a span."""
         key = part.incarnation, part.span
         self.after.setdefault(key, part.after)
-        self._places[key].extend((self._file.seek(0, os.SEEK_END), len(frame)))
+        self._offsets[key].extend((self._file.seek(0, os.SEEK_END), len(frame)))
         self._file.write(frame)
 
     def frames(self, incarnation: int, span: str) -> Iterator[bytes]:
         """Yield the frames of a span. Frames may overlap."""
-        places = self._places[incarnation, span]
+        places = self._offsets[incarnation, span]
         for offset, size in zip(places[::2], places[1::2], strict=True):
             self._file.seek(offset)
             yield self._file.read(size)
@@ -76,16 +76,16 @@ class BucketView:
 
     def _reset(self, index: Index) -> None:
         self.index = index
-        self.folded = dict(index.packs)
+        self.folded_packs = dict(index.packs)
         """The last pack of each node that the stored index includes."""
-        self._applied: set[str] = set()
+        self._applied_packs: set[str] = set()
         self.lost: list[str] = []
         """The missing and damaged packs."""
         self.intact_until = 0
         """The time of the pack before the first lost pack."""
         self.erased: set[int] = set()
         """The incarnations whose erased data stays in the bucket until the next fold."""
-        self.oldest: int | None = None
+        self.oldest_time: int | None = None
         """The time of the first pack that is not folded yet."""
         self.size = 0
         """The bytes of entries in the packs."""
@@ -116,7 +116,7 @@ class BucketView:
 
     def _refresh(self) -> None:
         number = self._list_objects()
-        if number != self.index.number or not self._applied <= self.names:
+        if number != self.index.number or not self._applied_packs <= self.names:
             self._reset(self._read_index(number))
         matches = filter(None, map(objects.PACK_NAME.fullmatch, self.names))
         packs = sorted((int(match[2]), match[1]) for match in matches)
@@ -194,16 +194,16 @@ class BucketView:
         Later rounds prove nothing about the span, because they count as complete despite its gap.
         """
         if span is history.spans[-1] and not (span.has_gap or span.lost):
-            complete = self.index.complete_until
-            span.idle_until = min(complete.get(history.node, 0), complete.get(node, 0))
+            times = self.index.complete_until
+            span.idle_until = min(times.get(history.node, 0), times.get(node, 0))
 
     def apply(self, node: str, pack: Pack, frames: bytes = b"") -> None:
         """Apply the next pack of a node."""
         index, offset = self.index, 0
         index.packs[node], index.sessions[node] = pack.seen.get(node, 0) + 1, pack.session
         name = objects.pack_name(node, index.packs[node])
-        self._applied.add(name)
-        index.time, self.oldest = max(index.time, pack.time), self.oldest or pack.time
+        self._applied_packs.add(name)
+        index.time, self.oldest_time = max(index.time, pack.time), self.oldest_time or pack.time
         earlier = index.complete_until.get(node, 0), pack.idle_until
         # Ignore times after the pack's own time, because they come from a clock that was ahead.
         index.complete_until[node] = max([0, *(time for time in earlier if time <= pack.time)])

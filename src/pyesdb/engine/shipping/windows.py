@@ -15,14 +15,14 @@ _HOUR_US = 3_600_000_000
 
 def choose_window(stored: Window | None, wanted: int | None, index: Index, now: int) -> Window:
     """Return the window that applies from now on. `wanted` is the configured value, if any."""
-    stored = stored or _first_window(wanted, index, now)
+    stored = stored or _infer_window(wanted, index, now)
     if wanted is None or wanted == stored.length:
         return stored
     current = stored.at(now)
     return Window(wanted) if wanted >= current else Window(wanted, current, now + GRACE_US)
 
 
-def _first_window(wanted: int | None, index: Index, now: int) -> Window:
+def _infer_window(wanted: int | None, index: Index, now: int) -> Window:
     """The window to assume for a new backup, or for one whose release has not recorded it."""
     if index.catalog is not None and index.catalog.window:  # the catalog was rebuilt
         return Window(index.catalog.window)
@@ -36,7 +36,7 @@ def _first_window(wanted: int | None, index: Index, now: int) -> Window:
     return Window(length, FOREVER_US, now + GRACE_US) if has_expired(now) else Window(length)
 
 
-def window_notice(window: Window | None, now: int) -> str:
+def describe_window_risk(window: Window | None, now: int) -> str:
     """Return a warning about a shrinking, unknown or very short window; otherwise ""."""
     if window is None:
         return ""

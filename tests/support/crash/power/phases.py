@@ -65,7 +65,7 @@ class Phases:
             original(applier)
 
     def _trim(self, original: Any, opened: OpenStores, *args: Any) -> None:
-        if not opened.budget.exceeded_limit():
+        if not opened.budget.find_exceeded_limit():
             return original(opened, *args)
         stores = [store.files for store in opened.all() if store.files.open]
         with self._phase("eviction", lambda: not all(store.open for store in stores)):

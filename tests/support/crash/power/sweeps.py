@@ -37,7 +37,7 @@ async def _write(directory: str, journal: Journal) -> None:
         journal.ask({}, lambda: name)
 
     async with pyesdb.open_async(directory) as db:
-        stores, leaders = {name: db.store(name) for name in STORES}, db._backend.node.leaders
+        stores, leaders = {name: db.store(name) for name in STORES}, db._backend.node.write_pool
         await asyncio.gather(*(append(name, 0) for name in STORES))
         for version in range(1, ROUNDS):
             busy = threading.Barrier(pool.LEADERS + 1)  # until all stores wait for a leader

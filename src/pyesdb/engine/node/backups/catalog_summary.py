@@ -12,8 +12,8 @@ from pyesdb.engine.node.catalog import catalog as c
 from pyesdb.engine.node.catalog import tokens as t
 from pyesdb.engine.node.lifecycle import listing
 from pyesdb.engine.node.lifecycle.handlers import Handler
-from pyesdb.engine.node.lifecycle.settings import unsupported_settings
-from pyesdb.engine.node.lifecycle.tokens import build_token_data, expiry_data
+from pyesdb.engine.node.lifecycle.settings import list_unsupported
+from pyesdb.engine.node.lifecycle.tokens import build_expiry_data, build_token_data
 from pyesdb.engine.node.node import Node
 from pyesdb.model.calls.administration import (
     RestoreCatalog,
@@ -40,35 +40,35 @@ def summarize(node: Node, *, knows_expiry: bool = True) -> CatalogSummary:
 
 def restore_missing(node: Node, request: RestoreCatalog) -> None:
     """Atomically add the missing templates and tokens. Raises RequestError, InvalidConfig."""
-    while changes := list(_missing_events(node, request)):
+    while changes := list(_iter_missing_events(node, request)):
         with suppress(WrongExpectedVersion):  # another call has used one of the names meanwhile
             c.append_together(node.system, changes)
             return
 
 
-def _missing_events(node: Node, request: RestoreCatalog) -> Iterator[c.Change]:
+def _iter_missing_events(node: Node, request: RestoreCatalog) -> Iterator[c.Change]:
     catalog = node.catalog
     for name, settings in request.templates.items():
         check_template_name(name)
         if catalog.template(name) is None:
-            data = {"settings": _supported_settings(node, settings)}
+            data = {"settings": _select_supported(node, settings)}
             yield c.template_stream(name), -1, c.TEMPLATE_SAVED, data
     for name, token in {token.name: token for token in request.tokens}.items():
         if catalog.token(name) is None:
-            expiry = {} if token.expires is None else expiry_data(node, token.expires)
+            expiry = {} if token.expires is None else build_expiry_data(node, token.expires)
             yield t.token_stream(name), -1, t.ADDED, build_token_data(token) | expiry
     if request.guarded and not request.tokens and not catalog.is_guarded():
         yield t.ACCESS_STREAM, -1, t.REQUIRED, {}
 
 
-def _supported_settings(node: Node, settings: Mapping[str, object]) -> dict[str, object]:
+def _select_supported(node: Node, settings: Mapping[str, object]) -> dict[str, object]:
     """The settings of a template that this kind of database supports."""
-    usable = table.check_settings(settings)
-    for name in unsupported_settings(node):
-        usable.pop(name, None)
-    if node.replication is not None and usable.get("durability") == "os":
-        del usable["durability"]
-    return usable
+    supported_settings = table.check_settings(settings)
+    for name in list_unsupported(node):
+        supported_settings.pop(name, None)
+    if node.replication is not None and supported_settings.get("durability") == "os":
+        del supported_settings["durability"]
+    return supported_settings
 
 
 HANDLERS = (

@@ -60,16 +60,16 @@ def copy_store(context: RequestContext, request: CopyStore) -> None:
             key = _clone(node, source, draft, as_of)
         else:
             key = _copy_selected(node, source, target, draft, select, as_of)
-        encrypted = staging.encrypt(node, draft, target, key)
+        key_fields = staging.encrypt(node, draft, target, key)
         draft.sync()
         reconcile.hook("draft filled")
-        data = _creation_data(node, source, draft) | encrypted
+        data = _build_creation(node, source, draft) | key_fields
         if request.FROZEN:
             data["frozen"] = True
         create_from_draft(context, target, data)
 
 
-def _creation_data(node: Node, source: str, draft: Draft) -> dict[str, object]:
+def _build_creation(node: Node, source: str, draft: Draft) -> dict[str, object]:
     """Return StoreCreated's data with the source's settings and template, but not its freeze."""
     record = node.catalog.get(source)
     if record is None:

@@ -45,18 +45,18 @@ def erase_journal(node: Context, runtime: StoreRuntime) -> bool:
         if journal.is_empty(folder):
             return True
         try:
-            closed = run_without_writers(node, runtime, deadline, close_file)
+            closed_files = run_without_writers(node, runtime, deadline, close_file)
         except Unavailable:
             return False
         has_answered = flush(node, runtime.incarnation)
-        if not has_answered and any(file.path.exists() for file in closed):
+        if not has_answered and any(file.path.exists() for file in closed_files):
             logger.warning(
                 "The journal of store %s is kept, because the shipper has not answered. Scavenge "
                 "again later.",
                 runtime.store_id,
             )
             return False
-        for file in closed:
+        for file in closed_files:
             remove_file(file.path, missing_ok=True)
         with suppress(FileNotFoundError):
             files.sync(folder / journal.NAME)
@@ -93,7 +93,7 @@ def flush(node: Context, incarnation: int) -> bool:
         remove_file(request, missing_ok=True)
 
 
-def flush_requests(node: Context) -> dict[Path, int]:
+def list_flush_requests(node: Context) -> dict[Path, int]:
     """Return the pending request files of other processes, each with its incarnation."""
     if node.exclusive:
         return {}

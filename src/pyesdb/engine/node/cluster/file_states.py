@@ -62,7 +62,7 @@ class FileStates:
         self._path = base / FILE
         self._states: dict[int, FileState] = {}
         self._has_changed = False
-        self._saving = new_lock()
+        self._save_lock = new_lock()
 
     def get(self, incarnation: int, stamp: Stamp) -> FileState | None:
         """Return the state of a file, unless it is unknown or the file has changed."""
@@ -91,13 +91,13 @@ class FileStates:
 
     def save(self) -> None:
         """Save any changes. Skip files with a WAL, which a power cut can damage undetected."""
-        with self._saving:
+        with self._save_lock:
             if not self._has_changed:
                 return
             self._has_changed = False
             states = self._states.copy()
-            synced = {key: state for key, state in states.items() if not state.has_log}
-            encoded = msgspec.msgpack.encode(synced)
+            synced_states = {key: state for key, state in states.items() if not state.has_log}
+            encoded = msgspec.msgpack.encode(synced_states)
             try:
                 self._path.touch(0o600)
                 self._path.write_bytes(add_checksum(encoded))

@@ -49,7 +49,7 @@ def record_command(
     return with_digest(RecordLog, uuid7_bytes(), incarnation, record.version, encoded, condition)
 
 
-def _shared_keys(record: LogRecord) -> set[str]:
+def _list_shared_keys(record: LogRecord) -> set[str]:
     return {period.stream for period in record.periods if is_shared(period.stream)}
 
 
@@ -66,13 +66,13 @@ class LogRecords:
         self.version = 0
         """The version of the newest record."""
         self._records: dict[int, LogRecord] = {}
-        self._with_streams: set[int] = set()
-        self._needing_upkeep: set[int] = set()
+        self._streamed_ids: set[int] = set()
+        self._upkeep_ids: set[int] = set()
         self._owners: dict[str, tuple[int, Period]] = {}
         self.listed = SharedList()
-        self._stores: dict[str, set[int]] = {}
+        self._stores_by_stream: dict[str, set[int]] = {}
         """The incarnations that have a period in each shared stream."""
-        self._shared: frozenset[str] = frozenset()
+        self._shared_streams: frozenset[str] = frozenset()
         self.abandoned: set[str] = set()
         """Streams from which this process applies no more entries (`abandoned_streams`)."""
         self.listeners: list[Callable[[set[int]], None]] = []
@@ -93,25 +93,25 @@ class LogRecords:
     def with_streams(self) -> set[int]:
         """The incarnations whose stored records have periods."""
         with self._mutex:
-            return set(self._with_streams)
+            return set(self._streamed_ids)
 
     def due_for_upkeep(self) -> set[int]:
         """Like `with_streams`, without the stores whose only period is open in a listed stream."""
         with self._mutex:
-            return set(self._needing_upkeep)
+            return set(self._upkeep_ids)
 
     def shared_streams(self) -> frozenset[str]:
         """The shared streams that are listed, or that a period refers to. Never blocks."""
-        return self._shared
+        return self._shared_streams
 
     def stores_in(self, key: str) -> set[int]:
         """The incarnations that have a period, open or ended, in a shared stream."""
         with self._mutex:
-            return set(self._stores.get(key, ()))
+            return set(self._stores_by_stream.get(key, ()))
 
     def count_stores(self, key: str) -> int:
         """How many stores have a period in a shared stream. Never blocks."""
-        return len(self._stores.get(key, ()))
+        return len(self._stores_by_stream.get(key, ()))
 
     def count_steps(self, key: str) -> int:
         """Count the catalog updates (period ends and drops) needed to empty a shared stream."""
@@ -127,7 +127,7 @@ class LogRecords:
         with self._mutex:
             record = self.of(incarnation)
             earlier = {period.stream for period in record.periods if period.after < entry}
-            return earlier.union(record.traces) & self._shared
+            return earlier.union(record.traces) & self._shared_streams
 
     def now(self) -> int:
         """The earliest time (us) that the catalog's next entry can have, if clocks agree."""
@@ -145,7 +145,7 @@ class LogRecords:
                     self._update_record(incarnation, replace(_decode(encoded), version=version))
                 self.version = version
             if rows:  # last, because a stream may appear unused until all rows are read
-                self._shared = frozenset([*self.listed.streams, *self._stores])
+                self._shared_streams = frozenset([*self.listed.streams, *self._stores_by_stream])
         for listener in self.listeners if rows else ():
             listener({incarnation for _, incarnation, _ in rows} - {SHARED_LIST})
 
@@ -157,32 +157,32 @@ class LogRecords:
     def _update_list(self, listed: SharedList) -> None:
         changed, self.listed = set(self.listed.streams) ^ set(listed.streams), listed
         for key in changed:
-            for incarnation in self._stores.get(key, ()):
+            for incarnation in self._stores_by_stream.get(key, ()):
                 self._update_upkeep_sets(incarnation)
 
     def _update_record(self, incarnation: int, record: LogRecord) -> None:
-        previous, shared = self._records.get(incarnation, NEVER_WRITTEN), _shared_keys(record)
+        previous, shared = self._records.get(incarnation, NEVER_WRITTEN), _list_shared_keys(record)
         periods = {period.stream: period for period in record.periods if period.stream}
         self._owners |= {key: (incarnation, periods[key]) for key in periods.keys() - shared}
         for key in shared:
-            self._stores.setdefault(key, set()).add(incarnation)
+            self._stores_by_stream.setdefault(key, set()).add(incarnation)
         self._records[incarnation] = record
         for key in {period.stream for period in previous.periods}.difference(periods):
             self._owners.pop(key, None)
-            if (stores := self._stores.get(key)) is not None:
+            if (stores := self._stores_by_stream.get(key)) is not None:
                 stores.remove(incarnation)
                 if not stores:
-                    del self._stores[key]
+                    del self._stores_by_stream[key]
         self._update_upkeep_sets(incarnation)
 
     def _update_upkeep_sets(self, incarnation: int) -> None:
         record = self._records[incarnation]
-        (self._with_streams.add if record.periods else self._with_streams.discard)(incarnation)
+        (self._streamed_ids.add if record.periods else self._streamed_ids.discard)(incarnation)
         sole_period = record.current if len(record.periods) == 1 else None
         if not record.periods or (sole_period and sole_period.stream in self.listed.streams):
-            self._needing_upkeep.discard(incarnation)
+            self._upkeep_ids.discard(incarnation)
         else:
-            self._needing_upkeep.add(incarnation)
+            self._upkeep_ids.add(incarnation)
 
     # -- non-blocking requests
 
@@ -202,8 +202,8 @@ class LogRecords:
         dropped = {period.stream for period in previous.periods if period not in record.periods}
         if traces := {key for key in dropped.union(previous.traces) if is_shared(key)}:
             traces &= self.streams_with_data(incarnation)
-        traced = replace(record, traces=tuple(sorted(traces)))
-        self._post_until(record_command(incarnation, traced, listed), on_done, until)
+        updated_record = replace(record, traces=tuple(sorted(traces)))
+        self._post_until(record_command(incarnation, updated_record, listed), on_done, until)
 
     def write_list(self, listed: SharedList, on_done: OnWritten, until: int = POSITION_MAX) -> None:
         """Store the list if its version is still current and the log's time is not past `until`."""

@@ -131,16 +131,16 @@ class Periods:
     def attach(self, source: StorePeriodSource, runtime: StoreRuntime) -> None:
         """Connect a new runtime to its source and its record. Calls must not overlap."""
         source.runtime = runtime
-        runtimes = [*self._live_runtimes(runtime.incarnation), runtime]
+        runtimes = [*self._list_runtimes(runtime.incarnation), runtime]
         self._runtimes[runtime.incarnation] = [weakref.ref(live) for live in runtimes]
 
-    def _live_runtimes(self, incarnation: int) -> list[StoreRuntime]:
+    def _list_runtimes(self, incarnation: int) -> list[StoreRuntime]:
         runtimes = [reference() for reference in self._runtimes.get(incarnation, ())]
         return [runtime for runtime in runtimes if runtime is not None]
 
     def _advance_logs(self, changed: set[int]) -> None:
         for incarnation in changed:
-            for runtime in self._live_runtimes(incarnation):
+            for runtime in self._list_runtimes(incarnation):
                 log_of(runtime).advance()
 
     def end(self, runtime: StoreRuntime, deadline: float) -> int:
@@ -175,14 +175,14 @@ class Periods:
 
     def record_end(self, runtime: StoreRuntime, on_done: OnWritten) -> bool:
         """Ask the catalog to mark a store asleep if its period has closed; return True if sent."""
-        record, closed = self.records.of(runtime.incarnation), log_of(runtime).end.entry
-        if record.last is not None or not record.ends_with(closed, closed):
+        record, close_entry = self.records.of(runtime.incarnation), log_of(runtime).end.entry
+        if record.last is not None or not record.ends_with(close_entry, close_entry):
             return False
         state = runtime.peek(progress.read_last_state, is_brief=True)
-        if state.seq != closed:
+        if state.seq != close_entry:
             return False
-        asleep = replace(record, last=closed, chain=state.chain)
-        self.records.write(runtime.incarnation, asleep, on_done)
+        sleeping_record = replace(record, last=close_entry, chain=state.chain)
+        self.records.write(runtime.incarnation, sleeping_record, on_done)
         return True
 
 

@@ -51,13 +51,13 @@ class ReplicaKeys:
 
     def _find_matching(self, store_id: str, check: KeyCheck) -> Key:
         try:
-            offered = self._keyring.find_keys(store_id)
+            keys = self._keyring.find_keys(store_id)
         except PyesdbError as error:
             reason = "this node cannot read its key. " + to_message(error)
         else:
-            if key := next(filter(check.matches, offered), None):
+            if key := next(filter(check.matches, keys), None):
                 return key
-            reason = f"this node has {'the wrong' if offered else 'no'} key for it."
+            reason = f"this node has {'the wrong' if keys else 'no'} key for it."
         raise AccessDenied(f"Store {store_id!r} is encrypted, and " + reason, node_lacks_key=True)
 
     def error_for(self, record: Record) -> AccessDenied | None:

@@ -28,7 +28,7 @@ class StreamOffer:
         self._records = records
         self._replication = replication
         self._is_shared = is_shared
-        self._in_doubt: tuple[int, NewStream] | None = None
+        self._uncertain_offer: tuple[int, NewStream] | None = None
         """A stream that the catalog may have recorded, and the place for which it was offered."""
 
     def make(
@@ -48,12 +48,12 @@ class StreamOffer:
 
         def on_written(stream: NewStream, answer: bool | PyesdbError) -> None:  # noqa: FBT001
             if isinstance(answer, PyesdbError):
-                self._in_doubt = place, stream
-            elif not answer and self._in_doubt != (place, stream):
+                self._uncertain_offer = place, stream
+            elif not answer and self._uncertain_offer != (place, stream):
                 self._replication.discard_stream(stream.key)
             on_done(None if isinstance(answer, bool) else answer)
 
-        offered_for, previous = self._in_doubt or (None, None)
+        offered_for, previous = self._uncertain_offer or (None, None)
         if previous is None or offered_for != place or self._records.now() >= previous.until:
             previous = None
         self._replication.new_stream(replicas, previous, on_created, is_shared=self._is_shared)
@@ -96,7 +96,7 @@ class SharedStreamWaker:
         self._replication = replication
         self._mutex = new_lock()
         self._offers: dict[int, StreamOffer] = {}
-        self._waiting: dict[int, list[OnDone]] = {}
+        self._callbacks: dict[int, list[OnDone]] = {}
         """The callbacks of the stores that wait for a new stream, by number of replicas."""
 
     def wake(
@@ -122,8 +122,8 @@ class SharedStreamWaker:
             self._records.write_list(extended_list, on_written, stream.until)
 
         with self._mutex:
-            self._waiting.setdefault(replicas, []).append(on_done)
-            if len(self._waiting[replicas]) > 1:
+            self._callbacks.setdefault(replicas, []).append(on_done)
+            if len(self._callbacks[replicas]) > 1:
                 return
         offer = StreamOffer(self._records, self._replication, is_shared=True)
         offer = self._offers.setdefault(replicas, offer)
@@ -131,8 +131,8 @@ class SharedStreamWaker:
 
     def _on_offered(self, replicas: int, error: PyesdbError | None) -> None:
         with self._mutex:
-            waiting = self._waiting.pop(replicas)
-        for on_done in waiting:
+            callbacks = self._callbacks.pop(replicas)
+        for on_done in callbacks:
             on_done(error)
 
 

@@ -137,7 +137,7 @@ def _replace_unused(
     if is_used(node, record):  # checked again under the lock: all commits are visible now
         return None
     # Never purge, because after a crash here another process may still write to the store.
-    data = trash.removal_data(record, keep_s, purge=False)
+    data = trash.build_removal(record, keep_s, purge=False)
     removal = c.store_stream(record.store_id), record.version, c.REMOVED, data
     position = c.append_together(node.system, [removal, *changes])
     reconcile.hook("noted its replacement")

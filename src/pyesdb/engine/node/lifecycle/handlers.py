@@ -42,7 +42,8 @@ def finish_request(node: Node, event: RequestEvent) -> bool:
     if event.type == CREATED:
         wait_for_copies(node, event.store_id, event.position)
     record = node.catalog.get(event.store_id)
-    return record is None or (record.incarnation, record.last) != (event.position, CREATE_FAILED)
+    failure = event.position, CREATE_FAILED
+    return record is None or (record.incarnation, record.last_event) != failure
 
 
 class RequestContext(NamedTuple):

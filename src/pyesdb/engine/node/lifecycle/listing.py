@@ -50,8 +50,8 @@ def describe_store(node: Node, store_id: str) -> StoreInfo:
     """Return the id, status and settings of a store. Raises StoreNotFound."""
     node.check()
     if store_id == SYSTEM:
-        return _system_info(node)
-    return _store_info(node, get_record(node, store_id))
+        return _describe_catalog(node)
+    return _to_store_info(node, get_record(node, store_id))
 
 
 def status_of(node: Node, record: c.Record) -> tuple[StoreStatus, str]:
@@ -63,10 +63,10 @@ def status_of(node: Node, record: c.Record) -> tuple[StoreStatus, str]:
         with map_errors(path):
             if not reconcile.matches(node, record):
                 return StoreStatus.STARTING, "being recovered"
-            elsewhere = node.replication and not node.replication.keeps(record.incarnation)
+            is_remote = node.replication and not node.replication.keeps(record.incarnation)
             # Any call would create the file of an empty store.
-            is_due = node.replication and replica_files.has_empty_log(node, record)
-            if not path.exists() and not elsewhere and not is_due:
+            is_empty = node.replication and replica_files.has_empty_log(node, record)
+            if not path.exists() and not is_remote and not is_empty:
                 remedy = _REPLICA_REMEDY if node.replication else "restore it from a backup"
                 return StoreStatus.FAILED, f"{path} is missing: {remedy}"
             if path.exists() and not os.access(path, os.R_OK):
@@ -78,7 +78,7 @@ def status_of(node: Node, record: c.Record) -> tuple[StoreStatus, str]:
     return StoreStatus.FROZEN if record.frozen else StoreStatus.RUNNING, ""
 
 
-def _store_info(node: Node, record: c.Record) -> StoreInfo:
+def _to_store_info(node: Node, record: c.Record) -> StoreInfo:
     status, reason = status_of(node, record)
     created = to_datetime(record.created)
     return StoreInfo(
@@ -108,7 +108,7 @@ def _stale_since(node: Node, store_id: str, incarnation: int, created: datetime)
     return min(times, default=None)
 
 
-def _system_info(node: Node) -> StoreInfo:
+def _describe_catalog(node: Node) -> StoreInfo:
     read = AllRead(node.system, q.ReadAll(limit=1, system=True))
     with c.translate_catalog_errors():
         first = read.open()
@@ -131,10 +131,10 @@ def list_stores(context: RequestContext, request: a.ListStores) -> dict[str, Sto
     if prefix is not None and not isinstance(prefix, str):  # pyright: ignore[reportUnnecessaryIsInstance]
         raise RequestError(f"prefix must be a str, not {type(prefix).__name__}.")
     required_tags = set(request.tags or ())
-    stores = {SYSTEM: _system_info(node)} if request.system and visible(SYSTEM) else {}
+    stores = {SYSTEM: _describe_catalog(node)} if request.system and visible(SYSTEM) else {}
     for store_id, record in sorted(node.catalog.records().items()):
         if record.exists and store_id.startswith(prefix or "") and visible(store_id):
-            store_info = _store_info(node, record)
+            store_info = _to_store_info(node, record)
             if required_tags.issubset(store_info.config.tags):
                 stores[store_id] = store_info
     return stores
@@ -163,14 +163,14 @@ def list_trash(node: Node, visible: Visible) -> list[TrashedStore]:
             incarnation=record.incarnation,
             removed=to_datetime(record.removed),
             expires=to_datetime(record.trash_until),
-            bytes=_directory_size(node.layout.trash_dir(record.store_id, record.incarnation)),
+            bytes=_measure_directory(node.layout.trash_dir(record.store_id, record.incarnation)),
         )
         for record in node.catalog.trash()
         if visible(record.store_id)
     ]
 
 
-def _directory_size(folder: Path) -> int:
+def _measure_directory(folder: Path) -> int:
     """Return the total file size in a directory; 0 if the directory is missing."""
     try:
         return sum(path.stat().st_size for path in folder.iterdir())

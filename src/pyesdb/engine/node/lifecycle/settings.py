@@ -144,14 +144,14 @@ def check_cluster_settings(
     inherited = template_record.settings if template_record else {}
     for name, version in table.SINCE.items():
         if (value := settings.get(name) or inherited.get(name, settings.get(name))) is not None:
-            per_node = name in table.CLUSTER_SINCE
-            if per_node:
+            is_per_node = name in table.CLUSTER_SINCE
+            if is_per_node:
                 check_cluster_setting(node.replication, name, value)
-            if name in unsupported_settings(node):
+            if name in list_unsupported(node):
                 raise InvalidConfig(
                     f"The {name} setting needs machine version {version}, and this cluster has "
                     f"{node.machine()}. Nothing was changed. Run `pyesdb cluster upgrade` first"
-                    + (f", or set {name} in the settings file of every node" if per_node else "")
+                    + (f", or set {name} in the settings file of every node" if is_per_node else "")
                 )
     if node.replication is not None and settings.get("durability") == "os":
         raise InvalidConfig(
@@ -160,7 +160,7 @@ def check_cluster_settings(
         )
 
 
-def unsupported_settings(node: Node) -> set[str]:
+def list_unsupported(node: Node) -> set[str]:
     """The settings that this database's catalog must not store."""
     if node.replication is None:
         return set(table.CLUSTER_SINCE)

@@ -21,12 +21,12 @@ from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext, Reque
 from pyesdb.engine.node.lifecycle.settings import (
     check_cluster_settings,
     check_template,
-    unsupported_settings,
+    list_unsupported,
 )
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.node.replicas.files import catch_up, wait_for_copies
-from pyesdb.engine.node.staging import encryption_data
+from pyesdb.engine.node.staging import build_key_fields
 from pyesdb.engine.sqlite import cipher, replace_directory
 from pyesdb.model.calls import administration as a
 from pyesdb.model.commands import Condition
@@ -68,7 +68,7 @@ def needs_no_barrier(context: RequestContext, request: a.CreateStore) -> bool:
     node, max_stores = context.node, context.max_stores
     if not (node.periods and node.periods.is_on) or request.template is not None:
         return False
-    if request.settings.keys() & {"replicas", *unsupported_settings(node)}:
+    if request.settings.keys() & {"replicas", *list_unsupported(node)}:
         return False
     if abs(now_us() - node.system.applier.known.clock) > _RECENT_US:
         return False
@@ -82,19 +82,19 @@ def create_store(context: RequestContext, request: a.CreateStore) -> None:
     settings, template = request.settings, request.template
     check_template(node, template)
     check_cluster_settings(node, settings, template)
-    unsupported = unsupported_settings(node)
+    unsupported = list_unsupported(node)
     server = {name: value for name, value in context.server.items() if name not in unsupported}
     data: dict[str, object] = {"settings": settings, "server": server}
     if template is not None:
         data["template"] = template
     if node.periods and node.periods.is_on:  # the store's first command will begin a period
         data["streamless"] = True
-    created = _record_creation(node, store_id, data, context.max_stores)
-    if isinstance(created, c.Record):
-        _check_existing(node, created, settings, template, exist_ok=request.exist_ok)
+    result = _record_creation(node, store_id, data, context.max_stores)
+    if isinstance(result, c.Record):
+        _check_existing(node, result, settings, template, exist_ok=request.exist_ok)
         return
     reconcile.hook("noted StoreCreated")
-    _finish_creation(node, store_id, created)
+    _finish_creation(node, store_id, result)
     if data.get("streamless"):
         _create_local_replica(node, store_id)
 
@@ -114,12 +114,12 @@ def create_from_draft(context: RequestContext, store_id: str, data: dict[str, An
     in which case nothing was stored.
     """
     node, default = context.node, context.default
-    created = _record_creation(node, store_id, data, context.max_stores, default)
-    if isinstance(created, c.Record):
+    result = _record_creation(node, store_id, data, context.max_stores, default)
+    if isinstance(result, c.Record):
         raise id_taken_error(store_id, default)
     reconcile.hook("noted StoreCreated")
-    _finish_creation(node, store_id, created)
-    wait_for_copies(node, store_id, created)
+    _finish_creation(node, store_id, result)
+    wait_for_copies(node, store_id, result)
 
 
 @contextmanager
@@ -129,7 +129,7 @@ def preserve_default(context: RequestContext) -> Generator[None]:
         yield
     except PyesdbError:
         record = None if context.node.ended else context.node.catalog.get(context.default)
-        if record is not None and record.last == c.CREATE_FAILED:
+        if record is not None and record.last_event == c.CREATE_FAILED:
             try:
                 create_store(context, a.CreateStore(context.default, {}, exist_ok=True))
             except PyesdbError as error:  # the next open creates the store
@@ -148,8 +148,8 @@ def _is_replaceable(node: Node, record: c.Record, default: str) -> bool:
     """Whether a new store may replace this one: only the default store, while it is unused."""
     if record.store_id != default:
         return False
-    moving = replace_directory.is_pending(node.layout.folder(default))  # its key is being changed
-    if moving or not reconcile.matches(node, record):  # another process may be creating the store
+    is_rekeying = replace_directory.is_pending(node.layout.folder(default))
+    if is_rekeying or not reconcile.matches(node, record):  # another process may be creating it
         reconcile.reconcile(node, default, time.monotonic() + _TIMEOUT_S)
     if node.replication is not None:
         if (latest := node.catalog.get_ready(default, record.incarnation)) is None:
@@ -178,7 +178,7 @@ def _record_creation(
             continue
         version = -1 if record is None else record.version
         if "draft" not in data and (key := node.keys.for_new(store_id)) is not None:
-            data = data | encryption_data(node, store_id, cipher.new_key_check(key))
+            data = data | build_key_fields(node, store_id, cipher.new_key_check(key))
         data = {**data, "begins": node.initial_control(store_id, data)}
         if (machine := node.system.applier.next_machine) >= FIRST_VERSION_RECORDED_SINCE:
             data["machine"] = machine
@@ -232,7 +232,7 @@ def _finish_creation(node: Node, store_id: str, incarnation: int) -> None:
         reconcile.reconcile(node, store_id, time.monotonic() + _TIMEOUT_S)
     except PyesdbError as error:
         record = node.catalog.get(store_id)
-        if record is None or record.last != c.CREATED or _record_failure(node, record, error):
+        if record is None or record.last_event != c.CREATED or _record_failure(node, record, error):
             raise
     _check_created(node, store_id, incarnation)
 
@@ -251,7 +251,7 @@ def _check_created(node: Node, store_id: str, incarnation: int) -> None:
     record = node.catalog.get(store_id)
     if record is not None and record.incarnation != incarnation:
         return
-    if record is None or record.last in (c.CREATED, c.CREATE_FAILED):
+    if record is None or record.last_event in (c.CREATED, c.CREATE_FAILED):
         raise StoreFailed(to_message(c.not_found_error(store_id, record)))
 
 
@@ -297,7 +297,7 @@ def _remove(node: Node, store_id: str, *, purge: bool) -> tuple[bool, int]:
             try:
                 reconcile.reconcile(node, store_id, time.monotonic() + _TIMEOUT_S)
             except PyesdbError as error:
-                if record.last != c.CREATED:
+                if record.last_event != c.CREATED:
                     raise
                 if _record_failure(node, record, error):  # or it could never be removed
                     return True, position
@@ -307,7 +307,7 @@ def _remove(node: Node, store_id: str, *, purge: bool) -> tuple[bool, int]:
             raise AccessDenied(f"{folder} cannot be moved or erased: check its owner and mode.")
         keep_s = node.config_of(record).trash_keep
         try:
-            append_event(node, record, c.REMOVED, trash.removal_data(record, keep_s, purge=purge))
+            append_event(node, record, c.REMOVED, trash.build_removal(record, keep_s, purge=purge))
         except WrongExpectedVersion:
             continue
         reconcile.hook("noted StoreRemoved")
@@ -379,7 +379,7 @@ def recover_store(context: RequestContext, request: a.RecoverStore) -> str:
         if _finish_removal(node, target_record) or _finish_removal(node, record):
             continue
         try:
-            changes = _recovery_events(trashed, target, target_record)
+            changes = _build_recovery(trashed, target, target_record)
             if occupant is None:
                 append_new_store(node, target, changes, context.max_stores)
             elif replace(node, occupant, changes, _TIMEOUT_S) is None:
@@ -410,7 +410,7 @@ def _target_taken_error(target: str, default: str) -> StoreAlreadyExists:
     )
 
 
-def _recovery_events(
+def _build_recovery(
     trashed: c.Record, target: str, target_record: c.Record | None
 ) -> list[c.Change]:
     """The events that move a store out of the trash, under its own id or another one."""
@@ -461,12 +461,12 @@ def append_new_store(
     store was added after that position.
     """
     while True:
-        condition = _limit_condition(node.catalog, store_id, max_stores)
+        condition = _build_condition(node.catalog, store_id, max_stores)
         with suppress(ConditionFailed):  # another store was added since the count
             return c.append_together(node.system, changes, condition)
 
 
-def _limit_condition(catalog: c.Catalog, store_id: str, max_stores: int | None) -> Condition | None:
+def _build_condition(catalog: c.Catalog, store_id: str, max_stores: int | None) -> Condition | None:
     if max_stores is None:
         return None
     count, position = catalog.count()

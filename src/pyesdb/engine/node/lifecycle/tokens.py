@@ -24,7 +24,7 @@ def add_token(node: Node, request: a.AddToken, expires: datetime | float | None 
 
     def change(token: t.TokenRecord | None) -> tuple[str, NewData] | None:
         if token is None or token.removed:
-            return t.ADDED, data if expires is None else data | _new_expiry_data(node, expires)
+            return t.ADDED, data if expires is None else data | _resolve_expiry(node, expires)
         if token.digest == request.digest:
             return None
         raise ConflictError(
@@ -45,7 +45,7 @@ def build_token_data(token: a.AddToken | TokenDigest) -> dict[str, object]:
     return data
 
 
-def expiry_data(node: Node, expires: datetime) -> dict[str, object]:
+def build_expiry_data(node: Node, expires: datetime) -> dict[str, object]:
     """Return the event data that records an expiry time. Raises NewerFormat, RequestError."""
     if node.replication is not None and node.machine() < EXPIRY_SINCE:
         raise NewerFormat(
@@ -55,8 +55,8 @@ def expiry_data(node: Node, expires: datetime) -> dict[str, object]:
     return {"expires": to_datetime(to_us(expires, "expires")).isoformat()}
 
 
-def _new_expiry_data(node: Node, expires: datetime | float) -> dict[str, object]:
-    return expiry_data(node, expiry_time(expires, to_datetime(now_us())))
+def _resolve_expiry(node: Node, expires: datetime | float) -> dict[str, object]:
+    return build_expiry_data(node, expiry_time(expires, to_datetime(now_us())))
 
 
 def rotate_token(node: Node, request: a.RotateToken | a.RenewToken) -> None:
@@ -71,7 +71,7 @@ def rotate_token(node: Node, request: a.RotateToken | a.RenewToken) -> None:
         if isinstance(request, a.RenewToken):
             if request.expires is None:
                 return t.ROTATED, data | {"expires": None}
-            return t.ROTATED, data | _new_expiry_data(node, request.expires)
+            return t.ROTATED, data | _resolve_expiry(node, request.expires)
         if token.expires and has_expired(token.expires, to_datetime(now_us())):
             raise ConflictError(
                 f"The token {request.name!r} expired at {format_time(token.expires)}, and a "

@@ -55,7 +55,7 @@ def renew_catalog(node: Context, timeout_s: float) -> bool:
         try:
             if is_intact and _copy_if_outdated(node, replication, path):
                 return False
-            first = _first_entry(replication, path) if is_intact else _replay_start(replication)
+            first = _first_entry(replication, path) if is_intact else _find_start(replication)
         except Unavailable as error:
             if not is_intact:
                 logger.error("%s is damaged, and cannot be rebuilt yet: %s", path, error)
@@ -89,7 +89,7 @@ def _first_entry(replication: Replication, path: Path) -> int:
     return replication.first_entry(0, to_log_record(commit.read_last_close(path)))
 
 
-def _replay_start(replication: Replication) -> int:
+def _find_start(replication: Replication) -> int:
     """The first entry of the first stream; 0 if its period has ended. Raises Unavailable."""
     return 0 if any(replication.catalog_closes(0)) else replication.first_entry(0)
 
@@ -101,7 +101,7 @@ def _fetch_unless_replayable(node: Context, replication: Replication, deadline: 
     """
     while True:
         try:
-            first = _replay_start(replication)
+            first = _find_start(replication)
             begins = replication.catalog_begins() if first == 2 else 0
         except Unavailable:
             first = begins = 0

@@ -250,13 +250,13 @@ def _fetch_replica(node: Context, record: c.Record, deadline: float, *, again: b
             if _is_live_incarnation(node, record) if again else _vacate_if_missing(node, record):
                 reconcile.install_replica(node, store_id, draft.folder)
 
-        node.replacing.append(record.incarnation)
+        node.being_replaced.append(record.incarnation)
         try:
             run_locked(node, store_id, deadline, place)
             if again:  # a call may have opened the old replica meanwhile, and would keep using it
                 node.close_removed(record, error)
         finally:
-            node.replacing.remove(record.incarnation)
+            node.being_replaced.remove(record.incarnation)
 
 
 def _check_no_gap(node: Context, record: c.Record, first: int, draft: staging.Draft) -> None:
@@ -334,11 +334,11 @@ def list_copies(node: Context, request: ListCopies) -> list[CopyState]:
     ids = request.store_ids if request.store_id is None else (request.store_id,)
     states = [read_live_state(node, node.system, request)] if ids is None or SYSTEM in ids else []
     records = node.catalog.records().values() if ids is None else map(node.catalog.get, ids)
-    local = [_replica_state(node, record, request) for record in records if record and record.ready]
+    local = [_read_state(node, record, request) for record in records if record and record.ready]
     states += [_flag_chain_mismatch(node, copy) for copy in local if copy is not None]
     if request.removed:
         for id_ in [None] if request.store_ids is None else request.store_ids:
-            states += _trashed_replicas(node, id_, durable=request.durable)
+            states += _list_trashed(node, id_, durable=request.durable)
     return states
 
 
@@ -350,10 +350,10 @@ def may_lack_runtime(node: Context, incarnation: int) -> bool:
     return period is None or is_shared(period.stream)
 
 
-def _replica_state(node: Context, record: c.Record, request: ListCopies) -> CopyState | None:
+def _read_state(node: Context, record: c.Record, request: ListCopies) -> CopyState | None:
     """The state of a replica. An intact idle replica gets no runtime, and stays closed."""
     runtime, path = node.running(record.store_id), node.layout.file(record.store_id)
-    if keyless := _keyless_state(node, record, path):
+    if keyless := _check_replica_key(node, record, path):
         if not request.durable:  # the status must warn, even for an open or missing replica
             return keyless
         if runtime is not None and runtime.applier.open and not runtime.health.is_halted:
@@ -378,7 +378,7 @@ def _replica_state(node: Context, record: c.Record, request: ListCopies) -> Copy
         return _unreadable_state(record.store_id, record.incarnation, error)
 
 
-def _keyless_state(node: Context, record: c.Record, path: Path) -> CopyState | None:
+def _check_replica_key(node: Context, record: c.Record, path: Path) -> CopyState | None:
     """The state of a replica whose key this node lacks. Its entry is 0 unless it is cached."""
     if record.key is None or node.replication is None:
         return None
@@ -395,14 +395,12 @@ def _keyless_state(node: Context, record: c.Record, path: Path) -> CopyState | N
 def read_idle_state(node: Context, record: c.Record, *, durable: bool = False) -> CopyState | None:
     """The state of a replica without a runtime; None if it is missing or cannot be read."""
     try:
-        return _cached_state(node, record, node.layout.file(record.store_id), durable=durable)
+        return _load_state(node, record, node.layout.file(record.store_id), durable=durable)
     except PyesdbError:
         return None
 
 
-def _cached_state(
-    node: Context, record: c.Record, path: Path, *, durable: bool
-) -> CopyState | None:
+def _load_state(node: Context, record: c.Record, path: Path, *, durable: bool) -> CopyState | None:
     """Return the cached state. Reread the file if the file changed or `durable` is set."""
     stamp = content_stamp(path)
     if not durable and (cached := node.file_states.get(record.incarnation, stamp)):
@@ -460,14 +458,14 @@ def _flag_chain_mismatch(node: Context, copy: CopyState) -> CopyState:
     return replace(copy, problem=problem, cause=CopyState.MISFIT)
 
 
-def _trashed_replicas(node: Context, store_id: str | None, *, durable: bool) -> list[CopyState]:
+def _list_trashed(node: Context, store_id: str | None, *, durable: bool) -> list[CopyState]:
     """The replicas in the trash that can be recovered."""
     states: list[CopyState | None] = []
     for record in node.catalog.trash(store_id):
         path = reconcile.trash_folder(node, record) / "store.db"
         try:
-            keyless = _keyless_state(node, record, path) if path.exists() else None
-            states.append(keyless or _cached_state(node, record, path, durable=durable))
+            keyless = _check_replica_key(node, record, path) if path.exists() else None
+            states.append(keyless or _load_state(node, record, path, durable=durable))
         except PyesdbError as error:
             states.append(
                 CopyState(record.store_id, record.incarnation, 0, "", _describe_problem(error))
@@ -476,8 +474,8 @@ def _trashed_replicas(node: Context, store_id: str | None, *, durable: bool) -> 
 
 
 def _stays_on_node(node: Context, incarnation: int) -> bool:
-    kept = node.replication is None or node.replication.keeps(incarnation)
-    return kept and incarnation not in node.leaving
+    is_assigned = node.replication is None or node.replication.keeps(incarnation)
+    return is_assigned and incarnation not in node.leaving
 
 
 def set_aside(node: Context, store_id: str, incarnation: int) -> None:
@@ -512,7 +510,7 @@ def read_live_state(node: Context, runtime: StoreRuntime, request: ListCopies) -
     names = runtime.store_id, runtime.incarnation
     kept = _stays_on_node(node, runtime.incarnation)
     problem, _ = to_message(runtime.health.current_failure).split_advice()
-    cause = _failure_cause(runtime) if problem else ""
+    cause = _classify_failure(runtime) if problem else ""
     closed = runtime.applier.known.end.entry if runtime is node.system else 0
     return CopyState(*names, state.seq, state.chain.hex(), problem, marks, kept, cause, closed)
 
@@ -526,7 +524,7 @@ def _unreadable_state(store_id: str, incarnation: int, error: PyesdbError) -> Co
     return CopyState(store_id, incarnation, 0, "", _describe_problem(error), cause=error.code)
 
 
-def _failure_cause(runtime: StoreRuntime) -> str:
+def _classify_failure(runtime: StoreRuntime) -> str:
     """The kind of a replica's current failure."""
     if runtime.health.damaged:
         return Corrupt.code
@@ -540,7 +538,7 @@ def _failure_cause(runtime: StoreRuntime) -> str:
 def read_progress(node: Context, store_id: str, incarnation: int) -> Progress:
     """Return a replica's progress, or entry 0 if it is missing. Raises PyesdbError."""
     keys = node.keys.of(store_id, node.catalog.id_of(incarnation) if incarnation else "")
-    for path in _replica_paths(node, store_id, incarnation):
+    for path in _list_replica_paths(node, store_id, incarnation):
         if (owner := read_owner(path)) and owner.incarnation != incarnation:
             continue  # the key of that store may be gone
         with map_errors(path):
@@ -553,7 +551,7 @@ def read_progress(node: Context, store_id: str, incarnation: int) -> Progress:
     return Progress()
 
 
-def _replica_paths(node: Context, store_id: str, incarnation: int) -> list[Path]:
+def _list_replica_paths(node: Context, store_id: str, incarnation: int) -> list[Path]:
     """List a replica's possible paths, including previous store ids and the trash."""
     if not incarnation:
         return [node.layout.file(SYSTEM)]

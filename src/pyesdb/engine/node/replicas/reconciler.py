@@ -58,11 +58,11 @@ class Reconciler:
         self._records = node.periods.records
         self._position = 0
         """The position in the catalog up to which changes were queued."""
-        self._queued: OrderedDict[str, None] = OrderedDict()
+        self._queued_ids: OrderedDict[str, None] = OrderedDict()
         """Store ids to reconcile, taken newest first so that new changes skip the backlog."""
         self._requested_ids: SimpleQueue[str] = SimpleQueue()
         """Store ids that other threads have queued through `recheck`."""
-        self._unfinished: set[str] = set()
+        self._retry_ids: set[str] = set()
         """Store ids whose reconciliation must be retried."""
         self._reconciled: dict[str, c.Record] = {}
         """The catalog record that was last reconciled, by store id."""
@@ -70,12 +70,12 @@ class Reconciler:
         """Keeps unsettled replicas alive, because the node holds only weak references."""
         self._settled: dict[int, int] = {}
         """The last entry of each settled replica in a shared stream, by incarnation."""
-        self._indexed: dict[str, float | None] = {}
+        self._indexed_since: dict[str, float | None] = {}
         """`Replication.indexed_since` of each shared stream, at the last check."""
         self._checked_at = 0.0
         """When the unsettled replicas were last checked (monotonic seconds)."""
         self._waiter = SyncWaiter()
-        self._stopped = False
+        self._is_stopped = False
         self._thread: threading.Thread | None = None
         self._records.listeners.append(self._on_logs_changed)
         node.on_missing_file = self._on_missing
@@ -87,14 +87,14 @@ class Reconciler:
 
     def stop(self) -> None:
         """Stop the thread after it has finished the current store."""
-        self._stopped = True
+        self._is_stopped = True
         self._waiter.wake()
         if self._thread is not None:
             self._thread.join(replica_files.STEP_S)
 
     def _run(self) -> None:
         head = self._node.system.changes.head
-        while not self._stopped:
+        while not self._is_stopped:
             head.add(self._waiter)
             remaining_s = self._checked_at + min(_RUNNING_S, _RETRY_S) - time.monotonic()
             try:
@@ -145,9 +145,9 @@ class Reconciler:
 
     def _compare_with_streams(self) -> None:
         """Compare the settled replicas with their shared stream after each change of its leader."""
-        previous, keys = self._indexed, self._records.shared_streams()
-        self._indexed = {key: self._replication.indexed_since(key) for key in keys}
-        for key, since in self._indexed.items():
+        previous, keys = self._indexed_since, self._records.shared_streams()
+        self._indexed_since = {key: self._replication.indexed_since(key) for key in keys}
+        for key, since in self._indexed_since.items():
             if since not in (None, previous.get(key)):
                 for incarnation in self._records.stores_in(key):
                     self._on_entry(incarnation)
@@ -171,11 +171,11 @@ class Reconciler:
         """Reconcile the stores that have changed, retry failed steps, and check running stores."""
         if not only_changed:
             self._checked_at = time.monotonic()
-            self._queued |= dict.fromkeys(self._unfinished)
-            self._unfinished.clear()
+            self._queued_ids |= dict.fromkeys(self._retry_ids)
+            self._retry_ids.clear()
             self._compare_with_streams()
             reconcile.sweep_trash(self._node)
-        while not self._stopped and (store_id := self._pop_next_store_id()) is not None:
+        while not self._is_stopped and (store_id := self._pop_next_store_id()) is not None:
             self._try_reconcile(store_id)
         if not only_changed:
             self._check_running()
@@ -191,13 +191,13 @@ class Reconciler:
         while not self._requested_ids.empty():
             ids.append(self._requested_ids.get())
         for store_id in ids:
-            self._queued[store_id] = None
-            self._queued.move_to_end(store_id)
-        return self._queued.popitem()[0] if self._queued else None
+            self._queued_ids[store_id] = None
+            self._queued_ids.move_to_end(store_id)
+        return self._queued_ids.popitem()[0] if self._queued_ids else None
 
     def _try_reconcile(self, store_id: str) -> None:
         self._reconciled.pop(store_id, None)
-        self._unfinished.add(store_id)
+        self._retry_ids.add(store_id)
         record = self._node.catalog.get(store_id)
         if record is not None and _is_being_created(record):
             return
@@ -215,7 +215,7 @@ class Reconciler:
                     "The replica of store %s could not be reconciled: %r", store_id, error
                 )
             return
-        self._unfinished.discard(store_id)
+        self._retry_ids.discard(store_id)
 
     def _check_running(self) -> None:
         """Replace the replicas that cannot continue, and drop those that have settled."""
@@ -223,13 +223,13 @@ class Reconciler:
             if runtime is self._node.running(runtime.store_id):
                 self._unsettled[runtime.store_id] = runtime
             else:
-                self._unfinished.add(runtime.store_id)
+                self._retry_ids.add(runtime.store_id)
             self._node.pending_replicas.discard(runtime)
         for store_id, runtime in list(self._unsettled.items()):
             self._close_if_keyless(runtime)
             if runtime.end_error is not None:  # the replica was set aside, or lacks its key
                 del self._unsettled[store_id]
-                self._unfinished.add(store_id)
+                self._retry_ids.add(store_id)
             elif record := self._reconciled.get(store_id):
                 self._settle(record)
         for store_id, runtime in list(self._unsettled.items()):
@@ -239,7 +239,7 @@ class Reconciler:
             record = self._reconciled.get(store_id)
             if record and runtime.health.problem and self._has_lost_file(record):
                 self._on_missing(record)
-            elif runtime.health.needs_copy and record and record.ready and not self._stopped:
+            elif runtime.health.needs_copy and record and record.ready and not self._is_stopped:
                 try:
                     self._renew(record, runtime)
                     self._unsettled[store_id] = self._node.runtime(store_id, replica_files.STEP_S)
@@ -272,7 +272,7 @@ class Reconciler:
         """Delete the replicas that this node should not host, if the other nodes have them."""
         for store_id in list(self._unsettled):
             record = self._reconciled.get(store_id)
-            if record is None or self._stopped or self._hosts(record):
+            if record is None or self._is_stopped or self._hosts(record):
                 continue
             try:
                 if replica_files.release_replica(self._node, record, _step_deadline()):
@@ -289,7 +289,7 @@ class Reconciler:
         period = self._records.of(incarnation).current
         if period and not (is_shared(period.stream) and self._periods.fits(incarnation, period)):
             return False
-        entry = self._last_entry_if_intact(record) if self._hosts(record) else None
+        entry = self._read_intact_entry(record) if self._hosts(record) else None
         if entry is None or not self._is_caught_up(incarnation, entry):
             return False
         self._drop_runtime(record.store_id)
@@ -298,7 +298,7 @@ class Reconciler:
             self._on_entry(incarnation)  # an entry may have arrived meanwhile
         return True
 
-    def _last_entry_if_intact(self, record: c.Record) -> int | None:
+    def _read_intact_entry(self, record: c.Record) -> int | None:
         """Return the last entry of a replica; None if the replica is missing or needs work.
 
         A replica with scavenged data keeps its runtime until `clean_replicas` rewrites the file.
@@ -375,4 +375,4 @@ def _step_deadline() -> float:
 
 def _is_being_created(record: c.Record) -> bool:
     """Whether some node is probably still creating the store."""
-    return record.last == c.CREATED and now_us() - record.created < _ABANDONED_S * 1e6
+    return record.last_event == c.CREATED and now_us() - record.created < _ABANDONED_S * 1e6

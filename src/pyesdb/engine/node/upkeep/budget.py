@@ -55,7 +55,7 @@ class ResourceBudget:
         """Update the totals after a store's usage has changed from `old` to `new`."""
         self.used = Usage(*[total - a + b for total, a, b in zip(self.used, old, new, strict=True)])
 
-    def exceeded_limit(self) -> Limit | None:
+    def find_exceeded_limit(self) -> Limit | None:
         """Return the first exceeded limit, or None."""
         used = self.used
         if used.stores > self.stores:

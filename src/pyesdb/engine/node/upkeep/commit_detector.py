@@ -85,13 +85,13 @@ class CommitDetector(Generic[K]):
         inotify watches are scarce, so they are used only for more than `notices_above` stores.
         """
         self._linger_s, self._notices_above = linger_s, notices_above
-        self._files: dict[K, _PollState] = {}
-        self._notices = DirectoryWatcher[K | None]()
+        self._states: dict[K, _PollState] = {}
+        self._watcher = DirectoryWatcher[K | None]()
         """Reports changed directories. The key None represents the database's lock file."""
-        self._noticed: dict[K, None] = {}
+        self._notified_keys: dict[K, None] = {}
         """The stores that inotify has reported since their last poll."""
         self._database_lock: LockFile | None = None
-        self._unchecked: set[K] | None = None
+        self._unchecked_keys: set[K] | None = None
         """The stores that may have unreported commits of processes that have left. None while
         another process may have the database open."""
         self._rotation: dict[K, None] = {}
@@ -109,31 +109,31 @@ class CommitDetector(Generic[K]):
 
         `is_locked` returns True if another process holds the lock file, or if that is unknown.
         """
-        self._files.setdefault(key, _PollState(str(path), is_locked))
+        self._states.setdefault(key, _PollState(str(path), is_locked))
         return self._poll(key, now)
 
     def discard(self, key: K) -> None:
         """Stop watching a store."""
-        self._notices.discard(key)
-        self._files.pop(key, None)
-        self._noticed.pop(key, None)
-        if self._unchecked:
-            self._unchecked.discard(key)
+        self._watcher.discard(key)
+        self._states.pop(key, None)
+        self._notified_keys.pop(key, None)
+        if self._unchecked_keys:
+            self._unchecked_keys.discard(key)
         self._rotation.pop(key, None)
         self.busy.discard(key)
 
     def iter_changed(self, now: float) -> Iterator[K]:
         """Yield the stores that may have new commits since the last call."""
-        self._noticed |= {key: None for key in self._notices.take() if key is not None}
+        self._notified_keys |= {key: None for key in self._watcher.take() if key is not None}
         if not self._has_been_alone():
-            self._unchecked = None
-        elif self._unchecked is None:
-            self._unchecked = {*self.busy, *self._noticed, *self._rotation}
-        elif not self._unchecked:
+            self._unchecked_keys = None
+        elif self._unchecked_keys is None:
+            self._unchecked_keys = {*self.busy, *self._notified_keys, *self._rotation}
+        elif not self._unchecked_keys:
             return iter(())
         share, self._rotated_at = min(1.0, (now - self._rotated_at) / ROTATION_S), now
         count = math.ceil(share * min(len(self._rotation), ROTATION_MAX))
-        due = dict.fromkeys([*self.busy, *self._noticed, *islice(self._rotation, count)])
+        due = dict.fromkeys([*self.busy, *self._notified_keys, *islice(self._rotation, count)])
         return (key for key in due if self._poll(key, now))
 
     def _has_been_alone(self) -> bool:
@@ -142,32 +142,32 @@ class CommitDetector(Generic[K]):
         if lock is None:
             return False
         with suppress(PyesdbError, OSError):
-            if None in self._notices:
+            if None in self._watcher:
                 return lock.holder() is None
             if lock.in_place():  # otherwise other processes lock a different file
-                self._notices.add(None, str(lock.path), until_close=True)
+                self._watcher.add(None, str(lock.path), until_close=True)
         return False
 
     def _poll(self, key: K, now: float) -> bool:
-        files = self._files[key]
-        self._noticed.pop(key, None)
-        has_notice = (  # watch before reading the stamp, so that no write is missed
-            len(self._files) > self._notices_above
-            and now - files.changed_at >= self._linger_s
-            and self._notices.add(key, dirname(files.path))
+        state = self._states[key]
+        self._notified_keys.pop(key, None)
+        is_watched = (  # watch before reading the stamp, so that no write is missed
+            len(self._states) > self._notices_above
+            and now - state.changed_at >= self._linger_s
+            and self._watcher.add(key, dirname(state.path))
         )
-        is_reported = files.poll(now, self._linger_s)
-        if self._unchecked and (is_reported or files.report_at == math.inf):
-            self._unchecked.discard(key)
+        is_reported = state.poll(now, self._linger_s)
+        if self._unchecked_keys and (is_reported or state.report_at == math.inf):
+            self._unchecked_keys.discard(key)
         self._rotation.pop(key, None)
-        (self.busy.add if files.is_busy else self.busy.discard)(key)
-        if not files.is_busy and not (has_notice and files.report_at == math.inf):
+        (self.busy.add if state.is_busy else self.busy.discard)(key)
+        if not state.is_busy and not (is_watched and state.report_at == math.inf):
             self._rotation[key] = None
         return is_reported
 
     def close(self) -> None:
         """Release the system's watches. A store is watched again only after another `add`."""
-        self._notices.close()
+        self._watcher.close()
 
 
 def _is_recent(stamp: tuple[int, ...]) -> bool:

@@ -84,13 +84,13 @@ class OpenStores:
         self._due: set[StoreRuntime] = set()
         """The stores that the next `resize` examines. Stores add themselves without the mutex."""
         self._lightly_used: dict[StoreRuntime, int] = {}
-        """The postponed stores, oldest first, each with the value of `_resizes` at that time."""
-        self._resizes = 0
+        """The postponed stores, oldest first, each with `_resize_count` at that time."""
+        self._resize_count = 0
         self._unmeasured: set[StoreRuntime] = set()
         """The stores whose caches may have grown since `close_idle` measured them."""
         self._unchecked: set[StoreRuntime] = set()
         """The open stores that `close_idle` has yet to check in its current pass."""
-        self._freed = 0
+        self._closed_count = 0
         """How many idle stores were closed since memory was last returned to the system."""
         self.on_closed: Callable[[StoreRuntime], None] = lambda _: None
         """Called after the files of a store were closed."""
@@ -98,9 +98,9 @@ class OpenStores:
         self._crowded_until = 0.0
         """Until then, only busy stores get large caches. The number of open stores is no
         criterion, because shrinking closes stores that are still active."""
-        self._closed: set[StoreRuntime] = set()
+        self._recently_closed: set[StoreRuntime] = set()
         """Stores that closed since the last expiry run, which must still expire their events."""
-        self._failed: set[StoreRuntime] = set()
+        self._failed_stores: set[StoreRuntime] = set()
         """Closed stores with a fault. They are kept because their status must report it."""
 
     def __len__(self) -> int:
@@ -167,7 +167,7 @@ class OpenStores:
     def trim(self, but: StoreRuntime | None = None) -> None:
         """Evict idle stores, except `but`, until the limits are met."""
         is_sorted = False
-        while (limit := self.budget.exceeded_limit()) is not None:
+        while (limit := self.budget.find_exceeded_limit()) is not None:
             try:
                 runtime, last_active = self._candidates.popitem()
             except KeyError:
@@ -220,9 +220,9 @@ class OpenStores:
             was_open = runtime in self._open
             self._remove(runtime)
             if runtime.health.failure:
-                self._failed.add(runtime)
+                self._failed_stores.add(runtime)
             elif was_used and runtime.expiry.is_due and not self._read_only:
-                self._closed.add(runtime)
+                self._recently_closed.add(runtime)
         if was_open:
             self.on_closed(runtime)
         return True
@@ -231,7 +231,7 @@ class OpenStores:
         """Drop a store that has ended."""
         with self._mutex:
             self._remove(runtime)
-            for stores in (self._closed, self._failed):
+            for stores in (self._recently_closed, self._failed_stores):
                 stores.discard(runtime)
 
     def close_in_parallel(self) -> None:
@@ -283,7 +283,7 @@ class OpenStores:
         with self._mutex:
             if self.budget.used.stores > self.budget.large_stores:
                 self._crowded_until = time.monotonic() + CROWDED_S
-            self._resizes += 1
+            self._resize_count += 1
             due = _pop_stores(self._due, len(self._due))
             return [
                 (runtime, self._open[runtime])
@@ -301,11 +301,11 @@ class OpenStores:
             if is_busy or account.has_changed or runtime.files.sizes is LARGE:
                 urgent[runtime] = None
             else:
-                self._lightly_used.setdefault(runtime, self._resizes)
+                self._lightly_used.setdefault(runtime, self._resize_count)
         urgent.update(dict.fromkeys(islice(self._lightly_used, LIGHT_CHECKS_MAX)))
         for runtime in urgent:
-            postponed_at = self._lightly_used.pop(runtime, self._resizes)
-            self._open[runtime].intervals += self._resizes - postponed_at
+            postponed_at = self._lightly_used.pop(runtime, self._resize_count)
+            self._open[runtime].intervals += self._resize_count - postponed_at
         return urgent
 
     def _choose_large(self, accounts: list[tuple[StoreRuntime, _Account]]) -> set[StoreRuntime]:
@@ -319,8 +319,8 @@ class OpenStores:
         }
         large: set[StoreRuntime] = set()
         for runtime in sorted(scores, key=scores.__getitem__, reverse=True)[:large_max]:
-            if (needed := max(runtime.files.memory, LARGE_BYTES)) <= memory:
-                memory -= needed
+            if (needed_bytes := max(runtime.files.memory, LARGE_BYTES)) <= memory:
+                memory -= needed_bytes
                 large.add(runtime)
             else:
                 self._crowded_until = time.monotonic() + CROWDED_S
@@ -339,14 +339,14 @@ class OpenStores:
                 # Recompute the totals, because a signal may have interrupted an update.
                 self.budget.used = Usage(*map(sum, zip(*usages, strict=True)))
         while closed := self._close_idle_batch(now):
-            self._freed += closed
+            self._closed_count += closed
         with self._mutex:
             unmeasured = _pop_stores(self._unmeasured, len(self._unmeasured))
         for runtime in unmeasured:
             self._measure(runtime)
         self.trim()
-        if self._freed > LARGE_MAX:
-            self._freed = 0
+        if self._closed_count > LARGE_MAX:
+            self._closed_count = 0
             return_free_memory()
 
     def _close_idle_batch(self, now: float) -> int:
@@ -369,8 +369,8 @@ class OpenStores:
     def expire(self) -> None:
         """Apply max_age to the stores open since the last run. Idempotent across processes."""
         with self._mutex:
-            closed = self._closed.difference(self._open)
-            self._closed.clear()
+            closed = self._recently_closed.difference(self._open)
+            self._recently_closed.clear()
             expiring = [runtime for runtime in self._open if runtime.expiry.may_expire]
         for runtime in [*expiring, *closed]:
             try:

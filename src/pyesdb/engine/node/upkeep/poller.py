@@ -40,7 +40,7 @@ class StorePoller:
 
     def __init__(self, *, needed: bool, visit: Visit = nullcontext) -> None:
         self._visit = visit
-        self._needed = needed
+        self._is_needed = needed
         self._watched: set[StoreRuntime] = set()
         self._added: set[StoreRuntime] = set()
         """The stores that the next poll adds to the detector."""
@@ -50,7 +50,7 @@ class StorePoller:
         self._polled_at = self._polled_all_at = self._swept_at = -math.inf
         self._mutex = new_lock()
         self._changed = threading.Condition(self._mutex)
-        self._stopped = False
+        self._is_stopped = False
         self._running = False
         self._thread: threading.Thread | None = None
         """The thread that was started last; `_running` is True while a thread runs."""
@@ -60,10 +60,10 @@ class StorePoller:
 
         Raises Unavailable if no thread can be started, because then the call would never be woken.
         """
-        if not self._needed or (self._running and runtime in self._watched):
+        if not self._is_needed or (self._running and runtime in self._watched):
             return
         with self._mutex:
-            if self._stopped:
+            if self._is_stopped:
                 return
             self._watched.add(runtime)
             self._added.add(runtime)
@@ -106,7 +106,7 @@ class StorePoller:
 
     def query(self, runtime: StoreRuntime) -> None:
         """Query a store's position, which wakes its waiting calls. A closed store stays closed."""
-        if self._stopped or runtime.end_error is not None:
+        if self._is_stopped or runtime.end_error is not None:
             return
         try:
             with self._visit(runtime.store_id):
@@ -131,7 +131,7 @@ class StorePoller:
 
     def _run(self) -> None:
         with self._mutex:  # several threads may have been started: the first one polls
-            if self._running or self._stopped:
+            if self._running or self._is_stopped:
                 return
             self._running = True
             self._added |= self._watched  # an earlier thread may have closed the detector
@@ -146,11 +146,11 @@ class StorePoller:
     def _poll_and_wait(self) -> bool:
         wait_s = self.poll(time.monotonic())
         with self._mutex:
-            if not self._stopped and not self._added:
+            if not self._is_stopped and not self._added:
                 self._changed.wait(max(0.0, wait_s))
             # Keep running after the main thread ends, when starting a new thread may fail.
             is_needed = self._watched or not threading.main_thread().is_alive()
-            keeps_running = bool(is_needed) and not self._stopped
+            keeps_running = bool(is_needed) and not self._is_stopped
             if not keeps_running:
                 self._detector.close()
             self._running = keeps_running
@@ -159,7 +159,7 @@ class StorePoller:
     def stop(self) -> None:
         """End the thread; a poll in progress has five seconds to finish."""
         with self._mutex:
-            self._stopped = True
+            self._is_stopped = True
             self._changed.notify()
             thread = self._thread
         if thread is None or thread is threading.current_thread() or sys.is_finalizing():
