@@ -305,7 +305,7 @@ def test_a_mistyped_bucket_is_not_taken_for_a_directory(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     uses: list[Callable[[], object]] = [
-        lambda: load({"backup_to": path}, {}).process("backup_to"),
+        lambda: load({"backup_to": path}, {}).get("backup_to"),
         lambda: operations.back_up(site.db, path, stores=[]),
     ]
     for use in uses:

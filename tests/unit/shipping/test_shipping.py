@@ -196,7 +196,7 @@ def test_by_default_a_round_begins_every_ten_seconds(site: Site) -> None:
     wake = site.shipper._wake
     with patch.object(wake, "wait", wraps=wake.wait) as wait, site.shipper.running():
         until(lambda: wait.called)
-    assert load(None, {}).process("backup_round") == 10
+    assert load(None, {}).get("backup_round") == 10
     assert wait.call_args_list[0].args[0] < 10  # the round's own duration is subtracted
 
 
