@@ -11,8 +11,6 @@ import json
 import tarfile
 from contextlib import closing
 from datetime import UTC, datetime
-from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Any
 
 import pyesdb
@@ -37,6 +35,7 @@ def describe(db: pyesdb.Database, store_id: str) -> Any:
         if isinstance(stream, list):
             stream[-1] = [event[0] for event in stream[-1]]
     content["consumers"], content["extensions"] = look.consumers(store), look.extensions(store)
+    content["recoveries"] = look.recoveries(store)
     content["config"] = config.description, config.max_events
     return json.loads(json.dumps(content))
 
@@ -62,6 +61,7 @@ def _write_history(site: Site) -> dict[str, Any]:
             states.setdefault(store_id, {})[site.clock.now.isoformat()] = describe(db, store_id)
         site.clock.move(seconds=10)
 
+    make.restore_from_source(db)
     db.save_template("small", max_events=999)
     make.add_tokens(db)
     rich = db.create_store(
@@ -85,7 +85,13 @@ def _write_history(site: Site) -> dict[str, Any]:
     _revise(db, rich)
     record("rich")
     make.revise(db.store("revised"))
-    record("revised")
+    record("revised", "restored")
+    make.add_recovered_store(db)
+    record("recovered")
+    record("recovered")  # an idle round, which the next pack reports
+    for stream in "deleted", "truncated":
+        db.store("recovered").recover_stream(stream)
+    record("recovered")
     times = {"now": site.clock.now.isoformat(), "gap": gap.isoformat()}
     return {**times, "states": states, "tokens": look.tokens(db)}
 
@@ -96,8 +102,8 @@ def main() -> None:
         raise SystemExit(f"{archive.name} exists. A released fixture is never written again.")
     set_source(clock := Clock(datetime(2026, 1, 1, tzinfo=UTC)))
     actor._process_identity = lambda pid: {"user": "golden"}  # type: ignore[assignment]
-    with TemporaryDirectory() as folder, closing(Site(Path(folder), clock, config=CONFIG)) as site:
-        expected = Path(folder, "expected.json")
+    with make.working_folder(), closing(Site(make.WORK, clock, config=CONFIG)) as site:
+        expected = make.WORK / "expected.json"
         expected.write_text(json.dumps(_write_history(site), indent=1))
         with tarfile.open(archive, "w:xz") as tar:
             for path in site.bucket, expected:

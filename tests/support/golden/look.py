@@ -6,14 +6,22 @@ from pathlib import Path
 from typing import Any
 from uuid import UUID
 
+from msgspec import to_builtins
+from msgspec.structs import replace
+
 import pyesdb
 from pyesdb import StreamState, operations, select
+from pyesdb.embedded.database import node_of
+from pyesdb.engine.node.backups.events import read_state
 from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.model import commands as c
+from pyesdb.model.subscriptions import GENERATION
 from pyesdb.model.versions import ANY
 
 HERE = Path(__file__).parent
 STREAMS = ("order-1", "order-2", "order-3", "gone", "never-again", "log", "$events", "never")
+FEED = (900).to_bytes(16)
+"""The consumer that holds events of the subscription `fed`."""
 
 
 def event(found: pyesdb.RecordedEvent) -> list[Any]:
@@ -95,6 +103,31 @@ def extensions(store: pyesdb.Store) -> dict[str, Any]:
     }
 
 
+def recoveries(store: pyesdb.Store) -> dict[str, Any]:
+    """What format 5 has added to a store."""
+    names = [name for name in ("undone", "deleted", "truncated") if _has_info(store, name)]
+    return {
+        "streams": {n: [store.stream_info(n).revision, *info(store.stream_info(n))] for n in names},
+        "subscriptions": [
+            [i.name, [sorted(clause.types or ()) for clause in i.select.clauses], i.in_flight]
+            for i in store.subscriptions()
+        ],
+    }
+
+
+def backups(db: pyesdb.Database) -> dict[str, Any]:
+    """What format 5 has added to the catalog. The public surface shows it only in messages."""
+    state = read_state(node_of(db))
+    return {
+        "window": to_builtins(state.window),
+        "lineage": to_builtins(state.lineage),
+        "unfinished": state.restore is not None,
+        "formers": to_builtins(list(state.formers.values()), order="deterministic"),
+        "sources": state.sources,
+        "expiries": state.expiries,
+    }
+
+
 def _has_info(store: pyesdb.Store, name: str) -> bool:
     try:
         store.stream_info(name)
@@ -120,6 +153,8 @@ def look(base: Path) -> dict[str, Any]:
             "content": {name: one(db.store(name)) for name in stores},
             "consumers": {name: consumers(db.store(name)) for name in stores},
             "extensions": {name: extensions(db.store(name)) for name in stores},
+            "recoveries": {name: recoveries(db.store(name)) for name in stores},
+            "backups": backups(db),
             "tokens": tokens(db),
             "incarnations": {name: i.incarnation for name, i in db.list_stores().items()},
             "config": [config.description, list(config.tags), config.max_append_events,
@@ -136,7 +171,8 @@ def continued(base: Path) -> dict[str, Any]:
         seq, clock = applier.begin()
         assert applier.known.tx is not None
         before = applier.known.tx.state.chain.hex()
-        outcomes = applier.apply(entry(seq, clock))
+        build = entry_of_version_5 if path.parent.name == "recovered" else entry
+        outcomes = applier.apply(build(seq, clock))
         after = applier.known.tx.state.chain.hex()
         applier.close()
         found[path.parent.name] = [seq, before, after, [repr(outcome) for outcome in outcomes]]
@@ -164,3 +200,22 @@ def entry(seq: int, clock: int) -> c.Entry:
         fields = {name: getattr(command, name) for name in command.__struct_fields__}
         commands.append(type(command)(**{**fields, "expires": expires}))
     return c.Entry(seq + 1, clock + 1, commands)
+
+
+def entry_of_version_5(seq: int, clock: int) -> c.Entry:
+    """The commands that version 5 has added. The claim precedes the append that it claims."""
+    ids = ((6000 + index).to_bytes(16) for index in range(7))
+    record = ("Newer", (778).to_bytes(16), None, None, b"{}", b'{"own":1}', ())
+    append = c.append_events(next(ids), [c.stream_append("mail", 3, [record])])
+    trace = f"00-{0xAB:032x}-{0xCD:016x}-01 user=eve"
+    wider = select.event_type("Old", "New", "Newer")
+    commands: list[c.Command] = [
+        c.with_digest(c.WidenSubscription, next(ids), "fed", wider.clauses),
+        c.with_digest(c.ClaimNew, next(ids), 1 + 2 * GENERATION, 0, FEED, 10, True, (23,)),
+        replace(append, trace=trace, context=[b'{"user":"eve"}']),
+        *(
+            c.with_digest(c.RecoverStream, next(ids), name, clock)
+            for name in ("deleted", "truncated", "undone", "gone")
+        ),
+    ]
+    return c.Entry(seq + 1, clock + 1, [replace(each, expires=clock + 1) for each in commands])

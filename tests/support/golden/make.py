@@ -2,7 +2,8 @@
 
     python -m tests.support.golden.make
 
-Refuses to replace what is there: files written by a landed version stay as they are.
+Refuses to replace what is there: files written by a landed version stay as they are. It needs
+Linux.
 """
 
 from __future__ import annotations
@@ -11,6 +12,8 @@ import json
 import shutil
 import tarfile
 import tempfile
+from collections.abc import Generator
+from contextlib import chdir, contextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from uuid import UUID
@@ -19,17 +22,30 @@ from opentelemetry import trace
 
 import pyesdb
 from pyesdb import Append, NewEvent, operations, select
-from pyesdb.api import appending
+from pyesdb.api import appending, requests
+from pyesdb.embedded.database import node_of
 from pyesdb.engine.machine import transaction
 from pyesdb.engine.node import directory
 from pyesdb.engine.node.catalog import actor
+from pyesdb.engine.shipping import lineage
 from pyesdb.engine.sqlite import files
-from pyesdb.model.commands import EventKeys, event_key, with_keys
+from pyesdb.model.commands import ClaimNew, EventKeys, event_key, with_digest, with_keys
+from pyesdb.model.ids import uuid7_bytes
+from pyesdb.model.subscriptions import GENERATION
 from pyesdb.runtime.telemetry.clock import set_source
-from tests.support.golden.look import HERE, continued, look
+from tests.support.golden.look import FEED, HERE, continued, look
 
 SECOND = 1_000_000_000
 START = int(datetime(2026, 1, 1, tzinfo=UTC).timestamp()) * SECOND
+WORK = Path("/proc/self/cwd")
+"""The temporary folder. Fixtures contain URLs of buckets, which must not name a real folder."""
+SOURCE_URL = (WORK / "source-bucket").as_uri()
+
+
+@contextmanager
+def working_folder() -> Generator[None]:
+    with tempfile.TemporaryDirectory() as folder, chdir(folder):
+        yield
 
 
 class Clock:
@@ -152,6 +168,93 @@ def revise(store: pyesdb.Store) -> None:
     store.redact(select.stream("traced"), data={"text": None}, reason="golden")
 
 
+def append_with_context(db: pyesdb.Database, store_id: str, user: str) -> pyesdb.AppendResult:
+    """Append with the metadata of a handle and a tracestate, which both name the user."""
+    state = trace.TraceState([("user", user)])
+    context = trace.SpanContext(0xAB, 0xCD, is_remote=True, trace_state=state)
+    with trace.use_span(trace.NonRecordingSpan(context)):
+        return db.store(store_id, metadata={"user": user}).append(
+            "signed", numbered(140, "A", metadata={"own": 1}), expected=pyesdb.StreamState.NO_STREAM
+        )
+
+
+def hide(store: pyesdb.Store) -> None:
+    """Leave a recovered stream, and a deletion and a truncation that can still be undone."""
+    store.append("undone", numbered(150, "A", "B"))
+    store.delete_stream("undone")
+    store.recover_stream("undone")
+    store.append("deleted", numbered(160, "A", "B"))
+    store.record_snapshot("early", "deleted", 1, {})
+    store.save_subscription("deadline", select.stream("deleted"))
+    with store.consume("deadline") as consumer:
+        consumer.defer(consumer.get(30), until=timedelta(days=2))
+    store.delete_stream("deleted")
+    store.remove_subscription("deadline")
+    store.append("truncated", numbered(170, "A", "B", "C"))
+    store.record_snapshot("early", "truncated", 2, {})
+    store.truncate_stream("truncated", before_version=2)
+    store.record_snapshot("late", "truncated", 2, {})
+
+
+def feed(db: pyesdb.Database, store: pyesdb.Store) -> None:
+    """Claim as a worker's feed does, before and after its subscription gains an event type."""
+
+    def claim(generation: int, *acks: int) -> None:
+        number = 1 + generation * GENERATION
+        command = with_digest(ClaimNew, uuid7_bytes(), number, 0, FEED, 10, True, acks)
+        node_of(db).runtime(store.id).submit(command, 60)
+
+    head = store.stats().position
+    store.save_subscription("fed", select.event_type("Old"), after=head, ack_timeout=3600)
+    store.append("mail", numbered(180, "Old", "New", "Old"))
+    claim(0)
+    store._submit(requests.widen_subscription("fed", select.event_type("Old", "New")))
+    store.append("mail", numbered(190, "New"))
+    claim(1, head + 1)
+    info = store.subscription_info("fed")
+    assert (info.position, info.in_flight) == (head + 4, 2), info
+
+
+def add_recovered_store(db: pyesdb.Database) -> None:
+    """What format 5 has added to a store."""
+    store = db.create_store("recovered", record_traceparent=True)
+    fill(store)
+    feed(db, store)
+    append_with_context(db, store.id, "ada")
+    hide(store)
+
+
+def restore_from_source(db: pyesdb.Database) -> None:
+    """Restore another database in two attempts, which gives `db` a lineage and a window."""
+
+    def interrupt(_: object) -> None:
+        raise KeyboardInterrupt
+
+    with pyesdb.open(WORK / "source") as source:
+        for store_id in "restored", "left":
+            source.create_store(store_id).append("inherited", numbered(300, "A"))
+        operations.ship(source, SOURCE_URL, window=timedelta(days=30))
+    with suppress(KeyboardInterrupt):
+        operations.restore_database(db, SOURCE_URL, on_store=interrupt)
+    lineage.abandon_restore(node_of(db))
+    operations.restore_database(db, SOURCE_URL)
+    operations.restore_store(db, "left", as_="copy", url=SOURCE_URL)
+    db.remove_store("copy")
+    db.remove_store("left")
+    assert operations.erase_earlier_backup(db, "left", SOURCE_URL)
+
+
+def replace_from_own_bucket(db: pyesdb.Database) -> None:
+    """Shorten the window, and make the backup of a replaced store expire."""
+    url = (WORK / "bucket").as_uri()
+    operations.ship(db, url, window=timedelta(days=14))
+    db.remove_store("restored")
+    operations.ship(db, url)
+    operations.restore_store(db, "restored")
+    fill(db.store("restored"))
+    operations.stop_shipping(db)
+
+
 def add_tokens(db: pyesdb.Database) -> None:
     operations.add_token(db, "reader", stores=["rich"], may=["read"])
     operations.add_token(db, "visitor", stores=["r*"], may=["write"], expires=timedelta(days=90))
@@ -166,9 +269,11 @@ def main() -> None:
     actor._process_identity.cache_clear()
     identity = {"user": "golden", "host": "example", "pid": 1, "program": "make"}
     actor._process_identity = lambda pid: dict(identity)  # type: ignore[assignment]
-    with tempfile.TemporaryDirectory() as folder:
-        base = Path(folder, "data")
+    with working_folder():
+        base = WORK / "data"
         with pyesdb.open(base, timeout=30) as db:
+            restore_from_source(db)
+            replace_from_own_bucket(db)
             fill(db.store())
             created = db.create_store(
                 "created", description="made at run time", tags=["a", "b"], max_append_events=100
@@ -179,6 +284,7 @@ def main() -> None:
             extend(rich)
             consume(db, rich)
             revise(db.create_store("revised", allow_redaction=True, record_traceparent=True))
+            add_recovered_store(db)
             add_tokens(db)
             db.create_store("removed").append("s", numbered(1, "A"))
             db.remove_store("removed")
@@ -193,8 +299,8 @@ def main() -> None:
         with tarfile.open(archive, "w:xz") as tar:
             tar.add(base, "data", filter=_anonymous)
         found = look(base)
-        shutil.copytree(base, Path(folder, "copy"))
-        found["continued"] = continued(Path(folder, "copy"))
+        shutil.copytree(base, WORK / "copy")
+        found["continued"] = continued(WORK / "copy")
     text = json.dumps(found, indent=1, ensure_ascii=False)
     archive.with_name(f"format-{directory.FORMAT}.json").write_text(text + "\n", "utf-8")
 

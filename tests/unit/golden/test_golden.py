@@ -20,14 +20,14 @@ from pyesdb.engine.sqlite import files, formats
 from pyesdb.engine.store.checking.verify import verify_file
 from pyesdb.runtime.telemetry.clock import set_source
 from tests.support.golden.look import HERE, continued, look
-from tests.support.golden.make import append_keyed, numbered
+from tests.support.golden.make import append_keyed, append_with_context, numbered
 from tests.support.unpacking import unpack
 from tests.support.verify.tools import told
 
 FORMATS = [int(path.stem.removeprefix("format-")) for path in sorted(HERE.glob("format-*.json"))]
 
 
-UNRELEASED: list[int] = [5]
+UNRELEASED: list[int] = []
 """A format that may still change. Its last change writes its fixture, and empties this list."""
 
 
@@ -149,6 +149,46 @@ def test_event_keys_redactions_and_replaced_subscriptions_of_a_fixture_still_app
         store.remove_subscription("second")
         assert store.scavenge().erased
         assert store.verify().ok
+
+
+@pytest.mark.parametrize("golden", [number for number in FORMATS if number >= 5], indirect=True)
+def test_the_deletion_and_the_truncation_of_a_fixture_can_be_undone(
+    golden: tuple[Path, dict[str, Any]],
+) -> None:
+    with pyesdb.open(golden[0]) as db:
+        store = db.store("recovered")
+        for stream, count, had_deadline in ("deleted", 2, True), ("truncated", 3, False):
+            result = store.recover_stream(stream)
+            assert (result.events, result.snapshots_dropped) == (2, 1)
+            assert result.deadlines_cancelled == had_deadline
+            assert [event.version for event in store.read(stream)] == list(range(count))
+        assert [s.source for s in store.list_snapshots() if s.stream == "truncated"] == ["early"]
+        with pytest.raises(pyesdb.StreamNotRecoverable):
+            store.recover_stream("undone")
+        assert store.verify().ok
+
+
+@pytest.mark.parametrize("golden", [number for number in FORMATS if number < 5], indirect=True)
+def test_only_a_truncation_from_after_the_upgrade_can_be_undone(
+    golden: tuple[Path, dict[str, Any]],
+) -> None:
+    with pyesdb.open(golden[0]) as db:
+        store = db.store()
+        with pytest.raises(pyesdb.StreamNotRecoverable):
+            store.recover_stream("order-3")
+        store.truncate_stream("order-2", before_version=1)
+        assert store.recover_stream("order-2").events == 1
+        assert store.verify().ok
+
+
+@pytest.mark.parametrize("golden", [number for number in FORMATS if number >= 5], indirect=True)
+def test_a_retry_with_another_context_repeats_the_append_of_a_fixture(
+    golden: tuple[Path, dict[str, Any]],
+) -> None:
+    with pyesdb.open(golden[0]) as db:
+        assert append_with_context(db, "recovered", "bob").duplicate
+        (event,) = db.store("recovered").read("signed")
+        assert (event.metadata["user"], event.metadata["tracestate"]) == ("ada", "user=ada")
 
 
 def test_new_commands_on_a_fixture_give_the_recorded_outcomes_and_hash_chain(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import tarfile
-from datetime import datetime
+from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -12,17 +12,37 @@ import pytest
 
 import pyesdb
 from pyesdb import operations
+from pyesdb.engine.machine.state import MACHINE_VERSION
 from pyesdb.operations import bucket_restore, restore_plan
 from tests.support.cli.fixtures import run_here
 from tests.support.clock import Clock
 from tests.support.golden.bucket import CONFIG, describe
-from tests.support.golden.look import HERE, tokens
+from tests.support.golden.look import HERE, backups, tokens
+from tests.support.golden.make import SOURCE_URL
 from tests.support.unpacking import unpack
 
 Golden = tuple[str, dict[str, Any]]
+VERSIONS = [
+    int(path.name.split(".")[0].removeprefix("bucket-")) for path in sorted(HERE.glob("bucket-*"))
+]
+UNRELEASED: list[int] = []
+"""A machine version that may still change. Its release writes its bucket, and empties this list."""
 
 
-@pytest.fixture(params=[4])
+def test_every_released_machine_version_with_buckets_has_a_fixture() -> None:
+    assert list(range(4, MACHINE_VERSION + 1)) == VERSIONS + UNRELEASED
+
+
+def _since(first: int) -> list[Any]:
+    """The versions from `first` on. `make test` has time only for the oldest bucket."""
+    return [
+        pytest.param(number, marks=[pytest.mark.slow] if number > VERSIONS[0] else [])
+        for number in VERSIONS
+        if number >= first
+    ]
+
+
+@pytest.fixture(params=_since(4))
 def golden(request: pytest.FixtureRequest, tmp_path: Path, clock: Clock) -> Golden:
     with tarfile.open(HERE / f"bucket-{request.param}.tar.xz") as tar:
         unpack(tar, tmp_path)
@@ -42,11 +62,24 @@ def golden(request: pytest.FixtureRequest, tmp_path: Path, clock: Clock) -> Gold
     ],
 )
 def test_each_recorded_time_restores(golden: Golden, store_id: str) -> None:
+    _check_each_time(golden, store_id)
+
+
+@pytest.mark.parametrize("golden", _since(5), indirect=True)
+@pytest.mark.parametrize("store_id", ["recovered", "restored"])
+def test_each_recorded_time_of_the_stores_of_version_5_restores(
+    golden: Golden, store_id: str
+) -> None:
+    _check_each_time(golden, store_id)
+
+
+def _check_each_time(golden: Golden, store_id: str) -> None:
     url, expected = golden
     for time, state in expected["states"][store_id].items():
         with pyesdb.open(":memory:", config=CONFIG if store_id == "encrypted" else None) as db:
             operations.restore_store(db, store_id, at=datetime.fromisoformat(time), url=url)
-            assert describe(db, store_id) == state, time
+            restored = describe(db, store_id)
+            assert {key: restored[key] for key in state} == state, time
 
 
 @pytest.mark.slow
@@ -85,7 +118,7 @@ def test_the_golden_bucket_restores_its_catalog_and_keeps_its_gap_and_its_purge(
     url, expected = golden
     with pyesdb.open(":memory:") as db:
         assert set(operations.restore_database(db, url).errors) == {"encrypted"}
-        assert set(db.list_stores()) == {"default", "revised", "rich"}
+        assert set(db.list_stores()) == expected["states"].keys() - {"encrypted", "removed"}
         assert tokens(db) == expected["tokens"]
         assert db.get_store_config("rich").origins["max_events"] == "template"
         with pytest.raises(pyesdb.StoreNotFound):
@@ -93,3 +126,13 @@ def test_the_golden_bucket_restores_its_catalog_and_keeps_its_gap_and_its_purge(
         gap = datetime.fromisoformat(expected["gap"])
         with pytest.raises(pyesdb.RequestError):
             operations.restore_store(db, "default", at=gap, as_="gap", url=url)
+
+
+@pytest.mark.parametrize("golden", _since(5), indirect=True)
+def test_a_restore_inherits_the_window_and_the_lineage_of_the_golden_bucket(golden: Golden) -> None:
+    with pyesdb.open(":memory:") as db:
+        operations.restore_database(db, golden[0])
+        state = backups(db)
+    assert timedelta(microseconds=state["window"]["length"]) == timedelta(days=30)
+    assert [folder["url"] for folder in state["lineage"]["formers"]] == [SOURCE_URL, golden[0]]
+    assert len(state["lineage"]["ancestors"]) == 2
