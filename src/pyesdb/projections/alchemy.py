@@ -24,7 +24,6 @@ from pyesdb.projections.readmodel import (
     iter_causes,
     pause,
 )
-from pyesdb.projections.replaced_files import FileIdentity
 from pyesdb.projections.store_files import refuse_store_file
 from pyesdb.runtime.concurrency.blocking import resolve
 
@@ -56,7 +55,7 @@ class AlchemyModel(ReadModel):
         """Whether the engine begins SQLite's transactions itself, as SQLAlchemy recommends."""
         self._reader_warning = sqlite.ReaderWarning()
         self._path = ""
-        self._file_identity = FileIdentity()
+        self._file_identity = sqlite.FileIdentity()
         self._interrupted = False
         """Whether a step was interrupted, so that the state of the connection is unknown."""
         name = target.dialect.name
@@ -163,7 +162,7 @@ class AlchemyModel(ReadModel):
 
     def _identify_file(self) -> None:
         """Record which file the connection has opened. An engine's connections outlive a model."""
-        identity = FileIdentity(self._path)
+        identity = sqlite.FileIdentity(self._path)
         if self._connection is not self._target:
             identity = self._sync_connection.info.setdefault("pyesdb_file", identity)
         self._file_identity = identity

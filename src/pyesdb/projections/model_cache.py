@@ -38,9 +38,7 @@ EARLY_PAUSE_S, EARLY_PAUSE_FACTOR = 0.2, 20
 """The minimum pause between two early closes: in seconds, and as a multiple of the last close's
 duration. So a busy worker keeps nearly all files open."""
 FILE_DESCRIPTORS, FILE_BYTES = 4, 384 << 10
-"""The cost of an open SQLite read model. It has a database, a WAL, an index and a lock file.
-
-A busy file gets a fifth descriptor (see `replaced_files`), which fits into the reserve."""
+"""The cost of an open SQLite read model. It has a database, a WAL, an index and a lock file."""
 FILES_MAX = 20_000
 """Each open file maps memory, and Linux allows 65,530 mappings."""
 CONNECTIONS_MAX = 8

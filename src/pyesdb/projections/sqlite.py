@@ -18,9 +18,9 @@ from contextlib import suppress
 from typing import Any
 
 import pyesdb
+from pyesdb.platform.files import remove_file
 from pyesdb.projections import inherited, locks
 from pyesdb.projections.readmodel import IN_USE, SQLITE, ReadModel, Row, pause
-from pyesdb.projections.replaced_files import FileIdentity, WriteAheadLog, remove_stale_index
 from pyesdb.projections.store_files import cache_read_model, refuse_store_file
 
 log = logging.getLogger(__name__)
@@ -73,6 +73,93 @@ class ReaderWarning:
                 "A projection is waiting for a reader of its SQLite read model, which is not in "
                 "WAL mode: run PRAGMA journal_mode = WAL once, or end the reads."
             )
+
+
+class FileIdentity:
+    """Identifies a connection's open file, and detects that its path now names another file.
+
+    If the file was replaced or removed, later writes would go to a file that no reader sees.
+    """
+
+    def __init__(self, file: str = "") -> None:
+        self._file = file
+        self._inode = _inode(file) if file else None
+
+    def is_replaced(self) -> bool:
+        """Whether the file has been replaced or removed."""
+        if not self._file:
+            return False
+        inode = _inode(self._file)
+        if self._inode is None:  # SQLite creates the file at its first write
+            self._inode = inode
+        return inode != self._inode
+
+    def check(self) -> None:
+        """Raise Ended if the file has been replaced or removed."""
+        if self.is_replaced():
+            raise pyesdb.Ended(
+                f"The file of the read model, {self._file!r}, was replaced or removed while a "
+                "projection ran: the committed changes are in the old file. Run the projection "
+                "again to continue from the new file's checkpoint."
+            )
+
+
+class WriteAheadLog:
+    """The `-wal` and `-shm` files of an open connection.
+
+    SQLite does not remove them if the database file was replaced, and the next connection would
+    apply the old file's pages to the new file.
+    """
+
+    def __init__(self, file: str) -> None:
+        self._database = FileIdentity(file)
+        self._files = {name: FileIdentity(name) for name in (f"{file}-shm", f"{file}-wal")}
+
+    def _is_orphaned(self) -> bool:
+        return self._database.is_replaced() and not any(
+            identity.is_replaced() for identity in self._files.values()
+        )
+
+    def remove_if_orphaned(self, connection: sqlite3.Connection) -> None:
+        """Checkpoint the old file, in case it was only renamed, and remove its WAL."""
+        if not self._is_orphaned():
+            return
+        with suppress(sqlite3.Error):
+            connection.execute("PRAGMA wal_checkpoint").fetchall()
+        if self._is_orphaned():  # another process may have begun the new file's log meanwhile
+            for name in self._files:
+                with suppress(OSError):
+                    remove_file(name)
+
+
+def _remove_stale_index(path: str) -> None:
+    """Remove the `-shm` file of a removed database, which another process may still have open.
+
+    SQLite removes only the `-wal` file of an empty database, and would trust the old index.
+    """
+    if not _is_empty(path):
+        return
+    name = f"{os.path.realpath(path)}-shm"
+    index = _inode(name)
+    # checked again, because another process may be creating the database, and then its index
+    if index is not None and _is_empty(path) and _inode(name) == index:
+        with suppress(OSError):
+            remove_file(name)
+
+
+def _is_empty(file: str) -> bool:
+    try:
+        return not os.stat(file).st_size
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)
+
+
+def _inode(file: str) -> tuple[int, int] | None:
+    try:
+        stat = os.stat(file)
+    except OSError:
+        return None
+    return stat.st_dev, stat.st_ino
 
 
 class SqliteModel(ReadModel):
@@ -137,11 +224,9 @@ class SqliteModel(ReadModel):
                     connection.execute(_ROLLBACK)
             elif connection is not None:
                 if self._wal is not None:
-                    self._wal.remove_if_orphaned()
+                    self._wal.remove_if_orphaned(connection)
                 connection.close()
-                is_foreign = self._wal is not None and self._wal.is_overwritten
-                is_foreign = is_foreign or self._file_identity.is_replaced()
-                if self._stays_open and self._path and not is_foreign:
+                if self._stays_open and self._path and not self._file_identity.is_replaced():
                     cache_read_model(str(self._target))
             self._connection = self._wal = None
         finally:
@@ -186,7 +271,7 @@ class SqliteModel(ReadModel):
         """See `ReadModel.begin`. Waits for other users of the file, including rebuilds."""
         if self.tx.in_transaction:
             raise pyesdb.RequestError(IN_USE)
-        self.check_file()
+        self._file_identity.check()
         while True:
             self._has_begun = True
             try:
@@ -222,7 +307,7 @@ class SqliteModel(ReadModel):
                 raise _unusable_error(self._target, error) from error
             self._reader_warning.warn_once()
             raise
-        self._wal = WriteAheadLog(self._path, self.tx)
+        self._wal = WriteAheadLog(self._path)
         self._is_set_up = True
 
     async def commit(self, stopped: Callable[[], bool]) -> bool:
@@ -269,8 +354,6 @@ class SqliteModel(ReadModel):
     def check_file(self) -> None:
         """See `ReadModel.check_file`."""
         self._file_identity.check()
-        if self._wal is not None:
-            self._wal.check_content(self._file_identity.stamp)
 
     def transaction_problem(self) -> str:
         """See `ReadModel.transaction_problem`."""
@@ -311,7 +394,7 @@ def _connect(path: str, *, reading: bool) -> sqlite3.Connection:
     if reading and not os.path.exists(path):
         path = ":memory:"  # nothing was projected yet, and reading must not create a file
     elif not reading:
-        remove_stale_index(path)
+        _remove_stale_index(path)
     try:
         connection = inherited.connect(
             path, timeout=BUSY_S, isolation_level=None, check_same_thread=False
