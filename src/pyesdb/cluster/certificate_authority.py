@@ -25,7 +25,7 @@ Key = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 Certificate = x509.Certificate
 
 LIFETIME = timedelta(days=3650)
-"""How long the authority's own certificate is valid, unless a node's certificate outlasts that."""
+"""The lifetime of the authority's certificate. It is longer if a node's certificate needs that."""
 _CLOCK_SKEW = timedelta(hours=1)
 """A certificate is backdated by this time, because the signing machine's clock may be ahead."""
 _DNS_NAME = re.compile(r"(?=.{1,253}\Z)([a-z0-9_-]{1,63}\.)*(?![0-9]+\Z)[a-z0-9_-]{1,63}\Z")
@@ -44,10 +44,10 @@ class Authority(NamedTuple):
         return cls(key, _sign_authority(key, _build_subject(cluster), key_id, until))
 
     def renew(self, until: datetime) -> "Authority":
-        """Return an authority that passes strict checks until the given time; this one if it does.
+        """Return an authority that passes strict checks until `until`; this one, if it suffices.
 
-        The key, its id and the name stay the same, so each of the two certificates verifies
-        whatever the other has signed. The new one can therefore be distributed in any order.
+        The key, its id and the name stay the same, so the old and the new certificate verify the
+        same signatures. The new one can therefore be distributed in any order.
         """
         certificate = self.certificate
         has_usage = any(each.oid == x509.KeyUsage.oid for each in certificate.extensions)
@@ -189,7 +189,7 @@ def _begin_certificate(
 
 
 def _build_subject(cluster: str, node: str | None = None) -> x509.Name:
-    """Return the subject of a node or of the authority. No node's name has a space."""
+    """Return the subject of a node or of the authority. No node name contains a space."""
     return x509.Name(
         [
             x509.NameAttribute(NameOID.ORGANIZATION_NAME, cluster),

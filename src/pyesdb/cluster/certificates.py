@@ -99,7 +99,7 @@ class CertificateCopy:
             remove_file(file, missing_ok=True)
 
     def _read(self) -> dict[Path, str]:
-        """Read the operator's files, and return the text for each file of the copy."""
+        """Read the operator's files, and return their texts by destination path."""
         cert, key, ca = self._source
         texts = {self.tls.cert: "\n".join([_read_pem(file) for file in dict.fromkeys((cert, key))])}
         if ca is not None and self.tls.ca is not None:

@@ -37,7 +37,7 @@ class Plan(msgspec.Struct):
     """The content of cluster.json."""
 
     ports: dict[str, tuple[int, int]]
-    """The two ports of each node: the client port and the log server's port."""
+    """The ports of each node: the client port and the log server's port."""
 
 
 class _Error(msgspec.Struct):
@@ -156,7 +156,6 @@ class LocalCluster:
         self._reap(node)
 
     def _reap(self, node: LocalNode) -> None:
-        """Wait until a node has exited, and stop watching it."""
         assert node.process.stdout is not None
         self._events.unregister(node.process.stdout)
         node.process.wait()

@@ -5,8 +5,8 @@
     log/           the nats-server of the node
     pyesdb.json, stores/, ...   its replicas of the stores
 
-A new node reads the database identity from the catalog's log (`catalog_log`). The node that creates
-that log chooses the identity, so the nodes of a new cluster may start in any order.
+A new node reads the database id from the catalog's log (`catalog_log`). The node that creates
+that log chooses the id, so the nodes of a new cluster may start in any order.
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ class JoinedNode(NamedTuple):
     placement: Placement
 
     def is_first_host(self, incarnation: int) -> bool:
-        """Whether this node comes first among the reachable nodes that host a store.
+        """Return True if this node comes first among the reachable nodes that host a store.
 
         Connected nodes agree on the first host, so it can run work that only one node should do.
         """
@@ -263,7 +263,7 @@ def _warn_of_size(cluster: Cluster) -> None:
 
 
 def _check_settings(config: Config | None) -> None:
-    """Refuse what a cluster does not support: any durability except fsync."""
+    """Refuse any durability except "fsync", because a cluster supports no other."""
     durability = load(config, os.environ).get_effective("durability")
     if durability.value != "fsync":
         raise InvalidConfig(
@@ -298,7 +298,6 @@ def _start_log_server(server: LogServer, peers: Peers, base: Path, stack: ExitSt
 
 
 def _connect(server: LogServer, stack: ExitStack) -> NatsConnection:
-    """Connect to the log server, and check that it syncs each entry."""
     connection = NatsConnection(server.url, server.user, server.password)
     connection.open(_CONNECT_S)
     stack.callback(connection.close)
@@ -314,7 +313,6 @@ def _start_replication(
     health: HealthWatch,
     stack: ExitStack,
 ) -> Replication:
-    """Start receiving log entries."""
     replication = Replication(connection, placement, peers)
     replication.wait_for_nodes(health.heartbeats.is_reachable)
     replication.start()

@@ -56,7 +56,7 @@ class Cluster:
     node: str
     """The name of this node."""
     members: tuple[Member, ...]
-    """The list in effect, sorted by name. It begins as `--nodes`, and `membership` replaces it."""
+    """The current members, sorted by name. `membership` replaces the initial `--nodes`."""
     secret: Secret
     tls: Tls | None = None
     """None means that traffic between nodes is not encrypted."""
@@ -151,7 +151,7 @@ def parse_members(text: str) -> tuple[Member, ...]:
 
 
 def parse_nodes(text: str) -> tuple[Member, ...]:
-    """Like `parse_members`, for some nodes of a cluster."""
+    """Like `parse_members`, but the nodes need not form a whole cluster."""
     return _check_nodes([_parse_member(part.strip()) for part in text.split(",")])
 
 
@@ -195,9 +195,9 @@ def url_host(host: str) -> str:
 def pick_listen_host(host: str) -> str:
     """Return the address to listen on: `host` itself, if it is an address of this machine.
 
-    Otherwise the node listens on all addresses. That is the case behind NAT. It is also the case
-    for a host name, which may resolve to loopback here but to a network address elsewhere. IPv6 is
-    included if the other nodes need it.
+    Otherwise the node listens on all addresses. This applies behind NAT, and to a host name, which
+    may resolve to loopback here but to a network address elsewhere. IPv6 is included if the other
+    nodes need it.
     """
     if host == "localhost":
         return host

@@ -4,7 +4,7 @@
     FOLDER/NODE/pyesdb.toml, cluster.secret, ca.pem, node.key, node.pem
 
 A node's name has no dot, so its folder cannot collide with a file. `cluster add` and `cluster
-remove` keep the folder in step with the running cluster (`plan_members`).
+remove` keep the folder consistent with the running cluster (`plan_members`).
 
 Invariants:
 - A run compares the folder with what it should contain, and writes only the difference. So the
@@ -82,7 +82,7 @@ class NodeFolder(NamedTuple):
     written: list[str]
     """The names of the files that this run wrote."""
     is_new: bool
-    """Whether the node could not have started from this folder before."""
+    """True if the folder had no settings file before this run."""
 
 
 class ClusterFolder(NamedTuple):
@@ -96,7 +96,7 @@ class ClusterFolder(NamedTuple):
 
 
 class PlannedChange(NamedTuple):
-    """What `plan_members` would do. Nothing is written before `write` is called."""
+    """The result of `plan_members`. Nothing is written before `write` is called."""
 
     new: list[NodeFolder]
     updated: list[str]
@@ -116,7 +116,7 @@ def write_folders(
 ) -> ClusterFolder:
     """Create or update the folder of a cluster. Raises RequestError, OSError.
 
-    `cluster`, `members` and `names` default to the values of the last run. `names` are further
+    `cluster`, `members` and `names` default to the values of the last run. `names` lists additional
     hosts for every certificate. `renew` also replaces certificates that are still correct.
     """
     previous = _read_record(folder)
@@ -142,9 +142,10 @@ def plan_members(
     new: Collection[str] = (),
     valid_for: timedelta = timedelta(),
 ) -> PlannedChange:
-    """Plan to give a cluster's folder this list of members. Raises RequestError, OSError.
+    """Plan the update of a cluster's folder to this member list. Raises RequestError, OSError.
 
-    The nodes in `new` get complete folders. Of the other nodes, only existing settings change.
+    The nodes in `new` get complete folders. For the other nodes, only existing settings files
+    change.
     """
     previous = _read_record(folder) if (folder / RECORD).exists() else None
     if previous is None:
@@ -174,7 +175,6 @@ def _merge_record(
     members: Sequence[Member] | None,
     names: Sequence[str],
 ) -> _Record:
-    """Combine the arguments with the record of the last run."""
     if previous is None:
         if members is None:
             raise RequestError(
@@ -310,7 +310,7 @@ class _Run:
         return secret
 
     def _plan_authority(self) -> ca.Certificate:
-        """Return the authority's certificate. An existing one does not need its key here."""
+        """Return the authority's certificate. If it exists, its key is not needed."""
         path, key_path = self._folder / AUTHORITY, self._folder / AUTHORITY_KEY
         if path.exists():
             root = ca.read_certificate(path)

@@ -57,7 +57,7 @@ class Peers:
         self._closed = False
 
     def others(self) -> tuple[Member, ...]:
-        """Return the other nodes of the list in effect."""
+        """Return the other members of the cluster."""
         return self._cluster.others
 
     def ask(self, member: Member, request: Request[T], timeout_s: float = _TIMEOUT_S) -> T:
@@ -203,7 +203,6 @@ class Peers:
             connecting.release()
 
     def _to_address(self, member: Member) -> Address:
-        """Return another node's address, including the access token of the nodes."""
         tls = self._cluster.tls
         return Address(
             ((member.host, member.port),),
@@ -231,7 +230,7 @@ class Peers:
         """Return the client addresses of a store's nodes, in the same order on every node."""
         members = {member.name: member for member in self._cluster.members}
         hosts = self._placement.hosts(incarnation) if incarnation else ()
-        listed = [members[name] for name in hosts if name in members]  # the list may just change
+        listed = [members[name] for name in hosts if name in members]  # the list may be changing
         return [(member.host.lower(), member.port) for member in listed]
 
     def close_unlisted(self) -> None:

@@ -30,7 +30,7 @@ class Placement:
         self.replicas: int = replicas
         """The number of replicas for stores that do not set `replicas`."""
         self.rules = PlacementRules()
-        """The catalog's rules, in which guests count as drained."""
+        """The catalog's rules, with the guests added to the drained nodes."""
         self.on_members: Callable[[MemberList | None], None] = lambda _: None
         """Receives the catalog's list of members before the other rules take effect."""
         self._recorded = self.rules
@@ -96,7 +96,7 @@ class Placement:
         return [node for node in self.nodes if node not in drained] or self.nodes
 
     def keeps(self, incarnation: int) -> bool:
-        """Whether this node hosts a store."""
+        """Return True if this node hosts a store."""
         return self.own in self.hosts(incarnation)
 
     def _rank_nodes(self, incarnation: int) -> tuple[str, ...]:
@@ -167,12 +167,12 @@ class Placement:
         return ranked[:count]
 
     def is_crowded(self, nodes: Collection[str], count: int) -> bool:
-        """Whether `nodes` are more concentrated in one zone than `count` replicas need to be."""
+        """True if one zone has more of `nodes` than a placement of `count` replicas requires."""
         best = self.pick_log_hosts(0, count)
         return self._find_top_zone(nodes)[1] > self._find_top_zone(best)[1]
 
     def _find_top_zone(self, nodes: Iterable[str]) -> tuple[str, int]:
-        """Return the zone that contains the most of these nodes, and their number in that zone."""
+        """Return the zone with the most of these nodes, and how many it has."""
         counts = Counter(sorted(map(self._format_zone, nodes)))
         return counts.most_common(1)[0] if counts else ("", 0)
 

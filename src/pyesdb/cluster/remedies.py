@@ -1,4 +1,4 @@
-"""All advice that `pyesdb cluster status` prints for an operator.
+"""The advice that `pyesdb cluster status` prints for an operator.
 
 Invariant: no remedy loses an event that exists on any node, or replaces the history that most
 replicas have. A test carries out each remedy. The advice to renew a certificate is in
@@ -108,14 +108,14 @@ class Remedy(StrEnum):
 
 
 def advise_replacement(store_id: str, node: str) -> str:
-    """Return the advice for replacing a node's replica of a store after saving that replica."""
+    """Return the advice to back up a node's replica of a store, and then replace it."""
     remedy = Remedy.SAVE_AND_REPLACE_ALL if store_id == SYSTEM else Remedy.SAVE_AND_REPLACE_COPY
     return remedy.format(node=node, store=store_id)
 
 
 def strip_advice(error: str) -> str:
-    """Remove the advice that nodes of earlier releases send with the problem of a replica.
+    """Remove the advice that nodes of earlier releases append to a replica's problem.
 
-    They advise a restore, which would discard the newer events on all nodes.
+    Those nodes advise a restore, which would discard the newer events on all nodes.
     """
     return re.sub(r": (restore|put its own file back|upgrade pyesdb)\b.*", "", error)

@@ -1,7 +1,7 @@
 """Sources of keys for encrypted stores: a file, a variable or a function per store.
 
-A source may return several keys for one store, the current one first. So a store can get a new key
-while the old key still works. Invariants: no key is stored, printed or put into an error. A
+A source may return several keys for one store, the current one first. A store can therefore get a
+new key while the old key still works. Invariants: no key is stored, printed or put into an error. A
 store is never left unencrypted because its key could not be read.
 """
 
@@ -41,7 +41,7 @@ class KeySource:
         self._required = required
         self._setting = lookup if configured is None else configured
         self.find_fault = fault
-        """Returns why the source is misconfigured (a typo, a missing directory), or ""."""
+        """Returns the configuration error, such as a typo or a missing directory, or ""."""
 
     def __eq__(self, other: object) -> bool:
         """Compare by configuration. An application may open a database once per request."""
@@ -59,8 +59,9 @@ class KeySource:
     def from_config(cls, mapping: Mapping[str, Any]) -> Self:
         """Create the source from the table [encryption]. Raises InvalidConfig.
 
-        One of `key_file` (a path), `key_env` (a variable), `key` (a function of the store id).
-        `required` true: no store is created without a key; false: such a store causes no warning.
+        The table needs one of `key_file` (a path), `key_env` (a variable) and `key` (a function of
+        the store id). If `required` is true, no store is created without a key. If it is false,
+        creating such a store causes no warning.
         """
         for name in mapping:
             if name not in (*_SOURCES, "required"):
@@ -99,7 +100,7 @@ class KeySource:
         return _parse_keys(value, f"The value from {self._location} for store {store_id!r}")
 
     def list_private_paths(self) -> tuple[str, ...]:
-        """Return every spelling of the key files' location that may appear in a message."""
+        """Return each form in which the path of the key files may appear in a message."""
         location = self._location.removeprefix(_FILE)
         if location == self._location:
             return ()
@@ -107,7 +108,7 @@ class KeySource:
         return str(self._setting), location, folder, self._location, _FILE + folder
 
     def may_be_plain_by_mistake(self, store_id: str) -> bool:
-        """Whether a store may be unencrypted by mistake.
+        """Return True if a store may be unencrypted by mistake.
 
         True if the store has a key now. Also True if a file or variable has no key for the store,
         unless `required = false` marks that as intended.
@@ -116,7 +117,7 @@ class KeySource:
         return expects_key or bool(self.keys(store_id))
 
     def for_new(self, store_id: str) -> Key | None:
-        """The key for a new store, or None if the store is to be unencrypted.
+        """Return the key for a new store, or None if the store must not be encrypted.
 
         Raises InvalidConfig for a misconfigured source, AccessDenied for an unavailable key.
         """
@@ -160,7 +161,7 @@ def _split_keys(value: str | bytes | bytearray) -> Iterable[object]:
     raw = bytes(value)
     if len(raw) == KEY_BYTES:
         return [raw]
-    if (text := decode_file(raw, "replace")).isascii():  # else it has raw keys
+    if (text := decode_file(raw, "replace")).isascii():  # otherwise the keys are binary
         raw = text.encode()
     return raw.split() or [b""]
 

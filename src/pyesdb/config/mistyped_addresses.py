@@ -22,7 +22,7 @@ _SLASHES = r"(?:pyesdb;?/+|:?//)?"
 """Matches the remains of a mistyped scheme."""
 
 _CERTAIN = r"(?i)\A[a-z][\w+.:-]*://|(?<![\w.-])pyesdb:[/\\]|pyesdb_[\w-]{43}@"
-"""Matches a leading scheme, or `pyesdb:/` or a token anywhere, since paths may be joined."""
+"""Matches a leading scheme. `pyesdb:/` and a token match anywhere, because paths may be joined."""
 _LIKELY = "(?i)" + "|".join(
     (
         r"[a-z][a-z0-9+.-]+:/",  # pathlib has merged the slashes of a scheme
@@ -40,7 +40,7 @@ _LIKELY_AS_URL = (
 )
 """Names that are valid for a directory, but most likely mean a host in PYESDB_URL."""
 _ON_A_DRIVE = r"(?i)[a-z]:[/\\](?!.*pyesdb_[\w-]{43})[^:]*\Z"
-"""Matches an absolute path of Windows, unless an address or a token was joined to it."""
+"""Matches an absolute Windows path, unless an address or a token was appended to it."""
 _SCHEME = r"(?i)([a-z][a-z0-9+.:-]{1,30}):/"
 _BUCKET = (
     r"(?i)[a-z][\w+.-]+:(?!\d\d)"  # rclone's `remote:path` and an ARN, but no drive and no time
@@ -48,7 +48,7 @@ _BUCKET = (
     r"|[\w.-]*\b(?:amazonaws|googleapis|cloudflarestorage|backblazeb2)\.com(?:/|\Z)"
     r"|[\w.-]*\.core\.windows\.net(?:/|\Z)"
 )
-"""Matches a bucket as other programs write it, and a URL without its colon."""
+"""Matches the bucket syntax of other programs, and a URL that lacks its colon."""
 
 
 def looks_like_a_bucket(path: str) -> bool:
@@ -59,8 +59,8 @@ def looks_like_a_bucket(path: str) -> bool:
 def looks_like_an_address(path: str) -> bool:
     """True if a path is more likely an address than the name of a directory.
 
-    An existing directory is accepted. But if its name is certainly an address, a mistyped address
-    has created the directory, so its path must begin with `/`, `./` or `../`.
+    An existing directory is accepted. If its name is certainly an address, however, a typo has
+    created it, so the path must begin with `/`, `./` or `../`.
     """
     is_url = path == os.environ.get("PYESDB_URL")
     if not (is_url or any(part in path for part in (":", "@", "?", "pyesdb_"))):
@@ -94,7 +94,7 @@ def check_not_an_address(path: str) -> None:
 def check_local_file(path: str) -> None:
     """Raise RequestError if the path of a file is an address. The error does not show the path.
 
-    A file in a directory that exists may have any name.
+    The check is skipped if the file's directory exists.
     """
     if looks_like_an_address(path) and not os.path.isdir(os.path.dirname(path) or "."):
         raise RequestError(

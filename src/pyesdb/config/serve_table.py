@@ -1,6 +1,6 @@
 """The table `[serve]` of a settings file, which holds options of `pyesdb serve`.
 
-A relative path starts at the file's folder, so the folder can be copied to another machine.
+Paths are relative to the file's folder, so the folder can be copied to another machine.
 """
 
 import os

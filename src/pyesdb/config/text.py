@@ -92,8 +92,8 @@ def explain_ambiguous_unit(lifetime: str) -> str:
 def parse_time(text: str, zone: tzinfo = UTC) -> datetime:
     """Parse the time in an option or a form, and return it in UTC. Raises RequestError.
 
-    It is a timestamp, a time of today ("9:05", "14:02 UTC"), "10min ago" or "now". A text without a
-    zone is in `zone`.
+    The text is a timestamp, a time of day ("9:05", "14:02 UTC"), "10min ago" or "now". `zone`
+    applies if the text names no time zone.
     """
     words, now = " ".join(text.lower().split()), to_datetime(now_us())
     try:
@@ -230,7 +230,7 @@ def format_duration(seconds: float) -> str:
 
 
 def format_default(setting: Setting) -> str:
-    """The default of a setting in TOML (and JSON); "" if there is none."""
+    """Format a setting's default as TOML (and JSON). Return "" if it has no default."""
     if setting.default is None:
         return ""
     value = setting.default

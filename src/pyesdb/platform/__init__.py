@@ -3,4 +3,4 @@
 import sys
 
 IS_WINDOWS = sys.platform == "win32"
-"""For rules that differ, such as one process per directory. Calls that differ belong here."""
+"""Use this for rules that differ, such as one process per directory. Calls go in this package."""

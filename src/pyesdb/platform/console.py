@@ -20,7 +20,7 @@ def use_utf8_in_pipes() -> None:
 
 
 def is_closed_pipe(error: OSError) -> bool:
-    """Whether a write has failed because its reader has ended. Windows reports that as EINVAL."""
+    """True if a write has failed because its reader has exited. Windows reports that as EINVAL."""
     if sys.platform == "win32" and error.errno == errno.EINVAL:
         return error.filename is None and error.winerror is None and not sys.stdout.isatty()
     return isinstance(error, BrokenPipeError)
@@ -41,5 +41,5 @@ def format_export(name: str, value: str) -> str:
 
 
 def _quote_for_powershell(text: str) -> str:
-    """Double each single quote. PowerShell takes the typographic ones for quotes, too."""
+    """Double each single quote. PowerShell also treats typographic quotes as quotes."""
     return "'" + re.sub("['\u2018-\u201b]", r"\g<0>\g<0>", text) + "'"

@@ -1,7 +1,7 @@
 """Opens, syncs, renames and deletes files.
 
 Windows cannot rename or delete a file that is open, nor a directory that contains one. Virus
-scanners and indexers open new files for a moment, so these calls are repeated there.
+scanners and indexers open new files briefly, so these calls are retried on Windows.
 """
 
 from __future__ import annotations
@@ -50,17 +50,17 @@ OVERWRITE = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | _BINARY
 APPEND = os.O_WRONLY | os.O_CREAT | os.O_APPEND | _BINARY
 
 IN_USE_S, _POLL_S = 2.0, 0.01
-"""How long a rename or a deletion waits for Windows to allow it, and how often it tries."""
+"""How long a rename or a deletion is retried on Windows, and the pause between attempts."""
 _ACCESS_DENIED, _SHARING_VIOLATION, _INVALID_NAME, _NOT_EMPTY, _BAD_DIRECTORY = 5, 32, 123, 145, 267
 _MAY_BE_IN_USE = _ACCESS_DENIED, _SHARING_VIOLATION, _NOT_EMPTY
 _PATH_MAX = 1024
-"""SQLite opens no longer path on Windows."""
+"""The longest path that SQLite can open on Windows."""
 _RESERVED = r'\A(?:con|prn|aux|nul|com[1-9]|lpt[1-9]) *(?:\.|\Z)|[<>:"|?*\x00-\x1f]'
 
 Name = str | os.PathLike[str]
 
 flush_data: Callable[[int], None] = getattr(os, "fdatasync", os.fsync)
-"""Sync a file's content, without its times where the system can omit them."""
+"""Sync a file's content. The timestamps are skipped where the system allows that."""
 _SYSTEM_ENTRIES = frozenset({
     ".DS_Store", ".localized", ".fseventsd", ".Spotlight-V100", ".TemporaryItems", ".Trashes",
     ".DocumentRevisions-V100", ".VolumeIcon.icns", "Icon\r",  # macOS
@@ -75,7 +75,7 @@ class FileInUseError(OSError):
 
 
 def flush(descriptor: int) -> None:
-    """Sync a file or directory, with a full flush of the drive where the system has one."""
+    """Sync a file or directory, and flush the drive's cache where the system supports that."""
     if _FULLFSYNC is not None:
         with suppress(OSError):  # not every file system supports a full flush
             fcntl.fcntl(descriptor, _FULLFSYNC)
@@ -84,7 +84,7 @@ def flush(descriptor: int) -> None:
 
 
 def sync(path: Name) -> None:
-    """Fsync a file or a directory. Like SQLite, this leaves directories to NTFS on Windows."""
+    """Fsync a file or a directory. Like SQLite, this skips directories on Windows."""
     flags = READ
     if sys.platform == "win32":
         if os.path.isdir(path):
@@ -106,7 +106,7 @@ def write_synced(path: Path, content: bytes, flags: int = CREATE_NEW) -> None:
 
 
 def get_free_bytes(path: Name) -> int:
-    """The space that this user may still use on the disk of a path."""
+    """Return the disk space that is available to this user at a path."""
     if sys.platform == "win32":
         return shutil.disk_usage(path).free
     disk = os.statvfs(path)
@@ -122,7 +122,7 @@ def allocate(descriptor: int, size: int) -> None:
 
 
 def open_unnamed(folder: Path) -> tuple[int, bool]:
-    """Open something to sync in a directory, and leave no file. Also returns if it is writable."""
+    """Return a descriptor to sync in a directory, and whether it is writable. No file remains."""
     if sys.platform == "win32":
         path = folder / f".pyesdb.{os.urandom(8).hex()}"
         return os.open(path, CREATE_NEW | os.O_TEMPORARY), True
@@ -132,9 +132,9 @@ def open_unnamed(folder: Path) -> tuple[int, bool]:
 
 
 def rename(source: Name, target: Name, close_files: Callable[[], None] | None = None) -> None:
-    """Rename a file or directory to a name that is free.
+    """Rename a file or directory to a name that does not exist yet.
 
-    `close_files` is called each time that Windows refuses, to close what this process has open.
+    Each time Windows refuses, `close_files` is called to close this process's open files.
     """
     _repeat_while_in_use(os.rename, source, target, close_files=close_files)
 
@@ -195,12 +195,12 @@ def _repeat_while_in_use(
 
 
 def is_in_use(error: BaseException) -> bool:
-    """Whether Windows has refused a call because a file is open."""
+    """Return True if Windows has refused a call because a file is open."""
     return isinstance(error, FileInUseError) or getattr(error, "winerror", 0) == _SHARING_VIOLATION
 
 
 def is_reserved_path(path: str) -> bool:
-    """Whether Windows takes a name in a path for a device, or forbids its characters or length."""
+    """True if Windows forbids a path for its length, its characters or a device name in it."""
     if sys.platform != "win32":
         return False
     names = re.split(r"[/\\]", os.path.splitdrive(path)[1])
@@ -208,7 +208,7 @@ def is_reserved_path(path: str) -> bool:
 
 
 def is_invalid_name(error: OSError) -> bool:
-    """Whether Windows has refused a path as invalid, for example as too long."""
+    """Return True if Windows has refused a path as invalid, for example as too long."""
     return getattr(error, "winerror", 0) in (_INVALID_NAME, _BAD_DIRECTORY)
 
 
@@ -218,7 +218,7 @@ def url_to_path(path: str) -> str:
 
 
 def find_state_directory() -> Path:
-    """The user's directory for the state of programs. Raises RuntimeError without a home.
+    """Return the user's directory for program state. Raises RuntimeError without a home.
 
     Windows ignores the modes of files, but protects this directory against other users.
     """
@@ -236,17 +236,17 @@ def copy_permissions(source: Name, descriptor: int) -> None:
 
 
 def belongs_to_another_user(status: os.stat_result) -> bool:
-    """Whether another user owns a file. False on Windows, where `stat` reports no owner."""
+    """Return True if another user owns a file. False on Windows, where `stat` reports no owner."""
     return sys.platform != "win32" and status.st_uid != os.geteuid()
 
 
 def is_open_to_others(status: os.stat_result) -> bool:
-    """Whether a file's mode admits other users. False on Windows, which has access lists."""
+    """Return True if a file's mode gives other users access. False on Windows, which uses ACLs."""
     return sys.platform != "win32" and bool(stat.S_IMODE(status.st_mode) & 0o077)
 
 
 def is_writable(path: Name) -> bool:
-    """Whether this process may write to a file or directory."""
+    """Return True if this process may write to a file or directory."""
     return os.access(path, os.W_OK, effective_ids=os.access in os.supports_effective_ids)
 
 

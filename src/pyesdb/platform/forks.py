@@ -1,8 +1,9 @@
-"""Whether this process is a fork of the one that created an object.
+"""Detects whether this process is a fork of the process that created an object.
 
-`os.register_at_fork` reports forks by Python only. A server written in C (uWSGI, mod_wsgi) forks
-without calling the hooks, so objects that must not be shared with a parent process check here. If
-the system can clear a page of memory in the child, a check needs no system call.
+`os.register_at_fork` reports only the forks that Python makes. A server written in C (uWSGI,
+mod_wsgi) forks without calling the hooks, so objects that must not be shared with a parent process
+use this module. If the system can clear a page of memory in the child, a check needs no system
+call.
 """
 
 import mmap
@@ -42,7 +43,7 @@ def leak(inherited: object) -> None:
 
 
 def make_fork_mark() -> mmap.mmap | _PidForkMark:
-    """A mark that a fork clears: `mark[0]` is 0 in a child, until the child sets it to 1."""
+    """Create a mark that a fork clears: `mark[0]` is 0 in a child, until it is set to 1."""
     mark: mmap.mmap | _PidForkMark = _PidForkMark()
     with suppress(AttributeError, OSError, ValueError):
         page = mmap.mmap(-1, mmap.PAGESIZE, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)

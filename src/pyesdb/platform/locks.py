@@ -1,7 +1,7 @@
 """Locks on bytes of a file, which the system releases when their process ends.
 
-`lockf` is POSIX's call. Windows gets an imitation with two differences: a lock belongs to its
-descriptor instead of its process, and every lock is exclusive.
+`lockf` is the POSIX function. On Windows it is emulated, with two differences: a lock belongs to
+its descriptor instead of its process, and every lock is exclusive.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ if sys.platform == "win32":
     SHARED, EXCLUSIVE, NO_WAIT, UNLOCK = 1, 2, 4, 8
 
     _PIDS = 1 << 32
-    """The first byte of a range in which a holder locks the byte of its pid, because Windows does
-    not say who holds a lock. No locked byte has content: a lock would block its readers."""
+    """A holder also locks the byte at this offset plus its pid, because Windows does not report who
+    holds a lock. Locked bytes are beyond the file's content, because a lock blocks readers."""
     _BYTES = 2 * _PIDS
-    """Where byte 0 of `lockf` is locked."""
+    """The file offset at which `lockf` locks byte 0."""
     _POLL_S = 0.002
     _held: dict[int, set[int]] = {}
     """The locked bytes by descriptor. Windows would refuse to lock one of them again."""
@@ -63,7 +63,7 @@ if sys.platform == "win32":
             win32.unlock(descriptor, _PIDS + os.getpid(), 1)
 
     def close(descriptor: int, /) -> None:
-        """Close a file, and release its locks at once. Windows itself may take its time."""
+        """Close a file, and release its locks at once. Windows may release them late."""
         _unlock_bytes(descriptor, set(_held.get(descriptor, ())))
         _held.pop(descriptor, None)
         os.close(descriptor)
@@ -95,7 +95,7 @@ _IS_MACOS = sys.platform != "linux"
 
 
 def find_holder(descriptor: int, byte: int, *, exclusive_only: bool = False) -> int | None:
-    """The pid of another process that has locked a byte; 0 if its pid is unknown."""
+    """Return the pid of another process that has locked a byte; 0 if its pid is unknown."""
     if sys.platform == "win32":
         return _find_pid_byte(descriptor)
     kind, pid = _find_conflict(
@@ -105,7 +105,7 @@ def find_holder(descriptor: int, byte: int, *, exclusive_only: bool = False) -> 
 
 
 def list_holders(path: Path) -> set[int]:
-    """The pids of all processes with a lock on a file. Only Linux lists them."""
+    """Return the pids of all processes with a lock on a file. Only Linux lists them."""
     pids: set[int] = set()
     if sys.platform != "linux":
         return pids
@@ -120,8 +120,8 @@ def list_holders(path: Path) -> set[int]:
 
 @contextmanager
 def lock_directory(folder: Path) -> Generator[None]:
-    """Lock a directory. Raises OSError, BlockingIOError if it is locked."""
-    if sys.platform == "win32":  # it opens no directories
+    """Lock a directory. Raises BlockingIOError if it is locked, or another OSError."""
+    if sys.platform == "win32":  # Windows cannot open a directory
         descriptor = os.open(folder / ".lock", OPEN_OR_CREATE)
     else:
         descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
@@ -139,7 +139,7 @@ def lock_directory(folder: Path) -> Generator[None]:
 
 
 def has_descriptor_locks() -> bool:
-    """Whether the functions below may be called. They may still raise OSError."""
+    """Return True if the functions below may be called. They may still raise OSError."""
     return _OFD_SETLK is not None
 
 
@@ -156,12 +156,12 @@ def unlock_ranges(descriptor: int) -> None:
 
 
 def is_byte_locked(descriptor: int, byte: int) -> bool:
-    """Whether a byte is locked by any process, including SQLite in this process."""
+    """Return True if a byte is locked by any process, including SQLite in this process."""
     return _find_conflict(descriptor, fcntl.F_OFD_GETLK, fcntl.F_WRLCK, byte)[0] != fcntl.F_UNLCK
 
 
 def _find_conflict(descriptor: int, command: int, kind: int, byte: int) -> tuple[int, int]:
-    """The type and the pid of a lock that conflicts with a lock of this type."""
+    """Return the type and the pid of a lock that conflicts with a lock of this type."""
     flock = fcntl.fcntl(descriptor, command, _pack_flock(kind, byte, 1))
     if _IS_MACOS:
         _, _, pid, kind, _ = struct.unpack("qqihh", flock)

@@ -1,4 +1,4 @@
-"""Which file system a path is on, and whether other machines share it."""
+"""Detects the file system of a path, and whether other machines share it."""
 
 import ctypes
 import os
@@ -25,7 +25,7 @@ FUSE_ON_THIS_MACHINE = frozenset(
         "fuse.mergerfs", "fuse.bindfs", "fuse.unionfs", "fuse.ntfs-3g", "fuse.zfs-fuse",
     )
 )  # fmt: skip
-"""FUSE file systems that are known to be local. Any other may be remote."""
+"""FUSE file systems that are known to be local. Other FUSE file systems may be remote."""
 
 _ESCAPE = re.compile(r"\\([0-7]{3})")
 
@@ -38,7 +38,7 @@ class FileSystem(NamedTuple):
 
 
 def find_file_system(base: Path) -> FileSystem | None:
-    """The file system that a path is on or would be created on; None if it is unknown."""
+    """Return the file system of a path, which need not exist yet; None if it is unknown."""
     if sys.platform == "win32":
         from pyesdb.platform import win32
 
@@ -61,7 +61,7 @@ def find_file_system(base: Path) -> FileSystem | None:
 
 
 _STATFS_BYTES, _FLAGS_AT, _KIND_AT, _KIND_BYTES = 4096, 64, 72, 16
-"""For `struct statfs` with 64-bit inodes (2168 bytes): offsets of `f_flags`, `f_fstypename`."""
+"""The offsets of `f_flags` and `f_fstypename` in `struct statfs` (64-bit inodes, 2168 bytes)."""
 _MNT_LOCAL = 0x1000
 
 

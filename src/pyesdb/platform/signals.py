@@ -33,7 +33,7 @@ def handle_signals(
 
 
 def wait_interruptibly(wait: Callable[[float | None], object], timeout_s: float | None) -> bool:
-    """Call `wait(timeout)`, which returns a true value unless its time has passed.
+    """Call `wait(timeout)`, which must return a true value unless it timed out.
 
     On Windows no signal interrupts a wait for a lock or thread, so the wait is cut into slices.
     """

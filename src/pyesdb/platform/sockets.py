@@ -23,7 +23,7 @@ _NOTSENT_LOWAT = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "lin
 """Some builds of Python for Linux, such as conda-forge's, lack this constant."""
 
 NEXT_ADDRESS_S = 0.25
-"""How long an attempt to connect runs alone before the next address is tried too (RFC 8305)."""
+"""How long a connection attempt runs before the next address is tried in parallel (RFC 8305)."""
 
 AddressInfo = tuple[int, int, int, str, tuple[object, ...]]
 """An item of `socket.getaddrinfo`."""
@@ -32,7 +32,7 @@ AddressInfo = tuple[int, int, int, str, tuple[object, ...]]
 def connect_to_any(
     addresses: Sequence[AddressInfo], end: float, is_cancelled: Callable[[], bool] = lambda: False
 ) -> socket.socket:
-    """Try addresses side by side, and return the first socket that connects. It does not block.
+    """Try addresses in parallel, and return the first connected socket, in non-blocking mode.
 
     `socket.create_connection` would spend the whole timeout on an address that drops packets.
     Raises the last OSError, or TimeoutError at `end` (monotonic seconds) or when cancelled.
@@ -78,7 +78,7 @@ def _finish_connecting(connection: socket.socket) -> socket.socket:
 
 
 def prepare_to_listen(listener: socket.socket) -> None:
-    """Let a socket bind a port that a server has just left, but none that is in use.
+    """Let a socket bind a port that a server has just released, but no port that is in use.
 
     On Windows, SO_REUSEADDR would let two servers listen on one port, and SO_EXCLUSIVEADDRUSE would
     block a restart until the previous server's connections have expired.
@@ -88,7 +88,7 @@ def prepare_to_listen(listener: socket.socket) -> None:
 
 
 def new_loop_for_drivers() -> "AbstractEventLoop":
-    """Create the default event loop, unless psycopg would refuse it: Windows' Proactor loop."""
+    """Create an event loop. Avoid Windows' proactor if psycopg, which refuses it, is installed."""
     import asyncio
     from importlib.util import find_spec
 
@@ -111,7 +111,7 @@ def limit_unsent(connection: socket.socket, size: int) -> None:
 
 
 def count_queued_bytes(connection: socket.socket) -> int:
-    """The bytes in the kernel's send queue. Linux reports them; on other systems this is 0."""
+    """Return the size of the kernel's send queue. Only Linux reports it; elsewhere this is 0."""
     if sys.platform != "win32":
         with suppress(OSError):
             number = fcntl.ioctl(connection, termios.TIOCOUTQ, b"0000")

@@ -36,7 +36,7 @@ class _MemoryStatus(ctypes.Structure):
 
 
 def _to_range_arguments(first: int, count: int) -> tuple[object, ...]:
-    """The last arguments of LockFileEx and UnlockFileEx."""
+    """Return the last arguments of LockFileEx and UnlockFileEx."""
     high, low = divmod(count, 1 << 32)
     return 0, wintypes.DWORD(low), wintypes.DWORD(high), ctypes.byref(_Overlapped(offset=first))
 
@@ -61,7 +61,7 @@ def unlock(descriptor: int, first: int, count: int) -> None:
 
 
 def get_physical_memory() -> int:
-    """The machine's memory in bytes."""
+    """Return the machine's memory in bytes."""
     status = _MemoryStatus(length=ctypes.sizeof(_MemoryStatus))
     if not _kernel.GlobalMemoryStatusEx(ctypes.byref(status)):
         raise ctypes.WinError(ctypes.get_last_error())
@@ -69,12 +69,12 @@ def get_physical_memory() -> int:
 
 
 def is_network_drive(root: str) -> bool:
-    """Whether the root of a drive or share belongs to another machine."""
+    """Return True if the root of a drive or share belongs to another machine."""
     return _kernel.GetDriveTypeW(root) == _DRIVE_REMOTE
 
 
 def get_file_system_name(root: str) -> str:
-    """The type of a drive's file system, such as NTFS; "" if it is unknown."""
+    """Return the type of a drive's file system, such as NTFS; "" if it is unknown."""
     name = ctypes.create_unicode_buffer(wintypes.MAX_PATH + 1)
     _kernel.GetVolumeInformationW(root, None, 0, None, None, None, name, len(name))
     return name.value

@@ -55,10 +55,10 @@ def count_stores_left(
     assumed to hold every store that the other nodes have not copied yet. A shared stream
     without an open period counts as a store, because stores may wake into it.
 
-    `listed` are the stores that existed before `logs` was fetched. `trash` are the removed stores
-    that some node has yet to copy. Stores that are newer than the list, or than the drain, count
-    only if the node is known to have them. Otherwise a drain would not end while clients create
-    stores.
+    `listed` contains the stores that existed before `logs` was fetched. `trash` contains the
+    removed stores that some node has yet to copy. Stores that are newer than the list, or than the
+    drain, count only if the node is known to have them. Otherwise a drain would not end while
+    clients create stores.
     """
     records = node.catalog.records().values()
     ready = {store.incarnation for store in records if store.ready}.intersection(listed) | {0}

@@ -1,4 +1,4 @@
-"""Completes a scavenge or a purge on all nodes, and finds out whether any file still has the data.
+"""Completes a scavenge or a purge on all nodes, and checks that no file still has the data.
 
 Erased data stays in a log until its stream is deleted, so an erasure ends the period and retires
 the shared streams that the store has used. Each node then examines its own files, because no other
@@ -75,7 +75,7 @@ class Erasure:
         self._peers = peers
         self._catalog = CatalogPeriods(node, replication, peers)
         self.check_members: Callable[[], None] = lambda: None
-        """Raises Unavailable if a node that is not a member may have data of the cluster."""
+        """Raises Unavailable if a non-member may still hold data of the cluster."""
         assert node.periods is not None
         self._periods = node.periods
 
@@ -153,7 +153,7 @@ class Erasure:
             time.sleep(sum(map(records.count_stores, streams)) / _COUNTED_PER_S)
             return sum(map(records.count_steps, streams))
 
-        retire_streams(records, streams)  # first, so that the upkeep finishes without a caller
+        retire_streams(records, streams)  # first, so that upkeep continues if this call fails
         self._require_all_nodes()
         while steps := count():
             try:
@@ -241,7 +241,7 @@ class Erasure:
 
         _wait(delete_unrecorded, "")
         _wait(lambda: old_streams.isdisjoint(streams.list_keys()), "A stream is not deleted yet")
-        stale: dict[int, Path] | None = None  # the leftovers that every search has found
+        stale: dict[int, Path] | None = None  # the files that all searches have found
 
         def are_gone() -> bool:
             nonlocal stale
@@ -276,7 +276,7 @@ class Erasure:
         return is_current and clean_replica(node, runtime) and erase_journal(node, runtime)
 
     def _is_purged(self, store_id: str, purged: Collection[int]) -> bool:
-        """Whether the id's path holds no purged store. A new store may have taken the id."""
+        """True if no purged store is at the id's path. A new store may have reused the id."""
         path = self._node.layout.file(store_id)
         return not path.exists() or commit.incarnation_of(path, None) not in (*purged, None)
 

@@ -1,11 +1,11 @@
-"""Grows a cluster of one node, whose nats-server cannot replicate the logs that it has.
+"""Grows a single-node cluster, whose nats-server cannot replicate its existing logs.
 
 The node waits until the joining nodes run. It then stops its nats-server, syncs its replicas, and
 begins a new generation of logs with all nodes (`lost_logs`). Appends wait meanwhile. A single node
 is its own majority, so it changes the list in its saved file, and the catalog records it later.
 
-Invariant: the old logs are deleted only when every replica has synced all entries that it applied,
-and had caught up with its log before.
+Invariant: the old logs are deleted only after every replica has caught up with its log, and has
+synced all applied entries.
 """
 
 from __future__ import annotations
@@ -49,10 +49,10 @@ class Growth:
         self._overview, self._recovery = overview, recovery
         self._asked_at: dict[str, float] = {}
         self.obstacle = ""
-        """Why the cluster cannot grow yet, although the joining nodes run; or ""."""
+        """The reason that prevents growth although the joining nodes run, or ""."""
 
     def record_request(self, sender: str) -> None:
-        """Record that a node has asked for the list, which proves its secret and its network."""
+        """Record a request for the list. It proves that the sender can connect and log in."""
         members = self._membership.saved.members
         if members and members.find(sender):
             self._asked_at[sender] = time.monotonic()
@@ -73,7 +73,7 @@ class Growth:
             self._server.begin_generation(generation, lambda: self._commit(new_members, generation))
         if self._membership.saved.new_generation:
             self._server.wait_until_formed(FORMING_S)
-            if self._recovery.plan().all_anew:  # only an operator may give up the new logs
+            if self._recovery.plan().all_anew:  # only an operator may discard the new logs
                 raise Unavailable("The new log servers have no majority at the moment.")
             self._recovery.recover()
             with self._membership.lock_view() as view:
@@ -116,7 +116,8 @@ class Growth:
         # entries that arrived before the stop may still be applied
         while (copies := list_copies(self._node, request)) != before:
             before = copies
-        # `problem` may only say that the log is down. A failed read or sync gives no chain.
+        # `problem` may only mean that the log is down. After a failed read or sync, `chain` is
+        # empty.
         if failed := [copy for copy in copies if not copy.chain]:
             raise Unavailable(
                 f"The cluster cannot grow yet, because of store {failed[0].store_id}: "

@@ -65,7 +65,7 @@ PATIENCE_S = 20.0
 """How long logs must lack a majority before they count as lost. An election takes up to 8 s, and a
 partitioned leader may still consider itself the leader for 19 s."""
 _MOVING_S = 60.0
-"""The wait that applies instead of PATIENCE_S while the log servers have a majority.
+"""Replaces PATIENCE_S while the log servers have a majority.
 
 The servers then rebuild lost log replicas automatically, on the same server or on others, which
 takes half a minute.
@@ -82,7 +82,7 @@ _LEAVING_S = 60.0
 REPORT_EVERY_S = 60.0
 
 _Records = tuple[LogRecord, LogRecord]
-"""The record of a lost log, and the one that replaces it."""
+"""The record of a lost log, and its replacement."""
 
 
 class LostLogRecovery:
@@ -142,7 +142,7 @@ class LostLogRecovery:
         return self._plan()[0]
 
     def _plan(self) -> tuple[LogRecovery, dict[int, _Records]]:
-        """Return the plan, and the records of the lost logs, by incarnation."""
+        """Return the plan, and the record of each lost log by incarnation."""
         if missing := self._server.group.find_absent():
             names = " and ".join([member.name for member in missing])
             raise Unavailable(
@@ -179,7 +179,6 @@ class LostLogRecovery:
             return plan
 
     def _find_unusable_streams(self) -> set[str]:
-        """The shared streams that have lost a message, as far as this node knows."""
         periods = self._node.periods
         keys = periods.records.shared_streams() if periods else ()
         return {key for key in keys if self._replication.shared.is_unusable(key)}
@@ -243,7 +242,6 @@ class LostLogRecovery:
                 time.sleep(_RETRY_S)
 
     def _wait_for_catalog(self) -> None:
-        """Wait until this node has found the catalog's new log."""
         deadline = time.monotonic() + _COPIES_S
         while True:
             try:
@@ -306,7 +304,7 @@ class LostLogRecovery:
     def _is_lost(
         self, log: NewLog, chain: bytes, record: LogRecord | None, *, all_anew: bool
     ) -> bool:
-        """Whether a store without an open stream needs a new log.
+        """Return True if a store without an open stream needs a new log.
 
         `chain` belongs to the chosen replica, and `record` is from `_read_log_records`.
         """
@@ -400,7 +398,7 @@ def _record_asleep(records: LogRecords, logs: list[NewLog], lost: Mapping[int, _
 
 
 def has_same_end(lost: LogRecord, now: LogRecord, entry: int) -> bool:
-    """Whether a newer record still ends with the lost period, whose last entry is `entry`.
+    """True if the newer record `now` still ends with the lost period, which ends at `entry`.
 
     Upkeep may have dropped an older period meanwhile, or recorded that entry.
     """
@@ -409,7 +407,7 @@ def has_same_end(lost: LogRecord, now: LogRecord, entry: int) -> bool:
 
 
 def is_replaced(lost: LogRecord, now: LogRecord, entry: int) -> bool:
-    """Whether the record of a lost log has been replaced by a record that resumes after `entry`.
+    """True if the record of a lost log has been replaced by a record that resumes after `entry`.
 
     A newer version alone proves nothing, because dropping an older period or correcting a chain
     also raises the version.

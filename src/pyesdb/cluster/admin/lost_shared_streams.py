@@ -5,8 +5,9 @@ that restarts could apply the stream's parts after their periods have ended.
 
 Invariants:
 - The stream is retired first, so no store wakes into it again.
-- The stream is deleted only while all nodes answer, and if each working store has a replica with at
-  least as many entries as can still be read. Otherwise an operator accepts the loss (`lost_logs`).
+- The stream is deleted only while all nodes answer, and only if each working store has a replica
+  with all entries that the stream can still supply. Otherwise an operator accepts the loss
+  (`lost_logs`).
 - A period is removed from its log record only after every node has abandoned the stream, and one
   node has synced the period's last entry.
 """
@@ -51,7 +52,7 @@ def drop_lost_stream(
 ) -> LogRecord | None:
     """Return a record that begins after its last period in a lost stream.
 
-    `copies` are the synced replicas, by node. Returns None unless a replica has all of that
+    `copies` are the synced replicas, by node. Returns None unless a replica has applied that whole
     period. The other replicas are then copied, because the record lacks their next entry.
     """
     index = max(index for index, period in enumerate(record.periods) if period.stream == key)
@@ -133,7 +134,7 @@ class SharedStreamRecovery:
         return [key for key in keys if self._leaderless[key] >= LEADERLESS_ROUNDS]
 
     def _is_my_turn(self, key: str) -> bool:
-        """Whether to try now. Nodes take turns: each attempt syncs the stores on every node."""
+        """True if this node may try now. Nodes take turns, because each attempt syncs all nodes."""
         loss, stores = self._losses[key], self._records.count_stores(key)
         loss.idle_rounds = loss.idle_rounds + 1 if stores == loss.stores else 0
         loss.stores, placement = stores, self._replication.placement
@@ -210,7 +211,7 @@ class SharedStreamRecovery:
             )
 
     def _end_group(self, key: str, stores: list[int]) -> int:
-        """Update the log record of each store that all nodes report on. Return how many changed."""
+        """Update the records of the stores that all nodes reported. Return how many changed."""
         records = {store: self._records.of(store) for store in stores}
         stores = [
             store

@@ -1,10 +1,10 @@
-"""Adds and removes nodes: records an operator's request, and takes each further step by itself.
+"""Adds and removes nodes. It records an operator's request, then runs the further steps.
 
 Every step is one change of the catalog's list (`membership.changes`), and depends only on the
-cluster's current state. So any node continues a change after a crash, without the operator.
+cluster's current state. Any node can therefore resume a change after a crash, without the operator.
 
-Invariant: a node leaves the list only while it is drained, no log and no store needs it, and most
-of each store's other nodes have a current replica.
+Invariant: a node leaves the list only while it is drained and no log or store needs it. Most of
+each store's other nodes must have a current replica.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ from pyesdb.runtime.telemetry.log import log_done
 EVERY_S = 1.0
 _TIMEOUT_S = 15.0
 _CHECK_FACTOR = 3
-"""After a check of a removal, pause for its duration times this factor: it lists all replicas."""
+"""Checking a removal lists all replicas, so the next check waits this many times its duration."""
 
 
 class MemberAdmin:
@@ -70,12 +70,12 @@ class MemberAdmin:
         self._cluster, self._node = server.cluster, node
         self._overview, self._growth = overview, growth
         self._changing = threading.Lock()
-        """Keeps changes apart from `growth`, which changes the list without the catalog."""
+        """Serializes changes with `growth`, which changes the list without the catalog."""
         self._has_recorded_address = False
         self._check_at = 0.0
         self._logged_messages: set[str] = set()
         self._stable: tuple[str, float] | None = None
-        """The last members without a change in progress, and when this node last saw them."""
+        """The last member list without a change in progress, and when this node last saw it."""
         overview.add_members = self._add_to_status
 
     def handlers(self) -> tuple[Handler[Any], ...]:
@@ -137,7 +137,7 @@ class MemberAdmin:
         return self.describe()
 
     def _check_unlisted(self, name: str) -> None:
-        """Raise an error unless an unlisted node was removed, or has run here and is stopped."""
+        """Raise an error unless an unlisted node was removed, or is a stopped former node."""
         record = self._node.catalog.nodes().get(check_node_name(name))
         if record is not None and record.drained:
             return
@@ -248,7 +248,7 @@ class MemberAdmin:
             view.bind()
 
     def _record_address(self, members: MemberList, own: Member) -> None:
-        """Record this node's address, once per start, or a node and its clone would alternate."""
+        """Record this node's address once per start, so that a clone cannot cause a loop."""
         try:
             if changes.change_address(members, own) != members:
                 self._change(lambda members: changes.change_address(members, own))
@@ -321,7 +321,6 @@ class MemberAdmin:
                     return after
 
     def _log_finished_change(self, members: MemberList) -> None:
-        """Log a change on every node, from its first step to its last."""
         if members.names("joining", "leaving"):
             return
         names = _describe(members)
@@ -371,7 +370,7 @@ def check_replicas_remain(stores: Sequence[ReplicatedStore], down: Collection[st
 def may_leave(
     state: ClusterState, leaving: Collection[str], drained_at: int = POSITION_MAX
 ) -> bool:
-    """Whether the nodes hold nothing any more, and each store is safe without them.
+    """True if the `leaving` nodes hold no data, and each store has a majority without them.
 
     Stores that were created after the catalog position `drained_at` never depended on them.
     """

@@ -4,9 +4,9 @@ No node writes to such a stream or applies its entries (`logs.confirmation`). Th
 newest replica replaces the stream, and the nodes that lack entries then copy the store. If that
 node stops between deletion and creation, the stream counts as vanished or lost.
 
-The stream keeps its name, so no record is needed. This therefore also works for the catalog, for
-first periods and before machine version 3. Purging the stream instead would keep the Raft group
-whose replicas disagree.
+The stream keeps its name, so the catalog need not change. The repair therefore also works for the
+catalog, for first periods and before machine version 3. Purging the stream instead would keep the
+Raft group whose replicas disagree.
 
 Invariants:
 - A stream is deleted only if all nodes have reported their replicas after they learned that the

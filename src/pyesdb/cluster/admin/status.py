@@ -74,7 +74,7 @@ _NAMED_MAX = 5
 
 
 class _NodeReport(NamedTuple):
-    """What another node has reported about itself."""
+    """Another node's report about itself."""
 
     version: str
     clock_offset: float
@@ -102,7 +102,7 @@ class ClusterAdmin:
         self.own_certificate: Callable[[], CertificateState | None] = lambda: None
         """Returns the state of the certificate that this node's server uses."""
         self.add_members: Callable[[ClusterState], ClusterState] = lambda state: state
-        """Adds the members' part to a status (`add_member_status`)."""
+        """Adds the state of the members to a status (`add_member_status`)."""
 
     @contextmanager
     def running(self) -> Generator[None]:
@@ -151,7 +151,8 @@ class ClusterAdmin:
     def collect_workers(self, request: ListNodeWorkers) -> dict[str, NodeWorkers | None]:
         """Return the workers of each node, or None if it does not answer.
 
-        Pages wait for this, so a node that has failed is skipped until it answers a poll again.
+        The console's pages wait for this call, so a node that has failed is skipped until it
+        answers a poll again.
         """
         others, reports = self._cluster.others, self._reports
         asked = [
@@ -189,7 +190,7 @@ class ClusterAdmin:
         return self.add_members(self.describe_replicas(pattern))
 
     def describe_replicas(self, pattern: str) -> ClusterState:
-        """Like `describe`, but only for the list in effect, without changes of members."""
+        """Like `describe`, but omits joining nodes and the warnings about members."""
         members = self._cluster.members
         others = [member for member in members if member.name != self._cluster.node]
         reports = ask_each(others, self._poll_node, ASK_S)
@@ -288,7 +289,6 @@ class ClusterAdmin:
     def _collect_certificates(
         self, reports: Mapping[str, _NodeReport | PyesdbError]
     ) -> dict[str, CertificateState]:
-        """Return the certificate of each node that has reported one, by node name."""
         states = {
             name: report.certificate
             for name, report in reports.items()
@@ -298,12 +298,10 @@ class ClusterAdmin:
         return {name: state for name, state in sorted(states.items()) if state is not None}
 
     def _list_ready_stores(self) -> set[int]:
-        """Return the incarnations of the stores that the catalog marks as ready."""
         records = node_of(self._database).catalog.records().values()
         return {record.incarnation for record in records if record.ready}
 
     def _describe_replica_shortages(self) -> list[str]:
-        """Return a warning for each store that has fewer replicas than its setting requests."""
         placement = self._replication.placement
         return [
             f"store {record.store_id} has {actual} of its {count} copies, because there are too "
@@ -334,7 +332,7 @@ class ClusterAdmin:
         return find_missing_replicas(self._replication.placement, copies, ends)
 
     def _describe_trash_backlog(self, node: str, incarnations: set[int]) -> str:
-        """Name a removed store that a node has yet to copy; an encrypted one, if there is any."""
+        """Describe the removed stores that a node must still copy. Prefer an encrypted example."""
         trash = node_of(self._database).catalog.trash()
         stores = [store for store in trash if store.incarnation in incarnations]
         backlog = f"it has not copied {len(incarnations):,} of the stores in the trash yet"
@@ -348,7 +346,6 @@ class ClusterAdmin:
     def _list_replicas(
         self, others: Sequence[Member], request: ListCopies = _WITH_MARKS
     ) -> dict[str, list[CopyState] | PyesdbError]:
-        """List the replicas of this node and of the nodes in `others`, by node."""
         answers = ask_each(others, lambda peer: self._peers.ask(peer, request, COPIES_S), COPIES_S)
         return {**answers, self._cluster.node: backend_of(self._database).administer(request)}
 
@@ -390,7 +387,6 @@ class ClusterAdmin:
         return ask_each(self._cluster.others, self._poll_node, ASK_S)
 
     def _poll_node(self, member: Member) -> _NodeReport:
-        """Ask a node for its version and its clock."""
         began = now_us()
         state = self._peers.ask(member, DescribeServer(), ASK_S)
         ended = now_us()
@@ -460,9 +456,9 @@ def describe_held_streams(records: LogRecords, replicas: Iterable[CopyState]) ->
 
 
 def check_trash(records: LogRecords, trash: Mapping[str, list[CopyState]]) -> Iterator[str]:
-    """Warn about removed stores that keep a retired stream, or whose key only some nodes have.
+    """Warn about removed stores that block a retired stream, or whose key only some nodes have.
 
-    `trash` has the replicas in the trash, by node.
+    `trash` contains the replicas in the trash, by node.
     """
     retired = records.shared_streams().difference(records.listed.streams)
     by_store: dict[tuple[str, int], dict[str, CopyState]] = {}
@@ -495,7 +491,7 @@ def compare_raft_groups(defaults: Mapping[str, str]) -> Iterator[str]:
 
 
 class Observations(NamedTuple):
-    """What a node observes besides the announcements."""
+    """The facts about the members that do not come from announcements."""
 
     connected: Collection[str]
     """The other nodes whose log servers are connected."""
@@ -505,7 +501,7 @@ class Observations(NamedTuple):
     asking: Collection[str]
     """The nodes that have asked for the list recently."""
     obstacle: str
-    """Why a single node cannot grow yet."""
+    """The reason that prevents a single node from growing, or ""."""
     now: datetime
 
 

@@ -170,7 +170,7 @@ class TakeOver:
         return reconcile.trash_folder(node, record) / "store.db"
 
     def _record_keys(self) -> None:
-        """Record the key check of each encrypted store, so that the other nodes can test theirs."""
+        """Record the key check of each encrypted store, so other nodes can verify their key."""
         node = self._database.node
         records = [record for record in node.catalog.records().values() if record.exists]
         for record in [*records, *node.catalog.trash()]:
@@ -180,7 +180,7 @@ class TakeOver:
             with map_errors(path):
                 write_owner(path, Owner(node.database, record.incarnation))
                 files.sync(path.parent)
-            newest = node.catalog.get(record.store_id)  # it has the version of the id's stream
+            newest = node.catalog.get(record.store_id)  # for the version of the id's stream
             if newest is not None and record.key != check:
                 data = {"incarnation": record.incarnation, "key": msgspec.to_builtins(check)}
                 stream = store_stream(record.store_id)
@@ -213,7 +213,7 @@ def is_unfinished(base: Path) -> bool:
 
 
 def make_logs(base: Path, replication: Replication, config: Config | None = None) -> None:
-    """Create the logs of a directory that was taken over. Safe to call again after an error.
+    """Create the logs of a directory that was taken over. It can be retried after an error.
 
     If the cluster has acquired a different database in the meantime, restores the directory to its
     previous state and raises InvalidConfig.
@@ -322,7 +322,7 @@ def _has_stores_error(base: Path) -> InvalidConfig:
 
 
 def _can_be_read(path: Path, keys: Keys) -> bool:
-    """Whether `make_logs` can read the last entry. After `finish`, it is too late for a repair."""
+    """Return True if `make_logs` can read the last entry. After `finish`, no repair is possible."""
     try:
         commit.last_entry(path, keys)
     except PyesdbError as error:

@@ -49,7 +49,7 @@ def upgrade(cluster: Cluster, peers: Peers, database: Database) -> ClusterUpgrad
 
 
 def begin_at_first_version(node: Node, replication: Replication) -> None:
-    """On a new node: raise the catalog to the version with which the cluster was formed."""
+    """Raise a new node's catalog to the machine version with which the cluster was formed."""
     try:
         version = int((find_catalog(replication) or {}).get(MACHINE, 0))
         if version > node.machine():

@@ -56,8 +56,8 @@ class VanishedStreamWatch:
     def run(self) -> None:
         """End the periods whose streams are missing in two rounds in a row. Raises Unavailable.
 
-        One miss is not enough, as a busy server may not know a new stream yet. Short streams are
-        replaced on the same thread, because replacement makes them briefly look vanished.
+        One round is not enough, because a busy server may not know a new stream yet. Short streams
+        are replaced on the same thread, because replacement makes them briefly look vanished.
         """
         self._short_logs.run()
         self._shared.run()

@@ -61,7 +61,7 @@ def find_leftover_logs(replication: Replication) -> list[LogSize]:
 
 
 def delete_logs(replication: Replication, logs: Iterable[LogSize]) -> None:
-    """Delete leftover logs, or a new store would reuse a log that begins at the wrong entry."""
+    """Delete leftover logs. Otherwise a new store would reuse a log with a wrong first entry."""
     for log in logs:
         logger.warning("Deleting the log of %s: an abandoned take-over left it.", log.store_id)
         replication.delete(log.incarnation)
@@ -71,7 +71,7 @@ def _make_catalog(replication: Replication, cluster: Cluster, others: list[Prese
     """Create the catalog's log for an empty database, and return the database identity."""
     if leftovers := find_leftover_logs(replication):
         first = cluster.members[0].name
-        if cluster.node != first:  # only one node deletes, or it could hit another's new logs
+        if cluster.node != first:  # otherwise a node could delete another node's new logs
             raise Unavailable(
                 f"Node {first} has to delete the logs of an earlier cluster: see the log messages "
                 "of that node."

@@ -1,8 +1,8 @@
 """Compares the replicas of a store with the store's log and with each other.
 
 The replicas of a busy store are rarely at the same entry. Each replica is therefore compared with
-the log's state from a moment earlier, and with each other replica by the hash chain at an entry
-that both have.
+the log's state from a moment earlier, and with the other replicas by the hash chain at a common
+entry.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ def compare_replicas(
     """Build the status of a store, given as (id, incarnation), from its replicas and its log.
 
     `nodes` are the running nodes that should have a replica, and `copies` are the replicas found.
-    `problem` is reported if `log` is None. `hosts` are all nodes of the store, running or not.
+    `problem` is reported if `log` is None. `hosts` lists all nodes of the store, running or not.
     """
     last = log.last if log else max([replica.entry for replica in copies.values()], default=0)
     statuses = [_describe_replica(node, copies, last) for node in nodes]
@@ -59,7 +59,7 @@ def compare_replicas(
 
 
 def _all_end_before_log(copies: Iterable[CopyState], log: LogSize) -> bool:
-    """Whether all replicas of a sleeping store can be read, and end before its log begins."""
+    """True if all replicas of a sleeping store can be read, and end before its log begins."""
     return log.is_asleep and all(
         replica.chain and replica.entry + 1 < log.first for replica in copies
     )
@@ -169,7 +169,7 @@ def _choose_history_remedy(node: str, copies: Mapping[str, CopyState], silent: i
 def choose_history(store_id: str, incarnation: int, copies: Mapping[str, CopyState]) -> NewLog:
     """Choose where a store's new log begins. `copies` contains the store's replicas, by node.
 
-    A replica that does not fit its log counts like any other, because the log may be wrong. No
+    A replica that contradicts its log still gets a vote, because the log may be wrong. No
     replica is chosen while a node lacks the key, because that node's replica may be the newest.
     """
     readable = {node: replica for node, replica in copies.items() if replica.chain}
@@ -207,7 +207,7 @@ def build_sleep_record(record: LogRecord, copies: Mapping[str, CopyState]) -> Lo
 
 
 def _is_damaged(replica: CopyState) -> bool:
-    """Whether a replica's file may be damaged. Early releases report a problem without a cause."""
+    """True if a replica's file may be damaged. Early releases report a problem without a cause."""
     return bool(replica.problem) and replica.cause in ("", Corrupt.code)
 
 
@@ -219,7 +219,7 @@ def _count_votes(candidate: CopyState, copies: Mapping[str, CopyState]) -> int:
 def _may_be_prefix(replica: CopyState, other: CopyState) -> bool:
     """True if the history of `replica` may be a prefix of the history of `other`, or equal to it.
 
-    If only one of the two fits the log, their histories count as different unless proven equal.
+    If only one of the two matches the log, their histories count as different unless proven equal.
     """
     needs_proof = (replica.cause == CopyState.MISFIT) != (other.cause == CopyState.MISFIT)
     if needs_proof and replica.entry and replica.entry not in other.marks:

@@ -28,7 +28,7 @@ class Extent(NamedTuple):
 
 
 class Verdict(Enum):
-    """What a node may do with a stream."""
+    """The result of confirming a stream, which decides whether a node may use it."""
 
     CONFIRMED = auto()
     """The node may send batches and apply entries."""
@@ -72,7 +72,7 @@ async def _contains(extent: Extent, replica: Progress, replicas: Collection[Prog
     if time > replica.clock:
         return False
     # An older entry comes from a leader whose clock is behind, or from a former leader that never
-    # committed the entry. Only in the first case has an earlier entry set the replica's clock.
+    # committed the entry. In the first case only, an earlier entry has the replica's timestamp.
     earlier = [
         other.entry
         for other in replicas
@@ -94,7 +94,7 @@ def judge(
 ) -> Verdict:
     """Decide if node `own` may use a stream. `voters` are the nodes that should have a replica.
 
-    `replicas` are the answers of the nodes, and `missing` is the result of `find_missing`.
+    `replicas` contains the answers of the nodes, and `missing` is the result of `find_missing`.
     """
     confirming = {node: progress for node, progress in replicas.items() if node not in missing}
     diverged = {
@@ -110,10 +110,10 @@ def judge(
 
 
 def _has_passed(replica: Progress, other: Progress) -> bool:
-    """Whether a replica's entry or clock proves that it is not simply lagging behind `other`."""
+    """True if a replica's entry or clock proves that it is not simply lagging behind `other`."""
     return replica.entry >= other.entry or 0 < other.clock < replica.clock
 
 
 def is_majority(nodes: Collection[str], voters: Collection[str]) -> bool:
-    """Whether `nodes` include more than half of the `voters`."""
+    """Return True if `nodes` include more than half of the `voters`."""
     return 2 * sum(voter in nodes for voter in voters) > len(voters)

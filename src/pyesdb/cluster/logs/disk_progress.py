@@ -1,8 +1,8 @@
 """Reads the progress of replicas from their files, for the roll calls of other nodes.
 
-A roll call gets an answer quickly, however slow the disk is. Reads that have not ended by then
-continue, and the next question of the same roll call collects their results. Another roll call
-never gets these results, because the replica may have applied further entries in between.
+A roll call is answered quickly even if the disk is slow. Unfinished reads continue, and the next
+question of the same roll call collects their results. Another roll call never gets these results,
+because the replica may have applied further entries in between.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ STALLED_S = 8.0
 _ANSWER_S = 0.15
 """How long an answer waits for the files."""
 _ABANDONED_S = 10.0
-"""A read is dropped if its roll call has not asked for it for this long."""
+"""A read is dropped if its roll call does not collect it within this time."""
 
 
 class _Read:
@@ -40,7 +40,7 @@ class _Read:
 
 
 class DiskProgress:
-    """Runs on the connection's thread, and reads on threads of its own."""
+    """Answers on the connection's thread, and reads the files in its own thread pool."""
 
     def __init__(self) -> None:
         self.read: ReadProgress | None = None
@@ -52,7 +52,7 @@ class DiskProgress:
         """When each running read began (monotonic seconds)."""
 
     def close(self) -> None:
-        """Wait for the running reads, and begin no others."""
+        """Wait for the running reads, and cancel the queued reads."""
         self._pool.shutdown(cancel_futures=True)
 
     async def collect(self, roll: str, stores: Mapping[int, str]) -> dict[int, Progress | None]:
@@ -113,7 +113,7 @@ class DiskProgress:
         return None
 
     def _find_stalled(self) -> Callable[[int], bool]:
-        """Return a test for the incarnations whose reads hang, or wait behind reads that hang."""
+        """Return a predicate that is true if a store's read hangs, or all threads hang."""
         limit = time.monotonic() - STALLED_S
         stalled = [read.incarnation for read, at in self._running.copy().items() if at <= limit]
         return lambda incarnation: incarnation in stalled or len(stalled) >= THREADS

@@ -41,10 +41,10 @@ _SERVERS_S = 2.0
 """How long JetStream must keep refusing a new log before the log is created with fewer replicas.
 The heartbeats of a node that has just started need a moment to arrive."""
 _RUNNING_SERVERS_S = 10.0
-"""The same, while enough nodes are running. JetStream is slow to discover a server that has
-returned, but it never uses a server whose disk is full."""
+"""Replaces _SERVERS_S while enough nodes are running. JetStream is slow to discover a server that
+has returned, but it never uses a server whose disk is full."""
 _SERIES_S = 10.0
-"""While enough nodes are running, refusals that are further apart have separate causes."""
+"""While enough nodes run, a refusal after a longer pause than this begins a new series."""
 _KEY = re.compile(r"[sm]([0-9a-f]+)x[0-9a-f]{16}(r\d+)?")
 
 
@@ -131,7 +131,7 @@ class StreamCreator:
         task.add_done_callback(self._deletions.discard)
 
     async def is_empty(self, key: str) -> bool:
-        """Whether a stream exists, has a leader and has no message."""
+        """Return True if a stream exists, has a leader and has no message."""
         try:
             name = f"{self._streams.prefix}-{key}"
             answer = await self._connection.ask(f"STREAM.INFO.{name}", None, _LEADER_S / 2)
@@ -217,7 +217,7 @@ class StreamCreator:
         )
 
     def _record_refusal(self, count: int) -> bool:
-        """Record that a log of `count` replicas was refused. Return True if fewer must do.
+        """Record that a log of `count` replicas was refused. Return True to try fewer.
 
         Other nodes create most streams, so an earlier refusal may be from an outage that has ended.
         """

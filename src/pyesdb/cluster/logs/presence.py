@@ -21,7 +21,7 @@ _ANSWER_S = 2.0
 
 
 class Presence(msgspec.Struct):
-    """What a node reports about itself."""
+    """A node's report about itself."""
 
     node: str
     has_stores: bool
@@ -43,7 +43,8 @@ def serve_presence(
 ) -> None:
     """Start answering other nodes that ask whether this node has, or should have, stores.
 
-    A new node answers only when it knows whether it is a member, because it takes no logs before.
+    A new node answers only when it knows whether it is a member, because its server accepts no logs
+    until then.
     """
 
     async def answer(message: Msg) -> None:

@@ -58,7 +58,7 @@ class EntryReceiver:
         self.last_entries: dict[int, int] = {}
         """Each log's last entry by incarnation, including stores that this node does not host."""
         self._unrecorded: dict[str, int] = {}
-        """The last message number of each stream that the local catalog lacks, by stream name."""
+        """The last message number of each stream that this node's catalog does not name yet."""
         self.entry_listeners: list[Callable[[int], None]] = []
         self.reconnect_listeners: list[Callable[[], None]] = []
         self._check_at = 0.0
@@ -69,7 +69,7 @@ class EntryReceiver:
         """The logs that had no majority at the last check, by stream name."""
 
     def start(self) -> None:
-        """Subscribe to entries and start the periodic check. Call off the connection's thread."""
+        """Subscribe to entries and start the periodic check. Not for the connection's thread."""
         self._connection.on_connected = self._on_reconnected
         for subject, handler in (
             (f"{self._streams.prefix}.new.*", self._on_message),

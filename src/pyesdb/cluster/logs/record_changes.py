@@ -13,7 +13,7 @@ from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.model.limits import POSITION_MAX
 
 _ANSWER_S = 30.0
-"""Timeout for the catalog's reply. The timeout is longer than a leader election."""
+"""Timeout for the catalog's reply. It is longer than a leader election takes."""
 
 
 def retire_streams(records: LogRecords, keys: Collection[str]) -> None:

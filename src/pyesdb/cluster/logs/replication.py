@@ -35,7 +35,7 @@ from pyesdb.runtime.telemetry.clock import now_us
 BEGINS = "begins"
 """A key in the metadata of the catalog's log. The catalog's events begin after this position."""
 MACHINE = "machine"
-"""Another such key: the machine version with which the cluster was formed."""
+"""The metadata key for the machine version with which the cluster was formed."""
 
 
 class CopySource(Protocol):
@@ -186,7 +186,7 @@ class Replication:
         self._roll_call.is_running = self._new_streams.is_running = is_running
 
     def report_reconnects(self, on_reconnected: Callable[[], None]) -> None:
-        """Call a function, on the connection's thread, whenever the log server is back."""
+        """Call a function on the connection's thread after each reconnect to the log server."""
         self._receiver.reconnect_listeners.append(on_reconnected)
 
     def announce_return(self) -> None:
@@ -201,8 +201,8 @@ class Replication:
     def catalog_closes(self, after: int) -> list[int]:
         """See `Replication`.
 
-        Nodes that start together cannot answer yet, so they are asked only if the catalog has a
-        later stream, or none at all because the logs are lost.
+        Nodes that start together cannot answer yet. They are therefore asked only if the catalog
+        has a later stream, or has no stream because the logs are lost.
         """
         with suppress(StreamError):
             names = self.streams.list_keys()

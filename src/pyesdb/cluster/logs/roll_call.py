@@ -4,9 +4,9 @@ The questions travel through the log servers, because the catalog must be confir
 accepts connections.
 
 Invariant: a roll call is complete only when every running node has reported its replica, or has
-said that it cannot. A majority is not enough, because one replica may have the only copy of an
-entry. A node cannot report a replica while it starts, or if the file is unreadable or hangs.
-When it has started, it sends `Returned`, and the roll calls that have missed it are repeated.
+answered that it cannot. A majority is not enough, because one replica may have the only copy of an
+entry. A node cannot report a replica while it starts, or if the file is unreadable or hangs. After
+its start, a node sends `Returned`, and the other nodes repeat the roll calls that missed it.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ _ANSWER_S = 2.0
 _STRAGGLER_S = 0.25
 """How long to wait for nodes without heartbeats, after a majority has answered."""
 _TIMEOUTS_MAX = 5
-"""A running node is left out after this many timeouts in a row.
+"""A running node is skipped after this many timeouts in a row.
 
 A node answers on the thread that sends its heartbeats, without waiting for its disk. But a node of
 0.2.0 does not answer at all while a read hangs.
@@ -62,7 +62,7 @@ class Question(msgspec.Struct, frozen=True):
 
 
 class Returned(msgspec.Struct, frozen=True):
-    """Says that a node can report its replicas again. Nodes of 0.2.0 do not listen for it."""
+    """Announces that a node can report its replicas again. Nodes of 0.2.0 do not listen for it."""
 
     node: str
 
@@ -106,7 +106,7 @@ class RollCall:
         return [node for node in self._placement.nodes if node != self.own_name]
 
     def get_voters(self, incarnation: int) -> Sequence[str]:
-        """Return a log's voters; a majority must confirm it. Drained nodes may be switched off."""
+        """Return the nodes of which a majority must confirm a log. Drained nodes do not vote."""
         return self._placement.hosts(incarnation) if incarnation else self._placement.active_nodes
 
     async def listen(self, on_returned: Callable[[Returned], Awaitable[None]]) -> None:
@@ -151,7 +151,7 @@ class RollCall:
     ) -> dict[str, Any]:
         """Run one round: ask each node its question, and decode the answers as the type `kind`.
 
-        Once a majority of `voters` has answered, only running nodes are awaited for long.
+        Once a majority of `voters` has answered, nodes without heartbeats get only `_STRAGGLER_S`.
         """
         answers, unanswered = dict[str, Any](), set(questions)
 

@@ -27,7 +27,7 @@ from pyesdb.runtime.telemetry.clock import now_us
 
 TOPIC = "periods"
 _WITNESS_S = 60.0
-"""How long a node is awaited without heartbeats, after it has kept reporting lost entries.
+"""How long to wait for a node without heartbeats, if it has repeatedly reported lost entries.
 
 Its other replicas probably have lost entries too, and the stream's retirement would overwrite them
 with a `Close`. The limit keeps the other stores available if that node does not return.
@@ -95,7 +95,7 @@ class SharedStreamCheck:
         """See `_WITNESS_S`."""
 
     def has_lost_entries(self) -> bool:
-        """Whether the stream lacks entries of a replica that must be kept. Thread-safe."""
+        """Return True if the stream lacks entries of a replica that must be kept. Thread-safe."""
         return any(pending.is_lost for pending in list(self._pending.values()))
 
     def unconfirmed_since(self, period: PeriodKey) -> int | None:
@@ -134,7 +134,7 @@ class SharedStreamCheck:
         return is_warned
 
     def _record_witness(self, node: str) -> None:
-        """Await a node once it has warned for longer than a deposed leader can explain."""
+        """Wait for a node from now on, if its warnings last longer than a stale leader explains."""
         now = time.monotonic()
         first, last = self._warnings.get(node, (now, now))
         first = now if stream_log.is_lasting(last) else first
@@ -151,7 +151,7 @@ class SharedStreamCheck:
     async def run(self, info: StreamInfo, catch_up: Callable[[], Awaitable[StreamInfo]]) -> None:
         """Ask once, and judge the held logs for which no answer is outstanding. Raises Unavailable.
 
-        `catch_up` indexes all messages of the leader that `info` is from, and returns newer info.
+        `catch_up` indexes all messages of the leader that sent `info`, and returns newer info.
         """
         held, own = self._logs.list_unconfirmed(), self._roll_call.own_name
         periods = {log.period for log in held}
@@ -177,7 +177,7 @@ class SharedStreamCheck:
             self._apply_verdict(log, progress, verdict, info)
 
     async def _collect_progress(self, logs: list[PartLog]) -> list[PartLog]:
-        """Ask each peer for the answers that it still owes. Return the logs that have all answers.
+        """Ask each peer for its missing answers. Return the logs that have all answers.
 
         Only a retry waits for nodes without heartbeats, which a store may need for its majority.
         """

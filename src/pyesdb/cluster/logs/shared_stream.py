@@ -3,7 +3,7 @@
 Invariants of each stream:
 - The index has the leader's messages, from message 1 and without a gap. If a new leader lacks the
   last indexed message, the index is built again.
-- The index ends before a message whose sender has counted the parts of different messages.
+- Indexing stops at a message whose sender had indexed different earlier messages.
 - After a start, a reconnect or an election, every log is held until `shared_check` releases it.
 """
 
@@ -55,7 +55,7 @@ _SPAN_MAX = 32
 """One read request spans at most this many messages."""
 _READING_S = 30.0
 _CLOSING_US = 5_000_000
-"""How long `close_period` keeps sending. Its caller repeats it if necessary."""
+"""How long `close_period` keeps sending. Its caller retries if necessary."""
 
 
 class StreamContext(NamedTuple):
@@ -91,19 +91,19 @@ class SharedStream(StreamLink[Flight]):
         self._fetch_slots = asyncio.Semaphore(_FETCHES_MAX)
         self._is_malformed = False
         self._gap = 0
-        """The number of a message that no server could supply when this node needed it next."""
+        """The number of the next message, if no server could supply it."""
         self._unreadable: dict[int, float] = {}
         """When rereading an indexed message first failed (monotonic seconds), by its number."""
 
     # -- from any thread
 
     def is_unusable(self) -> bool:
-        """Whether the stream has lost a message, or cannot supply one."""
+        """Return True if the stream has lost a message, or cannot supply one."""
         is_unreadable = any(map(is_lasting, list(self._unreadable.values())))
         return self._is_stuck() or is_unreadable or self.check.has_lost_entries()
 
     def is_indexed_under(self, info: StreamInfo) -> bool:
-        """Whether the index has caught up with the leader that `info` is from."""
+        """Return True if the index has caught up with the leader that sent `info`."""
         return self._leadership == get_leader_term(info) and self.indexed_since is not None
 
     def _is_stuck(self) -> bool:
@@ -160,7 +160,7 @@ class SharedStream(StreamLink[Flight]):
         return self.logs.sender.encode(batch, self.logs.index.prefix())
 
     async def _reread_from_leader(self, messages: list[StreamMessage]) -> list[StreamMessage]:
-        """Skip rereading the prefix that the last sender had indexed, if the leader agrees."""
+        """Reread only the messages after the last sender's prefix, if the leader confirms it."""
         if not messages:
             return []
         prefix = decode_prefix(messages[-1].body)
@@ -172,7 +172,6 @@ class SharedStream(StreamLink[Flight]):
         return await super()._reread_from_leader(messages)
 
     def _dispatch(self) -> None:
-        """Index the ready messages."""
         messages, self._ready = self._ready, []
         periods: list[PeriodKey] = []
         for message in () if self._is_malformed else messages:
@@ -407,7 +406,7 @@ class SharedStreams:
         return self._node.connection.call(reading, _READING_S)
 
     def close_period(self, incarnation: int, period: Period) -> None:
-        """Send a `Close` for a store whose replicas cannot. Raises Unavailable."""
+        """Send a `Close` on behalf of a store whose replicas are stuck. Raises Unavailable."""
         logs = self._get_stream(period).logs
         sender = PartLog(logs, "", (incarnation, period.after))  # never started: it applies nothing
         sender.is_held = False
@@ -427,12 +426,12 @@ class SharedStreams:
         return (stream.logs.index.messages, stream.logs.index.bytes) if stream else (0, 0)
 
     def status(self, key: str) -> LogStatus:
-        """The state of a stream; GONE if the catalog does not name the stream."""
+        """Return the state of a stream; GONE if the catalog does not name the stream."""
         stream = self._streams.get(key)
         return stream.logs.status if stream else LogStatus(State.GONE)
 
     def is_unusable(self, key: str) -> bool:
-        """Whether a stream has lost or cannot supply a message, so that its periods must end.
+        """True if a stream has lost or cannot supply a message, so that its periods must end.
 
         This may be true on only one node, and only until the affected periods have ended.
         """
@@ -440,7 +439,7 @@ class SharedStreams:
         return stream is not None and stream.is_unusable()
 
     def last_entry(self, incarnation: int, period: Period) -> int:
-        """The last entry of an open period that this node has read, with or without a replica."""
+        """Return the last indexed entry of an open period, even if this node has no replica."""
         stream = self._streams.get(period.stream)
         return stream.logs.index.last_entry((incarnation, period.after)) if stream else period.after
 

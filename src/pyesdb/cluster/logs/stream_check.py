@@ -1,4 +1,4 @@
-"""Collects what `confirmation` needs to judge a stream: its extent and the replicas' progress."""
+"""Collects a stream's extent and the replicas' progress, which `confirmation` then judges."""
 
 from __future__ import annotations
 
@@ -52,9 +52,9 @@ class PeriodCheck:
         return self._roll_call.own_name in self.missing
 
     def has_missed(self, node: str, last_entry: int) -> bool:
-        """Whether the log was confirmed without a node, and has taken no entry since.
+        """Return True if the log was confirmed without a node, and has accepted no entry since.
 
-        The node may have the entry that comes next, and no other entry has taken its number yet.
+        That node may have the next entry, whose number has not been reused yet.
         """
         return node not in self.replicas and last_entry <= self._confirmed_entry
 
@@ -64,7 +64,7 @@ class PeriodCheck:
         return {name: self.missing[name]} if self.is_suspect and name in self.missing else {}
 
     def to_short_state(self, applied: int) -> State:
-        """The state of this node's replica, if the verdict remains SHORT."""
+        """Return the state of this node's replica if the verdict remains SHORT."""
         if any(replica.closed > applied for replica in self.missing.values()):
             return State.BEHIND  # the period has ended, and another node has all its entries
         return State.SHORT if self.lacks_own_entries else State.UNCONFIRMED
@@ -102,7 +102,7 @@ class PeriodCheck:
         return verdict
 
     def _needs_leaders_node(self, info: StreamInfo) -> bool:
-        """Whether a replica's clock matches no checked entry, and the leader's node is silent.
+        """True if a replica's clock matches no checked entry, and the leader's node did not answer.
 
         The leader may hold a stale entry, which the replica on its node would reveal.
         """

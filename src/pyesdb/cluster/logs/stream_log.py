@@ -2,11 +2,12 @@
 
 Each batch is one message, and the message's sequence number gives the entry number. The servers
 republish each committed message to the nodes. Republishing can drop a message, so gaps are filled
-by reading from the stream. `StreamLink` does this for raw messages, also for shared streams.
+by reading from the stream. `StreamLink` implements this for raw messages, and shared streams use it
+too.
 
 Everything except `deliver` runs on the connection's thread. Invariants:
 - Entries are delivered in order and without a gap.
-- An acknowledgement only means that the entry will arrive.
+- An acknowledgement delivers no entry. It only means that the entry will arrive.
 - In a cluster of several nodes, no batch is sent to a leader that is the only replica.
 - After a start, a reconnect or an election, no batch is sent and no entry is accepted until the
   stream is confirmed (`confirmation`).
@@ -96,7 +97,7 @@ class StreamLink(ABC, Generic[_Sent]):
         self._times: dict[int, int] = {}
         """The timestamps of recent entries, to detect a different entry with the same number."""
         self._newest_time = 0
-        """The latest time among the entries before `_next`."""
+        """The latest timestamp of the entries before `_next`."""
         self._has_first_leader = False
         self._oldest_time = 0
         """Messages before this time are left over from a replaced stream of the same name."""
@@ -118,11 +119,11 @@ class StreamLink(ABC, Generic[_Sent]):
 
     @abstractmethod
     def _is_started(self) -> bool:
-        """Whether this link is accepting entries."""
+        """Return True if this link is accepting entries."""
 
     @abstractmethod
     async def _check_once(self) -> bool:
-        """Call `_resume` if the stream can be followed. Return False to be called again."""
+        """Call `_resume` if the stream can be followed. Return False to request another check."""
 
     @abstractmethod
     def _encode(self, batch: _Sent) -> bytes:
@@ -143,7 +144,7 @@ class StreamLink(ABC, Generic[_Sent]):
     # -- confirmation
 
     def expect_election(self) -> None:
-        """Reconfirm now, because the leader is unreachable and an election notice may be late."""
+        """Confirm again at once: the leader is unreachable, and an election notice may be late."""
         if self._confirmed.is_set():
             self._reconfirm()
 
@@ -244,7 +245,6 @@ class StreamLink(ABC, Generic[_Sent]):
             self._reading = start_task(self._read())
 
     async def _read(self) -> None:
-        """Read entries from the stream until none is missing."""
         backoff = Backoff(_RETRY_S, _RETRY_MAX_S)
         while self._confirmed.is_set() and self._is_started() and self._next <= self._last:
             if len(self._ready) >= _WAITING_MAX:
@@ -267,8 +267,8 @@ class StreamLink(ABC, Generic[_Sent]):
     async def _reread_from_leader(self, messages: list[c.StreamMessage]) -> list[c.StreamMessage]:
         """Return the leader's version of these messages, up to the first failed request.
 
-        A log replica keeps the entries that a later leader had lost, although their numbers were
-        used again. The replica's version is used only where the leader has a gap.
+        A follower keeps entries that a later leader has lost, even after their numbers were reused.
+        The replica's version is used only where the leader has a gap.
         """
 
         async def reread(message: c.StreamMessage) -> c.StreamMessage | None:
@@ -316,8 +316,7 @@ class StreamLink(ABC, Generic[_Sent]):
     def mark_available(self) -> None:
         """Record that the stream has a leader, so that the store resumes sending batches.
 
-        During a long outage all batches expire, so no batch is left whose resend would detect the
-        new leader.
+        During a long outage all batches expire, so no resend would detect the new leader.
         """
         is_refusing = self.status.state in (State.NO_LEADER, State.FULL)
         if (
@@ -509,7 +508,7 @@ class StreamLog(StreamLink[Batch]):
     # -- confirmation
 
     async def _check_once(self) -> bool:
-        """Return whether the stream is confirmed, or this replica can never follow the stream."""
+        """Return True if the stream is confirmed, or if this replica can never follow it."""
         short_since, self._short_since = self._short_since, None
         self._early, self._last = {}, 0  # the stream may have lost these entries
         self.check.is_suspect = short_since is not None
@@ -605,7 +604,7 @@ class StreamLog(StreamLink[Batch]):
             delay_s = pause.delay_s
         except PyesdbError as error:  # from `_to_entry`; later entries cannot be applied either
             self._connection.call_soon(self._fail, error)
-        except Exception:  # noqa: BLE001  (no entry may be left out)
+        except Exception:  # noqa: BLE001  (no entry may be skipped)
             logger.exception("Applying entries of %s failed.", self.stream)
             delay_s = _RETRY_S
         finally:
@@ -634,7 +633,7 @@ class StreamLog(StreamLink[Batch]):
 
 
 def is_lasting(since: float) -> bool:
-    """Whether entries have been missing longer than a deposed leader's stale info can explain."""
+    """True if entries have been missing for too long to blame a deposed leader's stale info."""
     return time.monotonic() - since >= _OLD_ANSWERS_S
 
 

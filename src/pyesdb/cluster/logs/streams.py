@@ -49,7 +49,7 @@ _ANSWERED_NS = 3 * 10**9
 _LAG_MAX = 100
 """A replica that lags by more entries than this is late. In a busy log, a small lag is normal."""
 _FIRST_ELECTION_US = 1_000_000
-"""A leader elected this soon is the stream's first, because a commit and a restart take longer."""
+"""A leader elected this soon after a stream's creation is its first: a restart takes longer."""
 
 
 class LogSize(NamedTuple):
@@ -105,7 +105,7 @@ class StreamManager:
         self.records: LogRecords | None = None
 
     def get_record(self, incarnation: int) -> LogRecord:
-        """The periods of a store's log. Until the catalog is open, only first periods are known."""
+        """Return a log's record. Until the catalog is open, only first periods are known."""
         return self.records.of(incarnation) if self.records else ONLY_FIRST
 
     def get_newest_period(self, incarnation: int) -> Period:
@@ -147,7 +147,7 @@ class StreamManager:
         return period.after + max(1, first) - 1
 
     def has_vanished(self, key: str) -> bool:
-        """Whether JetStream reports a stream as missing. A busy server may miss a new stream."""
+        """True if JetStream reports a stream as missing. A busy server may miss a new stream."""
         try:
             self._ask("INFO", f"{self.prefix}-{key}")
         except Unavailable as error:
@@ -224,7 +224,7 @@ class StreamManager:
         return sizes
 
     def describe(self, stream: StreamInfo) -> LogSize:
-        """Return a stream's size, with message numbers as bounds. If shared, incarnation is -1."""
+        """Describe a stream in message numbers. A shared stream gets the incarnation -1."""
         config, state, group = stream.config, stream.state, stream.cluster
         nodes, is_shared_stream = get_nodes(stream), is_shared(get_stream_key(stream))
         return LogSize(
@@ -319,8 +319,8 @@ class FullServerTracker:
     """Announces that this node's server is full, and receives the announcements of all nodes.
 
     A full server accepts no entries and does not stand for election. A log on full servers
-    therefore looks as if its nodes were down. So that other nodes can tell these cases apart, a
-    node announces when its server is full.
+    therefore looks as if its nodes were down. A node announces that its server is full, so that
+    other nodes can distinguish these cases.
     """
 
     def __init__(self, connection: NatsConnection) -> None:
@@ -334,7 +334,7 @@ class FullServerTracker:
         self._connection.start(self._announce(node, is_full))
 
     def nodes(self) -> frozenset[str]:
-        """The nodes whose servers are full now."""
+        """Return the nodes whose servers are full now."""
         since = time.monotonic() - VALID_S
         return frozenset([node for node, at in self._announced_at.copy().items() if at > since])
 
@@ -350,7 +350,7 @@ class FullServerTracker:
 
 
 def get_stream_key(stream: StreamInfo) -> str:
-    """Return a stream's name without the prefix that all logs have."""
+    """Return a stream's name without the common prefix."""
     return stream.config.name.rpartition("-")[2]
 
 
@@ -367,7 +367,7 @@ def count_wanted_replicas(stream: StreamInfo, placement: Placement) -> int:
 
 
 def is_moving(stream: StreamInfo) -> bool:
-    """Whether JetStream is adding or removing replicas of a log."""
+    """Return True if JetStream is adding or removing replicas of a log."""
     return stream.group.desired is not None
 
 
@@ -391,7 +391,7 @@ def _is_responsive(replica: Peer) -> bool:
 
 
 def has_majority(stream: StreamInfo) -> bool:
-    """Whether a log has a leader that reaches most of its replicas.
+    """Return True if a log has a leader that reaches most of its replicas.
 
     A partitioned leader keeps reporting itself as the leader for up to 20 s.
     """
@@ -416,7 +416,8 @@ def get_leader_term(stream: StreamInfo) -> tuple[str, str] | None:
 async def ask_leader(connection: NatsConnection, name: str) -> StreamInfo:
     """Return a stream's info from its leader, or else from another server. Raises Unavailable.
 
-    A server whose replica has just started, or has failed, also answers, and may always be first.
+    A server whose replica has just started, or has failed, also answers, and may always answer
+    first.
     """
 
     def is_from_leader(answer: bytes) -> bool:
@@ -431,7 +432,7 @@ async def ask_leader(connection: NatsConnection, name: str) -> StreamInfo:
 
 
 def has_first_leader(stream: StreamInfo) -> bool:
-    """Whether the same server has led a stream since its creation, without interruption."""
+    """Return True if the same server has led a stream since its creation, without interruption."""
     since = stream.group.leader_since
     if not since:
         return False

@@ -1,1 +1,1 @@
-"""Which nodes are members of the cluster, as one node knows it."""
+"""Tracks which nodes are members of the cluster, from one node's point of view."""

@@ -26,7 +26,7 @@ def to_member(node: ListedNode) -> Member:
 
 
 def first_list(cluster: str, database: str, members: Iterable[Member]) -> MemberList:
-    """Return the list with which a catalog begins."""
+    """Return the first member list of a catalog."""
     return MemberList(cluster, database, 1, tuple([ListedNode(*member) for member in members]))
 
 
@@ -36,7 +36,7 @@ def get_join_limit(members: MemberList) -> int:
 
 
 def with_joining(members: MemberList, nodes: Sequence[Member]) -> MemberList:
-    """Add nodes as joining. Nodes that are listed already stay as they are.
+    """Add nodes as joining. Nodes that are already listed do not change.
 
     Raises RequestError, and ConflictError while nodes are leaving.
     """

@@ -16,12 +16,12 @@ from pyesdb.model.members import MemberList
 
 
 class RequestedChange(msgspec.Struct, frozen=True):
-    """The change of members that a node asks for, because its `--nodes` has changed."""
+    """The change of members that a node requests, because its `--nodes` has changed."""
 
     add: frozenset[str] = frozenset()
     remove: frozenset[str] = frozenset()
     is_passive: bool = False
-    """True if a new directory began with this `--nodes`. It agrees, but does not ask by itself."""
+    """True for a new directory. It supports the requests of other nodes, but starts none."""
 
 
 class SavedMembers(msgspec.Struct, frozen=True):
@@ -30,22 +30,22 @@ class SavedMembers(msgspec.Struct, frozen=True):
     option: tuple[Member, ...]
     """The value of `--nodes` at the last start."""
     edited_at: Mapping[str, int] = {}
-    """By node: the newest list's number when its entry in `--nodes` last changed."""
+    """For each node: the number of the newest list when its entry in `--nodes` last changed."""
     request: RequestedChange = RequestedChange()
     outdated: frozenset[str] = frozenset()
-    """The nodes that a command has added or removed, and that `--nodes` has not followed yet."""
+    """The nodes that a command has added or removed, but `--nodes` does not reflect yet."""
     members: MemberList | None = None
     """The newest recorded list that this node has seen."""
     added: int | None = None
-    """`ListedNode.added` of the member that this directory is; None until that is certain."""
+    """`ListedNode.added` of the member that owns this directory; None until that is certain."""
     is_admitted: bool = False
-    """Without a recorded list: whether the other nodes have been seen to list this node."""
+    """Whether the other nodes have listed this node. Used only without a recorded list."""
     omitted_by: frozenset[str] = frozenset()
-    """Until then: the nodes whose last announcement did not list this node."""
+    """The nodes whose last announcement omitted this node, until it is admitted."""
     new_generation: int = 0
-    """While a single node grows: the generation of the new logs, until they all exist."""
+    """The generation of the new logs while a single node grows; 0 once they all exist."""
     is_foreign: bool = False
-    """True if this single node has created a database, although it is a member of another."""
+    """True if this single node has created a database, although another cluster lists it."""
 
 
 def read_saved(base: Path) -> SavedMembers | None:

@@ -1,15 +1,15 @@
-"""What one node knows about the cluster's members, and what follows from it. No I/O.
+"""One node's view of the cluster's members. This module does no I/O.
 
-From machine version 5, the list in effect is the newest list that the catalog has recorded. Before,
-it is the node's `--nodes`. Nodes announce their lists to each other, and a node of an earlier
-release, which announces nothing, counts as agreeing.
+From machine version 5, the list in effect is the newest list that the catalog has recorded. In
+earlier versions, it is the node's `--nodes`. Nodes announce their lists to each other, and a node
+of an earlier release, which announces nothing, counts as agreeing.
 
 A *guest* is a running node that the others do not count as a member: it is joining or unknown.
 
 Invariants:
 - A guest gets no store replica and no log replica.
 - While `differences` is not empty, no erasure is confirmed and no unknown server is removed.
-- A node asks for other members only if its `--nodes` has changed since its previous start.
+- A node requests a change of members only if its `--nodes` has changed since its previous start.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ MISSED_MAX = 4
 
 
 class Announcement(msgspec.Struct, frozen=True):
-    """What a node tells the others each second."""
+    """The state that a node announces to the other nodes each second."""
 
     node: Member
     listed: frozenset[str]
@@ -47,14 +47,14 @@ class Announcement(msgspec.Struct, frozen=True):
 def merge_at_start(
     saved: SavedMembers | None, option: tuple[Member, ...], *, is_new: bool
 ) -> SavedMembers:
-    """Combine what a node has saved with its `--nodes`. `is_new` means an empty directory."""
+    """Combine a node's saved state with its `--nodes`. `is_new` means an empty directory."""
     if is_new or saved is None:  # an earlier release has saved nothing
         return SavedMembers(
             option, request=RequestedChange(is_passive=is_new), is_admitted=not is_new
         )
     now, request = _to_names(option), saved.request
     changed = _to_names(saved.option) ^ now
-    # The other names only follow a command, which a later command may have reverted.
+    # The other names only reflect an earlier command, which a later one may have reverted.
     if asked := changed - saved.outdated:
         earlier = RequestedChange() if request.is_passive else request
         request = RequestedChange(earlier.add | asked, earlier.remove | asked)
@@ -81,7 +81,7 @@ class MemberView:
         self._announcements: dict[str, tuple[Announcement, int]] = {}
         """The last announcement of each running node, and the beat at which it arrived."""
         self._admitted: set[str] = set()
-        """The nodes that have announced that they are no guests."""
+        """The nodes that have announced that they are not guests."""
         self._older_nodes: set[str] = set()
         """The nodes of earlier releases."""
         self.seen: set[str] = set()
@@ -92,7 +92,7 @@ class MemberView:
     # -- what the node learns
 
     def set_database(self, database: str) -> None:
-        """Name this node's database. A list of another database with the same name is dropped."""
+        """Set this node's database id. Drop a saved list that belongs to another database."""
         self.database = database
         if self.saved.members and self.saved.members.database != database:
             self.saved = replace(self.saved, members=None, added=None)
@@ -117,12 +117,12 @@ class MemberView:
         self.saved = replace(saved, members=members, request=_drop_fulfilled(request, members))
 
     def bind_to_first_list(self) -> None:
-        """Note that this node's catalog has no list yet, so a member belongs to the first one."""
+        """Bind an admitted directory to the first list, because its catalog has no list yet."""
         if self.saved.members is None and self.saved.is_admitted:
             self.saved = replace(self.saved, added=0)
 
     def bind(self) -> None:
-        """Make this directory the member that has its name. The list must be the newest one.
+        """Bind this directory to the listed member of its name. The list must be the newest.
 
         An older list may name an earlier member with this name, which was removed.
         """
@@ -156,7 +156,7 @@ class MemberView:
         self._try_admit()
 
     def beat(self) -> None:
-        """Count one of this node's announcements. A paused node therefore forgets no other."""
+        """Expire old announcements. Time is counted in beats, so a pause expires none."""
         self._beat += 1
         self._announcements = {
             name: heard
@@ -192,12 +192,12 @@ class MemberView:
 
     @property
     def is_decided(self) -> bool:
-        """Whether this node has heard enough to know if it is a guest."""
+        """Whether this node has received enough announcements to know if it is a guest."""
         return bool(self.saved.members or self.saved.is_admitted or self.saved.omitted_by)
 
     @property
     def is_removed(self) -> bool:
-        """Whether the catalog has removed the member that this directory was."""
+        """Whether the catalog has removed the member that owned this directory."""
         members, added = self.saved.members, self.saved.added
         if members is None or added is None:
             return False
@@ -207,8 +207,8 @@ class MemberView:
     def resolve_members(self) -> tuple[Member, ...]:
         """Return the members and this node, with the addresses that this node uses.
 
-        `--nodes` wins over an older recorded address, so that an operator can readdress a cluster
-        that has no majority, and each node may reach the others by its own names for them.
+        `--nodes` overrides an older recorded address. An operator can thus change the addresses of
+        a cluster without a majority, and each node may use its own names for the others.
         """
         saved = self.saved
         by_name = {member.name: member for member in saved.option}
@@ -231,7 +231,7 @@ class MemberView:
         return frozenset(guests)
 
     def build_announcement(self, server: str = "") -> Announcement:
-        """Return what this node tells the others. `server` is the name of its nats-server."""
+        """Build this node's announcement. `server` is the name of its nats-server."""
         saved, has_catalog = self.saved, bool(self.database)
         return Announcement(
             self.own, self.listed, saved.members, saved.request, self.is_guest, has_catalog,
@@ -239,7 +239,7 @@ class MemberView:
         )  # fmt: skip
 
     def list_current_servers(self) -> frozenset[str] | None:
-        """Return the nats-servers that running members vouch for; None without a recorded list."""
+        """Return the nats-servers that running members announce; None without a recorded list."""
         if (members := self.saved.members) is None:
             return None
         return frozenset([
@@ -264,7 +264,7 @@ class MemberView:
     def list_differences(
         self, connected: Collection[str] = (), *, with_joining: bool = True
     ) -> list[str]:
-        """Describe each disagreement about the members. `connected` are the log servers' nodes."""
+        """Describe each disagreement about the members. `connected` nodes have a log server."""
         members, listed = self.saved.members, self.listed
         joining = members.names("joining") if members else frozenset[str]()
         remedy = Remedy.ADD_OR_REMOVE if members else Remedy.SAME_NODES
@@ -291,7 +291,7 @@ class MemberView:
         return changes.first_list(cluster, self.database, members)
 
     def may_become_active(self) -> bool:
-        """Whether this node is joining, and every running member knows that."""
+        """Return True if this node is joining, and every running member knows that."""
         members, added = self.saved.members, self.saved.added
         if members is None or added is None or self.is_removed or len(self.listed) == 1:
             return False
@@ -316,7 +316,6 @@ class MemberView:
 
 
 def _drop_fulfilled(request: RequestedChange, members: MemberList | None) -> RequestedChange:
-    """Drop the parts of a request that the recorded list fulfils."""
     if members is None:
         return request
     staying = members.names("active", "joining")

@@ -1,4 +1,4 @@
-"""Keeps a node's list in effect up to date, and passes it on to the parts that use it.
+"""Keeps a node's member list up to date, and applies it to the rest of the node.
 
 A list arrives from the catalog, in another node's announcement, or as a member's answer while the
 log servers are not connected. It takes effect in memory at once. A thread then saves it, rewrites
@@ -75,7 +75,7 @@ class Membership:
 
     @contextmanager
     def lock_view(self) -> Generator[MemberView]:
-        """Lock the view for a block that must not wait for anything, and apply its changes."""
+        """Lock the view, and apply its changes afterwards. The `with` body must not block."""
         with self._lock:
             view, cluster = self._view, self._cluster
             yield view
@@ -85,7 +85,7 @@ class Membership:
 
     @property
     def saved(self) -> SavedMembers:
-        """What this node remembers for its next start."""
+        """The state that this node saves for its next start."""
         return self._view.saved
 
     def learn(self, members: MemberList | None) -> None:
@@ -96,12 +96,12 @@ class Membership:
                 view.learn(members)
 
     def is_decided(self) -> bool:
-        """Whether this node knows if it is a guest, and has configured its log server for that."""
+        """True if this node knows if it is a guest, and has configured its log server for that."""
         with self.lock_view() as view:
             return view.is_decided and self._routes == (view.resolve_members(), view.is_guest)
 
     def is_cluster_formed(self) -> bool:
-        """Whether a running node has a catalog, so that this node joins an existing cluster."""
+        """True if a running node has a catalog, so that this node joins an existing cluster."""
         with self.lock_view() as view:
             return any(other.has_catalog for other in view.list_announcements())
 
@@ -112,7 +112,7 @@ class Membership:
             return view.list_differences(connected)
 
     def check_agreement(self) -> None:
-        """Raise Unavailable if a node that is not a member may have data of the cluster."""
+        """Raise Unavailable if a non-member may still hold data of the cluster."""
         if differences := self.list_differences():
             raise Unavailable(f"The members are not settled: {differences[0]}")
         if self._cluster.others and not self._server.group.leader():
@@ -160,7 +160,7 @@ class Membership:
             self.learn(members)
 
     def on_request(self, members: MemberList | None) -> None:
-        """Take the list that another node has sent with its request."""
+        """Adopt the list that another node has sent with its request."""
         self.learn(members)
         with self.lock_view() as view:
             is_member = members is not None and view.node in members.names("active", "leaving")
@@ -171,7 +171,7 @@ class Membership:
     # -- while the node runs
 
     def follow_catalog(self, node: Node) -> None:
-        """From now on, take lists from the node's catalog, and move its replicas after a change."""
+        """Start reading the list from the node's catalog, and move replicas after each change."""
         with self.lock_view() as view:
             view.set_database(node.database)
         self.learn(node.catalog.members().members)

@@ -68,7 +68,7 @@ def name_server(node: str) -> str:
 
 
 def to_node_name(server_name: str) -> str:
-    """The node to which a server belongs."""
+    """Return the name of the node that owns a server."""
     return server_name.rpartition("-")[0]
 
 
@@ -95,7 +95,7 @@ def derive_password(name: str, secret: str) -> str:
 def render_configuration(
     cluster: Cluster, settings: NatsSettings, folder: Path, streams: Path
 ) -> str:
-    """Return the text of the configuration file, which contains passwords."""
+    """Render the configuration file, which contains passwords."""
     password = _quote(settings.password)
     text = f"""\
 # Written by pyesdb at each start: changes are lost.

@@ -157,7 +157,7 @@ class NatsConnection:
             raise Unavailable("The node is shutting down: use another node.") from None
 
     def call_soon(self, function: Callable[[*Ts], None], *args: *Ts) -> None:
-        """Call a function on the connection's thread. Does nothing after `close`.
+        """Call a function on the connection's thread. It is a no-op after `close`.
 
         Consecutive calls wake the thread once, because each wake-up makes the caller yield the GIL.
         """

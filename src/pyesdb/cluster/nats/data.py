@@ -51,7 +51,7 @@ class ServerData:
         self.began = 0
         """The size of nats-server.log when the node or the current log generation started."""
         self.is_guest = False
-        """True while the other nodes may not list this node. Its server then takes no logs."""
+        """True while the other nodes may not list this node. Its server then gets no logs."""
         self._lock: LockFile | None = None
         self._certificate = cluster.tls and CertificateCopy(cluster.tls, cluster.own.host, folder)
 
@@ -150,7 +150,8 @@ class ServerData:
     def find_damage(self, start: int) -> str:
         """Return the last corruption error that the server logged after offset `start`, or "".
 
-        Only the server's log reports damage. If the log's wording changes, no data is discarded.
+        Only the server's log reports damage. If its wording changes, this finds nothing, and no
+        data is discarded.
         """
         return next(reversed(_DAMAGE.findall(self.read_log_tail(start))), "")
 

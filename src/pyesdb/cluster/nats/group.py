@@ -79,11 +79,11 @@ class ServerGroup:
         return max(0, self.size() - len(nodes.union(map(to_node_name, self.list_connected()))))
 
     def nodes(self) -> set[str]:
-        """Return the nodes of the group's other servers, as far as their names are known."""
+        """Return the nodes of the group's other servers, where their names are known."""
         return {to_node_name(peer.name) for peer in self._fetch_group_state().replicas}
 
     def remove_former_servers(self, own_name: str, knowledge: NodeKnowledge) -> bool:
-        """Remove former servers, if this server leads. Returns True if nothing is left to do."""
+        """Remove former servers, if this server leads. Return True if none remains."""
         if not self._cluster.others:
             return True
         group = self._fetch_group_state()

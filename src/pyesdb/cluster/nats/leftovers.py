@@ -1,7 +1,7 @@
 """Finds the files that deleted streams have left in a nats-server's storage directory.
 
 JetStream confirms a deletion when one server has carried it out. The other servers follow later,
-and each deletes the files in the background. No request reports that, so this module lists the
+and each deletes the files in the background. No API reports that, so this module lists the
 files, without opening them. The folder layout is not documented, so a file counts as in use only if
 a folder above it is named after a stream or Raft group that the monitoring port lists. Every other
 file is a leftover. If a layout does not fit this rule, an erasure is never confirmed.
@@ -49,7 +49,6 @@ def _walk_files(folder: Path, skipped: Collection[str]) -> Iterator[os.DirEntry[
 
 
 def _list_used_names(server: LogServer, existing: Collection[str]) -> set[str]:
-    """Return the stream and Raft group names whose folders are still in use."""
     streams = _list_streams(server)
     groups = server.monitor.read("/raftz", dict[str, dict[str, object]])
     if groups is None and server.cluster.others:

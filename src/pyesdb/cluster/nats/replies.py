@@ -1,4 +1,4 @@
-"""The replies of nats-server, with the fields that a node reads. The names are nats-server's.
+"""The replies of nats-server, with the fields that a node reads. They keep nats-server's names.
 
 nats-server omits a field that has its zero value, and may write an empty list as null. A field
 is required here only if its default would be mistaken for a fact, such as "the log is empty".
@@ -128,7 +128,7 @@ class StreamInfo(Struct, dict=True):
     cluster: RaftGroup | None = None
     """None in a single-node cluster."""
     incarnation: int | None = None
-    """Not from nats-server: `StreamManager.fetch_infos` adds the store that owns the stream."""
+    """The store that owns the stream. `StreamManager.fetch_infos` adds it, not nats-server."""
 
     @cached_property
     def config(self) -> StreamConfig:
@@ -215,7 +215,7 @@ class Routes(Struct):
 
 
 class HealthError(Struct):
-    """A problem that a server has found in itself."""
+    """A problem that a server's health check reports."""
 
     error: str = ""
 

@@ -4,8 +4,8 @@ A former server counts toward the majority until it is removed. But JetStream gi
 server's replicas to other servers, empty. If the server only seemed to be stopped, a log would then
 have two majorities.
 
-Invariant: a server that may belong to a node which this node does not list is removed only if that
-node is drained, and has no logs.
+Invariant: if a server may belong to an unlisted node, it is removed only if that node is drained
+and has no logs.
 """
 
 import re
@@ -25,7 +25,7 @@ class Server(NamedTuple):
     peer: str
     """The id by which the group knows the server."""
     is_offline: bool
-    """JetStream sets this when a server says that it stops, or else after about three minutes."""
+    """JetStream sets this when a server announces its shutdown, or after about 3 minutes."""
     is_connected: bool
 
     @property
@@ -35,7 +35,7 @@ class Server(NamedTuple):
 
 
 class GroupState(NamedTuple):
-    """What the leader's node knows about the nodes."""
+    """The state of the nodes, as the leader's node sees it."""
 
     own: str
     listed: frozenset[str]
@@ -45,13 +45,13 @@ class GroupState(NamedTuple):
 
 @dataclass
 class NodeKnowledge:
-    """Questions that only the rest of the node can answer."""
+    """Callbacks for the facts that only the rest of the node knows."""
 
     lists_agree: Callable[[], bool] = lambda: True
     has_all_leaders: Callable[[], bool] = lambda: False
     """Whether every log is known to have a leader."""
     list_current_servers: Callable[[], frozenset[str] | None] = lambda: None
-    """The servers that the running members name as theirs; None if the nodes need not name them."""
+    """Returns the servers that running members announce; None without a recorded member list."""
 
 
 def find_removable(

@@ -66,7 +66,7 @@ CATCH_UP_S = 15.0
 REPAIR_S = 3.0
 """The pause before a damaged server that could not be repaired is started again."""
 SETTLE_S = 20.0
-"""How long a leader may keep its role after it has lost its majority."""
+"""How long a leader may stay in office after it has lost its majority."""
 ATTEMPTS = 5
 _ENVIRONMENT = {"GOGC": "50"}
 """Defaults for the server's environment. By default, Go lets garbage double the heap, which
@@ -106,7 +106,7 @@ class LogServer:
         """Raises PyesdbError unless other nodes have all logs. If None, damaged data is kept."""
         self.knowledge = NodeKnowledge()
         self._launch_offset = 0
-        """The size of the server's log file when its process was started."""
+        """The size of the server's log file when its process started."""
         self._damage = ""
         """The last error logged about corruption that could not be repaired, or ""."""
 
@@ -162,7 +162,7 @@ class LogServer:
                 self._reload()
 
     def reconfigure(self, *, is_guest: bool) -> None:
-        """Give the running server the routes of the list in effect, and the tag of a guest."""
+        """Update the running server's routes to the current members, and set its guest tag."""
         with self._process_lock:
             self.data.is_guest = is_guest
             if self._pid() is not None:
@@ -419,10 +419,10 @@ class LogServer:
             )
 
     def is_disabled(self) -> bool:
-        """Whether the server is disabled, or was disabled by a full disk within CATCH_UP_S.
+        """Return True if the server is disabled, or was disabled by a full disk within CATCH_UP_S.
 
-        One check is enough, so that clients leave early. A server that is still opening its streams
-        counts too, because it takes no entries either.
+        One check is enough, so that clients move to other nodes early. A server that is still
+        opening its streams counts too, because it accepts no entries either.
         """
         return self._disabled > 0 or time.monotonic() < self._caught_up_at
 
@@ -479,7 +479,6 @@ class LogServer:
             request_reload(pid)
 
     def _renew_certificate(self) -> None:
-        """Make the server reload its certificate if the files have changed."""
         copy = self.data.certificate
         with self._process_lock:
             if copy and copy.renew(lambda: self.data.validate(find_program()[0])):

@@ -1,7 +1,7 @@
 """Ends the period of the catalog's log after an erasure, and deletes its previous streams.
 
 The log contains the description and tags of every store that was created or changed in the current
-period. Every step is idempotent, and any node may run it. `log.catalog_periods` has the rules.
+period. Every step is idempotent, and any node may run it. `log.catalog_periods` defines the rules.
 """
 
 from __future__ import annotations
@@ -62,7 +62,8 @@ class CatalogPeriods:
     def _end_period(self, closed: int) -> None:
         """End the period that began after entry `closed`, unless another node was faster.
 
-        Catch up first, or a node that cannot follow the log would create a stream on every call.
+        This catches up first. Otherwise a node that cannot follow the log would create a stream on
+        every call.
         """
         self._node.system.catch_up(_ASK_S)
         if self._log.end.entry == closed:
@@ -70,7 +71,7 @@ class CatalogPeriods:
             self._node.system.catch_up(_ASK_S)
 
     def _is_synced(self, entry: int) -> bool:
-        """Whether enough nodes have synced the `Close` at `entry`; see `sleeping.is_durable`."""
+        """True if enough nodes have synced the `Close` at `entry`; see `sleeping.is_durable`."""
         request = ListCopies(SYSTEM, durable=True, marks=True)
         placement = self._replication.placement
         answers = gather_answers(self._peers, self._peers.others(), request, _ASK_S)

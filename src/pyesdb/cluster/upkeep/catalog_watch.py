@@ -89,7 +89,7 @@ class CatalogWatch:
             logger.info("This node follows the catalog again.")
 
     def raise_fatal_error(self) -> None:
-        """If `check` terminated the process, raise the error that caused the exit."""
+        """If `check` has terminated the process, raise the error that caused the exit."""
         if self._fatal_error is not None:
             raise self._fatal_error
 
@@ -154,7 +154,6 @@ class CatalogWatch:
         return False
 
     def _try_catch_up(self) -> bool:
-        """Try to apply all entries that are now in the catalog's log. Return True on success."""
         with suppress(PyesdbError):
             self._node.system.catch_up(ASK_S)
             return True

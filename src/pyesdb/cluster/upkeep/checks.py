@@ -2,8 +2,8 @@
 
 A mismatched node would serve only stale replicas or disrupt the other nodes, so it refuses to
 start. Mismatches that appear later are logged, and a node with a wrong clock hands its work over to
-the other nodes. If at most half of the other nodes differ from this node, those nodes count as
-mismatched, and this node does not.
+the other nodes. This node counts as mismatched only if it differs from more than half of the other
+nodes.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class PeerChecks:
     """Checks this node against the other nodes, through its nats-server.
 
     `follow` deletes this node's logs and returns True if another node has a newer log generation.
-    `follow` is needed because the other servers also refuse a server of an older generation, which
+    The checks need it because the other servers also refuse a server of an older generation, which
     would look like a mismatch.
     """
 
@@ -107,7 +107,7 @@ class PeerChecks:
             )
 
     def is_clock_wrong(self) -> bool:
-        """Whether a majority of all nodes agrees on a time that differs from this node's."""
+        """Return True if a majority of all nodes agrees on a time that differs from this node's."""
         ahead = self.server.group.measure_clocks()
         return is_clock_outvoted([ahead.get(peer.name, 0.0) for peer in self.server.cluster.others])
 
@@ -137,7 +137,7 @@ def is_clock_outvoted(ahead: list[float]) -> bool:
 
 
 def is_log_port_open(member: Member) -> bool:
-    """Whether a node's log server accepts connections from this machine."""
+    """Return True if a node's log server accepts connections from this machine."""
     try:
         socket.create_connection((member.host, member.log_port), _PROBE_S).close()
     except OSError:

@@ -34,7 +34,7 @@ _ASK_S = 2.0
 class HealthWatch:
     """Assesses the node at each heartbeat. Checks that may block run on threads of their own.
 
-    `folders` are on the node's disks. `is_log_disabled` is `LogServer.is_disabled`.
+    The disks of `folders` are probed. `is_log_disabled` is `LogServer.is_disabled`.
     """
 
     def __init__(
@@ -51,7 +51,7 @@ class HealthWatch:
         self._missing: MissingReplicas | None = None
         self._comparison: ReplicaComparison | None = None
         self._absences: set[str] = set()
-        """The reasons for which the other nodes may not wait for this node in a roll call."""
+        """The current reasons why the other nodes may skip this node in a roll call."""
         self._assessed_at = time.monotonic()
         self._majority_at = -inf
         """The heartbeat count when this node last reached a majority."""
@@ -94,7 +94,7 @@ class HealthWatch:
         return health
 
     def _has_returned(self) -> bool:
-        """Whether an outage, a pause or a time without a majority has ended since the last call."""
+        """True if an outage, a pause or a time without a majority has ended since the last call."""
         last, self._assessed_at = self._assessed_at, time.monotonic()
         was_paused = self._assessed_at - last > MISSED_MAX * BEAT_S
         no_majority = "" if self.heartbeats.reaches_majority() else "no heartbeats of a majority"
@@ -128,7 +128,7 @@ class DiskProbe:
         self._began: int | None = None
         """The beat at which the sync in progress began."""
         self._longest_sync = 0
-        """The longest sync, in heartbeats. Reset by a round without slow syncs."""
+        """The longest sync, in heartbeats. A round without slow syncs resets it."""
 
     def probe(self) -> None:
         """Sync once in each folder. This blocks while a disk hangs."""
@@ -163,7 +163,7 @@ class MissingReplicas:
     """Tracks the replicas that a node lacks at its start, until the reconciler has created them.
 
     It scans at startup, and again once the catalog has caught up. Stores that are created or moved
-    later do not count, because they concern all nodes at once.
+    later do not count, because they affect all nodes at once.
     `is_new` means that the node has started with an empty directory.
     """
 
@@ -205,11 +205,11 @@ class MissingReplicas:
             return False
         try:
             return not node.layout.file(store_id).exists()
-        except OSError:  # the store has failed, which does not concern the other stores
+        except OSError:  # the store has failed, which does not affect the other stores
             return False
 
     def _may_arrive(self, store_id: str, is_reachable: Callable[[str], bool]) -> bool:
-        """Whether a peer may supply the store. False if a majority is up and none has a replica."""
+        """True if a peer may supply the store. False if a majority is up and none has a replica."""
         others = self._peers.others()
         answers = gather_answers(self._peers, others, ListCopies(store_id), _ASK_S)
         silent = [member.name for member in others if member.name not in answers]

@@ -20,10 +20,11 @@ from pyesdb.model.health import NodeHealth
 
 _SUBJECT = "pyesdb.heartbeat"
 _HEARS_ALL = "pyesdb.heartbeat.all"
-"""The subject of a second heartbeat, which a node sends while it hears from all nodes.
+"""The subject of a second heartbeat, which a node sends while it receives all nodes' heartbeats.
 
-Sending starts after more than MISSED_MAX such beats in a row. By then, the other nodes have heard
-from a node that has just started, and a node that was paused has noticed which nodes are missing.
+Sending starts after more than MISSED_MAX such beats in a row. By then, the other nodes have
+received the heartbeats of a node that has just started, and a node that was paused has noticed
+which nodes are missing.
 """
 _SLOW_DISK = "pyesdb.heartbeat.slow-disk"
 """The subject of a further heartbeat, which a node sends while its disk is slow.
@@ -58,7 +59,7 @@ class Heartbeats:
         self.beats = 0
         """The number of this node's heartbeats: a clock that stops while the process is paused."""
         self._hears_all: dict[str, float] = {}
-        """When each node last announced that it hears from all nodes (monotonic seconds)."""
+        """When each node last announced that it reaches all nodes (monotonic seconds)."""
         self._slow_until: dict[bytes, int] = {}
         """The beat until which the disk of each node counts as slow."""
 
@@ -77,11 +78,11 @@ class Heartbeats:
         self._connection.start(self._beat())
 
     def is_reachable(self, node: str) -> bool:
-        """Whether a node's heartbeats arrive."""
+        """Return True if a node's heartbeats arrive."""
         return self._missed.get(node.encode(), 0) <= MISSED_MAX
 
     def reaches_all(self) -> bool:
-        """Whether the heartbeats of all nodes arrive."""
+        """Return True if the heartbeats of all nodes arrive."""
         return max(self._missed.values()) <= MISSED_MAX
 
     def find_better_connected(self) -> frozenset[str]:
@@ -99,11 +100,11 @@ class Heartbeats:
         return sum(missed > MISSED_MAX for missed in self._missed.values())
 
     def reaches_majority(self) -> bool:
-        """Whether the heartbeats of most nodes arrive."""
+        """Return True if the heartbeats of most nodes arrive."""
         return len(self._missed) - self.count_unreachable() >= self._majority
 
     def can_others_continue(self) -> bool:
-        """Whether the other nodes that are reachable, and have no slow disk, form a majority."""
+        """True if the other nodes that are reachable, and have no slow disk, form a majority."""
         return self._majority <= sum(
             missed <= MISSED_MAX and self._slow_until.get(name, -1) < self.beats
             for name, missed in self._missed.items()

@@ -1,4 +1,4 @@
-"""Hands over the leadership of Raft groups while another node is a better leader.
+"""Transfers the leadership of Raft groups while another node is better connected.
 
 If the leader and a follower cannot reach each other, the follower keeps starting elections.
 JetStream has no pre-vote, so each election deposes the leader for several seconds. That ends only
@@ -76,13 +76,13 @@ class LeadershipTransfer:
         return self._server.monitor.read("/jsz?streams=true", JetStreamState) or JetStreamState()
 
     def _list_followers(self, group: RaftGroup) -> list[str]:
-        """The other servers of a Raft group, if this node's server leads the group."""
+        """Return the other servers of a Raft group, if this node's server leads the group."""
         if group.leader != self._server.server_name:
             return []
         return [replica.name for replica in group.replicas]
 
     def _pick_successor(self, group: RaftGroup) -> str | None:
-        """The server that should lead a group instead of this node's, if there is one."""
+        """Return the server that should take over a group from this node's server, or None."""
         followers = self._list_followers(group)
         if all(self._heartbeats.is_reachable(to_node_name(name)) for name in followers):
             return None

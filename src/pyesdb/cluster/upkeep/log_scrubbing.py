@@ -38,7 +38,7 @@ that part from a given replica.
 PAUSE_S = 0.05
 """The minimum pause before each read. A read returns at most 1 MiB."""
 _PAUSE_FACTOR = 20
-"""A pause is this many times as long as the last read, because reading delays the node's entries.
+"""Each pause is the last read's duration times this factor, because reading delays new entries.
 The read's duration is capped at PAUSE_S, so a read that times out causes no long pause."""
 
 

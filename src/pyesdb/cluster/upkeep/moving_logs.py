@@ -58,7 +58,7 @@ class LogMover:
         self._replication = replication
         self._node = node
         self.is_running: Callable[[str], bool] = lambda _: True
-        """Whether a node's heartbeats arrive. Its nats-server may outlive it."""
+        """Whether a node's heartbeats arrive. A nats-server may outlive its node."""
         self._settled_until = 0.0
         self._settled_for: tuple[PlacementRules, set[str]] | None = None
         """The placement rules and the running nodes when a check last found nothing to move."""
@@ -93,7 +93,7 @@ class LogMover:
             logger.debug("The logs are not moved now: %s", error)
 
     def _is_responsible(self, stream: StreamInfo) -> bool:
-        """Whether this node manages a log. The first node stands in for a leader's dead node."""
+        """True if this node manages a log. If the leader's node is down, the first node does."""
         leader = stream.group.leader
         placement = self._replication.placement
         running = [node for node in placement.nodes if self.is_running(node)]
@@ -102,14 +102,14 @@ class LogMover:
         return leader == self._server.server_name
 
     def _is_draining(self, drained: frozenset[str]) -> bool:
-        """Whether a drained node may still have logs. Removed nodes stay drained in the catalog."""
+        """True if a drained node may still have logs. Removed nodes stay drained in the catalog."""
         placement = self._replication.placement
         if not placement.rules.drained.isdisjoint(placement.nodes):
             return True
         return bool(drained) and self._server.group.size() > len(placement.nodes)
 
     def has_all_leaders(self) -> bool:
-        """Whether every log has a leader, which has all committed entries."""
+        """True if every log has a leader. A leader has all committed entries."""
         try:
             streams = self._replication.streams.fetch_infos(whole=True)
         except Unavailable:

@@ -1,11 +1,12 @@
-"""Tells whether a node that was absent has compared its replicas with their logs.
+"""Compares a node's replicas with their logs after the node has been absent.
 
 The other nodes may have confirmed a log without this node, although the log lacks an entry that
-only this node has. So this node announces its return, and they ask it before their next entry.
+only this node has. This node therefore announces its return, and they repeat their roll calls.
 
-Nodes of 0.2.0 ignore that, and keep writing until this node's own roll call warns them. So the node
-is ready only when each log is known to reach the replica's last entry, or the replica has stopped.
-A replica that is ahead of its log stops only after it has warned the others (`logs.stream_log`).
+Nodes of 0.2.0 ignore the announcement, and keep writing until this node's own roll call warns them.
+So the node is ready only when each log is known to reach the replica's last entry, or the replica
+has stopped. A replica that is ahead of its log stops only after it has warned the others
+(`logs.stream_log`).
 """
 
 from __future__ import annotations
@@ -24,8 +25,8 @@ from pyesdb.model.errors import PyesdbError, Unavailable
 LEADER_S = 15.0
 """How long to wait for a log's leader. An election takes less time.
 
-After that, the log does not keep the node unready. It takes no writes without a leader, and the
-roll call after its election waits for this node.
+After that, the log does not keep the node unready. The log accepts no writes without a leader, and
+the roll call after its election waits for this node.
 """
 _BARRIER_S = 2.0
 
@@ -41,13 +42,13 @@ class _Comparison:
 
 
 class ReplicaComparison:
-    """Compares after the node's start, and after each `restart`."""
+    """Runs the comparison after the node's start, and after each `restart`."""
 
     def __init__(self, node: Node, replication: Replication) -> None:
         self._node = node
         self._replication = replication
         self._current = _Comparison(is_first=True)
-        replication.report_reconnects(self.restart)  # too brief, perhaps, to miss heartbeats
+        replication.report_reconnects(self.restart)  # a short outage may miss no heartbeat
 
     @property
     def is_finished(self) -> bool:
@@ -84,7 +85,7 @@ class ReplicaComparison:
         }
 
     def _compare_catalog(self, comparison: _Comparison, *, is_patient: bool) -> None:
-        """Take a barrier, which also shows the periods that began without this node."""
+        """Catch up with the catalog, which also reveals periods that began without this node."""
         periods = self._node.periods
         assert periods is not None
         catch_up = periods.catch_up_once if comparison.is_first else self._node.system.catch_up
@@ -101,7 +102,7 @@ class ReplicaComparison:
         return {number: self._last_entry(number) for number in stores if number}
 
     def _last_entry(self, incarnation: int) -> int:
-        """The last entry of a replica; 0 if it is missing, unreadable or stopped."""
+        """Return the last entry of a replica; 0 if it is missing, unreadable or stopped."""
         node = self._node
         record = node.catalog.get(node.catalog.id_of(incarnation))
         if record is None or record.incarnation != incarnation or not record.ready:
@@ -123,7 +124,7 @@ class ReplicaComparison:
         led_streams: Mapping[str, StreamInfo],
         leaderless: dict[int, float],
     ) -> bool:
-        """`led_streams` has the info of each stream that has a leader and a majority, by name."""
+        """`led_streams` contains each stream that has a leader and a majority, by name."""
         streams, shared = self._replication.streams, self._replication.shared
         period = streams.get_record(incarnation).current
         entry = min(entry, self._last_entry(incarnation))  # it may have stopped, or been replaced

@@ -61,7 +61,7 @@ class StreamRotation:
         return messages >= MESSAGES_MAX or size >= BYTES_MAX
 
     def _is_old(self, key: str) -> bool:
-        """Whether a stream is older than AGE_S, or dated that far ahead by a wrong clock."""
+        """True if a stream is older than AGE_S, or a wrong clock has dated it AGE_S ahead."""
         created = (parse_deadline(key) or 0) - LIFE_US
         return abs(self._records.now() - created) >= AGE_S * 1e6
 

@@ -1,8 +1,8 @@
 """Ends periods. Drops the periods that no node needs, and deletes their unshared streams.
 
-A period ends if it must leave its stream, or if it is idle while too many stores have own streams.
-Every step is idempotent, so any node may run it. A store's first node tries at once, and its other
-nodes follow in turn.
+A period ends if it must leave its stream, or if it is idle while too many stores have their own
+streams. Every step is idempotent, so any node may run it. A store's first node tries at once, and
+its other nodes follow in turn.
 
 Invariants:
 - A period is dropped only after the catalog has recorded its end, and the store's nodes
@@ -40,7 +40,7 @@ from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 EVERY_S = 0.1
 CALM_S = 1.0
-"""The time between two rounds while there is nothing to do."""
+"""The interval between two rounds while the task is idle."""
 _VISITED_PER_S = 500
 """Rounds are spaced out to visit about this many logs per second."""
 _PERIODS_PER_S = 5_000
@@ -51,16 +51,16 @@ IDLE_S = 2.0
 """The minimum idle time before a store sleeps. A busier store would wake again at once."""
 EMPTY_S = 15.0
 """How long a period waits for its first entry. The call that woke the store may wait for an
-election, and would otherwise land after the `Close` and have to wake the store again.
+election, and would otherwise arrive after the `Close` and have to wake the store again.
 """
 AWAY_S = 3600.0
 """How long a stream's deletion waits for all of its store's nodes before a majority suffices."""
 WAITING_MAX = 200
-"""Only this many of the newest deletions wait for all nodes. Older ones need only a majority."""
+"""At most this many deletions, the newest, wait for all nodes. The others need only a majority."""
 SHARED_WAITING_MAX = 16
 """Like WAITING_MAX, for shared streams. Each one needs a cache on every node and slows rounds."""
 CLOSED_MAX = 12
-"""The cluster closes at most this many unfit periods per round, so few stores wait to wake."""
+"""The cluster closes at most this many misplaced periods per round, so that few stores wait."""
 ACTIVE_S = 30.0
 """A store with an entry this recent moves to the next shared stream without sleeping. Otherwise its
 next call would wait for the catalog, which is slow while many periods close."""
@@ -79,7 +79,7 @@ those streams. A search runs only after the catalog has changed.
 SWEEP_S = 30.0
 """How often to search for streams that the catalog has not recorded."""
 _DELETE_TURNS = 15
-"""Multiplies TURN_S for deletions, which are costly to repeat: every node must sync a file."""
+"""A deletion's turn lasts this many times TURN_S, because each attempt makes all nodes sync."""
 _SYNCED_MAX = 64
 """A round examines at most this many stores for deletion. Their syncs must end within `_ASK_S`."""
 _DELETED_MAX = 16
@@ -96,7 +96,7 @@ _Step = tuple[str, int, int]
 def correct_chains(
     record: LogRecord, hosts: Collection[str], copies: Mapping[str, CopyState]
 ) -> LogRecord:
-    """Return a record with the chains that most of a store's `hosts` have at the periods' ends.
+    """Replace the record's chains with those that most `hosts` have at the end of each period.
 
     One node records an end without asking the others, because asking would delay every waking. That
     node's replica may have diverged.
@@ -269,7 +269,7 @@ class PeriodCloser:
                 log_of(runtime).end_period()
 
     def _must_leave(self, incarnation: int, period: Period, entry: int) -> bool:
-        """Whether it is time for this node to close a period that does not fit its stream.
+        """Return True if it is time for this node to close a period that does not fit its stream.
 
         Nodes with different defaults close each other's periods, so a period gets time for writes.
         """
@@ -305,14 +305,14 @@ class PeriodCloser:
                     self._node.reconciler.recheck(self._node.catalog.id_of(incarnation))
 
     def _is_active(self, runtime: StoreRuntime, period: Period) -> bool:
-        """Whether a store that leaves its stream will soon write to a shared stream again."""
+        """True if a store that leaves its stream will soon write to a shared stream again."""
         applier = runtime.applier
         is_recent = self._records.now() - applier.known.clock < ACTIVE_S * 1e6
         has_repeated = applier.newest - period.after > 1
         return is_recent and has_repeated and self._periods.shares(runtime.incarnation)
 
     def _may_sleep(self, incarnation: int) -> bool:
-        """Whether a store is ready and replicated. A sole replica needs its stream as a backup."""
+        """True if a store is ready and replicated. A sole replica needs its stream as a backup."""
         replicas = self._replication.placement.replicas_of(incarnation)
         return replicas > 1 and self._node.catalog.is_ready(incarnation)
 
@@ -389,7 +389,7 @@ class PeriodCloser:
     ) -> list[int]:
         """Choose the stores that the nodes sync in this round, given the oldest period of each.
 
-        Of the stores that wait for an unreachable node, one is enough to detect the node's return.
+        Only one store that waits for an unreachable node is chosen, to detect the node's return.
         """
         own, shared, waiting = list[int](), list[int](), list[int]()
         for store, period in oldest.items():
@@ -401,7 +401,7 @@ class PeriodCloser:
         return [*own[:_DELETED_MAX], *shared, *waiting[:1]][:_SYNCED_MAX]
 
     def _delete_unshared(self, periods: Mapping[int, Sequence[Period]]) -> list[int]:
-        """Delete these periods' unshared streams. Return the incarnations that succeeded."""
+        """Delete these periods' unshared streams. Return the stores for which that succeeded."""
         own = {
             store: [period for period in periods[store] if not is_shared(period.stream)]
             for store in periods
@@ -426,7 +426,7 @@ class PeriodCloser:
         return Survey(replicas, self._silent)
 
     def _ask_to_save(self, nodes: Collection[str], request: SavePeriod) -> bool:
-        """Whether all these nodes have saved a period. Raises PyesdbError."""
+        """Ask these nodes to save a period, and return True if all did. Raises PyesdbError."""
         if self._replication.placement.own in nodes:
             save_period(self._node, request)
         others = [member for member in self._peers.others() if member.name in nodes]

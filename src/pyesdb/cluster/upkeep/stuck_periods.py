@@ -1,16 +1,16 @@
-"""Takes a store whose replicas apply no entries out of a retired shared stream.
+"""Removes a store from a retired shared stream if its replicas cannot apply entries.
 
-Such a store would keep the stream, and so block the erasures of all its other stores. A replica is
-*stuck* if its node lacks the key, its file is damaged, or it went to the trash without its last
-entries. The key may return, so the entries must not be lost with the stream.
+Such a store would prevent the stream's deletion, and so block the erasures of all its other stores.
+A replica is *stuck* if its node lacks the key, its file is damaged, or it went to the trash without
+its last entries. The key may return, so the entries must not be lost with the stream.
 
 1. If the period is open, a stuck node sends its `Close`, finds that part, and records the end.
 2. Unless a majority of the replicas has the period, each node that lacks it saves it
    (`node.cluster.saved_periods`).
 3. The period is dropped. A replica that resumes applies the saved period, or is copied.
 
-Invariant: a period is dropped only while all of the store's nodes answer, and only if a majority
-of them has synced it, or all of them, and all other nodes with a replica, have synced or saved it.
+Invariant: a period is dropped only while all of the store's nodes answer. Either a majority of them
+has synced it, or every host and every other node with a replica has synced or saved it.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from pyesdb.model.results import CopyState
 from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 GRACE_S = 2.0
-"""How long a stuck replica waits for the intact ones, and for each node that precedes its own."""
+"""How long a stuck node waits for the intact replicas, and again for each higher-ranked node."""
 _RETRY_MAX_S = 5.0
 _STORES_MAX = 64
 """A round examines at most this many stores, because all nodes must sync their files."""
@@ -125,7 +125,7 @@ class StuckPeriods:
     def _advance(
         self, store: int, record: LogRecord, hosts: Collection[str], replicas: Replicas
     ) -> bool:
-        """Drop the ended periods, or else end the open one. Returns whether the record changes."""
+        """Drop the ended periods, or else end the open one. Return True if the record changes."""
         ends = record.get_period_ends()
         safe = list(takewhile(lambda old: self._preserve(store, old, ends[old], replicas), ends))
         if safe:
@@ -142,7 +142,7 @@ class StuckPeriods:
         return self._end_period(store, record, period, replicas)
 
     def _can_close(self, store: int, hosts: Collection[str], replicas: Replicas) -> bool:
-        """Whether enough replicas work to end a period as usual, which also records its chain."""
+        """True if enough replicas work to end a period as usual, which also records its chain."""
         working = [host for host in hosts if host in replicas and not replicas[host].problem]
         return self._node.catalog.is_ready(store) and 2 * len(working) > len(hosts)
 
@@ -162,7 +162,7 @@ class StuckPeriods:
         return True
 
     def _preserve(self, store: int, period: Period, last: int, replicas: Replicas) -> bool:
-        """Make an ended period's entries independent of its stream. Returns whether they are."""
+        """Make sure that an ended period survives its stream. Return True on success."""
         hosts = self._replication.placement.hosts(store)
         if is_durable(last, hosts, replicas, needs_all=False):
             return True

@@ -42,9 +42,9 @@ _RETRY_MAX_S = 60.0
 def find_missing_replicas(
     placement: Placement, copies: Mapping[str, list[CopyState]], ends: Mapping[int, int]
 ) -> dict[str, set[int]]:
-    """Return the incarnations that each node has yet to copy. `copies` are the nodes' trashes.
+    """Return the incarnations that each node has yet to copy. `copies` lists each trash.
 
-    `ends` has the last entry that each store needs. Later entries are in the log's stream.
+    `ends` contains the last entry that each store needs. Later entries are in the log's stream.
     """
     entries: dict[int, dict[str, int]] = {}
     for name, listed in copies.items():
@@ -79,7 +79,7 @@ class TrashScrubber:
         self._due: dict[tuple[int, int], tuple[float, int]] = {}
         """For each replica: the time of its next check, and the number of its failed checks.
 
-        The key is (`Record.removal`, `LogRecord.closed`). The latter changes during a removal.
+        The key is (`Record.removal`, `LogRecord.closed`). `closed` changes during a removal.
         """
 
     def running(self) -> AbstractContextManager[None]:
@@ -89,7 +89,7 @@ class TrashScrubber:
         )
 
     def check(self) -> None:
-        """Check the due replicas, unless the machine version is too old for peers to send any."""
+        """Check the replicas that are due. Before machine version 3, peers cannot send any."""
         if not self._periods.is_on:
             return
         _, position = self._node.catalog.count()
@@ -153,7 +153,7 @@ class TrashScrubber:
             raise DatabaseClosed
 
     def _fetch_replica(self, record: Record, min_entry: int) -> int:
-        """Copy a peer's replica that has `min_entry` to the trash; returns its last entry."""
+        """Copy a peer's replica with at least `min_entry` to the trash. Return its last entry."""
         with staging.new_draft(self._node) as draft:
             if not self._is_in_trash(record):  # an erasure waits only for the drafts that it finds
                 raise Unavailable("It has left the trash.")

@@ -116,7 +116,7 @@ class LogTruncator:
         logger.debug("The log of store %s begins with entry %d now.", log.store_id, first)
 
     def _is_my_turn(self, log: LogSize) -> bool:
-        """Whether it is this node's turn for the log. Turns rotate, in case a node is down."""
+        """True if it is this node's turn for the log. Turns rotate, in case a node is down."""
         members = [member.name for member in self._cluster.members]
         if log.incarnation == 0 and len(members) == 1:
             return False  # a damaged catalog could not be copied from another node

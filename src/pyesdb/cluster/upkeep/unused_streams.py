@@ -1,7 +1,7 @@
 """Finds and deletes the streams that the catalog does not name, and never will.
 
-Invariant: a stream counts as unused only if it was once recorded or its key has expired, and if,
-after a catalog barrier, neither a period nor the list of shared streams names it.
+Invariant: an unused stream was once recorded, or its key has expired. After a catalog barrier,
+neither a period nor the list of shared streams names it.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _CATALOG_S = 5.0
 
 
 def unused_streams(node: Context, streams: Collection[str], *, were_recorded: bool) -> list[str]:
-    """Select the unused streams among keys that were listed before this call. Raises Unavailable.
+    """Select the unused `streams`, which were listed before this call. Raises Unavailable.
 
     `were_recorded` skips the wait for a key to expire. Any stream with messages was recorded.
     """

@@ -3,8 +3,9 @@
 A store finds its next stream in the catalog. The catalog cannot do that, so its `Close` names the
 next stream, which is created in advance. The catalog therefore never sleeps.
 
-Such a *successor* is created for one particular period, and its name contains the entry after which
-that period began. From that number, any node can tell whether a `Close` can still name the stream.
+This stream is the *successor* of one particular period. Its name contains the entry after which
+that period began. From that number, any node can determine whether a `Close` can still name the
+stream.
 
 Invariants:
 - A `Close` names only an existing stream that was created to follow the period that it ends.
@@ -53,7 +54,7 @@ def to_log_record(end: End) -> LogRecord:
 
 
 def find_old_streams(names: Iterable[str], end: End) -> list[str]:
-    """Return the streams of the periods before `end`, and the successors that lost a race."""
+    """Return the streams of the periods before `end`, and the successors that no `Close` named."""
     current = to_period(end).stream
     return [name for name in names if name != current and parse_preceding_close(name) < end.entry]
 
@@ -65,7 +66,7 @@ def parse_preceding_close(stream: str) -> int:
 
 
 def has_missed_close(applied: int, closed_elsewhere: Iterable[int]) -> bool:
-    """Whether a peer has applied a later `Close`, so this node's stream may have been deleted."""
+    """True if a peer has applied a later `Close`, so this node's stream may have been deleted."""
     return any(applied < closed for closed in closed_elsewhere)
 
 
@@ -81,7 +82,7 @@ class CatalogLog(PeriodLog):
         super().__init__(_CatalogPeriodSource(self, end, follow, later))
 
     def begin_next_period(self, streams: CatalogStreams) -> None:
-        """Create a successor, and send the `Close` that names it. Another node may be faster."""
+        """Create a successor, and send the `Close` that names it. Another node may win."""
         closed = self.end.entry
         successor = f"c{closed}x{secrets.token_hex(8)}"
         streams.make(successor)
@@ -90,9 +91,9 @@ class CatalogLog(PeriodLog):
                 self.end_period(successor)
 
     def delete_old_streams(self, streams: CatalogStreams, is_synced: Callable[[int], bool]) -> bool:
-        """Delete the streams before the current one; returns whether none is left.
+        """Delete the streams before the current one; return True if none remains.
 
-        `is_synced(entry)` says whether enough nodes have that entry on their disks.
+        `is_synced(entry)` returns whether enough nodes have synced that entry.
         """
         end = self.end
         old_streams = find_old_streams(streams.names(), end)
@@ -104,7 +105,7 @@ class CatalogLog(PeriodLog):
 
 
 class _CatalogPeriodSource:
-    """A `log.periods.PeriodSource` that learns of the next period from the log itself."""
+    """A `log.periods.PeriodSource` that reads the next period from the log's last `Close`."""
 
     status = LogStatus(State.OPEN)
 

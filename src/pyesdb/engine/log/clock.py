@@ -6,18 +6,18 @@ from collections.abc import Callable
 class LogClock:
     """Provides the time of the next entry.
 
-    That is the machine's time, unless the machine's clock was set back to before the last entry.
-    The log's clock then runs at half speed until the machine's clock has caught up. If it stopped,
-    the leases of a dead consumer would not expire meanwhile. At full speed, it would never return
-    to the right time. The offset is not stored: a new process continues from the last entry.
+    This is the system time, unless the system clock was set back to before the last entry.
+    The log's clock then runs at half speed until the system clock has caught up. If the log's clock
+    stopped, the leases of a dead consumer would not expire meanwhile. At full speed, it would never
+    return to the right time. The offset is not stored: a new process continues from the last entry.
     """
 
     def __init__(self, machine: Callable[[], int]) -> None:
         self._machine = machine
         self.since: tuple[int, int] | None = None
-        """The machine's time and the log's time when half speed began; None at full speed."""
+        """The system time and the log's time when half speed began; None at full speed."""
         self._previous_time = 0
-        """The system time at the last call made while the system clock was behind the log."""
+        """The system time of the previous call, if the system clock was behind the log then."""
 
     def after(self, last: int) -> int:
         """Return the timestamp (us) for a new entry, given the previous entry's timestamp."""

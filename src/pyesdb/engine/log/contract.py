@@ -1,4 +1,4 @@
-"""The interface of a replicated log, as a store needs it.
+"""The interface through which a store uses a replicated log.
 
 A store outside a cluster does not need this interface, because its file is its log.
 """
@@ -33,8 +33,9 @@ class Batch(msgspec.Struct, frozen=True, eq=False):
     expires: int
     """The log time (us) at which the state machine starts refusing these commands."""
     on_current: Callable[[int], None] | None = None
-    """Set if the batch has only barriers. Instead of making an entry, the log may call this with
-    the number of the last delivered entry, if no later entry existed when the batch was proposed.
+    """Set if the batch contains only barriers. Instead of making an entry, the log may call this
+    with the number of the last delivered entry, if no later entry existed when the batch was
+    proposed.
     """
     on_sealed: Callable[[], None] | None = None
     """The log may call this instead of making an entry if the store is sealed, and no entry will
@@ -53,7 +54,7 @@ class State(StrEnum):
     BEHIND = "behind"
     """The log no longer has the entry that this node needs next."""
     SHORT = "short"
-    """The log lacks entries that this node has applied, and no node has applied others instead."""
+    """The log has lost entries that this node applied. No node has applied conflicting ones."""
     DIVERGED = "diverged"
     """The log's entries differ from those that this node has applied under the same numbers."""
 
@@ -65,7 +66,7 @@ class LogStatus(NamedTuple):
     since: float = 0.0
     """When this state began (monotonic seconds)."""
     error: PyesdbError | None = None
-    """Why no further entry can be delivered on this node."""
+    """The error that prevents further deliveries on this node."""
 
 
 class Log(Protocol):
@@ -74,7 +75,7 @@ class Log(Protocol):
     def start(self, applied: int, clock: int, deliver: Deliver) -> None:
         """Deliver the entries after number `applied`: in order, without gaps, at least once.
 
-        `clock`: the machine's time (us) after entry `applied`, which no earlier entry exceeds.
+        `clock` is the state machine's time (us) after entry `applied`. No earlier entry is newer.
 
         Entries are never delivered by two threads at once. `deliver` may take long, or raise
         `NotYetError`. `deliver` gets an empty sequence, on any thread, when the status has changed,

@@ -1,10 +1,10 @@
-"""The bytes of a batch in a replicated log, and the cipher for the entries of encrypted stores.
+"""Encodes the batches of a replicated log, and encrypts the entries of encrypted stores.
 
     plain       the entry in MessagePack, with 0 as its number and its time
     encrypted   `_MARKER`, a nonce, and the AES-256-GCM-SIV ciphertext of the plain form
 
-Invariant: the only plain batch in the log of an encrypted store is a `Close`. It has no data of
-the tenant, and a node without the key must be able to send it and to find it.
+Invariant: the only plain batch in the log of an encrypted store is a `Close`. A `Close` contains no
+tenant data, and a node without the key must be able to send and recognize it.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ from pyesdb.model.errors import Corrupt, InvalidConfig, StoreFailed
 from pyesdb.model.keys import Key
 
 ENCRYPTION_SINCE = 5
-"""The first machine version of a catalog whose nodes can all follow an encrypted store, and save a
-period of any store (`node.cluster.saved_periods`)."""
+"""From this machine version, all nodes can follow an encrypted store, and can save a period of any
+store (`node.cluster.saved_periods`)."""
 _MARKER = b"\xc1\x01"
 """A byte that MessagePack never uses, and the version of the encrypted form."""
 _NONCE_BYTES = 12
@@ -49,12 +49,12 @@ class EntryCipher:
             ) from None
 
     def encrypt(self, header: bytes, body: bytes) -> bytes:
-        """Encrypt a body, and authenticate its head."""
+        """Encrypt a body, and authenticate its header."""
         nonce = os.urandom(_NONCE_BYTES)
         return nonce + self._cipher.encrypt(nonce, body, header)
 
     def decrypt(self, header: bytes, body: bytes) -> bytes:
-        """Reverse `encrypt`. Raises Corrupt."""
+        """Decrypt a body, and verify its header. Raises Corrupt."""
         try:
             return self._cipher.decrypt(body[:_NONCE_BYTES], body[_NONCE_BYTES:], header)
         except (self._invalid_tag, ValueError):  # ValueError: the body is shorter than a nonce
@@ -98,7 +98,7 @@ class EncryptingCodec(BatchCodec):
             raise StoreFailed("The log of an encrypted store has an entry that is not encrypted.")
         try:
             plain = self._cipher.decrypt(self._header, body[len(_MARKER) :])
-        except Corrupt as error:  # not passed on, because the node would replace its intact file
+        except Corrupt as error:  # not re-raised, because the node would replace its intact file
             raise StoreFailed(f"The store's log is damaged. {error}") from None
         return PLAIN.decode(plain)
 
@@ -108,7 +108,7 @@ def _is_only_close(commands: Sequence[Command]) -> bool:
 
 
 def ends_period(body: bytes) -> bool:
-    """Whether a batch of any store ends with a `Close`. Needs no key. Raises PyesdbError."""
+    """Return True if a batch of any store ends with a `Close`. Needs no key. Raises PyesdbError."""
     if body.startswith(_MARKER):
         return False
     try:

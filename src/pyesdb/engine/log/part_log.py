@@ -1,7 +1,7 @@
 """Implements `log.contract.Log` for a period in a shared stream, as a position in the index.
 
-A log is *held* from its start, and after each election, until its node has confirmed that the
-stream has the entries of the store's replicas.
+A log is *held* after its start and after each election. It is released when its node has confirmed
+that the stream contains the entries of the store's replicas.
 
 Invariants:
 - A held log sends no batch and begins no delivery of entries.
@@ -37,14 +37,14 @@ _OPEN = LogStatus(State.OPEN)
 
 
 class Carrier(Transport, Protocol):
-    """What the logs need from their stream. Any thread may call these methods."""
+    """The stream operations that the logs use. Any thread may call these methods."""
 
     def confirm(self) -> None:
         """Examine `PartLogs.list_unconfirmed()` soon, and release the logs that may continue."""
         ...
 
     def fetch(self, log: PartLog, index: PartIndex, locations: Sequence[Location]) -> None:
-        """Try to reread a prefix of these batches. Call `log.on_fetched` even on failure."""
+        """Reread as many of these batches as possible, in order. Always call `log.on_fetched`."""
         ...
 
 
@@ -60,7 +60,7 @@ class PartLogs:
         """Guards the state of all logs. It is never held during a delivery."""
         self.delivered = threading.Condition(self.mutex)
         self.started = WeakValueDictionary[PeriodKey, "PartLog"]()
-        """The started logs, held weakly so that an idle store's runtime can end mid-period."""
+        """The started logs. Weak references let an idle store's runtime end during a period."""
         self.unconfirmed: dict[PartLog, None] = {}
 
     def add(self, time_us: int, body: bytes) -> list[PeriodKey]:
@@ -120,7 +120,7 @@ class PartLog:
         self._is_closed = False
         self._start_count = 0
         self._status = _OPEN
-        """The state of this period, apart from the state of the stream."""
+        """The state of this period, which is independent of the stream's state."""
         self._must_notify = False
         self._is_scheduled = False
         """Whether `run` is queued or running, or the store has asked for a pause."""
@@ -183,7 +183,7 @@ class PartLog:
     # -- confirmation, on the stream's thread
 
     def progress(self) -> Progress:
-        """The last entry that the store may apply without a further confirmation."""
+        """Return the last entry that the store may apply without another confirmation."""
         index, (entry, clock, _) = self._logs.index, self.offered
         last = entry if self.is_held else index.last_entry(self.period)
         for number in range(entry + 1, last + 1):
@@ -253,7 +253,7 @@ class PartLog:
                 deliver(entries)
         except NotYetError as pause:
             delay_s = pause.delay_s
-        except Exception:  # noqa: BLE001  (no entry may be left out)
+        except Exception:  # noqa: BLE001  (no entry may be skipped)
             logger.exception("Applying entries of store %s failed.", self.store_id)
             delay_s = _RETRY_S
         finally:

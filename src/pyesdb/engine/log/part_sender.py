@@ -25,7 +25,7 @@ FLIGHTS_MAX = 1
 """A node has at most this many messages in flight to one stream."""
 GATHER_FROM = 4
 GATHER_S = 0.02
-"""How long the next message may wait for more batches, if at least GATHER_FROM were pending."""
+"""How long the next message waits for more batches, if GATHER_FROM or more were pending."""
 _EXPIRY_S = 0.5
 """How often unsettled batches are checked for expiry."""
 
@@ -53,7 +53,7 @@ class Flight(msgspec.Struct, eq=False):
 
 
 class Transport(Protocol):
-    """What a sender needs from its stream and its node. No method blocks or calls back inline."""
+    """The stream operations that a sender uses. No method blocks or calls back inline."""
 
     def send(self, flight: Flight) -> None:
         """Send the encoded flight until it is stored. Called on the stream's thread."""
@@ -91,7 +91,7 @@ class PartSender:
         self._expected = 0
         """How many batches the next message waits for."""
         self._last_mark = 0
-        """The mark of the last message. The next message waits for that message's callers."""
+        """The mark of the last message. The next one waits for its callers to send again."""
         self._will_flush = self._will_expire = False
 
     # -- from any thread
@@ -147,14 +147,14 @@ class PartSender:
     # -- on the stream's thread
 
     def resume(self, origin: ProposingLog) -> None:
-        """Send all unsettled batches of a log that was held. The stream may have lost any."""
+        """Send all unsettled batches of a log that was held. The stream may have lost them."""
         with self._mutex:
             for batch, body in self._unsettled.get(origin, {}).items():
                 if self._enqueue(batch, len(body)):
                     self._transport.call_later(0.0, self._flush)
 
     def encode(self, flight: Flight, prefix: Prefix) -> bytes:
-        """Encode a message for one send attempt. The message may have no parts left."""
+        """Encode a message for one send attempt. It may be empty by now."""
         with self._mutex:
             parts = [
                 (origin.period, self._unsettled[origin][batch])

@@ -4,7 +4,7 @@ A message has *parts*. Each part is one batch for one period of one store. A mes
 the *prefix* of the stream that its sender had indexed.
 
 Invariant: the nth part of a period, counted from message 1, is the period's entry `after` + n. The
-entry has the time of its message.
+entry's timestamp is the message's timestamp.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ Part = tuple[PeriodKey, bytes]
 
 
 class Prefix(NamedTuple):
-    """Identifies the first messages of a stream."""
+    """Identifies the first n messages of a stream by their timestamps."""
 
     messages: int
     time: int
@@ -52,7 +52,7 @@ def encode_message(mark: int, parts: Sequence[Part], prefix: Prefix = _EMPTY) ->
 
 
 def decode_prefix(body: bytes) -> Prefix:
-    """Return what the sender of a message had indexed; an empty prefix for malformed input."""
+    """Return the prefix that a message's sender had indexed; an empty one for malformed input."""
     try:
         return _decode_without_parts(body)[2]
     except msgspec.DecodeError:
@@ -128,7 +128,7 @@ class PartIndex:
         return Prefix(last, self.time_of(last), self._checksums[last]) if last else _EMPTY
 
     def contradicts(self, prefix: Prefix) -> bool:
-        """Whether another node has indexed the same message, but different messages before it.
+        """True if another node has indexed the same last message, but different earlier ones.
 
         A different last message proves nothing, because that node may have missed an election.
         """
@@ -137,7 +137,7 @@ class PartIndex:
         return has_last and self._checksums[last] != prefix.checksum
 
     def matches_prefix(self, prefix: Prefix, times: Sequence[int]) -> bool:
-        """Whether a prefix consists of indexed messages, and then of messages with these times."""
+        """True if `prefix` covers indexed messages, followed by messages with these `times`."""
         indexed_count = prefix.messages - len(times)
         if not times or not 0 <= indexed_count <= self.messages:
             return False
@@ -149,7 +149,7 @@ class PartIndex:
             self._reread_cache.add(number, _decode(body)[1])
 
     def last_entry(self, period: PeriodKey) -> int:
-        """The number of a period's last part. Parts after the period's `Close` count, too."""
+        """Return the number of a period's last part. Parts after its `Close` count, too."""
         return period[1] + len(self._locations.get(period, ()))
 
     def locate(self, period: PeriodKey, entry: int) -> Location:

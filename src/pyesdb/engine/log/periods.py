@@ -1,7 +1,7 @@
 """A store's log as a series of periods, each in a stream of its own or in a shared stream.
 
-A period ends at its first `Close`. The catalog records which stream comes next, and the store
-*sleeps* until there is one.
+A period ends at its first `Close`. The store then *sleeps* until the catalog records the stream of
+the next period.
 
 Invariants:
 - No message after the first `Close` of a period is delivered.
@@ -54,7 +54,7 @@ class Progress(NamedTuple):
 
 
 class Period(msgspec.Struct, frozen=True, array_like=True):
-    """A part of a log. Its nth batch in the stream is entry `after` + n."""
+    """A section of a log. Its nth batch in the stream is entry `after` + n."""
 
     stream: str
     after: int
@@ -68,7 +68,7 @@ incarnation, and each message's sequence number equals its entry number."""
 
 
 class LogRecord(msgspec.Struct, frozen=True, array_like=True):
-    """What the catalog records of a store's log."""
+    """The catalog's record of a store's log."""
 
     version: int = 0
     """Increases with each change; 0 if the record has never changed."""
@@ -79,7 +79,7 @@ class LogRecord(msgspec.Struct, frozen=True, array_like=True):
     chain: bytes = b""
     """The chain hash at entry `last`; empty if unknown."""
     traces: tuple[str, ...] = ()
-    """The shared streams that may still hold data from periods dropped from this record."""
+    """The shared streams that may still contain data of periods that this record has dropped."""
 
     @property
     def first(self) -> int:
@@ -97,19 +97,19 @@ class LogRecord(msgspec.Struct, frozen=True, array_like=True):
         return self.periods[-1] if self.last is None else None
 
     def get_period_ends(self) -> dict[Period, int]:
-        """The periods that have ended, with their last entries."""
+        """Return the last entry of each period that has ended."""
         ends = [*[period.after for period in self.periods[1:]], self.last]
         return {
             period: end for period, end in zip(self.periods, ends, strict=False) if end is not None
         }
 
     def contradicts(self, entry: int, chain: bytes) -> bool:
-        """Whether a period has ended at this entry with a different chain."""
+        """Return True if a period has ended at this entry with a different chain."""
         chains = {period.after: period.chain for period in self.periods} | {self.last: self.chain}
         return bool(chain) and chains.get(entry, b"") not in (b"", chain)
 
     def find_next_period(self, applied: int, closed: int) -> Period | None:
-        """The period with the entry that follows `applied`, for a file with a `Close` at `closed`.
+        """Return the period that contains entry `applied` + 1. `closed` is the file's last `Close`.
 
         After a power cut, this record may be older than the file. The record's open period has then
         ended, and the later messages of that stream are not entries.
@@ -120,21 +120,21 @@ class LogRecord(msgspec.Struct, frozen=True, array_like=True):
         return started_periods[-1] if self.last is None or applied < self.last else None
 
     def ends_with(self, applied: int, closed: int) -> bool:
-        """Whether no recorded period has, or will get, an entry after `applied`."""
+        """True if entry `applied` is the last entry that any recorded period will ever have."""
         if self.last is not None:
             return applied == self.last
         return applied == closed > self.periods[-1].after
 
 
 class PeriodSource(Protocol):
-    """What the log of one store needs from its node. No method waits for other nodes."""
+    """The node operations that one store's log uses. No method waits for other nodes."""
 
     def record(self) -> LogRecord:
-        """The newest record that this node knows. The node calls `advance` after a change."""
+        """Return the newest known record. The node calls `advance` after a change."""
         ...
 
     def end(self) -> End:
-        """The last `Close` in the store's file."""
+        """Return the last `Close` in the store's file."""
         ...
 
     def chain(self, entry: int) -> bytes:
@@ -142,19 +142,19 @@ class PeriodSource(Protocol):
         ...
 
     def is_sealed(self) -> bool:
-        """Whether the store's file is sealed."""
+        """Return True if the store's file is sealed."""
         ...
 
     def seal_revision(self) -> int:
-        """The revision with which the store's file was last sealed or unsealed."""
+        """Return the revision at which the store's file was last sealed or unsealed."""
         ...
 
     def due(self) -> list[Command]:
-        """The commands that the catalog requires the store to apply before any others."""
+        """Return the catalog's pending commands, which the store must apply first."""
         ...
 
     def is_abandoned(self, period: Period) -> bool:
-        """Whether this node has promised to apply no further entry of a period's stream."""
+        """Return True if this node has promised to apply no further entry of a period's stream."""
         ...
 
     def follow(self, period: Period, /) -> Log:
@@ -162,7 +162,7 @@ class PeriodSource(Protocol):
         ...
 
     def open(self, record: LogRecord, after: int, on_done: OnDone) -> None:
-        """Record a new period, unless the catalog has a newer record than this."""
+        """Record a new period, unless the catalog's record is newer than `record`."""
         ...
 
     def catch_up(self, on_done: OnDone) -> None:
@@ -200,7 +200,7 @@ class PeriodLog:
         """The period of `_stream`, and the value of `_starts` when it was chosen."""
         self._stream: Log | None = None
         self._batches: dict[Batch, Batch] = {}
-        """The unsettled batches, each with the form in which it was last sent."""
+        """Maps each unsettled batch to the batch that was last sent for it (see `_send`)."""
         self._close_batch: Batch | None = None
         """The `Close` that was sent to the current stream."""
         self._stays_awake = False
@@ -306,7 +306,7 @@ class PeriodLog:
             return self._offered if self._starts else None
 
     def advance(self) -> None:
-        """Follow the period that has the next entry. If there is none, handle waiting batches."""
+        """Follow the period with the next entry. If there is none, handle waiting batches."""
         with self._mutex:
             if self._deliver is None or self._deliverer:  # each delivery calls `advance` at its end
                 return
@@ -342,7 +342,7 @@ class PeriodLog:
                 self._send(stream, batch)
 
     def _get_open_stream(self) -> Log | None:
-        """The current stream, unless its `Close` has arrived or it is abandoned."""
+        """Return the current stream, unless its `Close` has arrived or it is abandoned."""
         period = self._following[0]
         if period is not None and self._source.is_abandoned(period):
             return None
@@ -352,7 +352,7 @@ class PeriodLog:
     def _send(self, stream: Log, batch: Batch) -> None:
         """Send a batch, adding any settings that have changed since the batch was built.
 
-        A sleeping store gets no entry for new settings, so any batch may have to carry them.
+        New settings do not wake a sleeping store, so any batch may have to carry them.
         """
         due = [command for command in self._source.due() if command not in batch.commands]
         sent = Batch([*due, *batch.commands], batch.expires) if due else batch
@@ -449,7 +449,6 @@ class PeriodLog:
         self._on_catalog_reply(error)
 
     def _on_catalog_reply(self, error: PyesdbError | None) -> None:
-        """Handle the catalog's reply: resume now, or retry later after an error."""
         if error is not None:
             logger.debug("A sleeping store cannot be woken yet: %s", error)
             self._source.call_later(_RETRY_S, partial(self._resume, State.NO_LEADER))
@@ -472,9 +471,9 @@ def _refuse_as_sealed(batches: list[Batch]) -> None:
 
 
 def _has_new_seal(batches: list[Batch], revision: int) -> bool:
-    """Whether the batches contain a `Seal` that is newer than `revision`.
+    """Return True if the batches contain a `Seal` that is newer than `revision`.
 
-    Every node seals a removed store, so a repeated `Seal` often lands after the `Close`.
+    Every node seals a removed store, so a repeated `Seal` often arrives after the `Close`.
     """
     commands = [command for batch in batches for command in batch.commands]
     return any(isinstance(command, Seal) and command.revision > revision for command in commands)

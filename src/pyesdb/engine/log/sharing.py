@@ -3,14 +3,14 @@
 Each such NATS stream is one Raft group. `engine/node/cluster` assigns the stores to the groups.
 
 Invariants:
-- A period begins only in a stream that is listed at that entry of the catalog.
-- A new stream can be added to only one version of the list, so a retired stream is never relisted.
+- A period begins only in a stream that the catalog lists when it records the period.
+- The request to add a stream names the list's version, so a retired stream is never listed again.
 """
 
 import msgspec
 
 SHARED_SINCE = 4
-"""The first machine version of a catalog whose nodes can all read shared streams."""
+"""From this machine version, all nodes can read shared streams."""
 PERIODS_MAX = 1_000
 """A shared stream accepts at most this many stores, because retirement closes all their periods."""
 OWN_STORES_MAX = 200
@@ -30,7 +30,7 @@ def build_shared_key(unique: str, replicas: int) -> str:
 
 
 def is_shared(key: str) -> bool:
-    """Whether a stream carries the periods of many stores."""
+    """Return True if a stream carries the periods of many stores."""
     return key.startswith("m")
 
 
