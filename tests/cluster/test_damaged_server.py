@@ -14,7 +14,7 @@ from pyesdb import Unavailable
 from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.cluster.nats import supervisor
 from pyesdb.cluster.nats.data import ServerData
-from pyesdb.cluster.upkeep.damaged_server import check_others_have_logs
+from pyesdb.cluster.upkeep.checks import check_others_have_logs
 from pyesdb.model.calls.administration import ListLogServers
 from pyesdb.model.errors import Fault
 from pyesdb.model.results import ClusterState, RemoteLogServer, ReplicatedStore

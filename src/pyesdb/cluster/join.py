@@ -47,8 +47,13 @@ from pyesdb.cluster.peers import Peers
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.private_files import write_private
 from pyesdb.cluster.upkeep.catalog_watch import CatalogWatch
-from pyesdb.cluster.upkeep.checks import CLOCK_EVERY_S, EVERY_S, PeerChecks, check_no_duplicate
-from pyesdb.cluster.upkeep.damaged_server import check_others_have_logs
+from pyesdb.cluster.upkeep.checks import (
+    CLOCK_EVERY_S,
+    EVERY_S,
+    PeerChecks,
+    check_no_duplicate,
+    check_others_have_logs,
+)
 from pyesdb.cluster.upkeep.health_watch import HealthWatch, MissingReplicas
 from pyesdb.cluster.upkeep.leadership import LeadershipTransfer
 from pyesdb.cluster.upkeep.log_generation import GenerationWatch

@@ -23,9 +23,8 @@ from pyesdb.cluster.logs.comparison import compare_replicas
 from pyesdb.cluster.logs.streams import LogSize
 from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.cluster.membership.watch import Membership
-from pyesdb.cluster.nats.group import ServerGroup
+from pyesdb.cluster.nats.group import NodeKnowledge, ServerGroup
 from pyesdb.cluster.nats.replies import StreamInfo, to_reply
-from pyesdb.cluster.nats.stopped_servers import NodeKnowledge
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep.moving_logs import LogMover
 from pyesdb.engine.node import directory

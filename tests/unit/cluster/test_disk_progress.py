@@ -12,8 +12,8 @@ from types import SimpleNamespace
 import pytest
 
 from pyesdb import Corrupt
-from pyesdb.cluster.logs import disk_progress
-from pyesdb.cluster.logs.disk_progress import STALLED_S, THREADS, DiskProgress
+from pyesdb.cluster.logs import roll_call
+from pyesdb.cluster.logs.roll_call import STALLED_S, THREADS, DiskProgress
 from pyesdb.engine.log.periods import Progress
 
 
@@ -50,8 +50,8 @@ class Files:
 def files(monkeypatch: pytest.MonkeyPatch) -> Iterator[Files]:
     with asyncio.Runner() as runner:
         files = Files(runner)
-        monkeypatch.setattr(disk_progress, "time", SimpleNamespace(monotonic=lambda: files.now))
-        monkeypatch.setattr(disk_progress, "_ANSWER_S", 0.001)
+        monkeypatch.setattr(roll_call, "time", SimpleNamespace(monotonic=lambda: files.now))
+        monkeypatch.setattr(roll_call, "_READ_WAIT_S", 0.001)
         yield files
         files.gate.set()
         files.disk.close()

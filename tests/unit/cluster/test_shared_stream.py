@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from pyesdb.cluster.logs import (
-    disk_progress,
     receiver,
     replication,
+    roll_call,
     shared_check,
     shared_stream,
     stream_log,
@@ -37,7 +37,7 @@ def simulated(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., N
     def run(**arguments: Any) -> None:
         with pytest.MonkeyPatch.context() as patch, asyncio.Runner(loop_factory=SimulatedLoop) as r:
             patch.setattr(replication, "now_us", now_us)
-            for module in disk_progress, receiver, shared_check, shared_stream, stream_log:
+            for module in roll_call, receiver, shared_check, shared_stream, stream_log:
                 patch.setattr(module, "time", SimpleNamespace(monotonic=r.get_loop().time))
                 patch.setattr(module, "now_us", now_us, raising=False)
             patch.setattr(parts, "CACHED_BYTES", 0)

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from pyesdb.cluster.logs import disk_progress, stream_log
+from pyesdb.cluster.logs import roll_call, stream_log
 from pyesdb.engine.log.contract import State
 from tests.support.cluster.fake_stream import stored
 from tests.support.replicated.short_logs import Cluster, Node, SimulatedLoop, now_us
@@ -21,7 +21,7 @@ SEEDS = range(20)
 @pytest.fixture
 def run(monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
     with asyncio.Runner(loop_factory=SimulatedLoop) as runner:
-        for module in disk_progress, stream_log:
+        for module in roll_call, stream_log:
             monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=runner.get_loop().time))
         yield runner.run
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from pyesdb.cluster.nats.group import GroupState, NodeKnowledge, Server, find_removable
 from pyesdb.cluster.nats.replies import StreamInfo
-from pyesdb.cluster.nats.stopped_servers import GroupState, NodeKnowledge, Server, find_removable
 from pyesdb.cluster.upkeep.moving_logs import pick_drained_server
 from tests.support.cluster.answers import to_info
 

@@ -9,10 +9,9 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Protocol
 
-from pyesdb.cluster.logs.disk_progress import DiskProgress
 from pyesdb.cluster.logs.new_streams import StreamCreator
 from pyesdb.cluster.logs.receiver import STALE_S, EntryReceiver
-from pyesdb.cluster.logs.roll_call import Question, Returned, RollCall
+from pyesdb.cluster.logs.roll_call import DiskProgress, Question, Returned, RollCall
 from pyesdb.cluster.logs.shared_stream import SharedStreams, StreamContext
 from pyesdb.cluster.logs.stream_check import StreamCheck
 from pyesdb.cluster.logs.stream_log import StreamLog

@@ -19,8 +19,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from pyesdb.cluster.logs.disk_progress import DiskProgress
-from pyesdb.cluster.logs.roll_call import RollCall
+from pyesdb.cluster.logs.roll_call import DiskProgress, RollCall
 from pyesdb.cluster.logs.shared_check import (
     TOPIC,
     Answer,

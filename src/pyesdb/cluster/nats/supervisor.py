@@ -19,7 +19,7 @@ from pathlib import Path
 from pyesdb.cluster.members import Cluster, Member
 from pyesdb.cluster.nats.configuration import USER, NatsSettings
 from pyesdb.cluster.nats.data import ServerData
-from pyesdb.cluster.nats.group import ServerGroup, describe_missing
+from pyesdb.cluster.nats.group import NodeKnowledge, ServerGroup, describe_missing
 from pyesdb.cluster.nats.monitoring import Monitor
 from pyesdb.cluster.nats.ports import (
     LOOPBACK,
@@ -31,7 +31,6 @@ from pyesdb.cluster.nats.ports import (
 from pyesdb.cluster.nats.process import end_process, find_program, find_server_pid
 from pyesdb.cluster.nats.replies import JetStreamState, Routes, ServerIdentity
 from pyesdb.cluster.nats.stopped_replicas import StoppedReplicaWatch
-from pyesdb.cluster.nats.stopped_servers import NodeKnowledge
 from pyesdb.engine.sqlite.files import size_of
 from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.model.access import Secret

@@ -1,4 +1,4 @@
-"""Checks a node's secret, name and clock against the other nodes.
+"""Checks a node's secret, name and clock against the other nodes, and whether they have its logs.
 
 A mismatched node would serve only stale replicas or disrupt the other nodes, so it refuses to
 start. Mismatches that appear later are logged, and a node with a wrong clock hands its work over to
@@ -17,8 +17,8 @@ from pyesdb.cluster.nats.configuration import to_node_name
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.cluster.remedies import Remedy
-from pyesdb.model.calls.administration import ListLogServers
-from pyesdb.model.errors import InvalidConfig
+from pyesdb.model.calls.administration import DescribeCluster, ListLogServers
+from pyesdb.model.errors import InvalidConfig, Unavailable
 from pyesdb.model.results import RemoteLogServer
 from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
@@ -36,6 +36,7 @@ GONE_S = 15.0
 """How long to wait for other nodes to drop a dead machine's log server. That takes 6 to 8 s."""
 _ASK_S = 3.0
 _RETRY_S = 0.25
+_STATUS_S = 30.0
 
 
 class PeerChecks:
@@ -207,3 +208,27 @@ def _find_node_hosts(node: str, servers: Iterable[RemoteLogServer]) -> list[str]
 def _to_origin(hosts: Iterable[str]) -> str:
     listed = " and ".join(sorted(set(hosts)))
     return f" (connected from {listed})" if listed else ""
+
+
+def check_others_have_logs(cluster: Cluster, peers: Peers) -> None:
+    """Raise PyesdbError unless the other nodes can rebuild all log replicas of this node.
+
+    A damaged server's data may be deleted only while the servers of all other nodes are connected,
+    and one of them leads each log. A leader has every committed entry, and the complete group can
+    remove the former server.
+    """
+    others = {member.name for member in cluster.others}
+    if not others:
+        raise Unavailable("There is no other node.")
+    answers = gather_answers(peers, cluster.others, ListLogServers(), _ASK_S)
+    if silent := others - answers.keys():
+        raise Unavailable(f"Node {min(silent)} does not answer.")
+    for name, servers in sorted(answers.items()):
+        if missing := others - {name, *[to_node_name(server.name) for server in servers]}:
+            raise Unavailable(f"The log servers of {name} and {min(missing)} are not connected.")
+    state = peers.ask(cluster.others[0], DescribeCluster(), _STATUS_S)
+    if state.problem:
+        raise Unavailable("The logs of the other nodes do not answer.")
+    for store in state.stores:
+        if not store.asleep and store.leader not in others:
+            raise Unavailable(f"No other node leads the log of store {store.store_id}")
