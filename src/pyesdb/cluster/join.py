@@ -144,7 +144,12 @@ def join(
         server = LogServer(cluster, base / "log")
         membership = Membership(cluster, base, placement, peers, server)
         membership.prepare_start()
-        _warn_of_size(cluster)
+        if not cluster.others:
+            logger.warning(
+                "The cluster %s has one node: its events are lost with the disk of that node, and "
+                "nothing answers while it is down. Use three nodes for anything but a first try.",
+                cluster.name,
+            )
         generation = GenerationWatch(base, server, peers, membership.ask_members)
         generation.follow()
         _start_log_server(server, peers, base, stack)
@@ -256,15 +261,6 @@ def _watch_clock(checks: PeerChecks, health: HealthWatch, leadership: Leadership
     health.is_clock_wrong = is_wrong
     if is_wrong:
         leadership.hand_over_logs()
-
-
-def _warn_of_size(cluster: Cluster) -> None:
-    if not cluster.others:
-        logger.warning(
-            "The cluster %s has one node: its events are lost with the disk of that node, and "
-            "nothing answers while it is down. Use three nodes for anything but a first try.",
-            cluster.name,
-        )
 
 
 def _check_settings(config: Config | None) -> None:

@@ -147,10 +147,8 @@ def _parse_keys(value: object, location: str) -> tuple[Key, ...]:
     if value is None:
         return ()
     if isinstance(value, (str, bytes, bytearray)):
-        return tuple(parse_key(part, location) for part in _split_keys(value))
-    if not isinstance(value, Iterable):
-        return (parse_key(value, location),)
-    parts: Iterable[object] = value
+        value = _split_keys(value)
+    parts: Iterable[object] = value if isinstance(value, Iterable) else [value]
     return tuple(parse_key(part, location) for part in parts)
 
 

@@ -252,8 +252,13 @@ class LostLogRecovery:
                 time.sleep(_RETRY_S)
 
     def _set_diverged_aside(self, log: NewLog) -> None:
+        request = SetCopyAside(log.store_id, log.incarnation)
+        others = {member.name: member for member in self._cluster.others}
         for name in log.differing:
-            self._request_set_aside(name, SetCopyAside(log.store_id, log.incarnation))
+            if name == self._cluster.node:
+                self._set_replica_aside(request)
+            elif name in others:
+                self._peers.ask(others[name], request)
             logger.warning(
                 "Node %s has another history of store %s, and moves it to its trash.",
                 name,
@@ -266,14 +271,6 @@ class LostLogRecovery:
         period = self._replication.streams.get_record(log.incarnation).current or FIRST
         self._replication.create(log.store_id, log.incarnation, log.entry, metadata, period)
         logger.warning("Store %s has a new log, after entry %d.", log.store_id, log.entry)
-
-    def _request_set_aside(self, name: str, request: SetCopyAside) -> None:
-        if name == self._cluster.node:
-            self._set_replica_aside(request)
-            return
-        for member in self._cluster.others:
-            if member.name == name:
-                self._peers.ask(member, request)
 
     def _read_log_records(self) -> dict[int, LogRecord]:
         """Return the catalog's record for each log. Call this before listing the NATS streams."""

@@ -193,10 +193,11 @@ class ClusterAdmin:
         """Like `describe`, but omits joining nodes and the warnings about members."""
         members = self._cluster.members
         others = [member for member in members if member.name != self._cluster.node]
-        reports = ask_each(others, self._poll_node, ASK_S)
-        running = [peer for peer in others if isinstance(reports[peer.name], _NodeReport)]
+        polls = ask_each(others, self._poll_node, ASK_S)
+        reports = {name: poll for name, poll in polls.items() if isinstance(poll, _NodeReport)}
+        running = [peer for peer in others if peer.name in reports]
         logs: dict[int, LogSize] = {}
-        remedy = Remedy.RECOVER if len(running) == len(reports) else Remedy.START_ALL
+        remedy = Remedy.RECOVER if len(running) == len(others) else Remedy.START_ALL
         problem, missing = "", f"it has no log. If that lasts, {remedy}"
         before = self._list_ready_stores()
         periods = {
@@ -225,7 +226,7 @@ class ClusterAdmin:
             changed = (before ^ self._list_ready_stores()) - logs.keys()
             stores = tuple([store for store in stores if store.incarnation not in changed])
         stores = tuple([_set_stream(store, periods.get(store.incarnation)) for store in stores])
-        nodes = [self._describe_node(member, reports.get(member.name)) for member in members]
+        nodes = [self._describe_node(member, polls.get(member.name)) for member in members]
         placement = self._replication.placement
         own = node_of(self._database)
         uncopied = set[int]().union(*trash.values())
@@ -256,15 +257,13 @@ class ClusterAdmin:
 
     def _list_sharing_warnings(
         self,
-        reports: Mapping[str, _NodeReport | PyesdbError],
+        reports: Mapping[str, _NodeReport],
         copies: Mapping[str, list[CopyState] | PyesdbError],
         in_trash: Mapping[str, list[CopyState]],
     ) -> list[str]:
         periods = node_of(self._database).periods
         assert periods is not None
-        defaults = {
-            name: node.raft_group for name, node in reports.items() if isinstance(node, _NodeReport)
-        }
+        defaults = {name: report.raft_group for name, report in reports.items()}
         answers = [answer for answer in copies.values() if isinstance(answer, list)]
         return [
             *describe_held_streams(periods.records, chain.from_iterable(answers)),
@@ -287,13 +286,9 @@ class ClusterAdmin:
         return sizes
 
     def _collect_certificates(
-        self, reports: Mapping[str, _NodeReport | PyesdbError]
+        self, reports: Mapping[str, _NodeReport]
     ) -> dict[str, CertificateState]:
-        states = {
-            name: report.certificate
-            for name, report in reports.items()
-            if isinstance(report, _NodeReport)
-        }
+        states = {name: report.certificate for name, report in reports.items()}
         states[self._cluster.node] = self.own_certificate()
         return {name: state for name, state in sorted(states.items()) if state is not None}
 
@@ -518,12 +513,7 @@ def add_member_status(state: ClusterState, view: MemberView, seen: Observations)
         elif node is not None and listed.state == "leaving":
             problem = "it is being removed, and leaves when the other nodes have all its stores"
             nodes[listed.name] = replace(node, state="leaving", problem=problem)
-        elif (
-            node is not None
-            and node.name in request.remove
-            and node.silent_since
-            and node.left == 0
-        ):
+        elif node and node.name in request.remove and node.silent_since and node.left == 0:
             del nodes[node.name]  # drained, stopped and taken out of this node's --nodes
     if members and not members.find(view.node):
         del nodes[view.node]  # a warning names it

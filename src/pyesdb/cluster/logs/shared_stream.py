@@ -147,14 +147,6 @@ class SharedStream(StreamLink[Flight]):
     def _is_started(self) -> bool:
         return not self._closed
 
-    def send(self, flight: Flight) -> None:
-        """See `log.part_sender.Transport`."""
-        self._propose(flight)
-
-    def withdraw(self, flight: Flight) -> None:
-        """See `log.part_sender.Transport`."""
-        self._settle(flight)
-
     def _encode(self, batch: Flight) -> bytes:
         return self.logs.sender.encode(batch, self.logs.index.prefix())
 

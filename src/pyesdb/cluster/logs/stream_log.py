@@ -303,11 +303,13 @@ class StreamLink(ABC, Generic[_Sent]):
 
     # -- batches
 
-    def _propose(self, batch: _Sent) -> None:
+    def send(self, batch: _Sent, /) -> None:
+        """Start sending a batch, unless it is being sent."""
         if self._is_started() and batch not in self._sending:
             self._sending[batch] = start_task(self._send(batch))
 
-    def _settle(self, batch: _Sent) -> None:
+    def withdraw(self, batch: _Sent, /) -> None:
+        """Stop sending a batch."""
         task = self._sending.pop(batch, None)
         if task is not None:
             task.cancel()
@@ -465,11 +467,11 @@ class StreamLog(StreamLink[Batch]):
 
     def propose(self, batch: Batch) -> None:
         """See `log.contract.Log`."""
-        self._connection.call_soon(self._propose, batch)
+        self._connection.call_soon(self.send, batch)
 
     def settle(self, batch: Batch) -> None:
         """See `log.contract.Log`."""
-        self._connection.call_soon(self._settle, batch)
+        self._connection.call_soon(self.withdraw, batch)
 
     def remind(self, delay_s: float) -> None:
         """See `log.contract.Log`."""

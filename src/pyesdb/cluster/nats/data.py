@@ -98,11 +98,10 @@ class ServerData:
             matches = map(_GENERATION.fullmatch, os.listdir(self._folder))
             settings.generation = max([1, *(int(name[1]) for name in matches if name)])
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-            message = (
+            raise Fault(
                 f"{path} is damaged ({error}): delete the file, and the node will create it again "
                 "at its next start."
-            )
-            raise Fault(message) from error
+            ) from error
         is_alone = len(self._cluster.members) == 1
         keeps_streams = self.generation <= settings.generation
         # the streams of a single server and those of a group have different formats

@@ -219,7 +219,7 @@ class LogServer:
     def wait_until_formed(
         self,
         timeout_s: float,
-        check: Callable[[], None] | None = None,
+        check: Callable[[], None] = lambda: None,
         is_joining: Callable[[], bool] = lambda: False,
     ) -> None:
         """Wait until the members' servers have formed a group that has a leader.
@@ -234,8 +234,7 @@ class LogServer:
         awaited: tuple[Member, ...] = ()
         while True:
             if time.monotonic() > checked_at + CHECK_S:
-                if check is not None:
-                    check()
+                check()
                 before, awaited = awaited, self.group.find_absent()
                 if awaited and (awaited != before or time.monotonic() > reported_at + REMIND_S):
                     logger.info("The cluster is not complete: %s", describe_missing(awaited))

@@ -125,10 +125,8 @@ class LogScrubber:
         streams = self._replication.streams
         logs = streams.list_sizes(streams.fetch_infos(whole=True))
         gaps = {log: self._gaps.get(log.incarnation, -1) for log in logs}
-        remaining = self._truncation.remove_up_to(
-            {log: n for log, n in gaps.items() if n >= log.first}
-        )
-        self._gaps = {log.incarnation: gaps[log] for log in remaining}
+        gaps = {log: entry for log, entry in gaps.items() if entry >= log.first}
+        self._gaps = {log.incarnation: gaps[log] for log in self._truncation.remove_up_to(gaps)}
 
 
 def find_last_gap(first: int, numbers: list[int]) -> int:

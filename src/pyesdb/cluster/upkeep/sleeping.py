@@ -31,9 +31,8 @@ from pyesdb.engine.log.sharing import is_shared
 from pyesdb.engine.node.cluster.periods import log_of
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replicas.files import list_copies
-from pyesdb.engine.node.replicas.stuck import save_period
 from pyesdb.engine.store.runtime import StoreRuntime
-from pyesdb.model.calls.administration import ListCopies, SavePeriod
+from pyesdb.model.calls.administration import ListCopies
 from pyesdb.model.errors import DatabaseClosed, PyesdbError
 from pyesdb.model.results import CopyState
 from pyesdb.runtime.telemetry.log import cluster_logger as logger
@@ -150,9 +149,7 @@ class PeriodCloser:
         """The catalog position and the log records' version at the last survey."""
         self._next_survey = 0.0
         self.rotation = StreamRotation(node, replication)
-        self._stuck = StuckPeriods(
-            node, replication, self._survey, self._ask_to_save, self._write_record
-        )
+        self._stuck = StuckPeriods(node, replication, peers, self._survey, self._write_record)
         self._writing: set[int] = set()
         """The stores whose log record is being written to the catalog."""
         self._not_before = self._next_round = 0.0
@@ -424,14 +421,6 @@ class PeriodCloser:
     def _survey(self, incarnations: Collection[int]) -> Survey:
         replicas = self._sync_replicas(incarnations)
         return Survey(replicas, self._silent)
-
-    def _ask_to_save(self, nodes: Collection[str], request: SavePeriod) -> bool:
-        """Ask these nodes to save a period, and return True if all did. Raises PyesdbError."""
-        if self._replication.placement.own in nodes:
-            save_period(self._node, request)
-        others = [member for member in self._peers.others() if member.name in nodes]
-        saved = gather_answers(self._peers, others, request, _ASK_S)
-        return {self._replication.placement.own, *saved}.issuperset(nodes)
 
     def _erase_log(self, incarnation: int, log: LogRecord) -> None:
         """Delete the streams of an erased store. A lagging node may have begun another period."""

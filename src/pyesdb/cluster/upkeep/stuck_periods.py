@@ -24,6 +24,7 @@ from msgspec.structs import replace
 
 from pyesdb.cluster.logs.comparison import is_durable
 from pyesdb.cluster.logs.replication import Replication
+from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.engine.log.encoding import ENCRYPTION_SINCE, ends_period
 from pyesdb.engine.log.periods import LogRecord, Period
 from pyesdb.engine.log.sharing import is_shared
@@ -40,6 +41,7 @@ _RETRY_MAX_S = 5.0
 _STORES_MAX = 64
 """A round examines at most this many stores, because all nodes must sync their files."""
 _CLEAN_UP_S = 5.0
+_ASK_S = 5.0
 
 Replicas = Mapping[str, CopyState]
 """The synced replicas of one store, by node."""
@@ -53,17 +55,14 @@ class Survey(NamedTuple):
 
 
 class StuckPeriods:
-    """Ends and drops the periods of this node's stuck replicas. `sleeping` runs it in each round.
-
-    `ask_to_save(nodes, request)` returns whether all these nodes have saved a period.
-    """
+    """Ends and drops the periods of this node's stuck replicas, in each round of `sleeping`."""
 
     def __init__(
         self,
         node: Node,
         replication: Replication,
+        peers: Peers,
         survey: Callable[[Collection[int]], Survey],
-        ask_to_save: Callable[[Collection[str], SavePeriod], bool],
         write_record: Callable[[int, LogRecord], None],
     ) -> None:
         assert node.periods is not None
@@ -71,7 +70,7 @@ class StuckPeriods:
         self._records = node.periods.records
         self._replication = replication
         self._survey = survey
-        self._ask_to_save = ask_to_save
+        self._peers = peers
         self._write_record = write_record
         self._schedule: dict[int, tuple[float, float]] = {}
         """For each stuck store: when it was first found, and its next attempt (monotonic)."""
@@ -173,6 +172,14 @@ class StuckPeriods:
         ]
         lacking = {*hosts, *replicas}.difference(complete)
         return self._ask_to_save(lacking, SavePeriod(store, period.after))
+
+    def _ask_to_save(self, nodes: Collection[str], request: SavePeriod) -> bool:
+        """Ask these nodes to save a period, and return True if all did. Raises PyesdbError."""
+        if self._replication.placement.own in nodes:
+            stuck.save_period(self._node, request)
+        others = [member for member in self._peers.others() if member.name in nodes]
+        saved = gather_answers(self._peers, others, request, _ASK_S)
+        return {self._replication.placement.own, *saved}.issuperset(nodes)
 
 
 def _find_close(period: Period, batches: Sequence[bytes]) -> int | None:

@@ -55,11 +55,11 @@ class Flight(msgspec.Struct, eq=False):
 class Transport(Protocol):
     """The stream operations that a sender uses. No method blocks or calls back inline."""
 
-    def send(self, flight: Flight) -> None:
+    def send(self, flight: Flight, /) -> None:
         """Send the encoded flight until it is stored. Called on the stream's thread."""
         ...
 
-    def withdraw(self, flight: Flight) -> None:
+    def withdraw(self, flight: Flight, /) -> None:
         """Stop sending a message. Called on the stream's thread."""
         ...
 
