@@ -264,8 +264,8 @@ def _parse_member(text: str) -> Member:
 def _parse_port(text: str, digits: str | None, default: int) -> int:
     if digits is None:
         return default
-    if digits.isascii() and digits.isdigit() and 0 < int(digits[:6]) < 1 << 16:
-        return int(digits)
+    if (match := re.fullmatch("0*([0-9]{1,5})", digits)) and 0 < int(match[1]) < 1 << 16:
+        return int(match[1])
     raise RequestError(
         f"{digits!r:.20} in {text!r:.80} is not a port: use a number from 1 to 65535."
     )
