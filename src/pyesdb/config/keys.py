@@ -148,7 +148,9 @@ def _parse_keys(value: object, location: str) -> tuple[Key, ...]:
         return ()
     if isinstance(value, (str, bytes, bytearray)):
         value = _split_keys(value)
-    parts: Iterable[object] = value if isinstance(value, Iterable) else [value]
+    elif not isinstance(value, Iterable):
+        value = [value]
+    parts: Iterable[object] = value
     return tuple(parse_key(part, location) for part in parts)
 
 
