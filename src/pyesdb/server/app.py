@@ -94,7 +94,7 @@ class App:
     async def _load_site(self) -> Site | None:
         """Return the HTTP API and the console, or None if their libraries are not installed.
 
-        Both are imported at the first request, so a server with only Python clients saves the cost.
+        They are imported at the first request, so a server with only Python clients starts faster.
         """
         if not all(map(find_spec, ("starlette", "jinja2"))):
             return None

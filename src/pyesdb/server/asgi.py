@@ -16,7 +16,7 @@ _PREFIX = re.compile(rb"(/[\w~-][\w.~-]*)+")
 
 
 def forwarded_prefix(scope: Scope) -> str:
-    """Return the prefix that a proxy has removed from the path, or "" if it is not a plain path."""
+    """Return the path prefix that a proxy has stripped, or "" if it is missing or malformed."""
     prefix = dict(scope["headers"]).get(b"x-forwarded-prefix", b"").removesuffix(b"/")
     return prefix.decode() if _PREFIX.fullmatch(prefix) else ""
 
@@ -28,7 +28,7 @@ def peer_address(scope: Scope) -> str:
 
 
 def status_of(error: PyesdbError) -> int:
-    """Return the HTTP status for a client that was not admitted."""
+    """Return the HTTP status with which a client is refused."""
     if isinstance(error, Unauthenticated):
         return HTTPStatus.UNAUTHORIZED
     return (

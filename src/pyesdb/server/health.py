@@ -1,4 +1,4 @@
-"""The health of a server, for readiness checks, gossip, event streams and native clients.
+"""Tracks a server's health for readiness checks, gossip, event streams and native clients.
 
 Health requests need no token. Therefore the answer names no store, and the local check runs
 at most once per second.
@@ -23,7 +23,7 @@ FRESH_S = 1.0
 """How long the result of a check is cached."""
 PATIENCE_S = 5.0
 GRACE_S = 2.0
-"""How long a call may continue during an outage. That is enough to send the local events, and it
+"""How long a call may continue during an outage. The delay is enough to send the local events, and
 slows down a client that keeps reconnecting to this node."""
 
 
@@ -64,7 +64,7 @@ class HealthMonitor:
             listener()
 
     def listen(self, listener: Callable[[], None]) -> Callable[[], object]:
-        """Call `listener` on this loop when an outage begins or ends. Call the result to stop."""
+        """Call `listener` on this loop when an outage begins or ends. The result unsubscribes."""
         self._listeners[listener] = asyncio.get_running_loop()
         return lambda: self._listeners.pop(listener, None)
 
@@ -72,8 +72,8 @@ class HealthMonitor:
     async def cancel_on_outage(self, began: float | None = None) -> AsyncGenerator[None]:
         """Cancel a block with LeaderUnavailable once its call has spent `GRACE_S` in an outage.
 
-        `began` is the start of the call (monotonic seconds). Without it, the block does not even
-        begin during an outage, because some clients look for another node only after a refusal.
+        `began` is the start of the call (monotonic seconds). If it is None, an outage refuses the
+        block at once, because some clients switch nodes only after a refusal.
         """
         if began is None and (outage := self.record.outage):
             text = f"The call was refused, because {outage}. Use another node."

@@ -1,8 +1,8 @@
 """The server's listening socket, which limits the number of unauthenticated connections.
 
-A connection is unauthenticated until its token is accepted. If too many are unauthenticated, the
-oldest is closed. A client with a token authenticates within milliseconds, so a connection flood
-displaces only its own connections. No connection needs a timer.
+A connection is unauthenticated until its token is accepted. If too many connections are
+unauthenticated, the oldest is closed. A client with a token authenticates within milliseconds, so a
+connection flood displaces only its own connections. No connection needs a timer.
 """
 
 from __future__ import annotations
@@ -22,21 +22,21 @@ UNAUTHENTICATED_MAX = 1000
 AT_ONCE = 4
 """At most this many connections are accepted in one turn of the event loop."""
 UNAUTHENTICATED_S = 30.0
-"""How long a connection may stay unauthenticated while new ones arrive."""
+"""A new connection displaces any connection that has been unauthenticated for this long."""
 
 
 class Listener(socket.socket):
     """A listening socket that limits the number of unauthenticated connections."""
 
     def __init__(self, family: int) -> None:
-        # asyncio sets TCP_NODELAY only if the protocol is named; else answers may wait for 40 ms
+        # Without IPPROTO_TCP, asyncio omits TCP_NODELAY, and answers may be delayed by 40 ms.
         super().__init__(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
         self._unauthenticated: dict[int, tuple[socket.socket, float]] = {}
         """The unauthenticated connections by descriptor, the oldest first."""
         self.unauthenticated_max = UNAUTHENTICATED_MAX
         self._accepted = 0
         self._open: list[socket.socket] = []
-        """All connections, if the system limits how many a loop can watch."""
+        """All open connections. Tracked only if the system limits the sockets of an event loop."""
 
     def accept(self) -> tuple[socket.socket, Any]:
         """Accept a connection. If too many are unauthenticated, close the oldest of them."""
@@ -46,7 +46,7 @@ class Listener(socket.socket):
         connection, address = super().accept()
         if SELECTABLE_MAX is not None:
             self._open = [other for other in self._open if other.fileno() >= 0]
-            if len(self._open) >= SELECTABLE_MAX:  # one more would end the event loop
+            if len(self._open) >= SELECTABLE_MAX:  # one more would crash the event loop
                 connection.close()
                 raise BlockingIOError
             self._open.append(connection)

@@ -35,8 +35,8 @@ SWITCH_S = 0.0005
 """How long a thread keeps the GIL while others wait. A call switches threads ten times or more.
 With Python's default of 5 ms, one tenant's large reads would delay the call at each switch."""
 COLLECT_AFTER = 10_000
-"""The garbage collector runs when this many more objects exist. With Python's default, the calls in
-flight trigger it, and every few seconds a full collection examines the objects of all stores."""
+"""The garbage collector's threshold. With Python's default, the calls in flight would trigger a
+full collection every few seconds, which examines the objects of all stores."""
 WARN_EVERY_S = 86_400.0
 """How often warnings about the certificate are repeated."""
 SIGNAL_CHECK_S = 1.0
@@ -88,7 +88,7 @@ class Server:
         config = uvicorn_config(self._application, self._listener)
         sys.setswitchinterval(SWITCH_S)
         _receive_on_the_heap()
-        gc.freeze()  # else each full collection stops all clients while it examines the modules
+        gc.freeze()  # or each full collection would stall all clients to examine the modules
         gc.set_threshold(COLLECT_AFTER)
         server = _Uvicorn(config, self._application, on_ready, self._certificate, self._kurrent)
         server.run_on_thread(self._listener)
@@ -198,7 +198,7 @@ def uvicorn_config(application: App, listener: Listener) -> uvicorn.Config:
         reset_contextvars=False,  # a request finds its connection in a context variable
         timeout_keep_alive=KEEP_ALIVE_S,
         lifespan="off",
-        proxy_headers="FORWARDED_ALLOW_IPS" in os.environ,  # else a client could hide its address
+        proxy_headers="FORWARDED_ALLOW_IPS" in os.environ,  # or clients could forge addresses
         timeout_graceful_shutdown=10,
     )
 
@@ -206,7 +206,7 @@ def uvicorn_config(application: App, listener: Listener) -> uvicorn.Config:
 def _receive_on_the_heap() -> None:
     """Keep glibc from mapping and unmapping the 256 KB buffer that asyncio allocates per message.
 
-    glibc stops doing so once a large block has been freed. The mapping accounts for 10 % of the
-    cost of a small call. The block is larger than a page of events, so that pages benefit too.
+    glibc uses the heap instead once a large block has been freed. The mapping accounts for 10 % of
+    the cost of a small call. The block is larger than a page of events, so that pages benefit too.
     """
     bytearray(8 << 20)

@@ -26,7 +26,7 @@ class Site:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """See the ASGI specification."""
         is_api = scope["path"].removeprefix(scope.get("root_path", "")).startswith("/api/")
-        # If an instrumented application has mounted this app, its span continues the header's.
+        # Prefer the span of an enclosing application, which already continues the header's trace.
         with relaying(trace_context() or _read_trace_context(scope)):
             await (self._api if is_api else self._console)(scope, receive, send)
 

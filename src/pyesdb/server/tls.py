@@ -45,7 +45,7 @@ class Certificate:
         self.context.protocols = protocols
 
     def state(self) -> CertificateState:
-        """Return the expiry, and the error of the last reload."""
+        """Return the certificate's expiry, and the error of the last reload."""
         return CertificateState(self._checked.expires, self._reload_error)
 
     def reload(self) -> None:
@@ -62,7 +62,7 @@ class Certificate:
         self.warn()
 
     def warn(self) -> None:
-        """Log why clients refuse the certificate, or soon will."""
+        """Log each reason why clients refuse the certificate now, or will refuse it soon."""
         for warning in self._checked.warnings:
             logger.warning("%s", warning)
         if warning := expiry_warning(self._checked.expires):

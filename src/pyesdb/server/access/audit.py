@@ -36,7 +36,7 @@ _OTHERS = "others"
 
 @dataclass
 class _ClientRefusals:
-    """The refusals of a client since its last audit event."""
+    """The refusals of one client since its last audit event was written."""
 
     count: int = 0
     since: datetime | None = None

@@ -1,4 +1,4 @@
-"""The link with which the user of a terminal logs in to the console."""
+"""The one-time link that logs a terminal's user in to the console."""
 
 from __future__ import annotations
 

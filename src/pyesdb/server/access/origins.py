@@ -10,7 +10,7 @@ _DEFAULT_PORTS = {"http": "80", "https": "443"}
 
 
 def check_origins(origins: Collection[str]) -> frozenset[str]:
-    """Return origins in the form that a browser sends. Raises RequestError."""
+    """Normalize origins to the form that a browser sends. Raises RequestError."""
     normalized: set[str] = set()
     for origin in [origins] if isinstance(origins, str) else origins:
         parts = _ORIGIN.fullmatch(origin.lower())

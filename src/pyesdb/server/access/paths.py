@@ -1,8 +1,8 @@
 """Removes paths and private values from errors and answers, unless the client is an administrator.
 
 The library's messages name files, processes and other stores, because a local user can act on them.
-Paths are recognized by their directories, since the errors of the system and of SQLite contain
-paths too. Any other private value is marked where its error is raised.
+Paths are recognized by their directory, because errors of the system and of SQLite also contain
+paths. Any other private value is marked where its error is raised.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ class PathRedactor:
         return Part(part.public)
 
     def _redact_quoted_causes(self, error: BaseException, identity: Identity | None) -> Message:
-        """Hide private values of an error's causes, in case the error quotes them without marks."""
+        """Hide the private values of an error's causes, which the error may quote without marks."""
         message, causes = to_message(error), [error]
         while (cause := causes[-1].__cause__ or causes[-1].__context__) and cause not in causes:
             causes.append(cause)
@@ -144,7 +144,7 @@ class PathRedactor:
                 return answer
 
     def _redact_event(self, event: RecordedEvent, identity: Identity) -> RecordedEvent:
-        """Remove paths from the error of a failed creation. Users type all other reasons."""
+        """Remove paths from the error of a failed creation. Other events have only users' text."""
         if event.type != CREATE_FAILED:
             return event
         data: dict[str, Any] = event.json()

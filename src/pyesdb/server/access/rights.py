@@ -31,7 +31,7 @@ class Identity(NamedTuple):
     is_forwarded: bool = False
     """True if the client is connected to another node, which forwards its calls."""
     expires: datetime | None = None
-    """When the client's connections end, and new ones are refused. It needs a time zone."""
+    """When the client's connections are closed, and new ones are refused. Must have a time zone."""
 
     def may(self, right: Right, store_id: str) -> bool:
         """True if the client has a right on a store. Access to the whole database needs "admin"."""
@@ -49,7 +49,7 @@ class Identity(NamedTuple):
         return "read" in self.rights and "*" in self.stores
 
     def expiry_error(self, now: datetime) -> Unauthenticated | None:
-        """Return the error for this client if its token has expired."""
+        """Return an error if the client's token has expired, and otherwise None."""
         if self.expires is None or not has_expired(self.expires, now):
             return None
         return Unauthenticated(
@@ -94,6 +94,6 @@ def required_rights(what: object, store_id: str) -> list[Need]:
         case a.Request():
             return what.needs()
         case _:
-            if isinstance(what, c.Command):  # these commands also read their result
+            if isinstance(what, c.Command):  # their results reveal stored state
                 return [("write", store_id), ("read", store_id)]
             return [("admin", SYSTEM)]

@@ -1,9 +1,9 @@
 """Authenticates requests by access token or local token, and refuses cross-site browser requests.
 
 Tokens are compared by digest. Every new WebSocket rereads the catalog, so a removed token is
-refused at once. Concurrent checks share one read. An HTTP request uses the last read if current.
-In a cluster, an unknown token is refused only after a barrier of the catalog. An expired token is
-still identified, so that `Service` can record its refusal under its name.
+refused at once. Concurrent checks share one read. An HTTP request reuses the last read unless the
+catalog has changed. In a cluster, an unknown token is refused only after a barrier of the catalog.
+An expired token is still identified, so that `Service` can record its refusal under its name.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ from pyesdb.server.access.rights import Identity
 from pyesdb.server.asgi import Scope
 
 BARRIER_WAIT_S = 3.0
-"""How long a request waits. The wait is short, because its connection is not authenticated."""
+"""How long a request waits for a barrier. Kept short, as its connection is unauthenticated."""
 BARRIER_PAUSE_S = 0.2
-"""The pause between two barriers. Each is an entry that a majority of the nodes must sync."""
+"""The pause between two barriers. Each barrier is a log entry that a majority must sync."""
 
 
 class Access(TypedDict, total=False):
@@ -121,7 +121,7 @@ class Authenticator:
         )
 
     async def _catch_up(self, digest: bytes) -> None:
-        """Fetch new tokens. Raises Unavailable if the barrier fails and `digest` is unknown."""
+        """Wait for new tokens. Raises Unavailable if the barrier fails and `digest` is unknown."""
         is_confirmed = await self._barriers.catch_up()
         await self.refresh()
         if not is_confirmed and digest not in self._by_digest:
@@ -163,7 +163,7 @@ class Authenticator:
 
 
 def _may_admit_without_token(node: Node) -> bool:
-    """Decide at startup whether to admit clients without a token, and log any warning.
+    """Decide at startup whether to admit clients without a token, and warn the operator.
 
     The database must never have had a token. Otherwise removing a leaked last token would open the
     database at the next restart.
@@ -204,7 +204,7 @@ def is_secure(scope: Scope) -> bool:
 
 
 def uses_tls(headers: dict[bytes, bytes], scheme: str) -> bool:
-    """True if the client reached this server, or the first proxy before it, with TLS."""
+    """True if the client used TLS, either with this server or with the outermost proxy."""
     forwarded = headers.get(b"x-forwarded-proto", b"").partition(b",")[0].strip().lower()
     return scheme in ("https", "wss") or forwarded in (b"https", b"wss")
 
@@ -214,7 +214,7 @@ def check_browser(headers: dict[bytes, bytes], names: Collection[str] | None, sc
 
     The Origin header identifies the page. The Host header reveals DNS rebinding, where the page's
     own name resolves to this machine: only `names`, localhost and IP addresses are accepted.
-    An https page is accepted on any `scheme`, because a proxy may end TLS without reporting that.
+    An https page is accepted on any `scheme`, because a proxy may terminate TLS silently.
     """
     host = headers.get(b"host", b"").decode("latin-1").lower()
     origin = headers.get(b"origin")
@@ -271,7 +271,7 @@ class SharedBarriers:
         self._not_before = 0.0
 
     async def catch_up(self) -> bool:
-        """Wait until this node has every earlier change of the catalog. False if that fails."""
+        """Wait until this node has applied all earlier catalog changes. False on failure."""
         if self._next_barrier is None:
             self._next_barrier = asyncio.create_task(self._send())
         barrier = self._next_barrier

@@ -59,7 +59,7 @@ _MEDIA_TYPES = {"css": "text/css", "js": "text/javascript", "svg": "image/svg+xm
 _AT_LEAST_S = 2.0
 Handler = Callable[[Visit], Awaitable[Response]]
 REFRESH_S = 5.0
-"""The longest wait. Values such as lag and age change without a new event."""
+"""The longest wait of a poll, because values such as lag and age change without a new event."""
 
 
 class _Endpoint(NamedTuple):
@@ -166,7 +166,7 @@ class Console:
             visit.handle = self._handles.use(visit.request.scope, local_handle.identity)
         submit = partial(visit.handle.run, partial(_submit, visit, action, form, self._allowance))
         try:
-            # An upload ends with its request, so a repetition cannot wait for the result.
+            # An upload is cancelled with its request, so a second submission cannot share it.
             result = await (submit() if form.file else self._submissions.run_once(form.key, submit))
         except e.Unauthenticated:
             raise
@@ -243,7 +243,7 @@ async def _submit(
 
 
 async def _catch_up(visit: Visit) -> None:
-    """Wait briefly until this node has the change that the user has just made."""
+    """Wait briefly until this node has applied the change that the user has just made."""
     if visit.store_id and visit.text("at_least"):
         with suppress(e.Unavailable, e.HistoryChanged):
             token = Token.parse(visit.text("at_least"))
@@ -268,7 +268,7 @@ async def _serve_static_file(visit: Visit) -> Response:
     media_type = _MEDIA_TYPES.get(params["name"].rpartition(".")[2])
     if params["name"] not in contents or media_type is None:
         raise e.NotFound("The console has no such file. Reload the page.")
-    # During an upgrade, another node's page may ask for its version, which must not be cached.
+    # During an upgrade, a page may request another version's file. Do not cache that response.
     lifetime = f"max-age={YEAR_S}, immutable" if params["digest"] == digest else "no-store"
     return Response(contents[params["name"]], 200, {"cache-control": lifetime}, media_type)
 

@@ -1,7 +1,7 @@
 """The audit entries of actions inside a store, such as the deletion of a stream.
 
-The audit outlives a scavenge and a purge, which must erase names. So an entry refers to a stream by
-the position of its last event, and to a subscription by its number.
+A scavenge or a purge must erase names, but leaves the audit intact. An entry therefore refers to a
+stream by the position of its last event, and to a subscription by its number.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _DAY_S = 86_400
 
 
 class AuditQuota:
-    """Limits the entries of each token, because no store's quota covers the catalog."""
+    """Limits the audit entries of each token, because no store's quota covers the catalog."""
 
     def __init__(self) -> None:
         self._day = 0
@@ -45,7 +45,7 @@ class AuditQuota:
             )
 
     def count(self, token: str) -> None:
-        """Count one entry."""
+        """Count one audit entry against a token's daily limit."""
         self._entries[token] += 1
 
 
@@ -61,7 +61,7 @@ def subscription(state: b.SubscriptionState, **details: object) -> dict[str, obj
 
 
 async def record_action(visit: Visit, done: ActionResult) -> ActionResult:
-    """Write the entry of a finished action. If that fails, the action's message says so."""
+    """Write the entry of a finished action. On failure, add a warning to its message."""
     if done.audit is None:
         return done
     kind, data = done.audit

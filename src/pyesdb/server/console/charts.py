@@ -15,12 +15,12 @@ LANE_PX = 22
 STEPS_MIN = 8
 """The minimum number of steps in a curve, even if the server has just started."""
 YOUNG_MINUTES = 15
-"""Until a server is this old, its curves use the finest steps by default."""
+"""For this long after a server starts, its curves default to the shortest period."""
 _OUTLIERS_MAX, _OUTLIER_FACTOR = 2, 8
 
 
 class Column(NamedTuple):
-    """One column of a chart. `label` is written under it, and a click opens `url`."""
+    """One column of a chart. `label` appears below the column, and a click opens `url`."""
 
     value: float
     title: str
@@ -165,7 +165,7 @@ def _to_title(text: str) -> str:
 
 
 def _wrap_in_link(shape: str, title: str, url: str) -> str:
-    """Wrap a shape in a link that Tab skips. The list under a chart has the same events."""
+    """Wrap a shape in a link. The Tab key skips it, as the list below has the same events."""
     if not url:
         return f"<g>{_to_title(title)}{shape}</g>"
     return f'<a href="{Markup.escape(url)}" tabindex="-1">{_to_title(title)}{shape}</a>'

@@ -33,7 +33,7 @@ def signing_key(cluster_secret: str | None) -> bytes:
 
 
 class Cookies:
-    """The cookies of one request, and the changes for its response. A value is a list of texts."""
+    """The cookies of one request, and the changes for its response. Values are lists of strings."""
 
     def __init__(self, request: Request, key: bytes) -> None:
         self._request, self._key = request, key
@@ -76,7 +76,7 @@ class Cookies:
         return hmac.new(self._key, f"{kind}.{payload}".encode(), "sha256").hexdigest()
 
     def write(self, response: Response) -> None:
-        """Add the changes to a response."""
+        """Add the changed cookies to a response."""
         headers, scope = self._request.headers, self._request.scope
         # Behind a proxy that terminates TLS, only these headers show the browser's scheme.
         schemes = headers.get("origin", ""), headers.get("x-forwarded-proto", ""), scope["scheme"]

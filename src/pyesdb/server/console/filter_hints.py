@@ -1,4 +1,4 @@
-"""Hints about the events that a filter line skips, although it probably means them."""
+"""Suggests corrections for a filter line that misses events that the user probably wants."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ async def find_hints(visit: Visit, within: Previews, *, has_matches: bool) -> li
 
 
 def _suggest_spellings(terms: list[Term], *, has_matches: bool) -> Iterator[tuple[str, str]]:
-    """Yield explanations with their lines. A path that has matches is meant literally."""
+    """Yield (explanation, corrected line) pairs. A path that has matches is not corrected."""
     for index, term in enumerate(terms):
         if term.kind != "data":
             continue

@@ -1,7 +1,7 @@
 """Parses the filter line: `type:FlightArrived tag:origin:EWR stream:aircraft-N4* data.flight:UA1`.
 
-An event must have one of the types, one of the streams, all tags, fields and words. Quotes make
-text literal: it may then contain spaces and `*`, and a value in the data is then a string.
+An event must match one of the types, one of the streams, and all tags, fields and words. Quoted
+text is literal: it may contain spaces and `*`, and a quoted data value is a string.
 """
 
 from __future__ import annotations

@@ -29,7 +29,7 @@ def to_printable(value: object) -> object:
 
 
 def bdi(text: object) -> Markup:
-    """Return a user's text in an element that keeps its direction from affecting its neighbours."""
+    """Wrap user text in `<bdi>`, so that its writing direction does not affect adjacent text."""
     return Markup("<bdi>{}</bdi>").format(to_printable(str(text)))
 
 
@@ -43,7 +43,7 @@ def short_type(name: str) -> str:
 
 
 def verbatim(text: object) -> Markup:
-    """Escape only markup. For the value of an input, which must be sent back unchanged."""
+    """Escape only markup. Use this for the value of an input, which must round-trip unchanged."""
     return escape(str(text))
 
 
@@ -117,7 +117,7 @@ def from_now(moment: datetime) -> str:
 
 
 def is_expired(expires: datetime | None) -> bool:
-    """True if a token with this expiry is refused."""
+    """True if this expiry time has passed."""
     return token_expiry.has_expired(expires, now())
 
 
@@ -127,7 +127,7 @@ def is_expiring(expires: datetime | None) -> bool:
 
 
 def to_zone(moment: datetime, zone: tzinfo) -> datetime:
-    """Convert a time to a zone. A time that would leave the years 1 to 9999 stays in UTC."""
+    """Convert a time to a zone. Falls back to UTC if the year would overflow."""
     try:
         return moment.astimezone(zone)
     except OverflowError:
@@ -158,7 +158,7 @@ def moment(when: datetime, zone: tzinfo, *, exact: bool = False) -> str:
 
 
 def titles(curve: Curve, spell: Callable[[float], str], zone: tzinfo) -> list[str]:
-    """Return the time and the value of each step of a curve. A gap has no title."""
+    """Return a tooltip with the time and value of each step of a curve. A gap gets ""."""
     step = timedelta(seconds=curve.step_s)
     return [
         "" if value is None else f"{time(curve.start + index * step, zone)}: {spell(value)}"

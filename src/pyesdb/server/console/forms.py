@@ -18,12 +18,12 @@ from pyesdb.server.console.visit import Visit
 from pyesdb.server.gateway.bodies import iter_body_parts, read_body
 
 SMALL_FORM_BYTES = 16 << 10
-"""The limit for forms that need no login."""
+"""The size limit for forms that need no login."""
 FIELDS_MAX = 200
 REMEMBERED_S, REMEMBERED_MAX = 60.0, 1_000
 KEY = "idempotency_key"
 FIELDS_BYTES_MAX = 16 << 10
-"""The limit for everything before the file's content."""
+"""The size limit for the part of an upload that precedes the file's content."""
 _BOUNDARY = re.compile(r'multipart/form-data;\s*boundary="?([\w\'()+,./:=?-]{1,70})"?', re.ASCII)
 _FIELD = re.compile(rb'; name="(\w+)"[^\r]*\r\n\r\n(.*)', re.DOTALL)
 
@@ -52,7 +52,7 @@ def refuse_cross_origin(visit: Visit) -> None:
 
 
 def check_started_here(visit: Visit) -> None:
-    """Raise AccessDenied unless the user has asked for this page in the console, or typed it.
+    """Raise AccessDenied unless the user followed a console link, or typed the address.
 
     Call this before costly work or a download. Over plain HTTP a browser does not report the site,
     and another site can hide its Referer, so the request must then have this server's Referer.
@@ -94,7 +94,7 @@ async def check_confirmation(visit: Visit, question: ActionForm, form: Form) -> 
 
 
 def decode_form(body: bytes) -> dict[str, str]:
-    """Return the fields of a form. Browsers send each line break as CR LF, which is undone."""
+    """Return the fields of a form. Converts the browser's CR LF line breaks back to LF."""
     try:
         pairs = parse_qsl(
             body.decode(), keep_blank_values=True, errors="strict", max_num_fields=FIELDS_MAX
@@ -119,7 +119,7 @@ async def read_form(visit: Visit) -> Form:
         raise RequestError(
             "The form has no idempotency key, so nothing was changed. Reload the page."
         )
-    # A user who goes back and edits the form makes a new submission, so the values count, too.
+    # The key includes the values, so that an edited form counts as a new submission.
     sender = repr((visit.handle.identity.name, visit.handle.identity.digest, visit.here()))
     key = UUID(bytes=sha256(sender.encode() + body).digest()[:16], version=4)
     return Form(values, visit.zone, key, file)
@@ -144,7 +144,7 @@ class RecentSubmissions:
     ) -> ActionResult | View:
         """Run a submission, unless it is running or has just succeeded.
 
-        It continues if its request is cancelled, because a second click cancels the first request.
+        A submission outlives its request, because a second click cancels the first request.
         """
         task = self._tasks.get(key)
         if task is None:

@@ -1,4 +1,4 @@
-"""Collects what surrounds a page: the navigation, a pending message, and the heading of a store."""
+"""Builds the frame of a page: the navigation, a flash message, and the heading of a store."""
 
 from __future__ import annotations
 

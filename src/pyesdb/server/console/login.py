@@ -49,7 +49,7 @@ def _has_ended(handles: HandlePool, logouts: Logouts, token: str, session: str) 
 
 
 def redirect_to_login(visit: Visit, error: Unauthenticated) -> Response:
-    """Redirect to the login form, which says why a session ended, and leads back to this page."""
+    """Redirect to the login form, which explains the logout and then returns to this page."""
     if visit.cookies.get("session"):
         visit.cookies.set("ended", [str(error)], _REASON_S)
         visit.cookies.delete("session")
@@ -60,7 +60,7 @@ def redirect_to_login(visit: Visit, error: Unauthenticated) -> Response:
 
 
 async def log_in(handles: HandlePool, logouts: Logouts, visit: Visit) -> Response:
-    """Show the login form, or begin a session for its token or for a link's code."""
+    """Show the login form, or start a session for a submitted token or a login link."""
     try:
         digest = await _read_token_digest(visit)
         if digest is None:
@@ -81,7 +81,7 @@ async def log_in(handles: HandlePool, logouts: Logouts, visit: Visit) -> Respons
 
 
 def _take_end_reason(visit: Visit) -> Unauthenticated | None:
-    """Return why the last session has ended, once. A script's request does not use it up."""
+    """Return why the last session ended. The next page load clears it; a script's does not."""
     reason = visit.cookies.get("ended")
     if reason and visit.request.headers.get("sec-fetch-dest", "document") == "document":
         visit.cookies.delete("ended")

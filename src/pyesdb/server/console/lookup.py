@@ -26,7 +26,7 @@ class SearchResult(NamedTuple):
 async def search_store(
     visit: Visit, store_id: str, text: str, limit: int = SHOWN_MAX
 ) -> list[SearchResult]:
-    """Return the event that a text names, and up to `limit` streams."""
+    """Find the event with this position or id, and up to `limit` matching streams."""
     if not store_id or not visit.may("read", store_id):
         return []
     page = await attempt(visit.handle.ask(store_id, b.StreamRows(text, limit=limit)))
@@ -54,7 +54,7 @@ async def search_store(
 
 
 async def _find_position(visit: Visit, store_id: str, text: str) -> int:
-    """Return the position of the event that a number or an id names, or 0."""
+    """Resolve a position or an event id to the position of an existing event, or to 0."""
     if position := parse_whole_number(text.removeprefix("#")):
         return position if position <= await visit.handle.ask(store_id, q.Head()) else 0
     try:

@@ -42,7 +42,7 @@ async def read_event_at(visit: Visit, position: int) -> RecordedEvent:
 
 
 async def load_panel(visit: Visit, position: int, listed: Sequence[int] = ()) -> EventPanel:
-    """Load an event. `listed` are the positions of the list around the event. Raises NotFound."""
+    """Load an event. `listed` holds the positions in the surrounding list. Raises NotFound."""
     event = await read_event_at(visit, position)
     query = b.Previews(after=position - 1, before=position + 1, limit=1, system=True)
     previews, deliveries = await asyncio.gather(
@@ -58,7 +58,7 @@ async def load_panel(visit: Visit, position: int, listed: Sequence[int] = ()) ->
 
 
 async def load_open_event(visit: Visit, listed: Sequence[int]) -> EventPanel | PyesdbError | None:
-    """Load the event that the parameter `event` names, if there is one."""
+    """Load the event at the position in the parameter `event`, if that parameter is set."""
     position = visit.number("event")
     return None if position is None else await attempt(load_panel(visit, position, listed))
 

@@ -1,6 +1,6 @@
 """Formats the data of events. JSON is split into tokens, not decoded, so numbers keep their digits.
 
-Every function accepts truncated data, and data that only claims to be JSON.
+Every function accepts truncated data, and invalid data that is labelled as JSON.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _BINARY = bytes([*range(0x09), *range(0x0E, 0x1B)])
 
 
 class FormattedData(NamedTuple):
-    """Data as HTML for a `<pre>` element, and how many of its bytes that shows."""
+    """Data as HTML for a `<pre>` element, and the number of bytes that the HTML shows."""
 
     kind: Literal["JSON", "Text", "Binary"]
     html: Markup
@@ -45,7 +45,7 @@ def as_text(data: bytes, *, is_whole: bool = True) -> str | None:
 
 
 def format_data(data: bytes, content_type: str, *, raw: bool = False) -> FormattedData:
-    """Format the beginning of data: JSON indented and coloured, text as it is, the rest as hex."""
+    """Format the start of the data as highlighted JSON, as plain text, or as a hex dump."""
     start = data[:FORMATTED_BYTES_MAX]
     text = as_text(start, is_whole=len(start) == len(data))
     if text is None:
@@ -90,7 +90,7 @@ def _unquote(token: str) -> str:
 def fields(start: bytes, content_type: str, size: int) -> list[tuple[str, str]]:
     """Return the first fields of data for a preview. `start` is the beginning of `size` bytes.
 
-    A value is shown whole or not at all, because a part of a number looks like another number.
+    Values are never truncated, because a truncated number looks like a different number.
     """
     is_whole = len(start) >= size
     text = as_text(start, is_whole=is_whole)

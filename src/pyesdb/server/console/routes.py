@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class View:
-    """A template, and the values that it shows."""
+    """A template name, and the values to render."""
 
     def __init__(self, template: str, /, **values: object) -> None:
         self.template, self.values = template, values
@@ -45,7 +45,7 @@ class Form(InputValues):
     ) -> None:
         super().__init__(values, zone)
         self.key = key
-        """The idempotency key. It is the same each time this form is sent with these values."""
+        """The idempotency key. Resubmitting the form with the same values gives the same key."""
         self.file = file
         """The content of an uploaded file, as it arrives."""
 
@@ -68,7 +68,7 @@ class ActionResult(NamedTuple):
 
 
 class Field(NamedTuple):
-    """An input of a form. `choices` are values with their labels."""
+    """An input of a form. `choices` maps each allowed value to its label."""
 
     name: str
     label: str
@@ -86,7 +86,7 @@ class Field(NamedTuple):
 
 @dataclass(frozen=True)
 class ActionForm:
-    """A form that confirms an action or collects its values. It is a page, or a dialog."""
+    """A form that confirms an action or collects its values. Shown as a page or a dialog."""
 
     title: str
     text: str

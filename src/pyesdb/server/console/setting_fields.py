@@ -37,7 +37,7 @@ def format_value(name: str, value: Any) -> str:
 
 
 def to_input_text(name: str, value: Any) -> str:
-    """Return a text that `parse` turns into the same value."""
+    """Format a value so that `parse` returns the same value."""
     if value is None:
         return ""
     if text.KINDS[name] == "duration":

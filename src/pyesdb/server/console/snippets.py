@@ -61,7 +61,7 @@ def _python_literal(value: object) -> str:
 
 
 def append_snippets(visit: Visit) -> dict[str, str]:
-    """Return three ways to append an event."""
+    """Return snippets that append an event with Python, the command line and curl."""
     event = 'pyesdb.NewEvent("OrderPlaced", {"total": 42})'
     body = '{"events": [{"type": "OrderPlaced", "data": {"total": 42}}]}'
     address = shlex.quote(f"{_native_and_http_urls(visit)[1]}/stream/events?stream=order-1")
@@ -133,7 +133,7 @@ def _format_selector(term: Term) -> str:
 
 
 def _to_filter_options(terms: list[Term]) -> Options | None:
-    """Return a filter as options of the command line and the API. None if that is impossible."""
+    """Convert filter terms to CLI and API options. None if options cannot express the filter."""
     options: Options = []
     for term in terms:
         if term.kind == "data" and "=" not in term.path:

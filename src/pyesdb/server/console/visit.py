@@ -32,7 +32,7 @@ PAGE_ROWS = 50
 THEMES = ("system", "light", "dark")
 _NUMBER = re.compile(r"[0-9][0-9,]{0,24}")
 _BLANKS = "".join(filter(str.isspace, map(chr, range(0x3001)))) + "\u200b\u200e\u200f\u2060\ufeff"
-"""White space, and the invisible characters that come with text from documents and chats."""
+"""White space, and the invisible characters that pasted text often contains."""
 
 
 class InputValues:
@@ -46,7 +46,7 @@ class InputValues:
         return self.values.get(name, default)
 
     def trimmed(self, name: str, offered: str = "") -> str:
-        """Return a value without the blanks that pasting adds at its ends.
+        """Return a value without leading and trailing blanks, which pasting often adds.
 
         A value equal to the prefilled `offered` is kept, because a stored name may have blanks.
         """
@@ -94,7 +94,7 @@ class InputValues:
 
 
 def parse_whole_number(text: str) -> int | None:
-    """Parse a position or a count, also with the separators that pages show. None if invalid."""
+    """Parse a position or a count, allowing thousands separators. Returns None if invalid."""
     number = int(text.replace(",", "")) if _NUMBER.fullmatch(text) else None
     return number if number is not None and number < limits.POSITION_MAX - 1 else None
 
@@ -112,7 +112,7 @@ async def attempt(call: Awaitable[T]) -> T | PyesdbError:
     try:
         return await call
     except (StoreRemoved, Unauthenticated):
-        raise  # these concern the whole page
+        raise  # these errors affect the whole page
     except PyesdbError as error:
         return error
 
@@ -185,7 +185,7 @@ class Visit(InputValues):
 
     @property
     def db(self) -> AsyncDatabase:
-        """The database, as the user's token sees it."""
+        """The database, accessed with the user's token."""
         return self.handle.db
 
     @property

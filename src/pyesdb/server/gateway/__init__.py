@@ -1,1 +1,1 @@
-"""What the HTTP API and the console share: database handles, request bodies and responses."""
+"""Database handles, request bodies and responses for the HTTP API, gRPC and the console."""

@@ -29,7 +29,7 @@ _cleanup_tasks: set[asyncio.Task[None]] = set()
 
 
 def _new_transfer(scope: Scope, handle: Handle) -> bytes:
-    """Return the id of a transfer whose file is deleted however the request ends."""
+    """Return a new transfer id. The transfer's file is deleted when the request ends."""
     transfer = uuid4().bytes
 
     async def delete_file() -> None:
@@ -54,9 +54,9 @@ async def upload(
     key: bytes | None = None,
     frozen: bool = False,
 ) -> None:
-    """Restore a backup as a new store. By default, its `content` is the body of the request.
+    """Restore a backup as a new store. `content` defaults to the body of the request.
 
-    With the same `key`, the same backup is restored only once.
+    A retry with the same `key` and the same backup does not restore the backup again.
     """
     handle.require(store_id, "manage")  # before the body is read
     transfer, offset, pending = _new_transfer(scope, handle), 0, bytearray()

@@ -1,7 +1,7 @@
 """The HTTP connection of `pyesdb serve`: adds the limits that uvicorn lacks.
 
-It wraps the protocol that uvicorn gives to the event loop, and calls only the methods that asyncio
-defines. So it depends on no class of uvicorn.
+The connection wraps uvicorn's protocol object, and calls only the methods that asyncio defines. It
+therefore depends on no class of uvicorn.
 """
 
 from __future__ import annotations
@@ -73,12 +73,12 @@ class HttpConnection(asyncio.BufferedProtocol):
     ) -> None:
         self.protocol, self._listener = http, listener
         self._buffer = buffer
-        """The receive buffer of all connections of the listener."""
+        """The receive buffer, which all connections of the listener share."""
         self._unauthenticated_turns = turns
         """Makes unauthenticated connections resume parsing one at a time."""
         self._exchange: Exchange | None = None
         self.backlog = 0
-        """An upper bound on the received bytes that no request has used. Requests reduce this.
+        """An upper bound on the received bytes that no request has consumed yet.
 
         Tracked because uvicorn does not limit its read-ahead for pipelined requests.
         """
@@ -126,7 +126,7 @@ class HttpConnection(asyncio.BufferedProtocol):
             self._release_resources()
         elif nbytes == READ_BYTES:
             self._parsed_s += time.perf_counter() - began
-            # While reading is paused here, uvicorn gets no bytes that would make it pause, too.
+            # uvicorn cannot pause the transport meanwhile, because it receives no bytes.
             if self._parsed_s >= STEP_S and self._transport.is_reading():
                 self._transport.pause_reading()
                 self._turn = asyncio.create_task(self._resume_in_turn())
@@ -146,12 +146,12 @@ class HttpConnection(asyncio.BufferedProtocol):
             self._transport.resume_reading()
 
     def pause_writing(self) -> None:
-        """Note that the send buffer is full."""
+        """Record that the send buffer is full."""
         self.is_writable = False
         self.protocol.pause_writing()
 
     def resume_writing(self) -> None:
-        """Note that the send buffer has room."""
+        """Record that the send buffer has room again."""
         self.is_writable = True
         self.protocol.resume_writing()
 
@@ -205,7 +205,7 @@ class HttpConnection(asyncio.BufferedProtocol):
             self._stop_listening = health.listen(partial(self._close_in_outage, health))
 
     def _close_in_outage(self, health: HealthMonitor) -> None:
-        """Close an idle connection, because its next request would wait until its deadline."""
+        """Close an idle connection in an outage, because its next request would only time out."""
         if health.record.outage and self._exchange is None:
             self._transport.close()
 

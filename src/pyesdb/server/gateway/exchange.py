@@ -28,9 +28,9 @@ EXCHANGE: ContextVar[Callable[[], BaseExchange | None]] = ContextVar("pyesdb.exc
 SCOPE_KEY = "pyesdb.exchange"
 """The ASGI scope key that holds the request's exchange."""
 PART_BYTES = 64 << 10
-"""A response is sent in parts of this size. A client must read each in `CLIENT_READ_MAX_S`."""
+"""A response is sent in parts of this size. Each must be read within `CLIENT_READ_MAX_S`."""
 BACKLOG_BYTES_MAX = 128 << 10
-"""A connection is closed once its client has sent this much ahead of the responses."""
+"""A connection is closed once its client has pipelined this many bytes of requests."""
 STALLED_S = 2.0
 """How long a client may take to read a part while its token has too many unsent bytes.
 
@@ -57,7 +57,7 @@ def get_exchange(scope: Scope) -> Exchange:
 
 
 class BaseExchange(ABC):
-    """The resource accounting of one HTTP request or gRPC call, for its token and its handle."""
+    """Accounts for the resources that one HTTP request or gRPC call uses."""
 
     def __init__(self) -> None:
         self.at_end: list[Callable[[], object]] = []
@@ -71,7 +71,7 @@ class BaseExchange(ABC):
 
     @abstractmethod
     def admit(self, traffic: Traffic) -> None:
-        """Count the request for a token, and set `traffic`."""
+        """Attribute the request to a token, and set `traffic`."""
 
     @abstractmethod
     def charge_answer_bytes(self, size: int, *, is_poll: bool) -> None:
@@ -130,7 +130,7 @@ class Exchange(BaseExchange):
         self.body: bytes | None = None
         """The whole body, once `bodies.read_body` has read it."""
         self._polled_bytes = 0
-        """The part of `_held` that the last poll has added."""
+        """The bytes that were charged for the last poll."""
         self._is_sending = False
         self._has_unread_body = any(
             name == b"transfer-encoding" or (name == b"content-length" and value != b"0")
@@ -140,7 +140,7 @@ class Exchange(BaseExchange):
         self._stall_timer: asyncio.TimerHandle | None = None
 
     async def run(self, application: Application) -> None:
-        """Let an application answer the request."""
+        """Run an ASGI application for the request."""
         EXCHANGE.set(ref(self))
         if self._connection is not None:
             self._connection.request_began(self)

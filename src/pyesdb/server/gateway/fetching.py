@@ -23,11 +23,11 @@ async def fetch_batch(
 ) -> None:
     """Wait for one event, then call `take` for it and for further events that are ready.
 
-    If the follower raises an error, `take` already has the events before the error.
+    If the follower raises an error, `take` has already received all earlier events.
     """
     size, timeout = 0, asyncio.timeout(wait_s)
     try:
-        async with timeout:  # a follower whose call is cancelled loses no event
+        async with timeout:  # cancelling a follower's call loses no event
             for count in range(_EVENTS_MAX):
                 take(event := await anext(follower))
                 size += len(event.data) + len(raw_metadata(event))

@@ -38,13 +38,13 @@ IDLE_MAX = 256
 STORES_MAX = 256
 """A handle caches at most this many stores."""
 OBJECTS_ON_LOOP = 100
-"""A body with more JSON objects is decoded on a thread. Even a small body can hold 1,000 events."""
+"""A body with more JSON objects than this is decoded on a thread, even if the body is small."""
 FINAL_ERROR_S = 5.0
 """How long a request may take to send its error after its handle has ended."""
 
 
 class Handle:
-    """The database as one token sees it. All requests of that token from one host share it."""
+    """A database client for one token. All requests of that token from one host share it."""
 
     def __init__(self, session: Session, traffic: Traffic, *, linearizable: bool) -> None:
         self._backend = pipe.connect(session, traffic, linearizable=linearizable)
@@ -75,7 +75,7 @@ class Handle:
 
     @property
     def is_open(self) -> bool:
-        """False once all calls fail."""
+        """False once the handle has ended, so that every call fails."""
         return self._link.closed is None
 
     @property
@@ -86,7 +86,7 @@ class Handle:
     def require(self, store_id: str, *rights: Right) -> None:
         """Raise AccessDenied, and audit the refusal, unless the token has these rights.
 
-        Database calls check rights anyway. Use this if the request makes its call late or never.
+        Database calls check rights anyway. Use this if a request may delay or skip its call.
         """
         self._client.guard([(right, store_id) for right in rights])
 
@@ -121,7 +121,7 @@ class Handle:
     async def submit(
         self, store_id: str, command: Command, timeout_s: float | None = None
     ) -> Outcome:
-        """Submit a command that has no public method. Raises an error if it is refused."""
+        """Submit a command that has no public method. Raises the error of a refused command."""
         return await (await self.backend(store_id)).submit(command, timeout_s)
 
     async def administer(self, request: Request[T], on_progress: OnProgress | None = None) -> T:
@@ -212,7 +212,7 @@ class HandlePool:
         return self._service.shared.database.node.catalog.logouts
 
     async def identify(self, scope: Scope, digest: bytes | None = None) -> Identity:
-        """Return the sender of a request. Raises Unauthenticated, AccessDenied or Unavailable.
+        """Authenticate a request. Raises Unauthenticated, AccessDenied or Unavailable.
 
         `digest` replaces the token of the Authorization header; b"" stands for no token.
         """
@@ -238,7 +238,7 @@ class HandlePool:
         return self.use(scope, await self.identify(scope, digest), linearizable=linearizable)
 
     def use(self, scope: Scope, identity: Identity, *, linearizable: bool = True) -> Handle:
-        """Return the handle for a result of `identify`. Held until the response has ended.
+        """Return the handle for an identity. The request holds it until the response has ended.
 
         If `linearizable` is False, a node answers reads from its own replica, which may lag.
         Raises Unavailable if the server is stopping, or the token has too many connections.

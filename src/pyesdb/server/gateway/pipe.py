@@ -68,7 +68,7 @@ def _charge_answer(
 
 
 class _Pipe(Reconnector):
-    """An in-process transport: a socket to the client's link, an ASGI server to the session."""
+    """Acts as a socket for the client's link, and as an ASGI server for the session."""
 
     is_receiving = False
 
@@ -89,7 +89,7 @@ class _Pipe(Reconnector):
 
     def _on_session_ended(self, _: object) -> None:
         self.socket = None
-        self._session.caller.close()  # a task that is cancelled before it begins does not do this
+        self._session.caller.close()  # needed if the task was cancelled before it started
         self.shut_down(Unavailable("The server is stopping. Try again.", retry_after=1.0))
 
     def _deliver(self, frame: bytes) -> None:
@@ -136,7 +136,7 @@ class _ServerEnd:
         if message["type"] == "websocket.send":
             if len(message["bytes"]) > SMALL_BYTES:
                 self._traffic.charge_conversion(len(message["bytes"]))
-                await self._traffic.make_room()  # meanwhile the session holds back its queries
+                await self._traffic.make_room()  # the session defers its queries meanwhile
             # A link expects its messages from a callback of the loop, and not from a task.
             asyncio.get_running_loop().call_soon(self._deliver, message["bytes"])
             await asyncio.sleep(0)

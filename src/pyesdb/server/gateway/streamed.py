@@ -14,7 +14,7 @@ class StreamedResponse(StreamingResponse):
     """Sends each part of a generator before it requests the next, and always closes the generator.
 
     The generator is cancelled if the client disconnects or stalls. If the token is removed or the
-    server stops, its calls to the database raise the reason, and it may yield a last part.
+    server stops, the generator's database calls raise an error, and it may yield a last part.
     """
 
     def __init__(

@@ -11,8 +11,8 @@ from pyesdb.server.calls.quotas import PAUSE_S, TokenShares
 
 _CHECK_S = 0.02
 REQUEST_S, BYTE_S = 5e-4, 1e-7
-"""What a request costs beyond its calls, in seconds: a fixed part, and a part for each byte that is
-converted from or to JSON or protobuf."""
+"""The cost of a request in seconds, in addition to its calls: a fixed cost, and a cost per byte of
+JSON or protobuf that is converted."""
 
 
 class Traffic:
@@ -53,8 +53,8 @@ class Traffic:
     async def step(self, *, is_long: bool = False) -> None:
         """Wait before a step of large work. The token's steps take turns, and yield to others.
 
-        An expensive token leaves the loop idle before a long step. A loop that never blocks reads
-        new calls only after that step, and keeps the interpreter lock from threads that commit.
+        An expensive token leaves the loop idle before a long step. Otherwise the loop would read
+        new calls only after that step, and committing threads would not get the interpreter lock.
         """
         async with self._steps:
             if is_long and self.share.is_expensive():
@@ -67,7 +67,7 @@ class Traffic:
         return self.unsent > limits.TOKEN_UNREAD_BYTES_MAX
 
     async def make_room(self) -> None:
-        """Wait until a request of the token may get a large answer from the database."""
+        """Wait until the token has enough free memory for a large answer from the database."""
         await self.step(is_long=True)
         while self.is_full:
             await asyncio.sleep(_CHECK_S)

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from pyesdb.server.gateway.handles import HandlePool
 
 _GRACE_S = 0.25
-"""A command gets this much time after the deadline to report that it was not stored."""
+"""The extra time after the deadline in which a command can report that it was not stored."""
 _COMMON_HEADERS = [(b"cache-control", b"no-store"), (b"x-content-type-options", b"nosniff")]
 _PRECONDITIONS = "If-Match", "If-None-Match", "Content-Range"
 _NO_CONTENT = re.compile(rb'\s*+(\{\s*+\}|null|"")?\s*+')
@@ -101,7 +101,7 @@ def _compile_path(path: str) -> re.Pattern[str]:
 
 
 def _decode_headers(route: Route, request: Request) -> object:
-    """Decode the route's headers, and refuse a header that it would be harmful to ignore."""
+    """Decode the route's headers, and refuse those that cannot be safely ignored."""
     if route.takes and request.headers.get("content-encoding", "identity").lower() != "identity":
         raise set_status(RequestError("Send the body without a Content-Encoding."), 415)
     declared = () if route.headers is None else route.headers.__struct_encode_fields__

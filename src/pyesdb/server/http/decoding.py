@@ -76,7 +76,7 @@ class _Parameter(NamedTuple):
             ) from None
 
     def _explain(self, error: Exception, text: str) -> str:
-        """Explain a refusal. msgspec's "got `string`" does not help, as every value is text."""
+        """Explain an invalid value. msgspec's "got `string`" is useless, as all values are text."""
         message = _explain_error(error)
         if inspect.BoolType in self.kinds:
             return f"Send `true` or `false`, not {text[:80]!r}"
@@ -131,7 +131,7 @@ def _decode_struct(kind: type[T], pairs: Iterable[tuple[str, str]], noun: str) -
 
 
 def decode_query(kind: type[T], query: bytes) -> T:
-    """Decode a query string. Only a list may be repeated. Raises RequestError."""
+    """Decode a query string. Only list parameters may be repeated. Raises RequestError."""
     try:
         pairs = parse_qsl(
             query.decode(), keep_blank_values=True, errors="strict", max_num_fields=_PARAMETERS_MAX
@@ -144,7 +144,7 @@ def decode_query(kind: type[T], query: bytes) -> T:
 
 
 def decode_headers(kind: type[T], headers: Iterable[tuple[bytes, bytes]]) -> T:
-    """Decode the headers that `kind` has fields for. Raises RequestError."""
+    """Decode the headers that are fields of `kind`. Raises RequestError."""
     names = {name.lower().encode(): name for name in _parameters_by_name(kind)}
     pairs = [(names[name], decode_header(value)) for name, value in headers if name in names]
     return _decode_struct(kind, pairs, "header")
@@ -181,7 +181,7 @@ class _JsonShape(NamedTuple):
     """The nesting of objects and arrays in a type. User-supplied JSON (`Raw`) is opaque."""
 
     fields: "dict[str, _JsonShape | None] | None"
-    """If the value may be an object: the shapes of its fields."""
+    """The shapes of the object's fields. None if the value cannot be an object."""
     is_array: bool
     item: "_JsonShape | None"
     omissible: frozenset[str]
@@ -220,7 +220,7 @@ _decode_fields = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 @cache
 def _long_array_decoder() -> msgspec.json.Decoder[Any]:
-    """Return a decoder that keeps only one item more than the limit, and skips the others."""
+    """Return a decoder that keeps the first ITEMS_MAX + 1 items, and skips the rest."""
     fields = [(f"item{number}", msgspec.Raw, None) for number in range(ITEMS_MAX + 1)]
     return msgspec.json.Decoder(msgspec.defstruct("Items", fields, array_like=True))
 
@@ -309,9 +309,9 @@ def _drop_nulls(shape: _JsonShape | None, text: msgspec.Raw) -> object:
 def decode_body(kind: type[T], body: bytes, *, is_patch: bool = False) -> T:
     """Decode a JSON body. Raises RequestError.
 
-    Many serializers write null for an unset field, so null counts as omitted. In a patch it asks
-    for a reset, so a field that cannot be reset refuses null. Nulls are removed only after decoding
-    has failed, so other bodies cost nothing extra.
+    Many serializers write null for an unset field, so null counts as omitted. In a patch, null
+    resets a field, and is refused if the field cannot be reset. Nulls are removed only after
+    decoding has failed, so other bodies cost nothing extra.
     """
     if not body:
         raise RequestError("The body is empty, but this route needs JSON.")

@@ -1,4 +1,4 @@
-"""The base classes of parameters and bodies, and the types of fields that many routes have."""
+"""The base classes of parameters and bodies, and the field types that routes share."""
 
 from typing import Annotated, Any, Literal
 

@@ -1,7 +1,7 @@
 """Caches results by idempotency key, for writes that neither a store nor the catalog records.
 
-These are claims, scavenges and upgrades. They may safely run twice, so memory is enough: after a
-restart or an eviction, and on another node, a repetition runs again.
+Such writes are claims, scavenges and upgrades. They can safely run twice, so the cache is only in
+memory. After a restart or an eviction, and on another node, a retry runs the write again.
 """
 
 import asyncio
@@ -29,7 +29,7 @@ class _CachedResult(NamedTuple):
 
 
 class ResultCache:
-    """The recent results of one server, oldest first. Errors are not kept."""
+    """Caches the recent results of one server. Errors are not cached."""
 
     def __init__(self) -> None:
         self._entries: OrderedDict[Hashable, _CachedResult] = OrderedDict()

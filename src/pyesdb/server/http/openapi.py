@@ -57,7 +57,7 @@ def _sse_schema(items: list[Json]) -> Json:
 
 
 def _subschemas(schema: Json) -> Iterator[Json]:
-    """Yield the schemas inside a schema, and then the schema itself."""
+    """Yield all nested schemas, and then the schema itself."""
     nested = [schema.get("items"), schema.get("additionalProperties"), *schema.get("anyOf", ())]
     for child in (*nested, *schema.get("properties", {}).values()):
         if isinstance(child, dict):
@@ -72,7 +72,7 @@ def _to_conditional(options: list[Json]) -> Json:
 
 
 def _adapt_to_generators(root: Json) -> None:
-    """Rewrite constructs that client generators mishandle, without changing what is valid."""
+    """Rewrite constructs that client generators mishandle, without changing their meaning."""
     for schema in _subschemas(root):
         schema.pop("default", None)  # generators treat a field with a default as required
         if "contentEncoding" in schema:  # many tools know only this older keyword

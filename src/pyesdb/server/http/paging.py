@@ -1,7 +1,7 @@
 """The parameters `limit` and `page`, and the opaque cursor that a page returns as `next`.
 
-A cursor holds all the state of a read, so it works on any node. A cursor is not secret: a client
-that forges one can read only what it could read with ordinary parameters.
+A cursor holds all the state of a read, so it works on any node. A cursor is not secret: a forged
+cursor gives access to no more events than ordinary parameters do.
 """
 
 from base64 import b64decode, urlsafe_b64encode
@@ -95,7 +95,7 @@ class CursorCodec:
         return None if key is None else encode_cursor(self._read, key)
 
     def cut(self, items: Mapping[str, T], query: Listing) -> tuple[list[T], str | None]:
-        """Return one page of a complete list, sorted by key, and its `next`."""
+        """Sort a complete list by key, and return one page and the cursor of the next page."""
         after = self.after(query.page, str) or ""
         keys = sorted(key for key in items if key > after)
         last = keys[query.limit - 1] if len(keys) > query.limit else None

@@ -89,7 +89,7 @@ _SIZE_LIMITS = frozenset(
         "command_bytes",
     )
 )
-"""The limits on request size. Exceeding a limit results in status 413."""
+"""The limits on request size. Exceeding one of them results in status 413."""
 
 
 def default_status(kind: type[e.PyesdbError]) -> int:
@@ -165,7 +165,7 @@ def _format_detail(error: e.PyesdbError, key: str | None) -> str:
 
 
 def to_problem(error: Exception, key: str | None = None) -> Problem:
-    """Describe an error. `key` is the request's idempotency key. A defect is logged, not shown.
+    """Describe an error. `key` is the request's idempotency key. A bug is logged and hidden.
 
     The problem's `type` is a URN, because the manual has no fixed address.
     """

@@ -1,4 +1,4 @@
-"""`Request`: what a handler knows about its request, and how it reaches the database."""
+"""`Request` gives a handler the input of its HTTP request, and access to the database."""
 
 from __future__ import annotations
 
@@ -87,9 +87,9 @@ class Request:
         step: int = 0,
         content: a.Request[T] | None = None,
     ) -> T:
-        """Change the catalog, at most once for the request's key.
+        """Send an administrative request that takes effect at most once per idempotency key.
 
-        The key belongs to `store_id`, or else to the store in the path, if there is one. If
+        The key is scoped to `store_id`, which defaults to the store in the path. If
         `change` has random parts, `content` is the same request with those parts held constant.
         """
         if self.key is None:
@@ -125,7 +125,7 @@ class Request:
                 await self.handle.yield_to_others()
 
     def command_id(self, step: int = 0) -> UUID:
-        """Return the command id for the request's key. Make a key if the client sent none."""
+        """Return the command id for the request's key. Generate a key if the client sent none."""
         if self.key is None:
             self.key = str(UUID(bytes=uuid7_bytes()))
         base_id = command_id_of(self.key)
@@ -134,7 +134,7 @@ class Request:
     def prefers(self, media_type: str) -> bool:
         """True if the Accept header ranks this media type above JSON.
 
-        Wildcards do not count. Of two types with the same quality, the first one wins.
+        Wildcards do not count. If two types have the same quality, the first one wins.
         """
         ranges = ",".join(self.headers.getlist("accept")).lower().split(",")
         offers = [

@@ -40,13 +40,13 @@ Method = Literal["GET", "POST", "PUT", "PATCH", "DELETE"]
 Right = Literal["none", "any", "read", "write", "read and write", "manage", "admin"]
 """A route's right. "none" needs no token; "any" accepts every token, but filters the answer."""
 Failure = type[PyesdbError] | tuple[type[PyesdbError], int]
-"""An error class, with its status if that is not the usual one (`problems.set_status`)."""
+"""An error class, paired with a status if the route overrides it (`problems.set_status`)."""
 Handler = TypeVar("Handler", bound=Callable[..., Awaitable[object]])
 
 
 @dataclass(frozen=True)
 class Route:
-    """Everything that the router and the documents know about one operation."""
+    """Describes one operation, for the router and for the documentation."""
 
     section: str
     method: Method
@@ -64,7 +64,7 @@ class Route:
     statuses: Sequence[int]
     answer_headers: Mapping[str, str]
     errors: Sequence[Failure]
-    """The errors besides those that `openapi.list_errors` derives from the other fields."""
+    """Route-specific errors. `openapi.list_errors` adds the common ones."""
     writes: bool
     arguments: frozenset[str]
     """The names of the handler's parameters."""

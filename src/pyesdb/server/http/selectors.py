@@ -79,7 +79,7 @@ def selector_to_json(selector: Selector) -> list[Alternative]:
             payload={path: key_to_scalar(key) for path, key in clause.payload},
         )
         for clause in selector.clauses
-        if len(dict(clause.payload)) == len(clause.payload)  # else a path has two values: no match
+        if len(dict(clause.payload)) == len(clause.payload)  # two values for a path never match
     ] or [Alternative(streams=())]
 
 

@@ -1,4 +1,4 @@
-"""The route table, from which the router, the OpenAPI document and the reference are made."""
+"""The route table, which is the source of the router, the OpenAPI document and the reference."""
 
 from functools import cache
 from typing import Any

@@ -1,4 +1,4 @@
-"""Expected versions: the field `expected`, and the ETag of a stream as a precondition."""
+"""Reads a stream's expected version from the field `expected`, or from ETag preconditions."""
 
 from collections.abc import Generator
 from contextlib import contextmanager
@@ -38,7 +38,7 @@ class Conditional(Keyed, kw_only=True):
     )
 
     async def expected(self, request: Request, expected: Expected | None) -> ExpectedVersion:
-        """Return the version that the headers or the field `expected` demand."""
+        """Return the expected version from the headers, or from the field `expected`."""
         if [expected, self.if_match, self.if_none_match].count(None) < 2:
             raise RequestError(
                 "Send only one of `expected`, If-Match and If-None-Match. Nothing was stored."
@@ -78,7 +78,7 @@ class Conditional(Keyed, kw_only=True):
 
 
 def parse_expected(expected: Expected | None) -> ExpectedVersion:
-    """Convert the field `expected`."""
+    """Convert the field `expected` to a version or a `StreamState`."""
     return expected if isinstance(expected, int) else StreamState(expected or "any")
 
 

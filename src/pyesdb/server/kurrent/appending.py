@@ -146,17 +146,17 @@ class _Batch:
         return self._proposed.may_be_large
 
     async def answer(self, earlier: asyncio.Task[None] | None) -> None:
-        """Store the batch once the task `earlier` has ended, and send its response."""
+        """Wait for the task `earlier`, store the batch, and send the response."""
         request, target = self._request, self._head.target
         response = m.BatchResponse(correlation=self._head.correlation, stream=target.stream)
         try:
-            if earlier is not None:  # also after an error: the next batch waits only for this batch
+            if earlier is not None:  # even after an error: the next batch waits only for this one
                 await asyncio.wait([earlier])
             if self._error is not None:
                 raise self._error
             response.success.CopyFrom(await self._store_before_deadline())
         except Exception as error:  # noqa: BLE001  (the response has the error)
-            if not request.handle.is_open:  # the status of the call has the reason
+            if not request.handle.is_open:  # the call's status reports the reason
                 return
             response.error.CopyFrom(_to_batch_status(error, target.stream))
         finally:

@@ -38,12 +38,12 @@ _PAGES_BYTES_MAX = limits.TOKEN_BYTES_MAX * 3 // 4
 _CROWDED_BYTES, _CROWDED_S = limits.TOKEN_BYTES_MAX // 4, 0.1
 """If a token uses over `_CROWDED_BYTES`, a stalled reader drops its pages after `_CROWDED_S`."""
 _DISCOVERY_BYTES_MAX = 1 << 10
-"""The largest request of a method that needs no token. Clients send an empty message."""
+"""The size limit for methods that need no token. Their clients send only an empty message."""
 _PREFIX_BYTES = 5
 """A message begins with a flag for compression, and four bytes for its length."""
 _RECEIVES_PER_TURN = 100
 _GRACE_S = 0.1
-"""How long a handler may continue after its handle has ended. Only sending answers remains."""
+"""How long a handler may keep sending answers after its handle has ended."""
 _TRAILER_CHARACTERS_MAX = 1600
 """Trailer values are truncated to this length, because clients refuse trailers above 8 KiB."""
 _TIMEOUT = re.compile(rb"([0-9]{1,9})([HMSmun])")
@@ -91,7 +91,7 @@ class Call(BaseExchange):
         self.handle_ended: asyncio.Future[PyesdbError] | None = None
         """`Handle.ended` of the handle that the call uses."""
         self.can_pause = False
-        """True if the handler reacts to a refused page with `pause`."""
+        """True if the handler calls `pause` when a page is refused."""
         self.lacks_room = False
         """True if a page was refused since the last pause."""
         self._is_paused = False
@@ -343,7 +343,7 @@ class Call(BaseExchange):
                 traffic.unsent -= size
 
     def wake_sender(self) -> None:
-        """Let a blocked send try again."""
+        """Wake a send that waits for flow control."""
         self._has_room.set()
 
 

@@ -35,7 +35,7 @@ FRAME_BYTES_MAX = 16 << 10
 UNSENT_BYTES_MAX = 2 << 20
 """Maximum write buffer size. Needed because trailers and ping replies bypass flow control."""
 IDLE_FRAMES_MAX, IDLE_FRAMES_UNAUTHENTICATED_MAX = 6 * limits.CLIENT_CALLS_MAX, 100
-"""Flood limits: the most frames without a message, beyond the frames that calls need."""
+"""Flood limits: the maximum number of frames without a message, beyond those that calls need."""
 IDLE_FRAMES_PER_CHECK = 100
 """Each periodic check subtracts this many frames from the flood counter."""
 CHECK_S, PING_S = 5.0, 20.0
@@ -43,7 +43,7 @@ CHECK_S, PING_S = 5.0, 20.0
 _MESSAGE_BYTES_MIN = 16
 """A DATA frame with fewer bytes counts as a frame without a message."""
 _STEP_BYTES = 1 << 10
-"""How much of an unauthenticated connection is parsed before its frames are counted again."""
+"""An unauthenticated connection is parsed in steps of this size, with a flood check after each."""
 _FRAME_HEAD_BYTES, _DATA, _HEADERS, _PUSH_PROMISE, _CONTINUATION = 9, 0, 1, 5, 9
 _GOAWAY_TYPE, _IGNORED_TYPE = 7, b"\xff"
 _GOAWAY = struct.Struct(">3sBB4xII")
@@ -66,7 +66,7 @@ class _FrameCounter:
     """Checks the headers of a client's frames before h2 gets them.
 
     h2 would buffer a frame of 16 MiB before refusing it, and reports only some frames.
-    It would also end the open calls at a client's GOAWAY, so that frame gets an unknown type.
+    h2 would also end the open calls at a client's GOAWAY, so this class hides that frame's type.
     """
 
     def __init__(self) -> None:
@@ -75,9 +75,9 @@ class _FrameCounter:
         self.has_goaway = False
         self._header_bytes = 0
         self._skip = len(PREFACE)
-        """The bytes until the next frame."""
+        """The number of bytes before the next frame header."""
         self._head = b""
-        """The start of a frame header, which the next bytes complete."""
+        """An incomplete frame header, buffered until the next read."""
 
     def count(self, data: bytes, *, counts_data: bool) -> bytes | None:
         """Count idle frames. Return the bytes for h2; None if a frame or headers are too large."""
@@ -101,7 +101,7 @@ class _FrameCounter:
 
 
 class Http2Connection(asyncio.Protocol):
-    """A new connection. If it does not begin as HTTP/2, the protocol `http1` takes its place."""
+    """A new connection. If it does not begin as HTTP/2, the protocol `http1` replaces it."""
 
     def __init__(
         self,
@@ -190,7 +190,7 @@ class Http2Connection(asyncio.Protocol):
     def _parse(self) -> None:
         """Parse the received bytes, or pause until one of the first calls is authenticated.
 
-        A client may start many calls at once. Until its token is accepted, that looks like a flood.
+        A client may start many calls at once. Until the token is accepted, they resemble a flood.
         """
         while self._unparsed and not self._transport.is_closing():
             idle_max = IDLE_FRAMES_MAX if self._is_admitted else IDLE_FRAMES_UNAUTHENTICATED_MAX
@@ -267,7 +267,7 @@ class Http2Connection(asyncio.Protocol):
             self._window_used = 0
 
     def open_window(self, call: Call, size: int) -> None:
-        """Let the client send more on a call."""
+        """Enlarge the flow control window of a call."""
         if self._is_open(call):
             self._h2.increment_flow_control_window(size, call.stream_id)
             self._flush_soon()
@@ -340,11 +340,11 @@ class Http2Connection(asyncio.Protocol):
                 transports.abort(self._transport)
 
     def pause_writing(self) -> None:
-        """Note that the send buffer is full."""
+        """Record that the send buffer is full."""
         self._paused_at = self._loop.time()
 
     def resume_writing(self) -> None:
-        """Note that the send buffer has room."""
+        """Record that the send buffer has room again."""
         self._paused_at = None
         self._wake_senders()
 
@@ -380,8 +380,8 @@ class Http2Connection(asyncio.Protocol):
     def _send_goaway(self, code: ErrorCodes) -> None:
         """Write a GOAWAY frame directly, because h2 sends nothing more after its own GOAWAY.
 
-        A stopping server does not refuse the calls that are in transit. gRPC's C core would
-        repeat them by itself, and can wait forever if it then finds no server.
+        A stopping server does not refuse the calls that are in transit. gRPC's C core would retry
+        such calls automatically, and can hang forever if it then finds no server.
         """
         self._flush()
         if self._last_stream_id is None:

@@ -32,7 +32,7 @@ _METHOD_FEATURES = {
 async def answer_gossip(call: Call, health: HealthMonitor) -> None:
     """Report this node as the only member and the leader, at the address the client used.
 
-    A node that is not ready fails the call, so that the client asks its next address.
+    A node that is not ready fails the call, so that the client tries its next address.
     """
     with suppress(TimeoutError):
         async with asyncio.timeout(_HEALTH_S):

@@ -1,7 +1,7 @@
 """Encodes stored events as protobuf by hand, because this is the hot path of reads.
 
-An event has the fields: 1 id, 2 stream, 3 revision, 4 and 5 position, 6 a map of system metadata,
-7 metadata, 8 data. A response has in its field 1: 1 event, 2 link, 3 position, 5 retries.
+An event has these fields: 1 id, 2 stream, 3 revision, 4 and 5 position, 6 a map of system metadata,
+7 metadata, 8 data. Field 1 of a response contains: 1 event, 2 link, 3 position, 5 retries.
 """
 
 # pyright: reportPrivateUsage=false
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 _LINK_DATA = re.compile(rb"([0-9]{1,18})@(.+)", re.DOTALL)
 _SHORT = 1 << 14
 _LOW = [bytes((number & 127 | 128, number >> 7 | 128)) for number in range(_SHORT)]
-"""The first two bytes of the varints that have more than two."""
+"""The first two bytes of each varint that is longer than two bytes."""
 _VARINTS = [
     bytes((number,) if number < 128 else (number & 127 | 128, number >> 7))
     for number in range(_SHORT)

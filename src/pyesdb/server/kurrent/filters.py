@@ -73,7 +73,7 @@ class Selection(NamedTuple):
 
 
 def filter_to_selection(message: m.Filter) -> Selection:
-    """Return the selection of a client's filter. Raises an error if it cannot be used."""
+    """Convert a client's filter to a selection. Raises Failure if the filter is unsupported."""
     field, expression = (
         ("stream", message.stream) if message.HasField("stream") else ("type", message.type)
     )

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 ALL = "$all"
 LEASE_MARGIN_S = 5.0
-"""How much longer a lease is than the message timeout. A lease ends only if the server dies."""
+"""A lease outlasts the message timeout by this much, so it expires only if the server dies."""
 _KEY = "kurrent"
 _TICKS_PER_MS = 10_000
 _INT_MAX = 2**31 - 1
@@ -70,7 +70,7 @@ class Group(msgspec.Struct, frozen=True):
     after: _Position = 0
     """The position of the subscription before it has delivered anything."""
     first_version: _Position = 0
-    """Lower versions past `after` are skipped, in case `start` was beyond the stream's end."""
+    """Events below this version are skipped. This matters if `start` was past the stream's end."""
     live_after: _Position | None = None
     """The store's head when the group was created. Later events are delivered even if hidden.
 
@@ -123,7 +123,7 @@ def subscription_name(source: str, group: str) -> str:
 
 
 def parse_group(options: m.SaveGroupOptions) -> Group:
-    """Return the group that a client asks for. Raises Failure if it cannot exist."""
+    """Build a group from a client's options. Raises Failure if the options are invalid."""
     if options.HasField("all"):
         source, selection = ALL, filter_to_selection(options.all.filter)
         start = END if options.all.HasField("end") else options.all.position.commit

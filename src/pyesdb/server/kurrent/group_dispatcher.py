@@ -1,10 +1,10 @@
 """Spreads the events of one consumer over the connections to a group.
 
 The log decides which consumer has an event, so dispatchers of several nodes or tokens share a group
-without knowing each other. The methods that change members or events never wait.
+without coordination. The methods that change members or events never block.
 
 Invariants:
-- Each event that the consumer has delivered is settled, unassigned, or with exactly one member.
+- Each event that the consumer has delivered is settled, unassigned, or assigned to one member.
 - An event that was not sent to a client uses none of its retries.
 - Only a nack or a timeout parks an event.
 """
@@ -56,9 +56,9 @@ CHECK_S = 1.0
 RELOAD_S = 5.0
 """How often the group is read again, because another node may have updated the group."""
 QUEUED_S = 2.0
-"""An event unsent for this long is requeued, before its lease nears expiry."""
+"""An event that stays unsent for this long is requeued, well before its lease expires."""
 QUEUED_BYTES_MAX = 4 << 20
-"""No more events are claimed while this much waits to be sent."""
+"""No more events are claimed while this many bytes wait to be sent."""
 _AHEAD_MAX = 1000
 """At most this many extra events are claimed, to get past filtered-out or pinned events."""
 _KEY_CHARACTERS_MAX = limits.STREAM_NAME_BYTES_MAX
@@ -88,11 +88,11 @@ class GroupDispatcher(BaseExchange):
         self._store = self.handle.db.store(first.store_id)
         self._consumer = self._store.consume(group.name, window=1, hidden=group.source == ALL)
         self._owners: dict[int, Member] = {}
-        """The member of each assigned event, by position."""
+        """Maps the position of each assigned event to its member."""
         self._unassigned = EventQueue(self)
-        """The events that are not pinned, until a member has room."""
+        """Unpinned events that wait for a member with room."""
         self._acked: dict[int, Lease] = {}
-        """Recent acks that the engine may have ignored, because it had taken their events back."""
+        """Recent acks that the engine may have ignored, because it had requeued their events."""
         self._blocked: dict[str, int] = {}
         """For `Pinned`: the first position of each stream that was requeued since `distribute`."""
         self._reservations = SlotReservations()
@@ -194,7 +194,7 @@ class GroupDispatcher(BaseExchange):
             self._remember_ack(event)
 
     def _settle_late(self, event: DeliveredEvent, action: Action, reason: str) -> None:
-        """Settle an event after its timeout. The event may be with any member or node, or parked.
+        """Settle an event after its timeout. By now it may be redelivered anywhere, or parked.
 
         The engine ignores some acks of requeued events, so a redelivered event is acked again.
         """
@@ -216,7 +216,7 @@ class GroupDispatcher(BaseExchange):
         return event.attempt > self._steps.settings.max_retries
 
     def _requeue(self, position: int) -> None:
-        """Hand an event back to the subscription, without counting this attempt."""
+        """Return an event to the subscription, without counting this attempt."""
         delivery = self._pop_delivery(position)
         event = delivery.event
         if self._is_running:
@@ -236,7 +236,7 @@ class GroupDispatcher(BaseExchange):
         return position in self._owners or position in self._unassigned.deliveries
 
     def _pop_delivery(self, position: int) -> Delivery:
-        """Take an event from its member, or from the unassigned events."""
+        """Remove an event from its member, or from the unassigned events."""
         return self._owners.pop(position, self._unassigned).remove(position)
 
     # -- delivering
@@ -287,7 +287,7 @@ class GroupDispatcher(BaseExchange):
             raise
 
     async def _next_event(self) -> DeliveredEvent | None:
-        """Wait for an event. Return None at once if the members cannot take one."""
+        """Wait for an event. Return None at once if no member has room."""
         if sum(queue.bytes for queue in self._list_queues()) >= QUEUED_BYTES_MAX:
             self._has_claimed_ahead = True
             return None
@@ -319,8 +319,8 @@ class GroupDispatcher(BaseExchange):
     def _is_being_handled(self, event: DeliveredEvent) -> bool:
         """True if this same delivery attempt was already sent to a client and is unsettled.
 
-        With `Pinned`, the engine also takes back the later events of a requeued event's stream.
-        They must not be sent twice.
+        With `Pinned`, requeuing an event also requeues the later events of its stream. Those events
+        must not be sent twice.
         """
         member = self._owners.get(event.position)
         if member is None or (sent := member.sent.get(event.position)) is None:
@@ -383,7 +383,7 @@ class GroupDispatcher(BaseExchange):
         return max(self.members, key=lambda m: (key in m.keys, hash(f"{id(m)}/{key}")))
 
     def _next_member(self) -> Member | None:
-        """Return the first member with room. Round robin begins after the last one chosen."""
+        """Return the first member with room. Round robin starts after the previous choice."""
         count = len(self.members)
         first = self._turn if self.group.settings.strategy == "RoundRobin" else 0
         for turn in range(first, first + count):

@@ -47,7 +47,7 @@ class Member:
         self._positions: dict[bytes, list[int]] = {}
         """Positions of sent events by client-visible id. Several events may share an id."""
         self._late: dict[bytes, DeliveredEvent] = {}
-        """The events that have timed out here, by the id that the client knows."""
+        """The events that timed out on this connection, by client-visible id."""
         self._can_send = asyncio.Event()
         self._encoder = ResponseEncoder(
             ids_as_text=options.uuid_form.HasField("text"),
@@ -57,7 +57,7 @@ class Member:
 
     @property
     def free_slots(self) -> int:
-        """How many more events the member can take without a wait."""
+        """How many more events the member can send immediately."""
         sendable = len(self.queued.deliveries) if self.queued.first else 0
         return 0 if self.is_stalled else max(0, self.buffer_size - sendable - len(self.sent))
 
@@ -129,7 +129,7 @@ class Member:
             request.call.fail(to_failure(error))
 
     def _take_batch(self) -> list[DeliveredEvent]:
-        """Mark the events of one write as sent, and return them."""
+        """Mark the next batch of queued events as sent, and return the batch."""
         events: list[DeliveredEvent] = []
         size, now = 0, time.monotonic()
         while len(self.sent) < self.buffer_size and size < PART_BYTES:

@@ -11,7 +11,7 @@ from pyesdb.model.subscriptions import DeliveredEvent
 from pyesdb.server.gateway.exchange import BaseExchange
 
 EVENT_BYTES = 500
-"""The memory of an event without its data and metadata, roughly."""
+"""The approximate memory use of an event, without its data and metadata."""
 RESERVED_CHECKS = 3
 """Reservations expire after this many checks. Unlike a clock, checks pause with the process."""
 
@@ -35,7 +35,7 @@ class EventQueue:
     def __init__(self, exchange: BaseExchange) -> None:
         self._exchange = exchange
         self.deliveries: dict[int, Delivery] = {}
-        """By position."""
+        """The queued events, by position."""
         self.bytes = 0
         self._positions: list[int] = []
         """The sorted positions of the deliveries and the reservations."""
@@ -85,7 +85,7 @@ class SlotReservations:
         self._by_key: dict[str, tuple[EventQueue, set[int]]] = {}
 
     def add(self, position: int, key: str, queue: EventQueue) -> None:
-        """Reserve a place in the queue of a key."""
+        """Reserve a slot for an event in the queue to which its key is pinned."""
         self.move(key, queue)
         self._by_position[position] = key, self._checks + RESERVED_CHECKS
         self._by_key.setdefault(key, (queue, set()))[1].add(position)

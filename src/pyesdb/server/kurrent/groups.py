@@ -42,7 +42,7 @@ _SETTLEMENT_BYTES_MAX = 512 << 10
 """Maximum size of an ack or nack message: enough for a full window of ids as text."""
 _IDS_PER_STEP = 100
 _NACKS: dict[int, Action | None] = {1: "park", 3: "skip", 4: None}
-"""Any other action is a retry. After the action "stop", the event stays until its timeout."""
+"""Maps nack codes to actions; any other code is a retry. "Stop" leaves the event to time out."""
 
 
 class _StreamOptions(Protocol):
@@ -260,7 +260,7 @@ class GroupService:
 async def _run_change(
     request: Request, source: str, group: str, change: Callable[[], Awaitable[None]]
 ) -> None:
-    """Change a group, which another client may delete meanwhile, and send the empty response."""
+    """Run a change, and send the empty response. Reports a concurrent deletion as not found."""
     try:
         await request.run(change)
     except SubscriptionNotFound:

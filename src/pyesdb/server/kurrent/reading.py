@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from pyesdb.server.kurrent.request import Request
 
 TOMBSTONE_CHECK_S, TOMBSTONE_CHECK_MAX_S = 1.0, 10.0
-"""A tombstone wakes no follower, so an idle subscription to a stream checks for one. The interval
+"""A tombstone wakes no follower, so an idle stream subscription polls for tombstones. The interval
 grows with the idle time."""
 CHECKPOINT_CHECK_S = 1.0
 """How often a filtered subscription checks how many events its selector has skipped."""
@@ -422,7 +422,7 @@ class _AllReader(_Reader):
                 self._queue_checkpoint(follower.position, interval)
 
     def _queue_checkpoint(self, position: int, interval: int) -> None:
-        """Send a checkpoint if the last one is at least `interval` positions old."""
+        """Queue a checkpoint if the previous checkpoint is at least `interval` positions behind."""
         if position - self._checkpoint >= interval:
             self.queue_response(checkpoint={"commit": position, "prepare": position, "time": now()})
             self._checkpoint = position

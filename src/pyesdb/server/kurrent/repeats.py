@@ -28,13 +28,13 @@ _UNCOUNTED = StreamState.ANY, StreamState.EXISTS
 """The expected states that do not determine the revisions of the new events."""
 
 StreamEnd = tuple[int | None, int | None]
-"""The revision and the position of a stream's last event, if it has one."""
+"""The revision and the position of a stream's last event. Both are None for an empty stream."""
 
 
 async def store_once(request: Request, parts: list[Append]) -> list[StreamEnd]:
     """Store an append atomically, and return each part's result. Pass any empty parts last.
 
-    Nothing here may wait before the command is sent, because batches must keep their order.
+    Do not await anything before the command is sent, because batches must keep their order.
     """
     if not request.handle.has_event_keys:
         return await store_without_keys(request, parts)
@@ -50,11 +50,11 @@ async def store_once(request: Request, parts: list[Append]) -> list[StreamEnd]:
 
 
 async def store_without_keys(request: Request, parts: Sequence[Append]) -> list[StreamEnd]:
-    """Like `store_once`, in a cluster before machine version 4. It recognizes only whole appends.
+    """Like `store_once`, for clusters before machine version 4. Deduplicates only whole appends.
 
     KurrentDB recognizes a repeated append by the ids of its events alone. A store also compares
-    their content, which differs if the client adds a new trace id to each attempt. So the ids are
-    compared here after a conflict, or else they become the command id.
+    their content, which differs if the client adds a new trace id to each attempt. This function
+    therefore compares the ids after a conflict, or derives the command id from them.
     """
     written = [part for part in parts if part.events]
     if any(part.expected in _UNCOUNTED or not request.may_read for part in written):
@@ -70,10 +70,10 @@ async def store_without_keys(request: Request, parts: Sequence[Append]) -> list[
 async def _store_with_command_id(
     store: AsyncStore, parts: Sequence[Append], written: Sequence[Append]
 ) -> list[StreamEnd]:
-    """Deduplicate by command id, where a read cannot do it. `written` is a prefix of `parts`.
+    """Deduplicate by command id, without a read. `written` is a prefix of `parts`.
 
-    A store also records a refusal, for the command id and the content, and it may be out of date.
-    So a refused append is sent again with the same id, and with a random check that always holds.
+    A store also records refusals, by command id and content, and such a refusal may be outdated. A
+    refused append is therefore resent with the same id, plus a random check that always holds.
     """
     command_id = _derive_command_id(written)
     try:

@@ -77,7 +77,7 @@ class Request:
         return await self.handle.run(attempt)
 
     async def receive(self, kind: type[M], bytes_max: int = REQUEST_BYTES_MAX) -> M:
-        """Return the next message, which the client must send."""
+        """Return the next message. Raises Failure if the request has ended."""
         data = await self.call.receive(bytes_max)
         if data is None:
             raise Failure(Code.INVALID_ARGUMENT, "The request has no message.")
@@ -168,6 +168,6 @@ def _parse_credentials(authorization: bytes) -> tuple[str, str]:
 
 
 def now() -> dict[str, int]:
-    """Return the fields of a `Time` for this moment."""
+    """Return the current time as the fields of a `Time` message."""
     seconds, microseconds = divmod(clock.now_us(), 1_000_000)
     return {"seconds": seconds, "nanos": microseconds * 1000}

@@ -42,7 +42,7 @@ METHODS: dict[str, Callable[[Request], Awaitable[None]]] = {
     _MULTI_STREAM + "AppendRecords": multi_stream.append_records,
     "/event_store.client.projections.Projections/Enable": discovery.enable_projection,
 }
-"""The methods that need a token. Gossip and features are exempt: some clients send none there."""
+"""The methods that need a token. Gossip and features need none, as some clients omit it."""
 
 
 class KurrentService:

@@ -1,7 +1,7 @@
 """Maps store errors to gRPC statuses.
 
-The Python client recognizes an error by its text, and other clients by its trailers. So the first
-words of a text and the values of `exception` belong to the protocol.
+The Python client recognizes an error by its text, and other clients by its trailers. The first
+words of each text, and the values of `exception`, are therefore part of the protocol.
 """
 
 from __future__ import annotations

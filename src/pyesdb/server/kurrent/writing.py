@@ -96,7 +96,7 @@ class ProposedEvents:
 
     @property
     def may_be_large(self) -> bool:
-        """Whether the append may exceed a small call. Metadata can grow when it is stored."""
+        """True if the append may be a large call, given that metadata can grow when stored."""
         return 2 * self._size > SMALL_BYTES
 
     async def decode(self, decode: Callable[[bytes], T]) -> list[T]:

@@ -1,7 +1,7 @@
 """Keeps recent time series in memory.
 
-A series is sampled at irregular times. Its ring holds its values at multiples of each period's
-step, interpolated between the samples. A series that has never changed needs no ring.
+A series is sampled at irregular times. A ring buffer holds its interpolated value at each step
+boundary of each period. A series that has never changed needs no ring buffer.
 """
 
 from __future__ import annotations
@@ -56,22 +56,22 @@ class _RingBuffer:
 
 
 class SeriesHistory:
-    """Series that are sampled together. Times are seconds since 1970. It is not thread-safe."""
+    """Holds series that are sampled together. Times are Unix times. Not thread-safe."""
 
     def __init__(self, now: float) -> None:
         self.began = self.now = self._previous = now
-        """The times of the first sample, the last one, and the one before it."""
+        """The times of the first, the latest and the previous sample."""
         self._rings: OrderedDict[Hashable, _RingBuffer] = OrderedDict()
         """The ring buffers, least recently changed first."""
         self._lost_until = now
         """A series without a ring has been constant since this time."""
 
     def advance(self, now: float) -> None:
-        """Begin a sample, which must be later than the last one."""
+        """Begin a new sample. `now` must be later than the previous sample."""
         self._previous, self.now = self.now, now
 
     def record(self, key: Hashable, old: float, new: float) -> None:
-        """Record the value of a series in this sample. `old` is its value in the last sample."""
+        """Record the value of a series in this sample. `old` is its previous value."""
         if old == new or self.now == self._previous:
             return
         ring = self._rings.get(key)
@@ -157,7 +157,7 @@ class SeriesWindow:
         return self.curve([self._rate_between(*step) for step in pairwise(range(len(self.values)))])
 
     def last_rate(self) -> float | None:
-        """Return the growth per minute over the last four steps, and the one in progress."""
+        """Return the growth per minute over the last four steps and the current step."""
         return self._rate_between(len(self.values) - 6, len(self.values) - 1)
 
     def _time_at(self, index: int) -> float:

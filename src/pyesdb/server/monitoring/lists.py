@@ -1,7 +1,7 @@
 """Builds store lists, subscription lists and totals from the sampler's table.
 
-Hidden stores are removed first, so they affect neither an answer nor the time that it takes to
-sample stores again.
+Hidden stores are removed first, so they affect neither the content of an answer nor the time that
+the request takes.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ class MonitoringQueries:
         self._troubled = troubled
 
     def answer(self, request: m.ListStoreRows | m.SumUpStores | m.ListSubscriptionRows) -> object:
-        """Answer a request."""
+        """Dispatch a request to the method for its type."""
         match request:
             case m.ListStoreRows():
                 return self.stores(request)
@@ -201,8 +201,8 @@ class MonitoringQueries:
     def _total_curves(self, stores: list[SampledStore], period: m.Period) -> m.TotalCurves:
         """Return the history of the totals.
 
-        For a token that sees only some stores, this sums their rings, so a removed store also
-        disappears from the history.
+        For a token that sees only some stores, this sums the series of those stores, so a removed
+        store also disappears from the history.
         """
         sampler = self._sampler
         recorded = [

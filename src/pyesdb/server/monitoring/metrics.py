@@ -2,7 +2,7 @@
 
 Invariants:
 - Counting is cheap and needs no lock: calls are counted on the event loop, and readers take copies.
-- The number of series is bounded, whatever clients do.
+- No client behaviour can create an unbounded number of series.
 - A client gets the metrics of the stores that it may read, and the server-wide metrics only if it
   may read all stores.
 """
@@ -43,7 +43,7 @@ STORES_MAX = 1000
 SUBSCRIPTIONS_MAX = 2000
 """The maximum number of subscriptions with their own series."""
 NAMES_MAX = 200
-"""At most this many workers' names, and as many projections, get series, troubled ones first."""
+"""The limit on worker names, and on projections, with their own series. Failing ones come first."""
 _BOUNDS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
 """The bucket bounds of the latency histogram, in seconds."""
 
@@ -76,7 +76,7 @@ class ListedClient(Protocol):
 
 
 class CallMeter:
-    """Counts the calls of all clients. `stores` holds the ids of the stores that they looked up."""
+    """Counts the calls of all clients. Only the ids in `stores` get their own counters."""
 
     def __init__(
         self,
@@ -88,7 +88,7 @@ class CallMeter:
         self.tracer = tracer()
         self.connected: set[ListedClient] = set()
         self.connections = 0
-        """The number of connections since the start."""
+        """The number of connections since the server started."""
         self.stores: dict[str, dict[str, _CallStatistics]] = {}
         self.latency: dict[str, list[int]] = {}
         self.calls: dict[str, _CallStatistics] = {}

@@ -17,7 +17,7 @@ from pyesdb.model.errors import RequestError
 
 T = TypeVar("T")
 Key = tuple[float, str, str]
-"""The value to sort by (0 to sort by name), and two names that make the key unique."""
+"""A sort value (0 to sort by name), followed by two names that make the key unique."""
 ListRequest = ListStoreRows | ListSubscriptionRows | DescribeWorkers
 
 WORDS_MAX = 10
@@ -34,7 +34,7 @@ def search_words(search: str) -> list[str]:
 
 
 def has_all_words(words: list[str], *texts: str) -> bool:
-    """Whether each word occurs in one of the texts, in any case."""
+    """True if each word occurs in one of the texts, ignoring case."""
     text = " ".join(texts).casefold()
     return all(word in text for word in words)
 
@@ -42,7 +42,7 @@ def has_all_words(words: list[str], *texts: str) -> bool:
 def paginate(keyed: Iterable[tuple[Key, T]], request: ListRequest) -> tuple[list[T], str | None]:
     """Return one page of items, and the `after` cursor for the next page.
 
-    Items with equal values are in the order of their names, in both directions. Only one page of
+    Items with equal sort values are always in ascending order of name. Only one page of
     keys is kept, because thousands of new tuples would start a full garbage collection.
     """
     limit = check_int(request.limit, "limit", least=1, most=ROWS_MAX)

@@ -1,4 +1,4 @@
-"""One store as the sampler knows it: its catalog record, its last sample, and its problems."""
+"""The sampler's state of one store: its catalog record, its last sample, and its problems."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from pyesdb.model.results import StoreFigures, StoreStatus, SubscriptionFigures
 BEHIND_S = 60.0
 """A subscription needs attention when an event has waited this long."""
 NEARLY_FULL = 0.9
-"""A limit, or the disk, needs attention when this fraction of it is used."""
+"""A store's limit, or the disk, needs attention once its usage reaches this fraction."""
 _LIMITS = {"max_events": "events", "max_bytes": "bytes", "max_streams": "streams"}
 
 
@@ -64,9 +64,9 @@ class SampledStore:
         """The statistics last recorded in the history. `sample` may be newer."""
         self.recorded_subscriptions = self.subscriptions
         self.lags_from = inf
-        """When a subscription first lags. For a deferred event, this time is in the future."""
+        """When the first subscription starts to lag. A deferred event puts this in the future."""
         self.since = 0.0
-        """The store's history before this time is not known."""
+        """The time at which the store's history begins."""
         self.rate: float | None = None
         self.refresh_after = 0.0
         """After a slow sample, requests do not resample the store before this monotonic time."""

@@ -1,7 +1,7 @@
 """Samples the statistics of all stores and the server on a thread, and records their history.
 
 Invariants:
-- The table of stores follows the catalog at each request, so it never waits for a sample.
+- Each request updates the table of stores from the catalog, so no request waits for a sample.
 - No store is read while the mutex is held.
 - Sampling takes at most SHARE of a core, unless a client waits for stores that were never read.
 """
@@ -28,7 +28,7 @@ from pyesdb.server.monitoring.metrics import CallMeter
 from pyesdb.server.monitoring.sampled import SampledStore
 
 EVERY_S, WATCHED_EVERY_S = 15.0, 3.0
-"""The minimum time between two samples: normally, and for WATCHED_S after a request."""
+"""The minimum interval between samples. The shorter one applies for WATCHED_S after a request."""
 WATCHED_S = 30.0
 SHARE, IDLE_SHARE, HURRIED_SHARE = 0.02, 0.002, 0.3
 """The share of a core that sampling may use.
@@ -37,10 +37,10 @@ IDLE_SHARE applies if nothing changes and no client watches. HURRIED_SHARE appli
 waits for stores that were never read.
 """
 FIRST_READS_S, HURRIED_FIRST_READS_S = 0.15, 0.5
-"""A sample may spend at most this long on never-read stores, which must each be opened."""
+"""A sample may spend at most this long on never-read stores, because each must be opened."""
 REFRESH_MAX = 100
 REFRESH_CPU_S, REFRESH_S = 0.04, 0.25
-"""A request samples at most this many stores again, within this CPU time and wall time."""
+"""The limits on resampling for one request: the number of stores, CPU time and wall time."""
 
 STORE_SERIES = ("position", "events", "file_bytes")
 """The fields of `StoreFigures` that have a history. The growth of `position` is the rate."""
@@ -100,7 +100,7 @@ class Sampler:
     def refresh(self, stores: list[SampledStore]) -> bool:
         """Sample a few stores again, so that a page shows the result of the user's last action.
 
-        Returns False, and does nothing, if there are too many.
+        Does nothing, and returns False, if there are more than REFRESH_MAX stores.
         """
         if len(stores) > REFRESH_MAX:
             return False
@@ -240,7 +240,7 @@ class Sampler:
         store.recorded, store.recorded_subscriptions = new, store.subscriptions
 
     def _baseline(self, store: SampledStore) -> StoreFigures:
-        """Return the statistics of a store before its first sample. A new, empty store had none."""
+        """Return the statistics of a store before its first sample. A new store starts at zero."""
         record, figures = store.record, store.sample.figures
         if record.created / 1e6 > self.history.began and not (record.draft or record.recovered):
             return StoreFigures(record.store_id, figures.status)
@@ -262,7 +262,7 @@ class Sampler:
 
 
 def sample_interval_s(cost_s: float, outcome: Outcome, *, is_watched: bool) -> float:
-    """Return the time between two samples, if the last one took `cost_s` of CPU time."""
+    """Return the time between two samples, if the last sample took `cost_s` of CPU time."""
     if not is_watched:
         return max(EVERY_S, cost_s / (IDLE_SHARE if outcome == "idle" else SHARE))
     if outcome == "backlog":

@@ -1,6 +1,6 @@
 """Combines the workers' reports from all nodes into the state of each projection in each store.
 
-Hidden, frozen and removed stores are left out first.
+Hidden, frozen and removed stores are excluded before anything is counted.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _RANKS: dict[m.ProjectionState, int] = {
 
 
 class _Worker:
-    """A worker, and counts of the stores that the client may see."""
+    """A worker's record, with counts over the stores that the client may see."""
 
     __slots__ = (
         "failing",
@@ -56,7 +56,7 @@ class _Worker:
         self.failing_consumers = Counter[str]()
 
     def is_same_program(self, other: _Worker) -> bool:
-        """The name alone is not enough, because different workers may have one default name."""
+        """Compare more than names, because different programs may have the same default name."""
         return self.key == other.key and not self.plans.isdisjoint(other.plans)
 
 
@@ -72,7 +72,7 @@ class _Projection(NamedTuple):
 
 
 class WorkerView:
-    """What one client may know about the workers. `incarnations` has the stores to serve."""
+    """The workers as one client may see them. `incarnations` lists the stores that need one."""
 
     def __init__(
         self, reports: Reports, incarnations: Mapping[str, int], identity: Identity
@@ -94,7 +94,7 @@ class WorkerView:
         ]
 
     def _needs_attention(self, projection: _Projection) -> bool:
-        """Unserved projections do not count: their worker is one problem, for all its stores."""
+        """Ignore unserved projections: a missing worker is reported once, not for each store."""
         since = projection.progress.waiting_since
         is_late = projection.state == "behind" and since and since <= self._behind_before
         return projection.state == "failing" or bool(is_late)
@@ -112,7 +112,7 @@ class WorkerView:
         return {name: {state: counts[name, state] for state in _RANKS} for name in names}
 
     def workers(self, *, only_serving: bool = False) -> list[m.WorkerRow]:
-        """List the workers that serve a visible store, and the client's own."""
+        """List the workers that serve a visible store, and the client's own workers."""
         rows = [
             self._to_worker_row(worker)
             for worker in self._workers
@@ -152,7 +152,7 @@ class WorkerView:
         return {store_id: _running_consumers(served) for store_id, served in self._served.items()}
 
     def answer(self, request: m.DescribeWorkers, heads: Heads) -> m.WorkerOverview:
-        """Answer a request."""
+        """Return the workers, the totals, and one page of the matching projections."""
         words, matches = search_words(request.search), self._projections
         troubled = list(filter(self._needs_attention, matches))
         if request.show == "attention":
@@ -181,7 +181,7 @@ class WorkerView:
 
 
 def _latest_records(reports: Reports) -> list[_Worker]:
-    """Return each worker once, the latest end first. A worker that has moved is on two nodes."""
+    """Return each worker's newest record, running workers first. Two nodes may report a worker."""
 
     def recency(worker: _Worker) -> tuple[bool, datetime]:
         return worker.record.state == "running", worker.record.since
@@ -204,10 +204,10 @@ def _running_consumers(served: list[tuple[_Worker, ServedStore]]) -> Counter[str
 
 
 def _combine(served: list[tuple[_Worker, ServedStore]]) -> list[_Projection]:
-    """Return the projections of one store, and count it for its workers. Running workers are first.
+    """Merge the reports of one store, and update the workers' counts. Pass running workers first.
 
-    Of several running workers the worst report counts, because each may have its own read model.
-    An ended worker's report counts until another worker runs the projection, or the same program.
+    Among running workers, the worst report wins, because each may have its own read model. An ended
+    worker's report counts until the projection or the same program runs elsewhere.
     """
     combined: dict[str, _Projection] = {}
     ranks: dict[str, tuple[int, float]] = {}

@@ -63,7 +63,7 @@ async def show_access(visit: Visit) -> View:
 async def _issue_token(
     visit: Visit, form: Form, change: a.AddToken | a.RotateToken, kept: datetime | None = None
 ) -> datetime | None:
-    """Store a secret's digest with the form's expiry, and return the expiry that now applies."""
+    """Store a secret's digest with the form's expiry, and return the effective expiry."""
     text = form.trimmed("expires")
     expires = parse_expiry(text, form.zone) if text else None
     if expires not in (None, "never"):  # so that the result shows exactly the stored time
@@ -103,7 +103,7 @@ async def add_token(visit: Visit) -> ActionForm:
 
 
 async def _load_other_token(visit: Visit) -> tuple[model.AccessToken, str]:
-    """Return the token in the parameter `name`, and a sentence about its clients."""
+    """Return the token in the parameter `name`, and a warning about its clients."""
     name = visit.required("name")
     tokens = {token.name: token for token in await visit.handle.administer(a.ListTokens())}
     if name not in tokens:

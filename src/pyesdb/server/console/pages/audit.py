@@ -18,7 +18,7 @@ from pyesdb.server.console.routes import View, page
 from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
 
 _WINDOW, _WINDOWS_MAX = 500, 10
-"""The audit can only be read forwards, so a page reads windows of positions, from the end."""
+"""The audit can only be read forwards, so a page reads ranges of positions, newest first."""
 _SHOWN = ("template", "as", "from", "stores", "may", "calls_per_second", "zone", "error", "reason")
 """The fields of an entry's data that the page shows, besides its settings."""
 
@@ -99,7 +99,7 @@ def _format_value(value: object) -> str:
 @page("/audit")
 @page("/stores/{store}/audit")
 async def show_audit(visit: Visit) -> View:
-    """Show who did what, when, and from where."""
+    """Show the audit entries, each with its time, actor and host."""
     events, next_before = await _read_newest(visit)
     names = await attempt(audit_log.resolve_names(visit, events))
     names = names if isinstance(names, dict) else {}

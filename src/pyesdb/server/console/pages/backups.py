@@ -29,7 +29,7 @@ async def backup_status(visit: Visit) -> BackupStatus | None:
 async def finish_erasure(
     visit: Visit, store_id: str, back: str, *, erased: str, pending: str
 ) -> ActionResult | View:
-    """Wait briefly for the bucket. Show `erased` if no bucket has the data, and else `pending`."""
+    """Wait briefly for the bucket. Show `erased` once the data is gone, or else `pending`."""
     if await attempt(visit.handle.administer(a.FinishBackupErasure(store_id))) is True:
         return ActionResult(erased, back)
     obstacles = await attempt(visit.handle.administer(a.ExplainBackupErasure(store_id)))
@@ -50,7 +50,7 @@ async def _list_backup_windows(visit: Visit) -> list[BackupWindow] | None:
 
 @page("/stores/{store}/backups")
 async def show_backups(visit: Visit) -> View:
-    """Show the times to which a store can be restored. It reads the bucket, so it is not live."""
+    """Show the times to which a store can be restored. Not live, as it reads the bucket."""
     visit.handle.require(visit.store_id, "manage")
     windows, status = await attempt(_list_backup_windows(visit)), await backup_status(visit)
     return await store_view(visit, "backups.html", windows=windows, backup=status)

@@ -35,7 +35,7 @@ async def show_event(visit: Visit) -> View:
 
 @page("/stores/{store}/event/data")
 async def download_data(visit: Visit) -> Response:
-    """Send the data byte for byte, and never with its own content type, which could be HTML."""
+    """Send the data byte for byte. Never use the event's content type, which could be HTML."""
     recorded = await read_event_at(visit, _parse_position(visit))
     is_text = payloads.as_text(recorded.data) is not None
     headers = {"content-security-policy": "sandbox; default-src 'none'"}

@@ -173,7 +173,7 @@ async def _load_histogram(visit: Visit) -> Histogram:
 
 
 async def _choose_period(visit: Visit, end: datetime) -> str:
-    """Choose a sub-hour period that covers all events, or else the shortest non-empty long one."""
+    """Choose a period under an hour that covers all events, or else the shortest with events."""
     lengths = [0, *[period.columns * period.step_s * _US for period in PERIODS.values()]]
     times = tuple(to_us(end) - length for length in lengths)
     head, *starts = await visit.ask(b.PositionsAt(times))

@@ -1,4 +1,4 @@
-"""The progress of a long request. A script names the request in `console-job`, and polls here."""
+"""Reports the progress of a long request, which a script identifies by the header `console-job`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _running: dict[tuple[str, str], dict[str, int]] = {}
 
 @contextmanager
 def report_progress(visit: Visit) -> Generator[Callable[[int, int], None]]:
-    """Yield the `on_progress` function for the work of a request."""
+    """Yield an `on_progress` callback that publishes the progress of this request."""
     key = visit.handle.identity.name, visit.request.headers.get("console-job", "")
     counters = _running[key] = {}
     try:

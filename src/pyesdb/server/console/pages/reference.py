@@ -23,7 +23,7 @@ _EXAMPLES: Json = {
 }  # fmt: skip
 """Values for parameters and fields, by name. Other values are derived from the schema."""
 _ALWAYS_SHOWN = ("data", "description", "positions", "ack", "dry_run")
-"""Optional fields without which an example would be refused, or do nothing."""
+"""Optional fields that an example needs in order to be accepted and to have an effect."""
 
 
 class Input(NamedTuple):

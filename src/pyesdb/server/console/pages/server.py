@@ -112,7 +112,7 @@ async def remove_node(visit: Visit) -> ActionForm:
 
 
 def _cancel_addition(visit: Visit, cluster: ClusterState, name: str) -> ActionForm:
-    """Return the form that drops a joining node. A single node cannot keep just one of two."""
+    """Return the form that drops a joining node. A one-node cluster drops all joining nodes."""
     joining = [node.name for node in cluster.nodes if node.state == "joining"]
     names = joining if len(cluster.nodes) - len(joining) == 1 else [name]
     words, back = " and ".join(names), visit.url("/server")

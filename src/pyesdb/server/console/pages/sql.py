@@ -18,7 +18,7 @@ from pyesdb.server.console.visit import Visit, attempt
 from pyesdb.server.gateway.bodies import read_body
 
 _CELLS_MAX = 5_000
-"""A page shows no more cells than this. A download has the whole result."""
+"""The maximum number of cells on a page. A download has the whole result."""
 _ADDRESS_MAX = 4_000
 """The maximum length of a URL with SQL. By default, nginx refuses a request line above 8 KiB."""
 _POSITION = re.compile(r"(\w+_)?position|(min|max)\(position\)", re.IGNORECASE)
@@ -26,7 +26,7 @@ _IDENTIFIER = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 
 
 async def _build_examples(visit: Visit) -> dict[str, str]:
-    """Return statements by title. Some use the type and the fields of the newest event."""
+    """Return statements by title. Some examples are derived from the newest event."""
     examples = {
         "Events by type": "SELECT type, count(*) AS events, max(position) AS last_position\n"
         "FROM events\nGROUP BY type\nORDER BY events DESC",

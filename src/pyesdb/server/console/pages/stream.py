@@ -105,7 +105,7 @@ async def show_stream(visit: Visit) -> View:
 
 
 async def _has_stored_events(visit: Visit, name: str) -> bool:
-    """Whether the store's file has an event of the stream, even a hidden one."""
+    """True if the store's file has an event of the stream, even a hidden one."""
     query = b.Previews(select.stream(name), limit=1, data_bytes=0, system=True)
     return bool((await visit.ask(query)).events)
 
@@ -160,7 +160,7 @@ def _build_lanes(entries: list[TimelineRow], open_position: int | None, zone: tz
 
 
 def _choose_ticks(start: int, length: int, zone: tzinfo) -> list[tuple[float, str]]:
-    """Return round times within a period that is given in microseconds, and their labels."""
+    """Return labelled ticks at round times. `start` and `length` are in microseconds."""
     min_step_s = length / 1e6 / TICKS_MAX
     days = int(min_step_s // _DAY_S) + 1
     step_s = next((step for step in _TICK_STEPS_S if step >= min_step_s), days * _DAY_S)

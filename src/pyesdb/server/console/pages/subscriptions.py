@@ -67,7 +67,7 @@ async def list_all_subscriptions(visit: Visit) -> View:
 def _count_workers(
     rows: list[m.SubscriptionListRow], work: m.WorkerOverview | PyesdbError
 ) -> list[m.SubscriptionListRow]:
-    """A store counts only the consumers that hold events, so it misses an idle worker."""
+    """Add idle workers to the consumer counts. A store counts only consumers that hold events."""
     counts = {} if isinstance(work, PyesdbError) else work.consumers
     return [
         replace(row, consumers=max(row.consumers, counts.get(row.store_id, {}).get(row.name, 0)))

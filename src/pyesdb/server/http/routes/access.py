@@ -170,7 +170,7 @@ class NewSecret(msgspec.Struct):
 async def _set_secret(
     request: Request, change: a.AddToken | a.RotateToken, expires: Expiry | None
 ) -> None:
-    """Store a new secret's digest. A retry raises ConflictError: its secret is not stored."""
+    """Store a new secret's digest. A retry raises ConflictError, as the first secret is kept."""
     content = add_expiry(msgspec.structs.replace(change, digest=bytes(32)), expires)
     try:
         await request.administer(add_expiry(change, expires), content=content)

@@ -1,6 +1,6 @@
 """The routes that claim and settle the events of a persistent subscription.
 
-Consumers are stateless. A lease holds all that a `Settle` command needs, so it works on any node.
+Consumers are stateless. A lease has every field of a `Settle` command, so any node accepts it.
 """
 
 from collections import Counter
@@ -42,8 +42,8 @@ _ERRORS: list[Failure] = [
 class _Lease(msgspec.Struct, array_like=True):
     """The content of a lease.
 
-    It has a checksum but no signature: nodes would need a shared key, and a forged lease can do no
-    more than `reset` and `discard` can.
+    A lease has a checksum but no signature. Signing would need a shared key, and a forged lease
+    allows nothing beyond `reset` and `discard`.
     """
 
     incarnation: int
@@ -93,12 +93,12 @@ class Settlement(Strict):
     nack: Annotated[tuple[Nack, ...], _BATCH] = ()
 
     def nacks(self) -> tuple[c.Nack, ...]:
-        """Convert the nacks, so that their reasons fit into one command."""
+        """Convert the nacks, and truncate their reasons to fit into one command."""
         characters = min(limits.REASON_CHARACTERS_MAX, REASONS_MAX // max(1, len(self.nack)))
         return tuple(nack.to_command_nack(characters) for nack in self.nack)
 
     def check_positions(self, lease: _Lease) -> None:
-        """Refuse other claims' events. Any consumer's late ack could drop a parked event."""
+        """Refuse events of other claims, because their late acks could drop a parked event."""
         counts = Counter([*self.ack, *(nack.position for nack in self.nack)])
         if unclaimed := counts.keys() - set(lease.positions):
             raise e.RequestError(

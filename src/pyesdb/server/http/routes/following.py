@@ -23,7 +23,7 @@ from pyesdb.server.http.selectors import add_filter_fields, parse_filter
 
 routes = Routes("Reading")
 PROGRESS_S = 15.0
-"""The time between two `progress` messages. Proxies close a connection that is idle for long."""
+"""The time between two `progress` messages. They keep proxies from closing the connection."""
 
 
 @add_filter_fields
@@ -109,7 +109,7 @@ async def _stream_messages(
                     yield b"".join(unsent)
                     unsent.clear()
                     await request.handle.yield_to_others()
-    except Exception as error:  # noqa: BLE001  (the status was sent, so a message has the error)
+    except Exception as error:  # noqa: BLE001  (the status is already sent)
         problem = to_one_line(msgspec.json.encode(to_problem(error)))
         yield b"".join(unsent) + b"event: problem\ndata: %b\n\n" % problem
 

@@ -87,7 +87,7 @@ class _Job(Generic[T]):
             yield _encode_sse(b"progress", self._progress)
         try:
             last = _encode_sse(b"result", self._task.result())
-        except Exception as error:  # noqa: BLE001  (the status was sent, so a message has the error)
+        except Exception as error:  # noqa: BLE001  (the status is already sent)
             last = _encode_sse(b"problem", to_problem(error))
         yield last
 

@@ -135,7 +135,7 @@ class _PageBuilder:
 
 
 _Fill = Callable[[_PageBuilder, str | None], Awaitable[None]]
-"""Fills the page that a cursor refers to, or the first page."""
+"""Fills the page at a cursor, or the first page if the cursor is None."""
 
 
 async def _respond_with_events(request: Request, query: Paged, fill: _Fill) -> Response:
@@ -180,7 +180,7 @@ class _RemainingRange(msgspec.Struct, array_like=True):
     low: Number
     high: Number
     first: Number
-    """From the first page: the version of the stream, or the head of a backward read.
+    """The stream's version, or the head of a backward read, as reported by the first page.
 
     Later pages report this version, because a client that sends it as `expected` has not seen later
     events.
@@ -296,7 +296,7 @@ class ReadBody(Strict):
 
 
 async def _read_store(request: Request, query: StoreRead, select: Selector | None) -> Response:
-    """Read all streams with raw queries, which unlike `read_all` report the scan position."""
+    """Read all streams. Uses raw queries, because `read_all` does not report the scan position."""
     after = query.after
     if isinstance(after, str):
         await request.ask(q.Head())  # a cursor must not be compared with an outdated cached store
@@ -338,7 +338,7 @@ async def _read_store(request: Request, query: StoreRead, select: Selector | Non
 
 
 async def _scan(request: Request, read: q.ReadAll, page: _PageBuilder) -> tuple[int, int | None]:
-    """Fill a page. Return its head, and the last position examined, or None at the read's end."""
+    """Fill a page. Return its head and the last scanned position (None if the read is complete)."""
     now = asyncio.get_running_loop().time
     deadline = now() + SCAN_S
     batch = await request.ask(read)

@@ -44,7 +44,7 @@ _RANGES: dict[str, Any] = {
     "description": Annotated[str, rule(maxLength=4096)],
     "tags": Annotated[tuple[Tag, ...], rule(maxItems=limits.TAGS_MAX)],
 }
-"""The values that `config.settings` accepts. The conformance test compares the two."""
+"""Mirrors the ranges in `config.settings`. The conformance test checks that they agree."""
 
 
 def settings_struct(name: str, about: str, *, nullable: bool = False, **more: Any) -> Any:
@@ -100,7 +100,7 @@ class Store(msgspec.Struct):
 
 
 def to_api_store(info: StoreInfo) -> Store:
-    """Return the document of a store."""
+    """Convert a store's description to its API representation."""
     settings = {setting.name: getattr(info.config, setting.name) for setting in TABLE}
     return Store(
         info.store_id,

@@ -59,7 +59,7 @@ class Stream(StreamSummary):
 
 
 def to_api_summary(info: StreamInfo | StreamRow) -> StreamSummary:
-    """Return the document of a stream in a list."""
+    """Convert a stream's description to its API representation in a list."""
     return StreamSummary(
         info.stream,
         info.state,
@@ -74,7 +74,7 @@ def to_api_summary(info: StreamInfo | StreamRow) -> StreamSummary:
 
 
 def to_api_stream(info: StreamInfo) -> Stream:
-    """Return the document of a stream."""
+    """Convert a stream's description to its full API representation."""
     fields = msgspec.structs.asdict(to_api_summary(info))
     return Stream(**fields, custom=metadata_json(stored_metadata(info)), revision=info.revision)
 
