@@ -76,10 +76,9 @@ class App:
         if path == "/health/live":
             await _reply(send, 200, b"ok\n")
         elif path == "/health/ready":
-            query = parse_qs(
-                scope.get("query_string", b"").decode("latin-1"), keep_blank_values=True
-            )
-            local = query.get("local", ["false"])[-1] not in ("false", "0")
+            query = scope.get("query_string", b"").decode("latin-1")
+            parameters = parse_qs(query, keep_blank_values=True)
+            local = parameters.get("local", ["false"])[-1] not in ("false", "0")
             problem = await self._health.problem(local=local)
             await _reply(send, 503 if problem else 200, f"{problem or 'ok'}\n".encode())
         elif path == "/metrics":

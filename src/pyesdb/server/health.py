@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncGenerator, Callable
-from concurrent.futures import Future
+from concurrent.futures import Executor
 from contextlib import asynccontextmanager, suppress
 
 from pyesdb.engine.node.node import Node
@@ -28,14 +28,14 @@ slows down a client that keeps reconnecting to this node."""
 
 
 class HealthMonitor:
-    """Holds the `NodeHealth`, and checks the thread pool (`submit`), directory and catalog.
+    """Holds the `NodeHealth`, and checks the thread pool, the directory and the catalog.
 
     A failed store or a full disk does not fail the check: other stores and reads still work. A
     halted catalog fails the check, whatever the cause, because the node then refuses access tokens.
     """
 
-    def __init__(self, node: Node, submit: Callable[[Callable[[], None]], object]) -> None:
-        self._node, self._submit = node, submit
+    def __init__(self, node: Node, pool: Executor) -> None:
+        self._node, self._pool = node, pool
         self.record = NodeHealth()
         self.is_stopping = False
         """True once new clients and new calls are refused."""
@@ -113,28 +113,15 @@ class HealthMonitor:
             self._check.done() and loop.time() > self._check_began + FRESH_S
         ):
             self._check_began = loop.time()
-            self._check = asyncio.wrap_future(self._start_check())
+            self._check = loop.run_in_executor(self._pool, self._check_storage)
         done, _ = await asyncio.wait([self._check], timeout=PATIENCE_S)
         # Another request may have begun the next check meanwhile.
         problem = done.pop().result() if done else f"no query was answered for {PATIENCE_S:.0f} s"
         if problem != self._logged_problem:
-            logger.warning(
-                "The server is %s", f"not ready: {problem}" if problem else "ready again"
-            )
+            state = f"not ready: {problem}" if problem else "ready again"
+            logger.warning("The server is %s", state)
             self._logged_problem = problem
         return problem
-
-    def _start_check(self) -> Future[str]:
-        check: Future[str] = Future()
-
-        def work() -> None:
-            try:
-                check.set_result(self._check_storage())
-            except BaseException as error:  # noqa: BLE001  (raised by `problem`)
-                check.set_exception(error)
-
-        self._submit(work)
-        return check
 
     def _check_storage(self) -> str:
         """Check the directory and the catalog. Runs on the query pool, to detect a stuck pool."""

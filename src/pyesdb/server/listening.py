@@ -56,10 +56,8 @@ class Listener(socket.socket):
         while self._unauthenticated:
             descriptor, (oldest, since) = next(iter(self._unauthenticated.items()))
             if oldest.fileno() == descriptor:
-                if (
-                    len(self._unauthenticated) <= self.unauthenticated_max
-                    and now < since + UNAUTHENTICATED_S
-                ):
+                has_room = len(self._unauthenticated) <= self.unauthenticated_max
+                if has_room and now < since + UNAUTHENTICATED_S:
                     break
                 with contextlib.suppress(OSError):  # the connection has just closed
                     oldest.shutdown(socket.SHUT_RDWR)

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from starlette.middleware.cors import CORSMiddleware
+
 from pyesdb.model.formats.traceparents import is_traceparent, join_trace_context
 from pyesdb.runtime.telemetry.tracing import relaying, trace_context
+from pyesdb.server.asgi import Application, Receive, Scope, Send
 from pyesdb.server.console.app import Console
-from pyesdb.server.gateway.cors import add_cors
 from pyesdb.server.http.application import Api
 
 if TYPE_CHECKING:
-    from pyesdb.server.asgi import Receive, Scope, Send
     from pyesdb.server.gateway.handles import HandlePool
 
 
@@ -20,7 +21,7 @@ class Site:
 
     def __init__(self, handles: HandlePool, origins: frozenset[str]) -> None:
         self.handles = handles
-        self._api = add_cors(origins, Api(self.handles))
+        self._api = _add_cors(origins, Api(self.handles))
         self._console = Console(self.handles)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -37,3 +38,22 @@ def _read_trace_context(scope: Scope) -> str:
     text = values[0].decode("latin-1").strip() if len(values) == 1 else ""
     state = b",".join(value.strip() for name, value in scope["headers"] if name == b"tracestate")
     return join_trace_context(text, state.decode("latin-1")) if is_traceparent(text) else ""
+
+
+def _add_cors(origins: frozenset[str], application: Application) -> Application:
+    """Return an application that accepts requests from these origins, and answers preflights.
+
+    It never allows credentials, so a page must send its own token.
+    """
+    if not origins:
+        return application
+    allowed = {(b"origin", origin.encode()) for origin in origins}
+
+    async def without_origin(scope: Scope, receive: Receive, send: Send) -> None:
+        # Strip an allowed Origin header, so that `check_browser` does not refuse the request.
+        headers = [header for header in scope["headers"] if tuple(header) not in allowed]
+        await application({**scope, "headers": headers}, receive, send)
+
+    return CORSMiddleware(
+        without_origin, origins, allow_methods=["*"], allow_headers=["*"], expose_headers=["*"]
+    )

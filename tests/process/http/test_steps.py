@@ -4,7 +4,7 @@ import json
 from typing import Any
 from unittest.mock import Mock
 
-from pyesdb.server.gateway.steps import STEP_ITEMS, run_in_steps
+from pyesdb.server.gateway.throttling import STEP_ITEMS, run_in_steps
 from pyesdb.server.http.decoding import decode_body
 from pyesdb.server.http.routes.appending import StreamAppend
 

@@ -42,7 +42,8 @@ class SmallSite:
     async def _response(self, request: Request) -> Response:
         try:
             is_local = "local" in request.query_params
-            handle = await self.handles.of(request.scope, linearizable=not is_local)
+            identity = await self.handles.identify(request.scope)
+            handle = self.handles.use(request.scope, identity, linearizable=not is_local)
             found = await handle.run(partial(getattr(self, request.url.path[1:]), handle, request))
         except PyesdbError as error:
             return Response(error.code, 400)

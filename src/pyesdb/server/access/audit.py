@@ -72,11 +72,7 @@ class RefusalRecorder:
             if now > client.due + LONGEST_S:
                 client.backoff.reset()
             delay = max(0.0, client.due - now)
-
-        def record() -> None:
-            self._thread.submit(self._record, name)
-
-        loop.call_soon_threadsafe(lambda: loop.call_later(delay, record))
+        loop.call_soon_threadsafe(loop.call_later, delay, self._thread.submit, self._record, name)
 
     def _record(self, name: str) -> None:
         with self._mutex:

@@ -25,9 +25,8 @@ class LoginLink:
 
     def redeem(self, code: str) -> bool:
         """Return True if the code is valid, and invalidate it."""
-        if time.monotonic() > self._expires or not hmac.compare_digest(
-            digest_of(code), self._digest
-        ):
+        is_expired = time.monotonic() > self._expires
+        if is_expired or not hmac.compare_digest(digest_of(code), self._digest):
             return False
         self._digest = b""
         return True

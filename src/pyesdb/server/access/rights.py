@@ -6,11 +6,12 @@ from collections.abc import Iterable
 from datetime import datetime
 from typing import NamedTuple
 
+from pyesdb.engine.node.node import Node
 from pyesdb.model import commands as c
 from pyesdb.model.access import RIGHTS, Need, Right, matches
 from pyesdb.model.calls import administration as a
 from pyesdb.model.calls import queries as q
-from pyesdb.model.errors import AccessDenied, Unauthenticated
+from pyesdb.model.errors import AccessDenied, InvalidConfig, Unauthenticated
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.token_expiry import format_time, has_expired
 
@@ -61,10 +62,9 @@ class Identity(NamedTuple):
         """Raise AccessDenied if a right is missing, without revealing whether the store exists."""
         for right, store_id in needs:
             if not self.may(right, store_id):
-                needs_admin = store_id == SYSTEM or right == "admin"
-                action = (
-                    "administer the database" if needs_admin else f"{right} store {store_id!r:.80}"
-                )
+                action = f"{right} store {store_id!r:.80}"
+                if store_id == SYSTEM or right == "admin":
+                    action = "administer the database"
                 raise AccessDenied(
                     f"The token {self.name!r} may not {action}: ask an administrator for a token "
                     "with this right (`pyesdb access add`)."
@@ -97,3 +97,21 @@ def required_rights(what: object, store_id: str) -> list[Need]:
             if isinstance(what, c.Command):  # their results reveal stored state
                 return [("write", store_id), ("read", store_id)]
             return [("admin", SYSTEM)]
+
+
+def hidden_templates(node: Node, identity: Identity) -> set[str | None]:
+    """Return the templates that are used only by stores that the client cannot see."""
+    visible: set[str | None] = set()
+    hidden: set[str | None] = set()
+    for record in node.catalog.records().values():
+        (visible if identity.may_see(record.store_id) else hidden).add(record.template)
+    return hidden - visible
+
+
+def check_template(node: Node, identity: Identity, name: str) -> None:
+    """Raise the same error for a missing and a hidden template, without naming any other."""
+    if "admin" in identity.rights:
+        return
+    template = node.catalog.template(name)
+    if template is None or template.removed or name in hidden_templates(node, identity):
+        raise InvalidConfig(f"There is no template {name!r:.80}: ask an administrator to save it.")

@@ -55,12 +55,8 @@ class Authenticator:
 
     def __init__(self, node: Node, **access: Unpack[Access]) -> None:
         self._node = node
-        local = access.get("local")
-        self._local = digest_of(local) if local else b""
-        peer = access.get("peer")
-        self._peer = digest_of(peer) if peer else b""
-        cluster = access.get("cluster")
-        self._cluster = digest_of(cluster) if cluster else b""
+        secrets = access.get("local"), access.get("peer"), access.get("cluster")
+        self._local, self._peer, self._cluster = (digest_of(s) if s else b"" for s in secrets)
         self._in_clear = access.get("cluster_in_clear", False)
         self._is_open_to_all = access.get("open_to_all", False) and _may_admit_without_token(node)
         self._names = access.get("names")

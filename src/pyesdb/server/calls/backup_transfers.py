@@ -49,8 +49,7 @@ from pyesdb.model.results import BackupInfo
 from pyesdb.runtime.concurrency.threads import spawn_thread
 from pyesdb.runtime.concurrency.timer import timer
 from pyesdb.runtime.telemetry.log import Summary, backup_logger
-from pyesdb.server.access.rights import Identity
-from pyesdb.server.access.templates import check_template
+from pyesdb.server.access.rights import Identity, check_template
 from pyesdb.wire import files
 
 TRANSFERS_MAX, TOKEN_TRANSFERS_MAX = 32, 8

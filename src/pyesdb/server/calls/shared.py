@@ -26,7 +26,7 @@ from pyesdb.server.asgi import Scope
 from pyesdb.server.calls.backup_transfers import Transfers, TransferSpace
 from pyesdb.server.calls.quotas import THREADS, TokenShares
 from pyesdb.server.health import HealthMonitor
-from pyesdb.server.monitoring.load import measure_server
+from pyesdb.server.monitoring.lists import measure_server
 from pyesdb.server.monitoring.metrics import CallMeter
 from pyesdb.server.monitoring.sampler import Sampler
 from pyesdb.server.monitoring.workers import WorkerView
@@ -97,7 +97,7 @@ class SharedState:
             database.node.layout.base, options.max_transfer_bytes, options.keep_free_bytes
         )
         self.transfers = Transfers(database, space)
-        self.health = HealthMonitor(database.node, self.pool.submit)
+        self.health = HealthMonitor(database.node, self.pool)
         self.is_closed = False
         """True once long-running work must be aborted."""
         self._tasks = ExitStack()

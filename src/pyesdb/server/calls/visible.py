@@ -22,8 +22,7 @@ from pyesdb.model.catalog_summary import CatalogSummary
 from pyesdb.model.console_records import ACTION_PREFIX
 from pyesdb.model.errors import LimitExceeded
 from pyesdb.model.events import RecordedEvent
-from pyesdb.server.access.rights import Identity
-from pyesdb.server.access.templates import check_template, hidden_templates
+from pyesdb.server.access.rights import Identity, check_template, hidden_templates
 from pyesdb.server.calls.shared import SharedState
 from pyesdb.server.monitoring.lists import MonitoringQueries
 

@@ -88,18 +88,11 @@ class Console:
             ("/logout", ["POST"], partial(login.log_out, handles, self._logouts)),
             ("/preferences", ["POST"], _save_preferences),
         ]
-        table += [
-            (
-                path,
-                ["GET", "POST"] if path in PAGES_WITH_POST else ["GET"],
-                partial(self._serve_page, page),
-            )
-            for path, page in PAGES.items()
-        ]
-        table += [
-            (path, ["GET", "POST"], partial(self._serve_action, *action))
-            for path, action in ACTIONS.items()
-        ]
+        for path, page in PAGES.items():
+            methods = ["GET", "POST"] if path in PAGES_WITH_POST else ["GET"]
+            table.append((path, methods, partial(self._serve_page, page)))
+        for path, action in ACTIONS.items():
+            table.append((path, ["GET", "POST"], partial(self._serve_action, *action)))
         routes = [
             Route(path, _Endpoint(self._answer, handler), methods=methods)
             for path, methods, handler in table
@@ -236,9 +229,8 @@ async def _submit(
         if f"{path}/".startswith(f"{store_url}/"):
             with suppress(e.PyesdbError):
                 token = (await visit.handle.backend(visit.store_id)).token()
-                return result._replace(
-                    url=f"{result.url}{'&' if separator else '?'}at_least={token}"
-                )
+                url = f"{result.url}{'&' if separator else '?'}at_least={token}"
+                return result._replace(url=url)
     return result
 
 

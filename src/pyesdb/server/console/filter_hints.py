@@ -40,9 +40,8 @@ async def find_hints(visit: Visit, within: Previews, *, has_matches: bool) -> li
         terms = filter_line.parse(visit.trimmed("q"))
         for text, line in list(_suggest_spellings(terms, has_matches=has_matches))[:_SEARCHES_MAX]:
             if (await visit.ask(filter_line.build_search(line, replace(within, limit=1)))).events:
-                hints.append(
-                    Hint(text, line, visit.here(q=line, before=None, event=None, top=None))
-                )
+                url = visit.here(q=line, before=None, event=None, top=None)
+                hints.append(Hint(text, line, url))
     return hints
 
 

@@ -54,9 +54,8 @@ def format_data(data: bytes, content_type: str, *, raw: bool = False) -> Formatt
         return FormattedData("Binary", escape("\n".join(lines)), len(start))
     has_json = is_json(content_type)
     if has_json and not raw:
-        return FormattedData(
-            "JSON", Markup("".join(_format_json(_TOKEN.findall(text)))), len(start)
-        )
+        html = Markup("".join(_format_json(_TOKEN.findall(text))))
+        return FormattedData("JSON", html, len(start))
     lines = [printable(line.expandtabs(4)) for line in text.replace("\r\n", "\n").split("\n")]
     return FormattedData("JSON" if has_json else "Text", escape("\n".join(lines)), len(start))
 

@@ -83,9 +83,8 @@ async def upload(
     if key is None:
         await handle.administer(restore)
     else:
-        await handle.administer_once(
-            restore, idempotency.request_id(key, store_id, digest.digest())
-        )
+        request_id = idempotency.request_id(key, store_id, digest.digest())
+        await handle.administer_once(restore, request_id)
 
 
 async def download(scope: Scope, handle: Handle, store_id: str) -> StreamedResponse:

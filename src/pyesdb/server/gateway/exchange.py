@@ -69,9 +69,9 @@ class BaseExchange(ABC):
         self._loop = asyncio.get_running_loop()
         self._limit = asyncio.timeout(None)
 
-    @abstractmethod
     def admit(self, traffic: Traffic) -> None:
-        """Attribute the request to a token, and set `traffic`."""
+        """Attribute the request to a token."""
+        self.traffic = traffic
 
     @abstractmethod
     def charge_answer_bytes(self, size: int, *, is_poll: bool) -> None:
@@ -104,11 +104,8 @@ class BaseExchange(ABC):
     def cancel(self, delay_s: float = 0) -> None:
         """Cancel the request's task, unless the response ends within the delay."""
         deadline, previous = self._loop.time() + delay_s, self._limit.when()
-        if (
-            not self._is_over
-            and not self._limit.expired()
-            and (previous is None or deadline < previous)
-        ):
+        is_sooner = previous is None or deadline < previous
+        if is_sooner and not (self._is_over or self._limit.expired()):
             self._limit.reschedule(deadline)
 
     def _end(self) -> None:
@@ -146,11 +143,10 @@ class Exchange(BaseExchange):
             self._connection.request_began(self)
             self._connection.backlog -= _head_size(self._scope)
             self.at_end.append(partial(self._connection.request_ended, self))
+        scope = {**self._scope, SCOPE_KEY: self}
         try:
             async with self._limit:
-                await application(
-                    {**self._scope, SCOPE_KEY: self}, self.receive, self._send_message
-                )
+                await application(scope, self.receive, self._send_message)
         except TimeoutError:
             if not self._limit.expired():
                 raise
@@ -223,10 +219,8 @@ class Exchange(BaseExchange):
             for offset in range(0, len(body) or 1, PART_BYTES):
                 if offset:  # a lost connection is noticed only in the loop's next turn
                     await asyncio.sleep(0)
-                part, more = (
-                    body[offset : offset + PART_BYTES],
-                    not ends_response or offset + PART_BYTES < len(body),
-                )
+                part = body[offset : offset + PART_BYTES]
+                more = not ends_response or offset + PART_BYTES < len(body)
                 await self._send_part({**message, "body": part, "more_body": more})
         finally:
             if traffic is not None:

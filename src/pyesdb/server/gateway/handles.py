@@ -1,5 +1,7 @@
 """The database handles of HTTP clients. No other module of `gateway` uses `Service`."""
 
+# pyright: reportPrivateUsage=false
+
 from __future__ import annotations
 
 import asyncio
@@ -8,17 +10,22 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from functools import partial
 from typing import TypeVar
+from uuid import UUID
 
+from pyesdb.api import appending
 from pyesdb.api.aio.database import AsyncDatabase
 from pyesdb.api.aio.store import AsyncStore
 from pyesdb.api.backend import AsyncStoreBackend, OnProgress
 from pyesdb.model.access import ANYBODY, Right
+from pyesdb.model.appends import Append
 from pyesdb.model.calls.administration import Request
 from pyesdb.model.calls.outcomes import Outcome
 from pyesdb.model.calls.queries import Query
-from pyesdb.model.commands import KEYS_SINCE, Command
+from pyesdb.model.commands import KEYS_SINCE, Command, EventKeys, with_keys
 from pyesdb.model.console_records import Logouts
 from pyesdb.model.errors import DatabaseClosed, PyesdbError, StoreRemoved
+from pyesdb.model.results import AppendManyResult
+from pyesdb.runtime.concurrency.shrinking_pool import run_into_future
 from pyesdb.server.access.audit import record_user_action
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.asgi import Scope
@@ -26,8 +33,7 @@ from pyesdb.server.calls.quotas import SMALL_BYTES
 from pyesdb.server.calls.service import Service
 from pyesdb.server.gateway import pipe
 from pyesdb.server.gateway.exchange import SCOPE_KEY, BaseExchange
-from pyesdb.server.gateway.steps import run_in_steps
-from pyesdb.server.gateway.throttling import Traffic
+from pyesdb.server.gateway.throttling import Traffic, run_in_steps
 from pyesdb.server.native.session import Session
 
 T = TypeVar("T")
@@ -110,7 +116,7 @@ class Handle:
 
     async def backend(self, store_id: str) -> AsyncStoreBackend:
         """Look up the cached store, and return its backend, which knows the incarnation."""
-        return await self.store(store_id)._store()  # pyright: ignore[reportPrivateUsage]
+        return await self.store(store_id)._store()
 
     async def ask(self, store_id: str, query: Query[T], timeout_s: float | None = None) -> T:
         """Run a query that has no public method."""
@@ -132,17 +138,9 @@ class Handle:
         """Append an audit entry in the token's name. No right is checked."""
         node = self._client.shared.database.node
         future: Future[None] = Future()
-
-        def work() -> None:
-            try:
-                record_user_action(node, self.identity, stream, kind, data)
-                future.set_result(None)
-            except Exception as error:  # noqa: BLE001  (the request raises the error)
-                future.set_exception(error)
-
-        future.set_running_or_notify_cancel()  # a cancelled request must not drop the entry
-        self._client.share.blocking.put(work)
-        await asyncio.wrap_future(future)
+        append = partial(record_user_action, node, self.identity, stream, kind, data)
+        self._client.share.blocking.put(partial(run_into_future, future, append))
+        await asyncio.shield(asyncio.wrap_future(future))  # a cancellation must not drop the entry
 
     async def administer_once(self, request: Request[T], id_: bytes) -> T:
         """Send an administrative request under an id from `calls.idempotency.request_id`."""
@@ -169,15 +167,7 @@ class Handle:
         future: Future[T] = Future()
         share = self._traffic.share
         self._traffic.charge_conversion(size)
-
-        def work() -> None:
-            if future.set_running_or_notify_cancel():
-                try:
-                    future.set_result(run_in_steps(share, decode))
-                except Exception as error:  # noqa: BLE001  (the request raises the error)
-                    future.set_exception(error)
-
-        share.queries.put(work)
+        share.queries.put(partial(run_into_future, future, partial(run_in_steps, share, decode)))
         decoded = await asyncio.wrap_future(future)
         # the request's next step encodes a large call on the event loop
         await self.yield_to_others()
@@ -186,6 +176,19 @@ class Handle:
     def close(self) -> None:
         """Disconnect from the server."""
         self._link.reconnector.shut_down(DatabaseClosed())
+
+
+async def append_with_keys(
+    store: AsyncStore,
+    parts: list[Append],
+    keys: EventKeys,
+    command_id: UUID | None = None,
+    timeout_s: float | None = None,
+) -> AppendManyResult:
+    """Like `append_many`, but skip events already stored. Needs `Handle.has_event_keys`."""
+    command = with_keys(appending.append_many(store._place, parts, None, command_id, None), keys)
+    outcome = await store._submit(command, timeout_s)
+    return appending.to_result(command, outcome, store._binding.last.token())
 
 
 class HandlePool:
@@ -230,12 +233,6 @@ class HandlePool:
             traffic = self._traffic[identity.name] = Traffic(self._service.shared.shares, identity)
         traffic.identity = identity  # the token's rate limit may have changed
         return traffic
-
-    async def of(
-        self, scope: Scope, digest: bytes | None = None, *, linearizable: bool = True
-    ) -> Handle:
-        """Authenticate a request, and return its handle. See `identify` and `use`."""
-        return self.use(scope, await self.identify(scope, digest), linearizable=linearizable)
 
     def use(self, scope: Scope, identity: Identity, *, linearizable: bool = True) -> Handle:
         """Return the handle for an identity. The request holds it until the response has ended.

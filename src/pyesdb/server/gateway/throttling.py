@@ -4,15 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Callable, Iterable, Iterator
+from contextvars import ContextVar
+from typing import TypeVar
 
 from pyesdb.model import limits
 from pyesdb.server.access.rights import Identity
-from pyesdb.server.calls.quotas import PAUSE_S, TokenShares
+from pyesdb.server.calls.quotas import PAUSE_S, Share, TokenShares
 
 _CHECK_S = 0.02
 REQUEST_S, BYTE_S = 5e-4, 1e-7
 """The cost of a request in seconds, in addition to its calls: a fixed cost, and a cost per byte of
 JSON or protobuf that is converted."""
+T = TypeVar("T")
+STEP_ITEMS = 20
+"""Decoding this many events takes about as long as one step of a native client's call."""
+_SHARE: ContextVar[Share | None] = ContextVar("pyesdb.share", default=None)
 
 
 class Traffic:
@@ -72,3 +79,28 @@ class Traffic:
         while self.is_full:
             await asyncio.sleep(_CHECK_S)
             await self.step()
+
+
+def run_in_steps(share: Share, work: Callable[[], T]) -> T:
+    """Run `work` so that its `in_steps` loops yield to other tokens. Call on a worker thread."""
+    share.yield_to_others()
+    context_token = _SHARE.set(share)
+    try:
+        return work()
+    finally:
+        _SHARE.reset(context_token)
+
+
+def in_steps(items: Iterable[T]) -> Iterable[T]:
+    """Return the items. Within `run_in_steps`, iterating over them yields to other tokens."""
+    share = _SHARE.get()
+    return items if share is None else _iterate_in_steps(share, items)
+
+
+def _iterate_in_steps(share: Share, items: Iterable[T]) -> Iterator[T]:
+    began = time.monotonic()
+    for count, item in enumerate(items, 1):
+        yield item
+        if count % STEP_ITEMS == 0:
+            share.yield_to_others(time.monotonic() - began)
+            began = time.monotonic()

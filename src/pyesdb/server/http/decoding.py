@@ -15,7 +15,7 @@ from pyesdb.model import limits
 from pyesdb.model.errors import LimitExceeded, RequestError
 from pyesdb.model.formats.encoding import is_deeper_than
 from pyesdb.model.formats.json_text import explain_malformed
-from pyesdb.server.gateway.steps import in_steps
+from pyesdb.server.gateway.throttling import in_steps
 from pyesdb.server.http.fields import NULL
 
 T = TypeVar("T")
@@ -71,9 +71,8 @@ class _Parameter(NamedTuple):
         try:
             return msgspec.convert(values if self.is_list else values[0], self.hint)
         except msgspec.ValidationError as error:
-            raise RequestError(
-                f"The {what} is invalid: {self._explain(error, texts[0])}."
-            ) from None
+            reason = self._explain(error, texts[0])
+            raise RequestError(f"The {what} is invalid: {reason}.") from None
 
     def _explain(self, error: Exception, text: str) -> str:
         """Explain an invalid value. msgspec's "got `string`" is useless, as all values are text."""
@@ -261,10 +260,8 @@ class _BodyChecker:
     def check(self, shape: _JsonShape, text: bytes | msgspec.Raw, path: str) -> None:
         first_byte = bytes(memoryview(text)[:1])
         if first_byte == b"[" and shape.is_array:
-            if (
-                len(text) > 2 * ITEMS_MAX
-                and astuple(_long_array_decoder().decode(text))[-1] is not None
-            ):
+            is_long = len(text) > 2 * ITEMS_MAX
+            if is_long and astuple(_long_array_decoder().decode(text))[-1] is not None:
                 raise _too_many_error(f"items in `{path}`", ITEMS_MAX)
             if shape.item is not None:
                 for index, item in enumerate(in_steps(_decode_array(text))):

@@ -109,6 +109,12 @@ def to_one_line(text: bytes) -> bytes:
     return escape_separators(text.translate(_SPACES))
 
 
+def encode_sse(name: str, data: object, cursor: str = "") -> bytes:
+    """Return a named server-sent event. `cursor` becomes its id."""
+    head = f"event: {name}\nid: {cursor}\n" if cursor else f"event: {name}\n"
+    return b"%bdata: %b\n\n" % (head.encode(), to_one_line(_encode(data)))
+
+
 class EventToAppend(Strict, kw_only=True):
     """An event to append. Without `data` and `data_base64`, its data is `{}`."""
 

@@ -137,11 +137,8 @@ class Request:
         Wildcards do not count. If two types have the same quality, the first one wins.
         """
         ranges = ",".join(self.headers.getlist("accept")).lower().split(",")
-        offers = [
-            item
-            for item in ranges
-            if _strip_parameters(item) in (media_type, JSON) and _parse_quality(item)
-        ]
+        accepted = filter(_parse_quality, ranges)
+        offers = [item for item in accepted if _strip_parameters(item) in (media_type, JSON)]
         return _strip_parameters(max(offers, key=_parse_quality, default=JSON)) == media_type
 
     @property
@@ -152,13 +149,11 @@ class Request:
     def require(self, media_types: Iterable[str]) -> None:
         """Raise an error with status 415 unless the body has one of these media types."""
         if self.media_type not in media_types:
-            raise set_status(
-                RequestError(
-                    f"This route does not take a body of type {self.media_type[:80]!r}. Send the "
-                    f"header Content-Type: {' or '.join(media_types)}"
-                ),
-                415,
+            error = RequestError(
+                f"This route does not take a body of type {self.media_type[:80]!r}. Send the "
+                f"header Content-Type: {' or '.join(media_types)}"
             )
+            raise set_status(error, 415)
 
     async def read(self, convert: Callable[[bytes], T]) -> T:
         """Read the body, and return `convert(body)`. A large body is converted on a thread."""

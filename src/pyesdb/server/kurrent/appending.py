@@ -14,8 +14,8 @@ from pyesdb.model.kurrent_events import new_event
 from pyesdb.model.refusals import over_limit
 from pyesdb.model.states import StreamState
 from pyesdb.server.kurrent import messages as m
-from pyesdb.server.kurrent.existence import store_parts
 from pyesdb.server.kurrent.metadata import METADATA_PREFIX, write_metadata
+from pyesdb.server.kurrent.repeats import store_parts
 from pyesdb.server.kurrent.request import Request, now
 from pyesdb.server.kurrent.status import Code, Failure, pack_detail, stream_deleted, to_failure
 from pyesdb.server.kurrent.writing import (
@@ -246,12 +246,8 @@ def _to_batch_status(error: Exception, stream: m.StreamName) -> m.Status:
         code, text, name, body = Code.DEADLINE_EXCEEDED, "Timeout", "Timeout", m.Flag()
     else:
         failure = to_failure(error)
-        code, text, name, body = (
-            failure.code,
-            failure.text,
-            "BadRequest",
-            m.Text(text=failure.text),
-        )
+        code, text = failure.code, failure.text
+        name, body = "BadRequest", m.Text(text=text)
         if failure.trailers.get("exception") == "stream-deleted":
             code, name, body = Code.NOT_FOUND, "StreamDeleted", m.NamedStream(stream=stream)
         elif limit := failure.trailers.get("maximum_append_size"):

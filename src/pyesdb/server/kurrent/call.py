@@ -147,10 +147,8 @@ class Call(BaseExchange):
     def charge_answer_bytes(self, size: int, *, is_poll: bool) -> None:
         """Charge a query's answer to the token, replacing the last charge. Raises RateLimited."""
         if not (self._is_over or self._is_paused) and size > SMALL_BYTES:
-            if (
-                self.can_pause
-                and self._share_used - self._answer_bytes + 2 * size > _PAGES_BYTES_MAX
-            ):
+            needed_bytes = self._share_used - self._answer_bytes + 2 * size
+            if self.can_pause and needed_bytes > _PAGES_BYTES_MAX:
                 self.lacks_room = True
                 raise RateLimited("The readers of this token have too many pages.", retry_after=1.0)
             self.release_answer()

@@ -5,10 +5,9 @@ from __future__ import annotations
 from pyesdb.model import errors as e
 from pyesdb.model.states import ExpectedVersion, StreamState
 from pyesdb.server.kurrent import messages as m
-from pyesdb.server.kurrent.existence import stream_exists
 from pyesdb.server.kurrent.request import Request
 from pyesdb.server.kurrent.status import Code, Failure, stream_deleted
-from pyesdb.server.kurrent.writing import check_writable, code_of, decode_expected
+from pyesdb.server.kurrent.writing import check_writable, code_of, decode_expected, stream_exists
 
 _MAY_BE_MISSING = StreamState.ANY, StreamState.NO_STREAM
 

@@ -74,9 +74,8 @@ class Selection(NamedTuple):
 
 def filter_to_selection(message: m.Filter) -> Selection:
     """Convert a client's filter to a selection. Raises Failure if the filter is unsupported."""
-    field, expression = (
-        ("stream", message.stream) if message.HasField("stream") else ("type", message.type)
-    )
+    field = "stream" if message.HasField("stream") else "type"
+    expression = message.stream if field == "stream" else message.type
     if expression.regex:
         _compile_matcher(expression.regex)
         return Selection(field, expression.regex)

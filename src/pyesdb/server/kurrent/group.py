@@ -139,9 +139,8 @@ def parse_group(options: m.SaveGroupOptions) -> Group:
             reason = "A group needs a stream without a leading $, or $ce-CATEGORY, or $et-TYPE."
             raise failed_status(source, options.group, reason)
     if not options.group or "::" in options.group:
-        raise failed_status(
-            source, options.group, "A group needs a name without two adjacent colons."
-        )
+        reason = "A group needs a name without two adjacent colons."
+        raise failed_status(source, options.group, reason)
     settings = _parse_settings(options.settings, source, options.group)
     group = Group(source, options.group, min(start, END), settings, selection, uuid4().hex)
     return group if group.has_positions or start >= END else replace(group, first_version=start)
@@ -152,13 +151,11 @@ def _parse_settings(message: m.GroupSettings, source: str, group: str) -> Settin
     fields = {name: getattr(message, name) for name in Settings.__struct_fields__}
     fields["strategy"] = message.strategy or dict(enumerate(names)).get(message.strategy_number)
     if fields["strategy"] not in names:
-        raise failed_status(
-            source, group, f"The consumer strategy must be one of {', '.join(names)}."
-        )
+        reason = f"The consumer strategy must be one of {', '.join(names)}."
+        raise failed_status(source, group, reason)
     if 0 < message.history_buffer_size <= message.read_batch_size:
-        raise failed_status(
-            source, group, "The read batch must be smaller than the history buffer."
-        )
+        reason = "The read batch must be smaller than the history buffer."
+        raise failed_status(source, group, reason)
     fields["timeout_ms"] = message.timeout_ms or _ticks_to_ms(message.timeout_ticks)
     fields["checkpoint_after_ms"] = message.checkpoint_after_ms or _ticks_to_ms(
         message.checkpoint_after_ticks

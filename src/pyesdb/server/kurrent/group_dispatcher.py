@@ -45,7 +45,6 @@ if TYPE_CHECKING:
     from pyesdb.model.events import RecordedEvent
     from pyesdb.model.subscriptions import DeliveredEvent, Lease
     from pyesdb.server.gateway.handles import HandlePool
-    from pyesdb.server.gateway.throttling import Traffic
     from pyesdb.server.kurrent.group import Group
     from pyesdb.server.kurrent.group_member import Member
     from pyesdb.server.kurrent.request import Request
@@ -112,10 +111,6 @@ class GroupDispatcher(BaseExchange):
 
     def _list_queues(self) -> list[EventQueue]:
         return [self._unassigned, *[member.queued for member in self.members]]
-
-    def admit(self, traffic: Traffic) -> None:
-        """See `BaseExchange`."""
-        self.traffic = traffic
 
     def charge_answer_bytes(self, size: int, *, is_poll: bool) -> None:
         """Charge a query's answer to the token, replacing the last charge. Raises RateLimited."""

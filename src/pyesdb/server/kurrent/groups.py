@@ -104,9 +104,8 @@ class GroupService:
                 group = replace(group, after=await _position_before(request, group))
                 await store.reset_subscription(group.name, after=group.after)
             else:  # the group keeps its progress, so a later start must not skip events
-                group = replace(
-                    group, first_version=min(group.first_version, previous.first_version)
-                )
+                first_version = min(group.first_version, previous.first_version)
+                group = replace(group, first_version=first_version)
             settings = group.subscription_settings()
             await store.update_subscription(group.name, custom=group.custom(), **settings)
             self._end_dispatchers(request, previous, dropped_status(group))
@@ -185,10 +184,8 @@ class GroupService:
             )
         for other in running:
             owner = other.handle.identity
-            if (owner.name, owner.digest) == (
-                identity.name,
-                identity.digest,
-            ) and other.handle.is_open:
+            is_same_token = owner.name == identity.name and owner.digest == identity.digest
+            if is_same_token and other.handle.is_open:
                 return other
         key = request.store_id, group.name
         closing = [other.task for other in self._running.get(key, ()) if other.has_ended]

@@ -21,10 +21,9 @@ from pyesdb.model.kurrent_events import new_event
 from pyesdb.model.names import check_stream
 from pyesdb.model.refusals import over_limit
 from pyesdb.model.states import ExpectedVersion, StreamState
-from pyesdb.server.gateway.steps import in_steps
+from pyesdb.server.gateway.throttling import in_steps
 from pyesdb.server.kurrent import messages as m
-from pyesdb.server.kurrent.existence import store_parts, stream_exists
-from pyesdb.server.kurrent.repeats import StreamEnd
+from pyesdb.server.kurrent.repeats import StreamEnd, store_parts
 from pyesdb.server.kurrent.request import END, Request
 from pyesdb.server.kurrent.status import SIZE_SETTINGS, Code, Failure, pack_detail, to_failure
 from pyesdb.server.kurrent.writing import (
@@ -35,6 +34,7 @@ from pyesdb.server.kurrent.writing import (
     check_writable,
     code_of,
     parse_uuid,
+    stream_exists,
 )
 
 _DELETED, _TOMBSTONED = -5, -6
@@ -108,10 +108,8 @@ def _decode_record(encoded: bytes, stream: str | None = None) -> tuple[str, NewE
     try:
         check_parseable(encoded)
         record = m.Record.FromString(encoded)
-        schema, id_ = (
-            record.schema,
-            parse_uuid(record.id) if record.id else UUID(bytes=uuid7_bytes()),
-        )
+        schema = record.schema
+        id_ = parse_uuid(record.id) if record.id else UUID(bytes=uuid7_bytes())
         metadata = {key: _to_json(value) for key, value in sorted(record.properties.items())}
         metadata["$schema.format"] = _FORMATS.get(schema.format, "Bytes")
         metadata["$schema.name"] = schema.name
@@ -175,9 +173,8 @@ async def append_session(request: Request) -> None:
             f"revision: {expected}. Actual revision: {actual}."
         )
         body = m.StreamCheck(stream=error.stream, expected=expected, actual=actual)
-        raise _typed_failure(
-            Code.FAILED_PRECONDITION, "StreamRevisionConflict", text, body
-        ) from None
+        name = "StreamRevisionConflict"
+        raise _typed_failure(Code.FAILED_PRECONDITION, name, text, body) from None
     except (e.StreamDeleted, e.StreamTombstoned) as error:
         is_final = isinstance(error, e.StreamTombstoned)
         violations = await _find_violations(request, checks, set(checks))

@@ -1,4 +1,4 @@
-"""Deduplicates appends that a client retries."""
+"""Stores appends, and deduplicates those that a client retries."""
 
 # pyright: reportPrivateUsage=false
 
@@ -14,9 +14,9 @@ from pyesdb.model.appends import Append
 from pyesdb.model.commands import EventKeys, event_key
 from pyesdb.model.results import AppendManyResult, AppendResult
 from pyesdb.model.states import StreamState
-from pyesdb.server.gateway.event_keys import append_with_keys
+from pyesdb.server.gateway.handles import append_with_keys
 from pyesdb.server.kurrent.status import Code, Failure
-from pyesdb.server.kurrent.writing import code_of
+from pyesdb.server.kurrent.writing import code_of, stream_exists
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -29,6 +29,25 @@ _UNCOUNTED = StreamState.ANY, StreamState.EXISTS
 
 StreamEnd = tuple[int | None, int | None]
 """The revision and the position of a stream's last event. Both are None for an empty stream."""
+
+
+async def store_parts(request: Request, parts: list[Append]) -> list[StreamEnd]:
+    """Like `store_once`, but after a conflict, treat a stream with only metadata as existing."""
+    try:
+        return await store_once(request, parts)
+    except e.WrongExpectedVersion as error:
+        if error.expected is not StreamState.EXISTS or not request.may_read:
+            raise
+    return await store_once(request, [await _relax_expected_state(request, part) for part in parts])
+
+
+async def _relax_expected_state(request: Request, part: Append) -> Append:
+    """Return the part, without its expected state if metadata alone satisfies that state."""
+    if part.expected is StreamState.EXISTS:
+        info = await request.stream_info(str(part.stream))
+        if info is not None and info.version < 0 and stream_exists(info):
+            return Append(part.stream, part.events)
+    return part
 
 
 async def store_once(request: Request, parts: list[Append]) -> list[StreamEnd]:

@@ -106,9 +106,8 @@ def _convert_store_error(error: e.PyesdbError, text: str) -> Failure:
             )
             return Failure(Code.ABORTED, text)
         case _:
-            return Failure(
-                next(_CODES[base] for base in type(error).__mro__ if base in _CODES), text
-            )
+            code = next(_CODES[base] for base in type(error).__mro__ if base in _CODES)
+            return Failure(code, text)
 
 
 _CODES: dict[type[Exception], Code] = {

@@ -7,9 +7,10 @@ from uuid import UUID
 
 from pyesdb.model import limits
 from pyesdb.model.refusals import over_limit
+from pyesdb.model.results import StreamInfo
 from pyesdb.model.states import ExpectedVersion, StreamState
 from pyesdb.server.calls.quotas import SMALL_BYTES
-from pyesdb.server.gateway.steps import in_steps
+from pyesdb.server.gateway.throttling import in_steps
 from pyesdb.server.kurrent.status import Code, Failure, access_denied
 
 if TYPE_CHECKING:
@@ -44,6 +45,13 @@ def decode_expected(target: m.Target) -> ExpectedVersion:
     if target.HasField("no_stream"):
         return StreamState.NO_STREAM
     return StreamState.EXISTS if target.HasField("exists") else StreamState.ANY
+
+
+def stream_exists(info: StreamInfo | None) -> bool:
+    """True if a stream is active. As in KurrentDB, a stream with only metadata also exists."""
+    if info is None:
+        return False
+    return info.state == "active" or (info.state == "deleted" and info.version < 0)
 
 
 def check_writable(stream: str) -> None:

@@ -1,4 +1,4 @@
-"""Builds store lists, subscription lists and totals from the sampler's table.
+"""Builds store lists, subscription lists, totals and server statistics from the sampler's table.
 
 Hidden stores are removed first, so they affect neither the content of an answer nor the time that
 the request takes.
@@ -9,6 +9,8 @@ from __future__ import annotations
 import shutil
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable
+from datetime import datetime
+from itertools import pairwise
 
 from msgspec.structs import replace
 
@@ -303,3 +305,38 @@ def _filter_stores(
         for store in stores
         if store.sample.is_read and (_last_event_time(store) > since) == show_active
     ]
+
+
+def measure_server(sampler: Sampler, request: m.MeasureServer) -> m.ServerStatistics:
+    """Return the load of the server itself: its calls, errors, latency, disk and backups."""
+    meter, stores = sampler.meter, sampler.stores(bool)
+    with sampler.mutex:
+        calls, failed, seconds, free = (
+            sampler.overall_window(name, request.period)
+            for name in ("calls", "failed", "seconds", "disk_free")
+        )
+    steps = zip(pairwise(calls.values), pairwise(seconds.values), strict=True)
+    means = [(s1 - s0) / (c1 - c0) if c1 > c0 else None for (c0, c1), (s0, s1) in steps]
+    backups = None
+    if meter.backups is not None:
+        times = [time for store in stores if (time := meter.backups.get(store.record.store_id))]
+        newest, oldest = _time(max(times, default=0)), _time(min(times, default=0))
+        backups = m.BackupStatistics(newest, oldest, len(stores) - len(times))
+    disk = shutil.disk_usage(sampler.database.node.base)
+    return m.ServerStatistics(
+        started=to_datetime(int(sampler.started * 1e6)),
+        connections=len(meter.connected),
+        disk_free=disk.free,
+        disk_size=disk.total,
+        operations=meter.operations(),
+        errors=dict(meter.errors),
+        backups=backups,
+        calls=calls.rates(),
+        failed=failed.rates(),
+        latency_s=calls.curve(means),
+        disk_free_curve=free.levels(),
+    )
+
+
+def _time(seconds: float) -> datetime | None:
+    return to_datetime(int(seconds * 1e6)) if seconds else None

@@ -12,7 +12,8 @@ from __future__ import annotations
 import shutil
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from datetime import datetime
 from itertools import accumulate
 from typing import TYPE_CHECKING, Any, Protocol, get_args
@@ -55,16 +56,17 @@ _GAUGES: dict[str, tuple[str, Callable[[StoreFigures], float]]] = {
     "failed": ("1: the store cannot be used.", lambda f: f.status == StoreStatus.FAILED),
 }
 """The gauges of each store."""
+_Series = Iterable[tuple[Sequence[str], float]]
+"""The label values and the value of each series of a metric."""
 
 
+@dataclass(slots=True)
 class _CallStatistics:
     """The count, total duration and failures of one kind of call."""
 
-    __slots__ = ("count", "failed", "seconds")
-
-    def __init__(self) -> None:
-        self.count = self.failed = 0
-        self.seconds = 0.0
+    count: int = 0
+    failed: int = 0
+    seconds: float = 0.0
 
 
 class ListedClient(Protocol):
@@ -163,157 +165,109 @@ def render_metrics(
     from prometheus_client.exposition import choose_encoder
 
     stores = database.statistics(identity.may_see)
-    clients = census = budget = backup = token_expiry = None
+    collector = MetricsCollector(meter, stores, str(database), None, workers=workers(identity))
     if identity.may_see_all:
         meter.forget({store.store_id for store in stores})
-        clients = len(meter.connected)
-        census = take_census(database.node.periods, database.node.catalog)
-        budget = database.node.open_stores.budget
-        backup = control.status(database.node)
+        collector.clients = len(meter.connected)
+        collector.census = take_census(database.node.periods, database.node.catalog)
+        collector.budget = database.node.open_stores.budget
+        collector.backup = control.status(database.node)
         if upcoming := next_to_expire(list_tokens(database.node), to_datetime(now_us())):
-            _, token_expiry = upcoming
+            _, collector.token_expiry = upcoming
     encode, content_type = choose_encoder(accept)
-    metrics: Any = MetricsCollector(
-        meter,
-        stores,
-        str(database),
-        clients=clients,
-        census=census,
-        budget=budget,
-        backup=backup,
-        token_expiry=token_expiry,
-        workers=workers(identity),
-    )
-    return encode(metrics), content_type
+    registry: Any = collector
+    return encode(registry), content_type
 
 
+@dataclass
 class MetricsCollector:
     """A prometheus_client collector that produces one /metrics response."""
 
-    def __init__(
-        self,
-        meter: CallMeter,
-        figures: Iterable[StoreFigures],
-        base: str,
-        *,
-        clients: int | None,
-        census: RaftGroupCensus | None = None,
-        budget: ResourceBudget | None = None,
-        backup: BackupStatus | None = None,
-        token_expiry: datetime | None = None,
-        workers: WorkerView | None = None,
-    ) -> None:
-        """If `clients` is None, server metrics are omitted. `census` is None outside a cluster."""
-        self._workers = workers
-        self._census = census
-        self._budget = budget
-        self._backup = backup
-        self._token_expiry = token_expiry
-        self._meter = meter
-        self._figures = list(figures)
-        self._base = base
-        self._clients = clients
+    meter: CallMeter
+    stores: list[StoreFigures]
+    base: str
+    clients: int | None
+    """The number of connections. If None, the server-wide metrics are omitted."""
+    census: RaftGroupCensus | None = None
+    """None outside a cluster."""
+    budget: ResourceBudget | None = None
+    backup: BackupStatus | None = None
+    token_expiry: datetime | None = None
+    workers: WorkerView | None = None
 
     def collect(self) -> Iterator[Metric]:
         """Yield all metrics that the reader may see."""
-        stores = _stores_with_series(self._figures, self._meter)
-        yield from _store_metrics(stores)
-        if self._meter.backups is not None:
-            yield _build_backup_metric(stores, self._meter.backups)
-        if self._backup is not None and self._backup.url:
-            yield from _shipping_metrics(self._backup)
-        yield from _call_metrics(stores, self._meter)
-        yield from _subscription_metrics(stores)
-        if self._workers is not None:
-            yield from _worker_metrics(self._workers)
-        if self._clients is not None:
-            yield from _server_metrics(self._figures, self._meter, self._base, self._clients)
-        if self._budget is not None:
-            yield from _open_store_metrics(self._budget)
-        if self._census is not None:
-            yield from _raft_group_metrics(stores, self._census)
-        if self._token_expiry is not None:
-            yield _build_token_metric(self._token_expiry)
+        stores, meter = self.stores, self.meter
+        if len(stores) > STORES_MAX:
+            stores = sorted(stores, key=lambda f: (f.store_id not in meter.stores, f.store_id))
+            del stores[STORES_MAX:]
+        yield from _collect_stores(stores, meter.backups)
+        if self.backup is not None and self.backup.url:
+            text = "The age of the oldest change that a round of continuous backup has not shipped."
+            yield _build_gauge("pyesdb_backup_lag_seconds", text, self.backup.lag)
+            text = "1 if continuous backup has an error."
+            yield _build_gauge("pyesdb_backup_failing", text, int(bool(self.backup.error)))
+        yield from _collect_calls(stores, meter)
+        yield from _collect_subscriptions(stores)
+        if self.workers is not None:
+            yield from _collect_workers(self.workers)
+        if self.clients is not None:
+            yield from _collect_server(self.stores, meter, self.base, self.clients)
+        if self.budget is not None:
+            yield from _collect_open_stores(self.budget)
+        if self.census is not None:
+            yield from _collect_raft_groups(stores, self.census)
+        if (expiry := self.token_expiry) is not None:
+            text = "When the next access token expires. Tokens that have expired do not count."
+            yield _build_gauge("pyesdb_token_expiry_timestamp_seconds", text, expiry.timestamp())
 
 
-def _build_token_metric(expiry: datetime) -> Metric:
-    from prometheus_client.core import GaugeMetricFamily
-
-    help_text = "When the next access token expires. Tokens that have expired do not count."
-    return GaugeMetricFamily("pyesdb_token_expiry_timestamp_seconds", help_text, expiry.timestamp())
-
-
-def _raft_group_metrics(stores: list[StoreFigures], census: RaftGroupCensus) -> Iterator[Metric]:
-    from prometheus_client.core import GaugeMetricFamily
-
-    help_text = "Stores of the cluster that are awake, and so have a Raft group."
-    yield GaugeMetricFamily("pyesdb_stores_awake", help_text, len(census.kinds))
-    help_text = "Awake stores of the cluster that share their Raft group."
-    yield GaugeMetricFamily("pyesdb_stores_sharing", help_text, census.shared_count)
-    help_text = (
-        "Shared streams that take new stores (listed), or wait for their deletion (retired)."
-    )
-    streams = GaugeMetricFamily("pyesdb_shared_streams", help_text, labels=["state"])
-    streams.add_metric(["listed"], census.listed)
-    streams.add_metric(["retired"], census.retired)
-    yield streams
-    help_text = "The kind of Raft group that a store has now: own, shared, or none while it sleeps."
-    kinds = GaugeMetricFamily("pyesdb_store_raft_group", help_text, labels=["store", "kind"])
-    for store in stores:
-        kinds.add_metric([store.store_id, census.kinds.get(store.store_id, "none")], 1)
-    yield kinds
-
-
-def _stores_with_series(figures: list[StoreFigures], meter: CallMeter) -> list[StoreFigures]:
-    """Return the stores that get their own series."""
-    if len(figures) <= STORES_MAX:
-        return figures
-    return sorted(figures, key=lambda f: (f.store_id not in meter.stores, f.store_id))[:STORES_MAX]
-
-
-def _store_metrics(stores: list[StoreFigures]) -> Iterator[Metric]:
+def _build_metric(
+    name: str, text: str, labels: list[str], series: _Series, *, is_counter: bool = False
+) -> Metric:
+    """Build a gauge or a counter. `text` is its help text."""
     from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
-    stored = CounterMetricFamily(
-        "pyesdb_store_events_stored", "Events ever stored, by any process.", labels=["store"]
-    )
-    for store in stores:
-        stored.add_metric([store.store_id], store.position)
-    yield stored
-    for name, (help_text, value) in _GAUGES.items():
-        gauge = GaugeMetricFamily(f"pyesdb_store_{name}", help_text, labels=["store"])
-        for store in stores:
-            gauge.add_metric([store.store_id], value(store))
-        yield gauge
+    family = CounterMetricFamily if is_counter else GaugeMetricFamily
+    metric = family(name, text, labels=labels)
+    for label_values, value in series:
+        metric.add_metric(label_values, value)
+    return metric
 
 
-def _build_backup_metric(stores: list[StoreFigures], backups: Mapping[str, float]) -> Metric:
-    from prometheus_client.core import GaugeMetricFamily
-
-    newest = GaugeMetricFamily(
-        "pyesdb_store_backup_timestamp_seconds",
-        "When the newest backup was begun; 0: there is none.",
-        labels=["store"],
-    )
-    for store in stores:
-        newest.add_metric([store.store_id], backups.get(store.store_id, 0.0))
-    return newest
+def _build_gauge(name: str, text: str, value: float) -> Metric:
+    return _build_metric(name, text, [], [([], value)])
 
 
-def _shipping_metrics(status: BackupStatus) -> Iterator[Metric]:
-    from prometheus_client.core import GaugeMetricFamily
+def _collect_raft_groups(stores: list[StoreFigures], census: RaftGroupCensus) -> Iterator[Metric]:
+    text = "Stores of the cluster that are awake, and so have a Raft group."
+    yield _build_gauge("pyesdb_stores_awake", text, len(census.kinds))
+    text = "Awake stores of the cluster that share their Raft group."
+    yield _build_gauge("pyesdb_stores_sharing", text, census.shared_count)
+    text = "Shared streams that take new stores (listed), or wait for their deletion (retired)."
+    streams = [(["listed"], census.listed), (["retired"], census.retired)]
+    yield _build_metric("pyesdb_shared_streams", text, ["state"], streams)
+    text = "The kind of Raft group that a store has now: own, shared, or none while it sleeps."
+    kinds = [([store.store_id, census.kinds.get(store.store_id, "none")], 1) for store in stores]
+    yield _build_metric("pyesdb_store_raft_group", text, ["store", "kind"], kinds)
 
-    yield GaugeMetricFamily(
-        "pyesdb_backup_lag_seconds",
-        "The age of the oldest change that a round of continuous backup has not shipped.",
-        status.lag,
-    )
-    yield GaugeMetricFamily(
-        "pyesdb_backup_failing", "1 if continuous backup has an error.", int(bool(status.error))
-    )
+
+def _collect_stores(
+    stores: list[StoreFigures], backups: Mapping[str, float] | None
+) -> Iterator[Metric]:
+    text = "Events ever stored, by any process."
+    positions = [([store.store_id], store.position) for store in stores]
+    yield _build_metric("pyesdb_store_events_stored", text, ["store"], positions, is_counter=True)
+    for name, (text, get_value) in _GAUGES.items():
+        values = [([store.store_id], get_value(store)) for store in stores]
+        yield _build_metric(f"pyesdb_store_{name}", text, ["store"], values)
+    if backups is not None:
+        text = "When the newest backup was begun; 0: there is none."
+        times = [([store.store_id], backups.get(store.store_id, 0.0)) for store in stores]
+        yield _build_metric("pyesdb_store_backup_timestamp_seconds", text, ["store"], times)
 
 
-def _call_metrics(stores: list[StoreFigures], meter: CallMeter) -> Iterator[Metric]:
+def _collect_calls(stores: list[StoreFigures], meter: CallMeter) -> Iterator[Metric]:
     from prometheus_client.core import CounterMetricFamily, SummaryMetricFamily
 
     labels = ["store", "operation"]
@@ -331,9 +285,7 @@ def _call_metrics(stores: list[StoreFigures], meter: CallMeter) -> Iterator[Metr
     yield failed
 
 
-def _subscription_metrics(stores: list[StoreFigures]) -> Iterator[Metric]:
-    from prometheus_client.core import GaugeMetricFamily
-
+def _collect_subscriptions(stores: list[StoreFigures]) -> Iterator[Metric]:
     labels = ["store", "subscription"]
     help_texts = {
         "lag": "Events and positions that are not delivered yet.",
@@ -342,106 +294,81 @@ def _subscription_metrics(stores: list[StoreFigures]) -> Iterator[Metric]:
         "deferred": "Events that are to be delivered again at a later time.",
         "consumers": "Consumers that have events.",
     }
-    pairs = [(store.store_id, sub) for store in stores for sub in store.subscriptions]
-    for name, help_text in help_texts.items():
-        gauge = GaugeMetricFamily(f"pyesdb_subscription_{name}", help_text, labels=labels)
-        for store_id, subscription in pairs[:SUBSCRIPTIONS_MAX]:
-            gauge.add_metric([store_id, subscription.name], getattr(subscription, name))
-        yield gauge
-    gauge = GaugeMetricFamily(
-        "pyesdb_subscription_next_deferred_timestamp_seconds",
-        "When the first deferred event is due. It stays in the past if no consumer claims it.",
-        labels=labels,
-    )
-    for store_id, subscription in pairs[:SUBSCRIPTIONS_MAX]:
-        if subscription.next_deferred is not None:
-            gauge.add_metric([store_id, subscription.name], subscription.next_deferred.timestamp())
-    yield gauge
+    pairs = [([store.store_id, sub.name], sub) for store in stores for sub in store.subscriptions]
+    del pairs[SUBSCRIPTIONS_MAX:]
+    for name, text in help_texts.items():
+        values = [(key, getattr(subscription, name)) for key, subscription in pairs]
+        yield _build_metric(f"pyesdb_subscription_{name}", text, labels, values)
+    text = "When the first deferred event is due. It stays in the past if no consumer claims it."
+    times = [(key, sub.next_deferred.timestamp()) for key, sub in pairs if sub.next_deferred]
+    yield _build_metric("pyesdb_subscription_next_deferred_timestamp_seconds", text, labels, times)
 
 
-def _worker_metrics(view: WorkerView) -> Iterator[Metric]:
-    from prometheus_client.core import GaugeMetricFamily
-
+def _collect_workers(view: WorkerView) -> Iterator[Metric]:
     rows = view.workers()
-    counts, unserved = Counter([(row.name, row.state) for row in rows]), Counter[str]()
+    counts = Counter([(row.name, row.state) for row in rows])
+    unserved, failing = Counter[str](), Counter[str]()
     for row in rows:
         unserved[row.name] = max(unserved[row.name], row.unserved)
-    help_text = "Workers of all nodes by state. An ended worker counts for an hour."
-    workers = GaugeMetricFamily("pyesdb_workers", help_text, labels=["worker", "state"])
-    help_text = "Stores whose worker has ended or is silent, and which no other has taken over."
-    stores = GaugeMetricFamily("pyesdb_unserved_stores", help_text, labels=["worker"])
-    for name, count in unserved.most_common(NAMES_MAX):
-        stores.add_metric([name], count)
-        for state in get_args(WorkerState):
-            workers.add_metric([name, state], counts[name, state])
-    help_text = "Stores by the state of a projection, as the workers of all nodes report it."
-    labels = ["projection", "state"]
-    projections = GaugeMetricFamily("pyesdb_projection_stores", help_text, labels=labels)
+        failing |= Counter(row.failing_consumers)
+    worst, states = unserved.most_common(NAMES_MAX), get_args(WorkerState)
+    text = "Workers of all nodes by state. An ended worker counts for an hour."
+    workers = [([name, state], counts[name, state]) for name, _ in worst for state in states]
+    yield _build_metric("pyesdb_workers", text, ["worker", "state"], workers)
+    text = "Stores whose worker has ended or is silent, and which no other has taken over."
+    yield _build_metric("pyesdb_unserved_stores", text, ["worker"], _to_series(worst))
     summaries = sorted(
         view.summaries().items(), key=lambda pair: (-pair[1]["failing"], -pair[1]["behind"])
-    )
-    for name, states in summaries[:NAMES_MAX]:
-        for state, count in states.items():
-            projections.add_metric([name, state], count)
-    help_text = "Stores in which a running worker's consumer cannot use its subscription."
-    consumers = GaugeMetricFamily("pyesdb_failing_consumer_stores", help_text, labels=["consumer"])
-    failing = Counter[str]()
-    for row in rows:
-        failing |= Counter(row.failing_consumers)
-    for name, count in failing.most_common(NAMES_MAX):
-        consumers.add_metric([name], count)
-    yield from (workers, stores, projections, consumers)
+    )[:NAMES_MAX]
+    text = "Stores by the state of a projection, as the workers of all nodes report it."
+    stores = [([name, state], totals[state]) for name, totals in summaries for state in totals]
+    yield _build_metric("pyesdb_projection_stores", text, ["projection", "state"], stores)
+    text = "Stores in which a running worker's consumer cannot use its subscription."
+    consumers = _to_series(failing.most_common(NAMES_MAX))
+    yield _build_metric("pyesdb_failing_consumer_stores", text, ["consumer"], consumers)
 
 
-def _open_store_metrics(budget: ResourceBudget) -> Iterator[Metric]:
-    from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
+def _to_series(counts: Iterable[tuple[str, int]]) -> _Series:
+    return [([label], count) for label, count in counts]
 
+
+def _collect_open_stores(budget: ResourceBudget) -> Iterator[Metric]:
     used = budget.used
-    yield GaugeMetricFamily("pyesdb_stores_open", "Stores whose files are open.", used.stores)
-    yield GaugeMetricFamily(
+    yield _build_gauge("pyesdb_stores_open", "Stores whose files are open.", used.stores)
+    yield _build_gauge(
         "pyesdb_memory_budget_bytes", "Memory that open stores may use.", budget.memory
     )
-    yield GaugeMetricFamily(
-        "pyesdb_memory_budget_used_bytes", "Estimated memory of the open stores.", used.memory
-    )
-    evictions = CounterMetricFamily(
-        "pyesdb_evictions", "Stores that were closed to stay within a limit.", labels=["limit"]
-    )
-    for limit, count in budget.evictions.items():
-        evictions.add_metric([limit], count)
-    yield evictions
+    text = "Estimated memory of the open stores."
+    yield _build_gauge("pyesdb_memory_budget_used_bytes", text, used.memory)
+    text = "Stores that were closed to stay within a limit."
+    evictions = _to_series(budget.evictions.items())
+    yield _build_metric("pyesdb_evictions", text, ["limit"], evictions, is_counter=True)
 
 
-def _server_metrics(
-    figures: list[StoreFigures], meter: CallMeter, base: str, clients: int
+def _collect_server(
+    stores: list[StoreFigures], meter: CallMeter, base: str, clients: int
 ) -> Iterator[Metric]:
     from prometheus_client import ProcessCollector
-    from prometheus_client.core import (
-        CounterMetricFamily,
-        GaugeMetricFamily,
-        HistogramMetricFamily,
-        InfoMetricFamily,
-    )
+    from prometheus_client.core import HistogramMetricFamily, InfoMetricFamily
 
     yield InfoMetricFamily("pyesdb", "The server.", {"version": package_version()})
-    stores = GaugeMetricFamily("pyesdb_stores", "Stores by status.", labels=["status"])
-    counts = Counter(str(store.status) for store in figures)
-    for status in StoreStatus:
-        stores.add_metric([status], counts[status])
-    yield stores
-    yield GaugeMetricFamily("pyesdb_connections", "Clients that are connected.", clients)
-    yield CounterMetricFamily(
-        "pyesdb_connections_opened", "Connections of clients.", meter.connections
+    counts = Counter(str(store.status) for store in stores)
+    statuses = _to_series((status, counts[status]) for status in StoreStatus)
+    yield _build_metric("pyesdb_stores", "Stores by status.", ["status"], statuses)
+    yield _build_gauge("pyesdb_connections", "Clients that are connected.", clients)
+    text = "Connections of clients."
+    yield _build_metric(
+        "pyesdb_connections_opened", text, [], [([], meter.connections)], is_counter=True
     )
     if meter.unreachable is not None:
-        help_text = "Nodes that this one does not hear; one more while this node is impaired."
-        yield GaugeMetricFamily("pyesdb_nodes_unheard", help_text, meter.unreachable)
+        text = "Nodes that this one does not hear; one more while this node is impaired."
+        yield _build_gauge("pyesdb_nodes_unheard", text, meter.unreachable)
     if (certificate := meter.certificate()) is not None:
-        yield GaugeMetricFamily(
-            "pyesdb_certificate_expiry_timestamp_seconds",
-            "When the certificate in use expires, or an authority in its chain if that is earlier.",
-            certificate.expires.timestamp(),
+        text = (
+            "When the certificate in use expires, or an authority in its chain if that is earlier."
         )
+        expires = certificate.expires.timestamp()
+        yield _build_gauge("pyesdb_certificate_expiry_timestamp_seconds", text, expires)
     latency = HistogramMetricFamily(
         "pyesdb_call_seconds", "How long calls of clients took.", labels=["operation"]
     )
@@ -450,13 +377,10 @@ def _server_metrics(
         buckets = list(zip(bounds, accumulate(meter.latency[operation]), strict=True))
         latency.add_metric([operation], buckets, calls.seconds)
     yield latency
-    errors = CounterMetricFamily(
-        "pyesdb_errors", "Calls that ended with an error or a refusal.", labels=["code"]
-    )
-    for code, count in sorted(meter.errors.items()):
-        errors.add_metric([code], count)
-    yield errors
+    text = "Calls that ended with an error or a refusal."
+    errors = _to_series(sorted(meter.errors.items()))
+    yield _build_metric("pyesdb_errors", text, ["code"], errors, is_counter=True)
     size, _, free = shutil.disk_usage(base)
-    yield GaugeMetricFamily("pyesdb_disk_free_bytes", "Free on the disk of the stores.", free)
-    yield GaugeMetricFamily("pyesdb_disk_size_bytes", "Size of that disk.", size)
+    yield _build_gauge("pyesdb_disk_free_bytes", "Free on the disk of the stores.", free)
+    yield _build_gauge("pyesdb_disk_size_bytes", "Size of that disk.", size)
     yield from ProcessCollector(registry=None).collect()

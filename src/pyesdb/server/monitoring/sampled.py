@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
 from datetime import datetime
 from math import inf
 from typing import Any
@@ -18,27 +19,18 @@ NEARLY_FULL = 0.9
 _LIMITS = {"max_events": "events", "max_bytes": "bytes", "max_streams": "streams"}
 
 
+@dataclass(slots=True)
 class SampledSubscription:
     """A subscription at the time of a sample."""
 
-    __slots__ = ("attention", "blocked", "figures", "lag_s", "last_reason", "moved", "position")
-
-    def __init__(
-        self,
-        figures: SubscriptionFigures,
-        position: int,
-        lag_s: float,
-        last_reason: str,
-        blocked: int,
-    ) -> None:
-        self.figures = figures
-        self.position = position
-        self.lag_s = lag_s
-        self.last_reason = last_reason
-        self.blocked = blocked
-        self.moved: datetime | None = None
-        """When a sample first showed the subscription at this position."""
-        self.attention: list[Attention] = []
+    figures: SubscriptionFigures
+    position: int
+    lag_s: float
+    last_reason: str
+    blocked: int
+    moved: datetime | None = None
+    """When a sample first showed the subscription at this position."""
+    attention: list[Attention] = field(default_factory=list[Attention])
 
     def gauges(self) -> tuple[float, float, float, float]:
         """Return the values that have a history: lag, lag in seconds, in flight, parked."""
@@ -102,8 +94,8 @@ class SampledStore:
         attention: list[Attention] = []
         if figures.status is StoreStatus.FAILED:
             attention.append(Attention("failed", store_id, detail=sample.reason))
-        for setting, field in _LIMITS.items():
-            limit, value = self.settings.get(setting), getattr(figures, field)
+        for setting, name in _LIMITS.items():
+            limit, value = self.settings.get(setting), getattr(figures, name)
             if limit and value >= NEARLY_FULL * limit:
                 attention.append(Attention("limit", store_id, "", value, limit, setting))
         subscriptions: dict[str, SampledSubscription] = {}
@@ -114,10 +106,10 @@ class SampledStore:
                 counts, details.position, lag_s, details.last_reason, details.blocked
             )
             previous = self.subscriptions.get(counts.name)
-            is_unmoved = previous is not None and previous.position == subscription.position
-            subscription.moved = (
-                previous.moved if previous and is_unmoved else to_datetime(int(now * 1e6))
-            )
+            if previous is not None and previous.position == subscription.position:
+                subscription.moved = previous.moved
+            else:
+                subscription.moved = to_datetime(int(now * 1e6))
             subscription.attention = _find_problems(store_id, subscription, now)
             attention += subscription.attention
         self.subscriptions, self.attention = subscriptions, attention
@@ -127,10 +119,8 @@ class SampledStore:
 def _find_problems(store_id: str, sampled: SampledSubscription, now: float) -> list[Attention]:
     problems: list[Attention] = []
     name = sampled.figures.name
-    if sampled.figures.parked:
-        problems.append(
-            Attention("parked", store_id, name, sampled.figures.parked, 0, sampled.last_reason)
-        )
+    if parked := sampled.figures.parked:
+        problems.append(Attention("parked", store_id, name, parked, 0, sampled.last_reason))
     if sampled.lag_s >= BEHIND_S:
         is_stuck = sampled.moved is not None and now - sampled.moved.timestamp() >= BEHIND_S
         since = sampled.moved if is_stuck else None

@@ -230,12 +230,8 @@ class Sampler:
         if store.recorded is not None and store.recorded_subscriptions is not store.subscriptions:
             for name, subscription in store.subscriptions.items():
                 previous = store.recorded_subscriptions.get(name)
-                pairs = zip(
-                    previous.gauges() if previous else (0, 0, 0, 0),
-                    subscription.gauges(),
-                    strict=True,
-                )
-                for number, pair in enumerate(pairs):
+                old_values = previous.gauges() if previous else (0, 0, 0, 0)
+                for number, pair in enumerate(zip(old_values, subscription.gauges(), strict=True)):
                     history.record((record.incarnation, name, number), *pair)
         store.recorded, store.recorded_subscriptions = new, store.subscriptions
 

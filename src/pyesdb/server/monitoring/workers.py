@@ -6,7 +6,7 @@ Hidden, frozen and removed stores are excluded before anything is counted.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from datetime import datetime, timedelta
 from math import inf
 from typing import NamedTuple, get_args
@@ -21,7 +21,7 @@ from pyesdb.model.calls.worker_reports import (
 from pyesdb.model.durations import to_datetime
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.server.access.rights import Identity
-from pyesdb.server.monitoring.paging import Key, has_all_words, paginate, search_words
+from pyesdb.server.monitoring.paging import has_all_words, paginate, search_words
 from pyesdb.server.monitoring.sampled import BEHIND_S
 
 Reports = Mapping[str, NodeWorkers | None]
@@ -36,17 +36,6 @@ _RANKS: dict[m.ProjectionState, int] = {
 
 class _Worker:
     """A worker's record, with counts over the stores that the client may see."""
-
-    __slots__ = (
-        "failing",
-        "failing_consumers",
-        "key",
-        "node",
-        "plans",
-        "record",
-        "stores",
-        "unserved",
-    )
 
     def __init__(self, record: WorkerRecord, node: str) -> None:
         self.record, self.node = record, node
@@ -163,7 +152,9 @@ class WorkerView:
             matches = [one for one in matches if one.name == request.name]
         if words:
             matches = [one for one in matches if has_all_words(words, one.store_id, one.name)]
-        page, next_page = paginate(_add_sort_keys(matches, request), request)
+        ranks = _RANKS if request.sort == "attention" else dict.fromkeys(_RANKS, 0)
+        keyed = (((ranks[one.state], one.store_id, one.name), one) for one in matches)
+        page, next_page = paginate(keyed, request)
         positions = heads({one.store_id for one in page}) if page else dict[str, int]()
         answered = [node for node in self._reports.values() if node is not None]
         return m.WorkerOverview(
@@ -246,15 +237,6 @@ def _to_state(progress: ProjectionProgress, version: int, *, is_running: bool) -
     if progress.built is not None and progress.built < version:
         return "outdated"
     return "starting" if progress.checkpoint is None else "current"
-
-
-def _add_sort_keys(
-    projections: list[_Projection], request: m.DescribeWorkers
-) -> Iterator[tuple[Key, _Projection]]:
-    by_state = request.sort == "attention"
-    return (
-        ((_RANKS[one.state] if by_state else 0, one.store_id, one.name), one) for one in projections
-    )
 
 
 def _to_row(projection: _Projection, head: int | None) -> m.ProjectionRow:

@@ -14,7 +14,7 @@ from pyesdb.model import token_expiry
 from pyesdb.model.calls import administration as a
 from pyesdb.model.errors import ConflictError, NotFound
 from pyesdb.model.wording import plural
-from pyesdb.server.console import formats, hiding, setting_fields
+from pyesdb.server.console import formats, setting_fields
 from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
 from pyesdb.server.console.visit import PAGE_ROWS, Visit
 
@@ -180,18 +180,12 @@ async def save_template(visit: Visit) -> ActionForm:
     names = select_settings(is_cluster=bool(visit.options.nodes))
     settings: dict[str, Any] = {}
     fields = [Field("name", "Name", required=True, placeholder="free-plan")]
-    existing, title, about = (
-        "",
-        "New template",
-        "A template holds settings that several stores share.",
-    )
+    existing, title = "", "New template"
+    about = "A template holds settings that several stores share."
     if visit.text("name"):
         existing, settings, stores = await _load_template(visit)
-        title, about, fields = (
-            f"Edit the template {existing}",
-            f"This changes {stores} at once.",
-            [],
-        )
+        title, fields = f"Edit the template {existing}", []
+        about = f"This changes {stores} at once."
     fields += [setting_fields.build_field(name, settings.get(name), is_half=True) for name in names]
 
     async def submit(form: Form) -> ActionResult:
@@ -201,9 +195,8 @@ async def save_template(visit: Visit) -> ActionForm:
         values = settings | {key: setting_fields.parse(form, key) for key in names}
         new_settings: Any = {key: value for key, value in values.items() if value is not None}
         if await _count_stores(visit, name):  # stores keep the name of a removed template
-            hiding.confirm_limits(
-                form, f"each stream of the stores with the template {name}", settings, new_settings
-            )
+            streams = f"each stream of the stores with the template {name}"
+            setting_fields.confirm_limits(form, streams, settings, new_settings)
         await visit.db.save_template(name, **new_settings)
         return ActionResult(f"Saved the template {name}.", back)
 

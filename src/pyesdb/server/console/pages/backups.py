@@ -92,10 +92,8 @@ async def erase_backups(visit: Visit) -> ActionForm:
 
     async def submit(_: Form) -> ActionResult | View:
         await visit.handle.administer(a.EraseBackups(store_id))
-        erased, pending = (
-            f"The bucket has no earlier data of {store_id}.",
-            "The erasure is recorded.",
-        )
+        erased = f"The bucket has no earlier data of {store_id}."
+        pending = "The erasure is recorded."
         copies = await attempt(visit.handle.administer(a.ExplainTrashedCopies(store_id)))
         if isinstance(copies, list) and copies:
             note = " The trash may have a copy of the store; you can erase it under Trash."

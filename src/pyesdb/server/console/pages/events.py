@@ -14,10 +14,11 @@ from pyesdb.model.durations import to_datetime, to_us
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.selectors import select
 from pyesdb.model.wording import plural
-from pyesdb.server.console import charts, filter_line, formats, lookup, panel, snippets
+from pyesdb.server.console import charts, filter_line, formats, panel, snippets
 from pyesdb.server.console.charts import Column
 from pyesdb.server.console.filter_hints import find_hints
 from pyesdb.server.console.frame import load_store_work, store_view
+from pyesdb.server.console.pages.go import SearchResult, search_store
 from pyesdb.server.console.routes import View, page
 from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
 
@@ -118,7 +119,7 @@ def _base_query(visit: Visit) -> b.Previews:
     )
 
 
-async def _suggest_matches(visit: Visit, types: list[b.TypeCount]) -> list[lookup.SearchResult]:
+async def _suggest_matches(visit: Visit, types: list[b.TypeCount]) -> list[SearchResult]:
     """Suggest index matches for the filter's text. A text search may not reach old events."""
     text = visit.trimmed("q")
     if not text or visit.is_poll or text.startswith(("type:", "stream:", "tag:", "data.")):
@@ -128,8 +129,8 @@ async def _suggest_matches(visit: Visit, types: list[b.TypeCount]) -> list[looku
     with suppress(PyesdbError):  # the text may be invalid as a tag
         if (await visit.ask(b.Previews(select.tags(text), limit=1))).events:
             lines.append(filter_line.format_term("tag", text))
-    return await lookup.search_store(visit, visit.store_id, text, OFFERS_SHOWN) + [
-        lookup.SearchResult(
+    return await search_store(visit, visit.store_id, text, OFFERS_SHOWN) + [
+        SearchResult(
             "filter", line, "Filter", visit.here(q=line, before=None, event=None, top=None)
         )
         for line in lines

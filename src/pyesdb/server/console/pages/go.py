@@ -2,10 +2,67 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+from uuid import UUID
+
+from pyesdb.model.calls import browsing as b
 from pyesdb.model.calls import monitoring as m
-from pyesdb.server.console.lookup import SHOWN_MAX, SearchResult, search_store
+from pyesdb.model.calls import queries as q
+from pyesdb.model.errors import PyesdbError
 from pyesdb.server.console.routes import View, page
-from pyesdb.server.console.visit import Visit
+from pyesdb.server.console.visit import Visit, attempt, parse_whole_number
+
+SHOWN_MAX = 6
+"""The maximum number of results of each kind."""
+
+
+class SearchResult(NamedTuple):
+    """A search result."""
+
+    icon: str
+    name: str
+    note: str
+    url: str
+
+
+async def search_store(
+    visit: Visit, store_id: str, text: str, limit: int = SHOWN_MAX
+) -> list[SearchResult]:
+    """Find the event with this position or id, and up to `limit` matching streams."""
+    if not store_id or not visit.may("read", store_id):
+        return []
+    page = await attempt(visit.handle.ask(store_id, b.StreamRows(text, limit=limit)))
+    if isinstance(page, PyesdbError):  # the user may still be typing the store's id
+        return []
+    if not page.streams:
+        search = b.StreamSearch(b.StreamRows(limit=limit), text)
+        page = await attempt(visit.handle.ask(store_id, search))
+    places = [
+        SearchResult(
+            "stream",
+            row.stream,
+            f"Stream in {store_id}",
+            visit.url("/stores/{store}/stream", store=store_id, name=row.stream),
+        )
+        for row in ([] if isinstance(page, PyesdbError) else page.streams)
+    ]
+    position = await attempt(_find_position(visit, store_id, text))
+    if isinstance(position, int) and position:
+        url = visit.url("/stores/{store}", store=store_id, as_of=position, event=position)
+        event = SearchResult("event", f"Position {position:,}", f"Event in {store_id}", url)
+        places.insert(0, event)
+    return places
+
+
+async def _find_position(visit: Visit, store_id: str, text: str) -> int:
+    """Resolve a position or an event id to the position of an existing event, or to 0."""
+    if position := parse_whole_number(text.removeprefix("#")):
+        return position if position <= await visit.handle.ask(store_id, q.Head()) else 0
+    try:
+        id_ = UUID(text)
+    except ValueError:
+        return 0
+    return await visit.handle.ask(store_id, b.PositionOfId(id_))
 
 
 @page("/go")

@@ -58,11 +58,8 @@ async def add_nodes(visit: Visit) -> ActionForm:
         members = await visit.handle.administer(a.AddNodes(nodes))
         if not (joining := sorted(members.names("joining"))):
             return ActionResult("These nodes are members already.", back)
-        return ActionResult(
-            f"Start {' and '.join(joining)} with an empty directory and --nodes "
-            + members.to_option(),
-            back,
-        )
+        names, option = " and ".join(joining), members.to_option()
+        return ActionResult(f"Start {names} with an empty directory and --nodes {option}", back)
 
     hint = "NAME=HOST, or NAME=HOST:PORT:LOGPORT, with commas. Keep the number of nodes odd."
     example = "d=d.example.com, e=e.example.com"
@@ -163,13 +160,10 @@ async def upgrade_cluster(visit: Visit) -> ActionForm:
 
     async def submit(_: Form) -> ActionResult:
         result = await visit.handle.administer(a.UpgradeCluster())
+        message = f"Raised the machine version from {result.before} to {result.machine}."
         if result.machine == result.before:
-            return ActionResult(
-                f"The cluster already follows machine version {result.machine}.", back
-            )
-        return ActionResult(
-            f"Raised the machine version from {result.before} to {result.machine}.", back
-        )
+            message = f"The cluster already follows machine version {result.machine}."
+        return ActionResult(message, back)
 
     return ActionForm(
         f"Upgrade the {plural(len(cluster.nodes), 'node')} of {cluster.name}?",

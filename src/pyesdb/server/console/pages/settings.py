@@ -12,12 +12,13 @@ from pyesdb.model.calls import monitoring as m
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.results import StoreInfo
 from pyesdb.model.wording import plural
-from pyesdb.server.console import filter_line, formats, hiding, setting_fields
+from pyesdb.server.console import filter_line, formats, setting_fields
 from pyesdb.server.console.forms import check_started_here
 from pyesdb.server.console.frame import remember_store, store_view
 from pyesdb.server.console.pages.backups import FROZEN_FIELD
 from pyesdb.server.console.pages.progress import report_progress
 from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
+from pyesdb.server.console.setting_fields import RETENTION_SETTINGS
 from pyesdb.server.console.visit import Visit, attempt
 from pyesdb.server.gateway import backups
 
@@ -70,13 +71,13 @@ async def edit_setting(visit: Visit) -> ActionForm:
             placeholder="" if is_own else setting_fields.to_input_text(name, value)
         )
         about = "Leave the field empty to use the value of the template, the server or the default."
-        if name in hiding.SETTINGS:
+        if name in RETENTION_SETTINGS:
             about += " Older events are hidden, and raising the limit does not bring them back."
 
     async def submit(form: Form) -> ActionResult:
         value = form.text(name) or None if name == "template" else setting_fields.parse(form, name)
         change: Any = {name: value}
-        if name in (*hiding.SETTINGS, "template"):
+        if name in (*RETENTION_SETTINGS, "template"):
             await _confirm_limits(visit, form, info, change)
         await visit.db.update_store(visit.store_id, **change)
         return ActionResult(f"Saved the setting {name}.", _settings_url(visit))
@@ -92,9 +93,9 @@ async def _confirm_limits(
     """Ask before a stricter limit applies, including one from a template or the server."""
     template = change.get("template", info.template)
     inherited = dict((await visit.db.templates()).get(template or "", {}))
-    before = {name: getattr(info.config, name) for name in hiding.SETTINGS}
+    before = {name: getattr(info.config, name) for name in RETENTION_SETTINGS}
     after = dict(before)
-    for name in hiding.SETTINGS:
+    for name in RETENTION_SETTINGS:
         origin = info.config.origin(name)
         inherits_now = name in change if origin == "store" else template != info.template
         if change.get(name) is not None:
@@ -103,7 +104,7 @@ async def _confirm_limits(
             after[name] = inherited[name]
         elif inherits_now and origin in ("store", "template"):
             del after[name]
-    hiding.confirm_limits(form, f"each stream of {visit.store_id}", before, after)
+    setting_fields.confirm_limits(form, f"each stream of {visit.store_id}", before, after)
 
 
 @action("/stores/{store}/freeze", needs="manage")

@@ -51,12 +51,9 @@ async def delete_snapshot(visit: Visit) -> ActionForm:
     record, back = await _read_snapshot(visit), visit.url("/stores/{store}/snapshots")
 
     async def submit(_: Form) -> ActionResult:
-        entry = (
-            "SnapshotDeleted",
-            await audit_log.stream(visit, record.stream, version=record.version),
-        )
+        data = await audit_log.stream(visit, record.stream, version=record.version)
         await visit.store.delete_snapshot(record.source, record.stream, record.version)
-        return ActionResult("Deleted the snapshot.", back, audit=entry)
+        return ActionResult("Deleted the snapshot.", back, audit=("SnapshotDeleted", data))
 
     return ActionForm(
         f"Delete the snapshot of {record.stream} at version {record.version:,}?",

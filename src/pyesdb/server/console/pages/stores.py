@@ -100,14 +100,9 @@ async def restore_upload(visit: Visit) -> ActionForm:
         store_id = check_store_id(form.trimmed("id"))
         if form.file is None:
             raise RequestError("The form has no file, so nothing was restored. Choose a backup.")
+        scope, is_frozen = visit.request.scope, bool(form.text("frozen"))
         try:
-            await backups.upload(
-                visit.request.scope,
-                visit.handle,
-                store_id,
-                form.file,
-                frozen=bool(form.text("frozen")),
-            )
+            await backups.upload(scope, visit.handle, store_id, form.file, frozen=is_frozen)
         except (Corrupt, NewerFormat) as error:  # a proxy may replace a page with a status of 5xx
             raise RequestError(str(error)) from None
         address = visit.url("/stores/{store}", store=store_id)

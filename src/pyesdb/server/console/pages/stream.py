@@ -69,12 +69,8 @@ async def show_stream(visit: Visit) -> View:
         first = "first" if event.version == info.first_version else ""
         gap = first if older is None else _format_gap(time_of(event) - time_of(older))
         is_open = event.position == visit.number("event")
-        url = (
-            visit.here(event=None, top=None)
-            if is_open
-            else visit.here(event=event.position, top=top)
-        )
-        entries.append(TimelineRow(event, time_of(event), gap, url))
+        changes = {"event": None, "top": None} if is_open else {"event": event.position, "top": top}
+        entries.append(TimelineRow(event, time_of(event), gap, visit.here(**changes)))
     positions = [entry.event.position for entry in entries]
     next_before = None if isinstance(previews, PyesdbError) else previews.next
     ends = [
@@ -83,6 +79,7 @@ async def show_stream(visit: Visit) -> View:
     bound: dict[str, object] = {"to": last}
     if positions and not is_newest:  # a read with a filter can end only at a position
         bound = {"before": positions[0] + 1} if line else {"to": events[0].version}
+    lanes = _build_lanes(entries, visit.number("event"), visit.zone) if len(entries) > 1 else None
     return View(
         "stream.html",
         store=store,
@@ -93,9 +90,7 @@ async def show_stream(visit: Visit) -> View:
         following=positions[-1] if len(events) > PAGE_ROWS else next_before,
         is_newest=is_newest,
         days=[list(day) for _, day in groupby(entries, lambda entry: entry.when.date())],
-        lanes=_build_lanes(entries, visit.number("event"), visit.zone)
-        if len(entries) > 1
-        else None,
+        lanes=lanes,
         span=_format_span(sorted(ends), visit.zone),
         clock=clock,
         code=visit.url("/stores/{store}/code", name=name, q=line, **bound),

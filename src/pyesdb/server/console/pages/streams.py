@@ -10,10 +10,10 @@ from pyesdb.model.calls import administration as a
 from pyesdb.model.calls import browsing as b
 from pyesdb.model.states import StreamState
 from pyesdb.model.wording import describe_losses, describe_recovery, plural
-from pyesdb.server.console import audit_log, hiding
+from pyesdb.server.console import audit_log
 from pyesdb.server.console.frame import store_view
 from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
-from pyesdb.server.console.setting_fields import check_unit, format_duration_input
+from pyesdb.server.console.setting_fields import check_unit, confirm_limits, format_duration_input
 from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
 
 _UNTIL_SCAVENGE = "The store's list of events shows them until a scavenge removes them."
@@ -58,7 +58,7 @@ async def edit_retention(visit: Visit) -> ActionForm:
         before, after = (
             {name: own[name] or getattr(config, name) for name in own} for own in (old, new)
         )
-        hiding.confirm_limits(form, info.stream, before, after)
+        confirm_limits(form, info.stream, before, after)
         entry = "StreamRetentionChanged", await audit_log.stream(visit, info.stream, settings=new)
         await visit.store.set_stream_metadata(info.stream, **new)
         return ActionResult("Saved the retention of this stream.", _stream_url(visit), audit=entry)
@@ -84,16 +84,10 @@ async def truncate_stream(visit: Visit) -> ActionForm:
     async def submit(form: Form) -> ActionResult:
         form.required("version")
         version = form.number("version") or 0
-        entry = (
-            "StreamTruncated",
-            await audit_log.stream(visit, info.stream, before_version=version),
-        )
+        data = await audit_log.stream(visit, info.stream, before_version=version)
         result = await visit.store.truncate_stream(info.stream, before_version=version)
-        return ActionResult(
-            f"Truncated. The stream has {plural(result.count, 'event')}.",
-            _stream_url(visit),
-            audit=entry,
-        )
+        message = f"Truncated. The stream has {plural(result.count, 'event')}."
+        return ActionResult(message, _stream_url(visit), audit=("StreamTruncated", data))
 
     hint = f"The stream has the versions {info.first_version:,} to {info.version:,}."
     return ActionForm(

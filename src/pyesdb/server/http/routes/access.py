@@ -190,11 +190,8 @@ async def _set_secret(
 )
 async def add_token(request: Request, query: OfToken, body: Grant) -> NewSecret:
     """Add an access token, and return its secret once. If the answer is lost, rotate the token."""
-    name, secret, rate = (
-        model.check_token_name(query.name),
-        model.new_secret(),
-        body.calls_per_second,
-    )
+    name, secret = model.check_token_name(query.name), model.new_secret()
+    rate = body.calls_per_second
     grant = model.check_grant(body.stores, body.may, rate)
     expires = _get_expiry(expires=body.expires, expires_in=body.expires_in)
     await _set_secret(request, a.AddToken(name, model.digest_of(secret), *grant, rate), expires)
@@ -225,11 +222,8 @@ async def rotate_token(request: Request, query: OfToken, body: Rotation | None) 
     """
     name, secret = _check_not_own_token(request, query.name), model.new_secret()
     body = body or Rotation()
-    expires = _get_expiry(
-        expires=body.expires,
-        expires_in=body.expires_in,
-        permanent="never" if body.permanent else None,
-    )
+    permanent = "never" if body.permanent else None
+    expires = _get_expiry(expires=body.expires, expires_in=body.expires_in, permanent=permanent)
     await _set_secret(request, a.RotateToken(name, model.digest_of(secret)), expires)
     return NewSecret(name, str(secret))
 

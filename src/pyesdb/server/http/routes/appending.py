@@ -21,8 +21,8 @@ from pyesdb.model.names import EVENTS
 from pyesdb.model.refusals import over_limit
 from pyesdb.model.results import AppendManyResult, AppendResult
 from pyesdb.model.selectors import AppendCondition
-from pyesdb.server.gateway.event_keys import append_with_keys
-from pyesdb.server.gateway.steps import in_steps
+from pyesdb.server.gateway.handles import append_with_keys
+from pyesdb.server.gateway.throttling import in_steps
 from pyesdb.server.http.decoding import decode_body, decode_header
 from pyesdb.server.http.events import CloudEvent, EventToAppend
 from pyesdb.server.http.fields import (

@@ -14,7 +14,14 @@ from pyesdb.model.events import RecordedEvent
 from pyesdb.model.versions import Cursor
 from pyesdb.server.gateway.fetching import CATCHING_UP_S, fetch_batch
 from pyesdb.server.gateway.streamed import StreamedResponse
-from pyesdb.server.http.events import CloudEvent, Event, Format, encode_event, to_one_line
+from pyesdb.server.http.events import (
+    CloudEvent,
+    Event,
+    Format,
+    encode_event,
+    encode_sse,
+    to_one_line,
+)
 from pyesdb.server.http.fields import EVENT_STREAM, CursorText, Hidden, Number, Reading, Strict, doc
 from pyesdb.server.http.problems import Problem, to_problem
 from pyesdb.server.http.request import Request
@@ -96,10 +103,10 @@ async def _stream_messages(
             while True:
                 if not has_caught_up and follower.caught_up:
                     has_caught_up = True
-                    yield _progress_message(b"caught_up", follower)
+                    yield _progress_message("caught_up", follower)
                 if now() >= progress_at:
                     progress_at = now() + PROGRESS_S
-                    yield _progress_message(b"progress", follower)
+                    yield _progress_message("progress", follower)
                 wait_s = progress_at - now() if has_caught_up else CATCHING_UP_S
                 async with request.handle.health.cancel_on_outage(began):
                     await fetch_batch(
@@ -110,18 +117,14 @@ async def _stream_messages(
                     unsent.clear()
                     await request.handle.yield_to_others()
     except Exception as error:  # noqa: BLE001  (the status is already sent)
-        problem = to_one_line(msgspec.json.encode(to_problem(error)))
-        yield b"".join(unsent) + b"event: problem\ndata: %b\n\n" % problem
+        yield b"".join(unsent) + encode_sse("problem", to_problem(error))
 
 
 def _event_message(event: RecordedEvent, form: Format) -> bytes:
-    return b"id: %b\ndata: %b\n\n" % (
-        str(event.cursor).encode(),
-        to_one_line(encode_event(event, form)),
-    )
+    data = to_one_line(encode_event(event, form))
+    return b"id: %b\ndata: %b\n\n" % (str(event.cursor).encode(), data)
 
 
-def _progress_message(name: bytes, follower: AsyncFollower) -> bytes:
+def _progress_message(name: str, follower: AsyncFollower) -> bytes:
     cursor = str(follower.cursor)
-    data = msgspec.json.encode(Progress(follower.position, cursor))
-    return b"event: %b\nid: %b\ndata: %b\n\n" % (name, cursor.encode(), data)
+    return encode_sse(name, Progress(follower.position, cursor), cursor)

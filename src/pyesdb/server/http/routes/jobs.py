@@ -16,7 +16,7 @@ from pyesdb.model.formats.encoding import Json
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.server.gateway.exchange import get_exchange
 from pyesdb.server.gateway.streamed import StreamedResponse
-from pyesdb.server.http.events import data_fields, metadata_json, to_one_line
+from pyesdb.server.http.events import data_fields, encode_sse, metadata_json
 from pyesdb.server.http.fields import (
     EVENT_STREAM,
     JsonObject,
@@ -80,20 +80,16 @@ class _Job(Generic[T]):
         self._updated.clear()
 
     async def _stream_progress(self) -> AsyncGenerator[bytes]:
-        yield _encode_sse(b"progress", self._progress)
+        yield encode_sse("progress", self._progress)
         while not self._task.done():
             await asyncio.wait([self._task], timeout=_PAUSE_S)
             await self._wait_for_update()
-            yield _encode_sse(b"progress", self._progress)
+            yield encode_sse("progress", self._progress)
         try:
-            last = _encode_sse(b"result", self._task.result())
+            last = encode_sse("result", self._task.result())
         except Exception as error:  # noqa: BLE001  (the status is already sent)
-            last = _encode_sse(b"problem", to_problem(error))
+            last = encode_sse("problem", to_problem(error))
         yield last
-
-
-def _encode_sse(name: bytes, data: object) -> bytes:
-    return b"event: %b\ndata: %b\n\n" % (name, to_one_line(msgspec.json.encode(data)))
 
 
 async def _run_job(

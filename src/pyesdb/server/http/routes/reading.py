@@ -330,9 +330,8 @@ async def _read_store(request: Request, query: StoreRead, select: Selector | Non
             high = scanned_to
         else:
             low, high = scanned_to, end + 1 if high is None else min(high, end + 1)
-        page.fields["next"] = paging.encode_cursor(
-            read, _RemainingRange(incarnation, end, low, high, head)
-        )
+        next_range = _RemainingRange(incarnation, end, low, high, head)
+        page.fields["next"] = paging.encode_cursor(read, next_range)
 
     return await _respond_with_events(request, query, fill)
 
