@@ -68,7 +68,7 @@ class Watched:
 
 @pytest.fixture
 def watched(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> Iterator[Watched]:
-    monkeypatch.setattr(health, "FRESH_S", 0.0)
+    monkeypatch.setattr(health, "CACHE_S", 0.0)
     monkeypatch.setattr(import_module("pyesdb.server.calls.service"), "_CHECK_S", 0.05)
     terminated: list[int] = []
     monkeypatch.setattr(catalog_watch, "terminate", terminated.append)

@@ -78,8 +78,8 @@ class App:
         elif path == "/health/ready":
             query = scope.get("query_string", b"").decode("latin-1")
             parameters = parse_qs(query, keep_blank_values=True)
-            local = parameters.get("local", ["false"])[-1] not in ("false", "0")
-            problem = await self._health.problem(local=local)
+            is_local = parameters.get("local", ["false"])[-1] not in ("false", "0")
+            problem = await self._health.problem(local=is_local)
             await _reply(send, 503 if problem else 200, f"{problem or 'ok'}\n".encode())
         elif path == "/metrics":
             await self._serve_metrics(scope, send)

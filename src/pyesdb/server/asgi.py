@@ -15,13 +15,13 @@ Application = Callable[[Scope, Receive, Send], Awaitable[None]]
 _PREFIX = re.compile(rb"(/[\w~-][\w.~-]*)+")
 
 
-def forwarded_prefix(scope: Scope) -> str:
+def get_proxy_prefix(scope: Scope) -> str:
     """Return the path prefix that a proxy has stripped, or "" if it is missing or malformed."""
     prefix = dict(scope["headers"]).get(b"x-forwarded-prefix", b"").removesuffix(b"/")
     return prefix.decode() if _PREFIX.fullmatch(prefix) else ""
 
 
-def peer_address(scope: Scope) -> str:
+def format_peer(scope: Scope) -> str:
     """Return the host and port of the peer, which may be a proxy."""
     host, port = scope.get("client") or ("", 0)
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

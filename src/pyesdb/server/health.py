@@ -19,7 +19,7 @@ from pyesdb.model.health import NodeHealth
 from pyesdb.model.names import SYSTEM
 from pyesdb.runtime.telemetry.log import server_logger as logger
 
-FRESH_S = 1.0
+CACHE_S = 1.0
 """How long the result of a check is cached."""
 PATIENCE_S = 5.0
 GRACE_S = 2.0
@@ -39,17 +39,17 @@ class HealthMonitor:
         self.record = NodeHealth()
         self.is_stopping = False
         """True once new clients and new calls are refused."""
-        self._outage_began = 0.0
+        self._outage_since = 0.0
         self._listeners: dict[Callable[[], None], asyncio.AbstractEventLoop] = {}
         self._check: asyncio.Future[str] | None = None
-        self._check_began = 0.0
+        self._checked_at = 0.0
         self._logged_problem = ""
 
     def update(self, record: NodeHealth) -> None:
         """Replace the node's health record. May be called from any thread."""
         previous = self.record
         if not previous.outage:
-            self._outage_began = time.monotonic()
+            self._outage_since = time.monotonic()
         self.record = record
         if record.outage != previous.outage:
             for listener, loop in self._listeners.copy().items():
@@ -69,23 +69,23 @@ class HealthMonitor:
         return lambda: self._listeners.pop(listener, None)
 
     @asynccontextmanager
-    async def cancel_on_outage(self, began: float | None = None) -> AsyncGenerator[None]:
+    async def cancel_on_outage(self, started_at: float | None = None) -> AsyncGenerator[None]:
         """Cancel a block with LeaderUnavailable once its call has spent `GRACE_S` in an outage.
 
-        `began` is the start of the call (monotonic seconds). If it is None, an outage refuses the
-        block at once, because some clients switch nodes only after a refusal.
+        `started_at` is the call's monotonic start time. If it is None, an outage refuses the block
+        at once, because some clients switch nodes only after a refusal.
         """
-        if began is None and (outage := self.record.outage):
+        if started_at is None and (outage := self.record.outage):
             text = f"The call was refused, because {outage}. Use another node."
             raise LeaderUnavailable(text, retry_after=1.0)
-        call_began = time.monotonic() if began is None else began
+        call_start = time.monotonic() if started_at is None else started_at
         loop, timeout, outage = asyncio.get_running_loop(), asyncio.timeout(None), ""
 
         def reschedule() -> None:
             nonlocal outage
             if not timeout.expired():
                 outage = self.record.outage
-                remaining_s = max(call_began, self._outage_began) + GRACE_S - time.monotonic()
+                remaining_s = max(call_start, self._outage_since) + GRACE_S - time.monotonic()
                 timeout.reschedule(loop.time() + remaining_s if outage else None)
 
         stop_listening = self.listen(reschedule)
@@ -105,14 +105,12 @@ class HealthMonitor:
         """Return why the server is not ready, or "". `local` ignores the node's record."""
         if self.is_stopping:
             return "stopping"
-        return ("" if local else self.record.problem) or await self._local_problem()
+        return ("" if local else self.record.problem) or await self._find_local_problem()
 
-    async def _local_problem(self) -> str:
+    async def _find_local_problem(self) -> str:
         loop = asyncio.get_running_loop()
-        if self._check is None or (
-            self._check.done() and loop.time() > self._check_began + FRESH_S
-        ):
-            self._check_began = loop.time()
+        if self._check is None or (self._check.done() and loop.time() > self._checked_at + CACHE_S):
+            self._checked_at = loop.time()
             self._check = loop.run_in_executor(self._pool, self._check_storage)
         done, _ = await asyncio.wait([self._check], timeout=PATIENCE_S)
         # Another request may have begun the next check meanwhile.

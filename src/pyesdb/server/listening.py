@@ -19,7 +19,7 @@ from pyesdb.platform.resources import raise_descriptor_limit
 from pyesdb.platform.sockets import SELECTABLE_MAX, prepare_to_listen
 
 UNAUTHENTICATED_MAX = 1000
-AT_ONCE = 4
+ACCEPTS_PER_TURN = 4
 """At most this many connections are accepted in one turn of the event loop."""
 UNAUTHENTICATED_S = 30.0
 """A new connection displaces any connection that has been unauthenticated for this long."""
@@ -34,22 +34,22 @@ class Listener(socket.socket):
         self._unauthenticated: dict[int, tuple[socket.socket, float]] = {}
         """The unauthenticated connections by descriptor, the oldest first."""
         self.unauthenticated_max = UNAUTHENTICATED_MAX
-        self._accepted = 0
-        self._open: list[socket.socket] = []
+        self._accept_count = 0
+        self._connections: list[socket.socket] = []
         """All open connections. Tracked only if the system limits the sockets of an event loop."""
 
     def accept(self) -> tuple[socket.socket, Any]:
         """Accept a connection. If too many are unauthenticated, close the oldest of them."""
-        self._accepted = (self._accepted + 1) % (AT_ONCE + 1)
-        if not self._accepted:
+        self._accept_count = (self._accept_count + 1) % (ACCEPTS_PER_TURN + 1)
+        if not self._accept_count:
             raise BlockingIOError  # the event loop serves the clients, then calls again
         connection, address = super().accept()
         if SELECTABLE_MAX is not None:
-            self._open = [other for other in self._open if other.fileno() >= 0]
-            if len(self._open) >= SELECTABLE_MAX:  # one more would crash the event loop
+            self._connections = [other for other in self._connections if other.fileno() >= 0]
+            if len(self._connections) >= SELECTABLE_MAX:  # one more would crash the event loop
                 connection.close()
                 raise BlockingIOError
-            self._open.append(connection)
+            self._connections.append(connection)
         now = time.monotonic()
         self._unauthenticated.pop(connection.fileno(), None)  # the descriptor may be reused
         self._unauthenticated[connection.fileno()] = connection, now
@@ -90,7 +90,7 @@ def listen(host: str, port: int) -> Listener:
 
 def raise_file_limit() -> int:
     """Raise the limit on open files. Returns the number of clients that the limit allows."""
-    allowed = min(CONNECTIONS_MAX, raise_descriptor_limit() // 4)  # stores use up to two thirds
+    clients_max = min(CONNECTIONS_MAX, raise_descriptor_limit() // 4)  # stores use up to two thirds
     if SELECTABLE_MAX is None:
-        return allowed
-    return min(allowed, SELECTABLE_MAX * 3 // 4)  # a quarter as many may be unauthenticated
+        return clients_max
+    return min(clients_max, SELECTABLE_MAX * 3 // 4)  # a quarter as many may be unauthenticated

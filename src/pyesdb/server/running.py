@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 SWITCH_S = 0.0005
 """How long a thread keeps the GIL while others wait. A call switches threads ten times or more.
 With Python's default of 5 ms, one tenant's large reads would delay the call at each switch."""
-COLLECT_AFTER = 10_000
+GC_THRESHOLD = 10_000
 """The garbage collector's threshold. With Python's default, the calls in flight would trigger a
 full collection every few seconds, which examines the objects of all stores."""
 WARN_EVERY_S = 86_400.0
@@ -78,18 +78,18 @@ class Server:
 
             self._kurrent = service.KurrentService(self._application.handles)
             if certificate is not None:
-                certificate.offer(service.ALPN_PROTOCOLS)
+                certificate.offer_protocols(service.ALPN_PROTOCOLS)
         if joined is not None:
             joined.overview.own_certificate = options.certificate
             joined.health.report_to(self._application.service.report_health)
 
     def run(self, on_ready: Callable[[], None]) -> None:
         """Serve until SIGTERM or SIGINT, then finish the calls in flight."""
-        config = uvicorn_config(self._application, self._listener)
+        config = build_uvicorn_config(self._application, self._listener)
         sys.setswitchinterval(SWITCH_S)
-        _receive_on_the_heap()
+        _raise_mmap_threshold()
         gc.freeze()  # or each full collection would stall all clients to examine the modules
-        gc.set_threshold(COLLECT_AFTER)
+        gc.set_threshold(GC_THRESHOLD)
         server = _Uvicorn(config, self._application, on_ready, self._certificate, self._kurrent)
         server.run_on_thread(self._listener)
 
@@ -114,7 +114,7 @@ class _Uvicorn(uvicorn.Server):
         self._application = application
         self._on_ready = on_ready
         self._certificate = certificate
-        self._main_work: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        self._main_queue: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         """Work for the main thread. None means that the server has stopped."""
 
     def run_on_thread(self, listener: Listener) -> None:
@@ -127,12 +127,12 @@ class _Uvicorn(uvicorn.Server):
         handlers = {TERMINATE: self.handle_exit, signal.SIGINT: self.handle_exit}
         if self._certificate is not None or not sys.stdin.isatty():  # else SIGHUP is a hangup
             for hangup in HANGUP:
-                handlers[hangup] = lambda _number, _frame: self._main_work.put(self._reload)
+                handlers[hangup] = lambda _number, _frame: self._main_queue.put(self._reload)
         with ThreadPoolExecutor(1, thread_name_prefix="pyesdb-serve") as thread:
             previous = {sig: signal.signal(sig, handler) for sig, handler in handlers.items()}
             try:
                 server_future = thread.submit(self.run, [listener])
-                server_future.add_done_callback(lambda _: self._main_work.put(None))
+                server_future.add_done_callback(lambda _: self._main_queue.put(None))
                 self._work_until_stopped()
             finally:
                 self.should_exit = True
@@ -143,7 +143,7 @@ class _Uvicorn(uvicorn.Server):
     def _work_until_stopped(self) -> None:
         while True:
             try:
-                work = self._main_work.get(timeout=SIGNAL_CHECK_S)
+                work = self._main_queue.get(timeout=SIGNAL_CHECK_S)
             except Empty:
                 continue
             if work is None:
@@ -159,7 +159,7 @@ class _Uvicorn(uvicorn.Server):
             cast(ServerLoop, asyncio.get_running_loop()).first_protocol = self._kurrent.protocol
         await super().startup(sockets)
         if self.started:
-            self._main_work.put(self._on_ready)
+            self._main_queue.put(self._on_ready)
 
     async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
         """Answer the calls in flight, then close all connections."""
@@ -170,7 +170,7 @@ class _Uvicorn(uvicorn.Server):
             cast(ServerLoop, asyncio.get_running_loop()).first_protocol = None
             await self._kurrent.close()
         await super().shutdown(sockets)
-        self._main_work.put(None)  # a stalled commit may remain: the next signal ends the process
+        self._main_queue.put(None)  # a stalled commit may remain: the next signal ends the process
 
     def _warn(self, certificate: Certificate) -> None:
         certificate.warn()
@@ -182,7 +182,7 @@ class _Uvicorn(uvicorn.Server):
             self._certificate.reload()
 
 
-def uvicorn_config(application: App, listener: Listener) -> uvicorn.Config:
+def build_uvicorn_config(application: App, listener: Listener) -> uvicorn.Config:
     """Return the uvicorn configuration for the application."""
     return uvicorn.Config(
         application,
@@ -203,7 +203,7 @@ def uvicorn_config(application: App, listener: Listener) -> uvicorn.Config:
     )
 
 
-def _receive_on_the_heap() -> None:
+def _raise_mmap_threshold() -> None:
     """Keep glibc from mapping and unmapping the 256 KB buffer that asyncio allocates per message.
 
     glibc uses the heap instead once a large block has been freed. The mapping accounts for 10 % of

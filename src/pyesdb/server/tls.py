@@ -35,35 +35,35 @@ class Certificate:
 
     def __init__(self, load: Callable[[], ValidCertificate]) -> None:
         self._load = load
-        self._checked = load()
+        self._certificate = load()
         self._reload_error = ""
         self.context = _SwitchingContext(ssl.PROTOCOL_TLS_SERVER)
-        self.context.current = self._checked.context
+        self.context.current = self._certificate.context
 
-    def offer(self, protocols: Sequence[str]) -> None:
+    def offer_protocols(self, protocols: Sequence[str]) -> None:
         """Offer these protocols in each handshake (ALPN), the preferred one first."""
         self.context.protocols = protocols
 
     def state(self) -> CertificateState:
         """Return the certificate's expiry, and the error of the last reload."""
-        return CertificateState(self._checked.expires, self._reload_error)
+        return CertificateState(self._certificate.expires, self._reload_error)
 
     def reload(self) -> None:
         """Reread the files. If they fail the check, keep the current certificate."""
         try:
-            self._checked = self._load()
+            self._certificate = self._load()
         except RequestError as error:
             self._reload_error = str(error)
             logger.error("The previous certificate stays in use: %s", error)
             return
         self._reload_error = ""
-        self.context.current = self._checked.context
+        self.context.current = self._certificate.context
         logger.info("The certificate was read again.")
         self.warn()
 
     def warn(self) -> None:
         """Log each reason why clients refuse the certificate now, or will refuse it soon."""
-        for warning in self._checked.warnings:
+        for warning in self._certificate.warnings:
             logger.warning("%s", warning)
-        if warning := expiry_warning(self._checked.expires):
+        if warning := expiry_warning(self._certificate.expires):
             logger.warning("This server: %s", warning)

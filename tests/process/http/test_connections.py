@@ -233,13 +233,13 @@ def test_a_client_that_reads_nothing_is_disconnected(
     monkeypatch.setattr(exchange, "STALLED_S", 0.05)
     shop.fill()
     with shop.request(f"GET {path}") as stalled:
-        until(lambda: shop.traffic.unsent)
+        until(lambda: shop.traffic.unsent_bytes)
         assert shop.serves_others()
         until(lambda: shop.site.active == 1)
         monkeypatch.setattr(limits, "CLIENT_READ_MAX_S", 0)
         until(lambda: shop.traffic.share.connections == 1 and not shop.site.active)
         assert len(read_to_end(stalled)) < MIB
-    assert shop.traffic.unsent == 0
+    assert shop.traffic.unsent_bytes == 0
     assert not [record for record in caplog.records if record.levelname == "ERROR"]
 
 
@@ -259,7 +259,7 @@ def test_stalled_clients_of_a_token_hold_a_bounded_amount_of_memory(
         return is_full(self)
 
     def checked(self: Any, since: float) -> None:
-        unsent.append(shop.traffic.unsent)
+        unsent.append(shop.traffic.unsent_bytes)
         if held_back.is_set() or max(unsent) >= 6 * MIB:
             check(self, since)
         else:  # on a busy machine, disconnecting clients alone would keep the memory low

@@ -55,7 +55,7 @@ def kurrent(database: Any) -> Iterator[Any]:
     official()
     application, listener = app(database, open_to_all=True), listen("127.0.0.1", 0)
     service = library("pyesdb.server.kurrent.service").KurrentService(application.handles)
-    config = running.uvicorn_config(application, listener)
+    config = running.build_uvicorn_config(application, listener)
     server = running._Uvicorn(config, application, lambda: None, None, service)
     thread = Thread(target=server.run, args=[[listener]], daemon=True)
     thread.start()

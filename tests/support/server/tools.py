@@ -13,7 +13,7 @@ import uvicorn
 from pyesdb.server.app import App, app
 from pyesdb.server.calls.shared import ServiceOptions
 from pyesdb.server.listening import listen
-from pyesdb.server.running import uvicorn_config
+from pyesdb.server.running import build_uvicorn_config
 
 
 class Serving:
@@ -23,7 +23,7 @@ class Serving:
         self.listener = listener = listen("127.0.0.1", 0)
         self.port = listener.getsockname()[1]
         self.app: App = app(database, **access) if options is None else App(database, options)
-        config = uvicorn_config(self.app, listener)
+        config = build_uvicorn_config(self.app, listener)
         config.timeout_graceful_shutdown = 1
         self._server = uvicorn.Server(config)
         run = partial(self._server.run, [listener])

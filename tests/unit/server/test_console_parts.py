@@ -157,5 +157,5 @@ def test_a_broken_upload_is_refused(body: bytes) -> None:
 )
 def test_a_snippet_uses_tls_if_the_browser_does(scheme: str, host: str) -> None:
     request = Request({"type": "http", "scheme": scheme, "headers": [(b"host", host.encode())]})
-    address, _ = snippets._native_and_http_urls(Mock(request=request, root=""))
+    address, _ = snippets._build_urls(Mock(request=request, root=""))
     assert parse(address).tls == (scheme == "https")

@@ -114,7 +114,7 @@ def test_the_number_of_series_is_bounded(
 def test_a_server_is_ready_while_it_can_answer(
     db: pyesdb.Database, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(health, "FRESH_S", -1.0)
+    monkeypatch.setattr(health, "CACHE_S", -1.0)
     application = app(db, lambda _: None)
 
     async def ask() -> None:
@@ -136,7 +136,7 @@ def test_a_server_is_ready_while_it_can_answer(
 def test_many_health_requests_cost_one_check(
     db: pyesdb.Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(health, "FRESH_S", 3600.0)
+    monkeypatch.setattr(health, "CACHE_S", 3600.0)
     checks: list[None] = []
     examine = health.HealthMonitor._check_storage
 
@@ -158,7 +158,7 @@ def test_many_health_requests_cost_one_check(
 def test_a_slow_health_check_is_answered_although_the_next_has_begun(
     db: pyesdb.Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(health, "FRESH_S", -1.0)
+    monkeypatch.setattr(health, "CACHE_S", -1.0)
     monkeypatch.setattr(health, "PATIENCE_S", 3600.0)
     state = app(db, lambda _: None).service.shared.health
 

@@ -12,6 +12,7 @@ import time
 from collections import Counter
 from dataclasses import dataclass, field
 from datetime import datetime
+from functools import partial
 
 from pyesdb.engine.node.catalog.actor import on_behalf_of
 from pyesdb.engine.node.catalog.catalog import append_to_catalog
@@ -43,9 +44,9 @@ class _ClientRefusals:
     hosts: Counter[str] = field(default_factory=Counter[str])
     reasons: Counter[str] = field(default_factory=Counter[str])
     backoff: Backoff = field(default_factory=lambda: Backoff(FIRST_S, LONGEST_S))
-    due: float = 0.0
+    due_at: float = 0.0
     """When the next event may be written (monotonic seconds)."""
-    waiting: bool = False
+    is_scheduled: bool = False
 
 
 class RefusalRecorder:
@@ -55,39 +56,40 @@ class RefusalRecorder:
         self._node = node
         self._mutex = threading.Lock()
         self._clients: dict[str, _ClientRefusals] = {}
-        self._thread = ShrinkingPool(1, "pyesdb-refusals")
+        self._pool = ShrinkingPool(1, "pyesdb-refusals")
 
     def add(self, loop: asyncio.AbstractEventLoop, name: str, host: str, reason: str) -> None:
         """Count a refusal. `name` is the name of the client's token, or `model.access.UNKNOWN`."""
         now = time.monotonic()
         with self._mutex:
-            client = self._clients.setdefault(name, _ClientRefusals())
-            client.count += 1
-            client.since = client.since or to_datetime(now_us())
-            _count(client.hosts, host)
-            _count(client.reasons, reason)
-            if client.waiting:
+            refusals = self._clients.setdefault(name, _ClientRefusals())
+            refusals.count += 1
+            refusals.since = refusals.since or to_datetime(now_us())
+            _count(refusals.hosts, host)
+            _count(refusals.reasons, reason)
+            if refusals.is_scheduled:
                 return
-            client.waiting = True
-            if now > client.due + LONGEST_S:
-                client.backoff.reset()
-            delay = max(0.0, client.due - now)
-        loop.call_soon_threadsafe(loop.call_later, delay, self._thread.submit, self._record, name)
+            refusals.is_scheduled = True
+            if now > refusals.due_at + LONGEST_S:
+                refusals.backoff.reset()
+            delay = max(0.0, refusals.due_at - now)
+        record = partial(self._pool.submit, self._record, name)
+        loop.call_soon_threadsafe(lambda: loop.call_later(delay, record))
 
     def _record(self, name: str) -> None:
         with self._mutex:
-            client = self._clients[name]
-            if not client.count:
+            refusals = self._clients[name]
+            if not refusals.count:
                 return
             data = {
-                "count": client.count,
-                "since": str(client.since),
-                "hosts": dict(client.hosts),
-                "reasons": dict(client.reasons),
+                "count": refusals.count,
+                "since": str(refusals.since),
+                "hosts": dict(refusals.hosts),
+                "reasons": dict(refusals.reasons),
             }
-            host = next(iter(client.hosts))
-            due = time.monotonic() + client.backoff.take()
-            self._clients[name] = _ClientRefusals(backoff=client.backoff, due=due)
+            host = next(iter(refusals.hosts))
+            due_at = time.monotonic() + refusals.backoff.take()
+            self._clients[name] = _ClientRefusals(backoff=refusals.backoff, due_at=due_at)
         try:
             with on_behalf_of(name, host, ""):
                 append_to_catalog(self._node.system, PREFIX + name, ANY, REFUSED, data)
@@ -96,7 +98,7 @@ class RefusalRecorder:
 
     def close(self) -> None:
         """Record the pending refusals."""
-        self._thread.shutdown(wait=True)
+        self._pool.shutdown(wait=True)
         for name in list(self._clients):
             self._record(name)
 

@@ -43,7 +43,7 @@ class PathRedactor:
         self._keys = node.keys
         self._logged: set[str] = set()
 
-    def _path_pattern(self) -> re.Pattern[str]:
+    def _compile_pattern(self) -> re.Pattern[str]:
         directories = {self._base, sys.prefix, *self._keys.list_private_paths()}
         longest_first = sorted(directories - {"", "/"}, key=len, reverse=True)
         return re.compile(f"({'|'.join(map(re.escape, longest_first))}){_PATH_SUFFIX}")
@@ -85,7 +85,7 @@ class PathRedactor:
             return text
         if sys.executable:
             text = text.replace(sys.executable, os.path.basename(sys.executable))
-        return self._path_pattern().sub(describe_path, text)
+        return self._compile_pattern().sub(describe_path, text)
 
     def error(self, error: BaseException, identity: Identity | None) -> BaseException:
         """Return the error without the server's paths and without private values."""

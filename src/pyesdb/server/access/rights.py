@@ -75,31 +75,31 @@ _WRITER_QUERIES = (q.CommandOutcome, q.TrackedPosition)
 """Queries that need "write" instead of "read": a writer runs them to resume after a crash."""
 
 
-def required_rights(what: object, store_id: str) -> list[Need]:
+def required_rights(call: object, store_id: str) -> list[Need]:
     """Return the rights that a command, query, request or job needs, on all stores involved.
 
     `store_id` is the store to which the call is sent. A call of an unknown type needs "admin".
     """
-    match what:
+    match call:
         case c.AppendEvents():
             return [("write", store_id)]
         case q.Sql():  # needs "manage" because a statement can occupy a CPU for seconds
             return [("manage", store_id)]
         case q.Query():
-            return [("write" if isinstance(what, _WRITER_QUERIES) else "read", store_id)]
+            return [("write" if isinstance(call, _WRITER_QUERIES) else "read", store_id)]
         case c.DeleteStream(tombstone=True) | c.SetStreamMetadata() | c.TruncateStream():
             return [("manage", store_id)]
         case a.Job():
-            return [(what.RIGHT, store_id)]
+            return [(call.RIGHT, store_id)]
         case a.Request():
-            return what.needs()
+            return call.needs()
         case _:
-            if isinstance(what, c.Command):  # their results reveal stored state
+            if isinstance(call, c.Command):  # their results reveal stored state
                 return [("write", store_id), ("read", store_id)]
             return [("admin", SYSTEM)]
 
 
-def hidden_templates(node: Node, identity: Identity) -> set[str | None]:
+def find_hidden_templates(node: Node, identity: Identity) -> set[str | None]:
     """Return the templates that are used only by stores that the client cannot see."""
     visible: set[str | None] = set()
     hidden: set[str | None] = set()
@@ -113,5 +113,5 @@ def check_template(node: Node, identity: Identity, name: str) -> None:
     if "admin" in identity.rights:
         return
     template = node.catalog.template(name)
-    if template is None or template.removed or name in hidden_templates(node, identity):
+    if template is None or template.removed or name in find_hidden_templates(node, identity):
         raise InvalidConfig(f"There is no template {name!r:.80}: ask an administrator to save it.")

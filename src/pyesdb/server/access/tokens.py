@@ -57,7 +57,7 @@ class Authenticator:
         self._node = node
         secrets = access.get("local"), access.get("peer"), access.get("cluster")
         self._local, self._peer, self._cluster = (digest_of(s) if s else b"" for s in secrets)
-        self._in_clear = access.get("cluster_in_clear", False)
+        self._allows_cleartext = access.get("cluster_in_clear", False)
         self._is_open_to_all = access.get("open_to_all", False) and _may_admit_without_token(node)
         self._names = access.get("names")
         self._thread = ShrinkingPool(1, "pyesdb-access")
@@ -84,7 +84,7 @@ class Authenticator:
         if digest and digest == self._peer:
             return Identity(PEER, host=host, digest=digest, is_peer=True)
         if digest and digest == self._cluster:
-            if not (self._in_clear or is_secure(scope)):
+            if not (self._allows_cleartext or is_secure(scope)):
                 raise AccessDenied(
                     "The cluster secret was sent from another machine without TLS, so others may "
                     "have read it: configure a new secret on all nodes, and connect with TLS."
@@ -214,7 +214,7 @@ def check_browser(headers: dict[bytes, bytes], names: Collection[str] | None, sc
     """
     host = headers.get(b"host", b"").decode("latin-1").lower()
     origin = headers.get(b"origin")
-    if origin is not None and _origin_host(origin.decode("latin-1").lower()) != host:
+    if origin is not None and _parse_origin_host(origin.decode("latin-1").lower()) != host:
         raise AccessDenied("A page of another site may not connect to this server.")
     if origin and uses_tls(headers, scheme) and not origin.lower().startswith(b"https:"):
         raise AccessDenied("A page without TLS may not connect to this server. Use https://.")
@@ -225,7 +225,7 @@ def check_browser(headers: dict[bytes, bytes], names: Collection[str] | None, sc
         )
 
 
-def _origin_host(origin: str) -> str:
+def _parse_origin_host(origin: str) -> str:
     try:
         return urlsplit(origin).netloc
     except ValueError:

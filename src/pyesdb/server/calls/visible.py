@@ -22,7 +22,7 @@ from pyesdb.model.catalog_summary import CatalogSummary
 from pyesdb.model.console_records import ACTION_PREFIX
 from pyesdb.model.errors import LimitExceeded
 from pyesdb.model.events import RecordedEvent
-from pyesdb.server.access.rights import Identity, check_template, hidden_templates
+from pyesdb.server.access.rights import Identity, check_template, find_hidden_templates
 from pyesdb.server.calls.shared import SharedState
 from pyesdb.server.monitoring.lists import MonitoringQueries
 
@@ -48,7 +48,7 @@ def administer(
         ).answer(request)
     if isinstance(request, m.DescribeWorkers):
         view = shared.workers(identity, request.store_ids)
-        return view.answer(request, shared.sampler.heads)
+        return view.answer(request, shared.sampler.get_heads)
     if "admin" in identity.rights and not isinstance(request, a.ChangedStores):
         return shared.administer(request, on_progress, listing.allow_all)
     node = shared.database.node
@@ -78,7 +78,7 @@ def default_store(database: EmbeddedDatabase, identity: Identity) -> str:
 
 
 def _list_templates(node: Node, identity: Identity) -> dict[str, dict[str, object]]:
-    hidden = hidden_templates(node, identity)
+    hidden = find_hidden_templates(node, identity)
     templates = listing.list_templates(node)
     return {name: dict(settings) for name, settings in templates.items() if name not in hidden}
 

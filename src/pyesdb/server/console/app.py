@@ -20,7 +20,7 @@ from pyesdb.model.calls import queries as q
 from pyesdb.model.console_records import Logouts
 from pyesdb.model.versions import Token
 from pyesdb.runtime.concurrency.signals import AsyncWaiter
-from pyesdb.server.asgi import forwarded_prefix
+from pyesdb.server.asgi import get_proxy_prefix
 from pyesdb.server.console import audit_log, forms, frame, login, pages
 from pyesdb.server.console.cookies import YEAR_S, Cookies, signing_key
 from pyesdb.server.console.rendering import render, static_files
@@ -81,7 +81,7 @@ class Console:
         self._key = signing_key(handles.options.access.get("cluster"))
         self._submissions = forms.RecentSubmissions()
         self._logouts = Logouts()
-        self._allowance = audit_log.AuditQuota()
+        self._quota = audit_log.AuditQuota()
         table: list[tuple[str, list[str], Handler]] = [
             ("/static/{digest}/{name}", ["GET"], _serve_static_file),
             ("/login", ["GET", "POST"], partial(login.log_in, handles, self._logouts)),
@@ -157,7 +157,7 @@ class Console:
         local_handle = visit.handle
         if visit.options.nodes:  # a lagging replica could still have the replaced object
             visit.handle = self._handles.use(visit.request.scope, local_handle.identity)
-        submit = partial(visit.handle.run, partial(_submit, visit, action, form, self._allowance))
+        submit = partial(visit.handle.run, partial(_submit, visit, action, form, self._quota))
         try:
             # An upload is cancelled with its request, so a second submission cannot share it.
             result = await (submit() if form.file else self._submissions.run_once(form.key, submit))
@@ -182,7 +182,7 @@ def load_pages() -> None:
 
 def _restore_prefix(scope: Scope) -> Scope:
     """Restore the prefix that a proxy has removed from the path, so that links are complete."""
-    prefix = forwarded_prefix(scope)
+    prefix = get_proxy_prefix(scope)
     return {**scope, **{name: prefix + scope.get(name, "") for name in ("root_path", "path")}}
 
 
@@ -198,7 +198,7 @@ async def _render_form(
 ) -> Response:
     """Show the form of an action. After an error, the form keeps the user's values."""
     question = await visit.handle.run(partial(action, visit))
-    subject = await visit.handle.run(partial(forms.target_digest, visit, question))
+    subject = await visit.handle.run(partial(forms.digest_target, visit, question))
     if form and form.text("subject") not in ("", subject):
         form = None  # discard the stale values, which would undo the concurrent change
     warning, error = (error, None) if isinstance(error, ConfirmationRequired) else (None, error)
@@ -209,18 +209,18 @@ async def _render_form(
 
 
 async def _submit(
-    visit: Visit, action: Action, form: Form, allowance: audit_log.AuditQuota
+    visit: Visit, action: Action, form: Form, quota: audit_log.AuditQuota
 ) -> ActionResult | View:
     user = visit.handle.identity.name
     is_limited = not visit.may("manage")  # managers can append to the catalog anyway
     if is_limited:
-        allowance.check(user)
+        quota.check(user)
     question = await action(visit)
     await forms.check_confirmation(visit, question, form)
     result = await question.submit(form)
     if isinstance(result, ActionResult):
         if is_limited and result.audit:
-            allowance.count(user)
+            quota.count(user)
         result = await audit_log.record_action(visit, result)
     store_url = visit.store_id and visit.url("/stores/{store}")
     if isinstance(result, ActionResult) and store_url and visit.options.nodes is not None:

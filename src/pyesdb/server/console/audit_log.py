@@ -60,19 +60,19 @@ def subscription(state: b.SubscriptionState, **details: object) -> dict[str, obj
     return details | {"subscription": state.number, "position": state.info.position}
 
 
-async def record_action(visit: Visit, done: ActionResult) -> ActionResult:
+async def record_action(visit: Visit, result: ActionResult) -> ActionResult:
     """Write the entry of a finished action. On failure, add a warning to its message."""
-    if done.audit is None:
-        return done
-    kind, data = done.audit
+    if result.audit is None:
+        return result
+    kind, data = result.audit
     try:
         data = data | {"incarnation": (await visit.handle.backend(visit.store_id)).incarnation}
         await visit.handle.record(ACTION_PREFIX + visit.store_id, kind, data)
     except PyesdbError as error:
         user = visit.handle.identity.name
         logger.warning("The audit may lack %s in %s by %s: %s", kind, visit.store_id, user, error)
-        return done._replace(message=f"{done.message} The audit may lack this action.")
-    return done
+        return result._replace(message=f"{result.message} The audit may lack this action.")
+    return result
 
 
 async def resolve_names(visit: Visit, entries: list[RecordedEvent]) -> dict[int, tuple[str, str]]:
@@ -90,8 +90,8 @@ async def resolve_names(visit: Visit, entries: list[RecordedEvent]) -> dict[int,
             continue
         if name := subscriptions.get(data.get("subscription")):
             objects[entry.position] = "subscription", name
-        elif last := data.get("last_event"):
-            query = b.Previews(after=last - 1, before=last + 1, data_bytes=0, system=True)
+        elif position := data.get("last_event"):
+            query = b.Previews(after=position - 1, before=position + 1, data_bytes=0, system=True)
             for event in (await visit.ask(query)).events:
                 objects[entry.position] = "stream", event.stream
     return objects

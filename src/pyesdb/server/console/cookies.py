@@ -47,7 +47,7 @@ class Cookies:
         if kind in self._changes:
             cookie = self._changes[kind][0]
         payload, _, signature = cookie.partition(".")
-        if not hmac.compare_digest(signature.encode(), self._signature(kind, payload).encode()):
+        if not hmac.compare_digest(signature.encode(), self._sign(kind, payload).encode()):
             return []
         try:
             encoded = base64.urlsafe_b64decode(payload + "==")
@@ -56,21 +56,21 @@ class Cookies:
             return []
         return value if clock.now_us() < expires else []
 
-    def id_of(self, kind: str) -> str:
+    def derive_id(self, kind: str) -> str:
         """Return an id for a valid cookie of the request. The id does not reveal the cookie."""
-        return self._signature("id", self._request.cookies.get(f"{self._prefix}-{kind}", ""))[:32]
+        return self._sign("id", self._request.cookies.get(f"{self._prefix}-{kind}", ""))[:32]
 
     def set(self, kind: str, value: list[str], lifetime_s: int) -> None:
         """Queue a cookie for the response."""
         encoded = msgspec.json.encode((clock.now_us() + lifetime_s * 1_000_000, value))
         payload = base64.urlsafe_b64encode(encoded).decode().rstrip("=")
-        self._changes[kind] = f"{payload}.{self._signature(kind, payload)}", lifetime_s
+        self._changes[kind] = f"{payload}.{self._sign(kind, payload)}", lifetime_s
 
     def delete(self, kind: str) -> None:
         """Queue a cookie's deletion for the response."""
         self._changes[kind] = "", 0
 
-    def _signature(self, kind: str, payload: str) -> str:
+    def _sign(self, kind: str, payload: str) -> str:
         if kind in _UNSIGNED:
             return ""
         return hmac.new(self._key, f"{kind}.{payload}".encode(), "sha256").hexdigest()

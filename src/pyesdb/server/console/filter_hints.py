@@ -51,19 +51,19 @@ def _suggest_spellings(terms: list[Term], *, has_matches: bool) -> Iterator[tupl
         if term.kind != "data":
             continue
         path = term.path if has_matches else to_dotted_path(term.path)
-        others: list[tuple[str, Term]] = []
+        variants: list[tuple[str, Term]] = []
         if not has_matches and ("*" in str(term.value) or _ARRAY_OR_WILDCARD.search(path)):
             text = "A filter on data has no wildcards, and does not look into arrays."
-            others.append((text, Term("word", _to_text(term.value), "*" in str(term.value))))
+            variants.append((text, Term("word", _to_text(term.value), "*" in str(term.value))))
         elif path != term.path:
-            others.append(("A path has only dots between its keys.", term._replace(path=path)))
+            variants.append(("A path has only dots between its keys.", term._replace(path=path)))
         if key := swap_json_type(payload_key(term.value) or ""):
             value = key_to_scalar(key)
             kind = "the text " if isinstance(value, str) else "no text, but "
             text = f"In some events, {path} is {kind}{json.dumps(value)}. This filter skips them."
-            others.append((text, term._replace(path=path, value=value)))
-        for text, other in others:
-            yield text, filter_line.format_line([*terms[:index], other, *terms[index + 1 :]])
+            variants.append((text, term._replace(path=path, value=value)))
+        for text, variant in variants:
+            yield text, filter_line.format_line([*terms[:index], variant, *terms[index + 1 :]])
 
 
 def _to_text(value: object) -> str:

@@ -71,12 +71,12 @@ def size(count: float) -> str:
 
 def duration(length: float | timedelta, units: int = 1) -> str:
     """Format seconds or a timedelta with its largest units: "14 min", or "2 h 54 min" with two."""
-    rest = length.total_seconds() if isinstance(length, timedelta) else length
-    if 0 < rest < 1:
-        return f"{number(rest * 1000)} ms" if rest >= 0.001 else f"{rest * 1e6:.0f} µs"
+    rest_s = length.total_seconds() if isinstance(length, timedelta) else length
+    if 0 < rest_s < 1:
+        return f"{number(rest_s * 1000)} ms" if rest_s >= 0.001 else f"{rest_s * 1e6:.0f} µs"
     parts: list[str] = []
-    for seconds, unit in [pair for pair in _UNITS if pair[0] <= rest][:units]:
-        count, rest = divmod(rest, seconds)
+    for seconds, unit in [pair for pair in _UNITS if pair[0] <= rest_s][:units]:
+        count, rest_s = divmod(rest_s, seconds)
         if count:
             parts.append(f"{count:,.0f} {unit}")
     return " ".join(parts) or "0 s"
@@ -157,11 +157,11 @@ def moment(when: datetime, zone: tzinfo, *, exact: bool = False) -> str:
     return f"{date(when, zone)}, {local:%H:%M:%S}{fraction} {local:%Z}"
 
 
-def titles(curve: Curve, spell: Callable[[float], str], zone: tzinfo) -> list[str]:
+def titles(curve: Curve, format_value: Callable[[float], str], zone: tzinfo) -> list[str]:
     """Return a tooltip with the time and value of each step of a curve. A gap gets ""."""
     step = timedelta(seconds=curve.step_s)
     return [
-        "" if value is None else f"{time(curve.start + index * step, zone)}: {spell(value)}"
+        "" if value is None else f"{time(curve.start + index * step, zone)}: {format_value(value)}"
         for index, value in enumerate(curve.values)
     ]
 

@@ -71,7 +71,7 @@ def check_started_here(visit: Visit) -> None:
         ) from None
 
 
-async def target_digest(visit: Visit, question: ActionForm) -> str:
+async def digest_target(visit: Visit, question: ActionForm) -> str:
     """Return a digest of the action's target. The form echoes the digest to reveal changes."""
     incarnation = None
     if visit.store_id and visit.may("read"):  # DescribeStore works even on a failed store
@@ -84,7 +84,7 @@ async def target_digest(visit: Visit, question: ActionForm) -> str:
 async def check_confirmation(visit: Visit, question: ActionForm, form: Form) -> None:
     """Raise if the action's target has changed, or the user mistyped the confirmation name."""
     subject = form.text("subject")  # empty for `ui.post` forms, which skip confirmation
-    if subject and subject != await target_digest(visit, question):
+    if subject and subject != await digest_target(visit, question):
         raise ConflictError(
             "This was changed or replaced after you opened the form, so your action was not run. "
             "Read the form again before you confirm it."

@@ -30,9 +30,9 @@ class Frame(NamedTuple):
     """The number of projections and workers that need attention."""
 
 
-def set_flash_message(visit: Visit, done: ActionResult) -> None:
+def set_flash_message(visit: Visit, result: ActionResult) -> None:
     """Store an action's message in a cookie, for display on the next page."""
-    message = [done.message[:_MESSAGE_CHARACTERS_MAX], *(done.offer or ())]
+    message = [result.message[:_MESSAGE_CHARACTERS_MAX], *(result.offer or ())]
     visit.cookies.set("message", message, _MESSAGE_S)
 
 

@@ -36,7 +36,7 @@ async def authenticate(handles: HandlePool, logouts: Logouts, visit: Visit) -> N
         raise Unauthenticated  # the audit must not record a first visit as a refusal
     digest = bytes.fromhex(session[0]) if session else None
     identity = await handles.identify(visit.request.scope, digest)
-    if session and _has_ended(handles, logouts, identity.name, visit.cookies.id_of("session")):
+    if session and _has_ended(handles, logouts, identity.name, visit.cookies.derive_id("session")):
         raise Unauthenticated("This session has ended. Log in again.")
     # Pages read this node's replicas, so they also work without a majority.
     visit.handle = handles.use(visit.request.scope, identity, linearizable=False)
@@ -124,7 +124,7 @@ async def log_out(handles: HandlePool, logouts: Logouts, visit: Visit) -> Respon
 
 async def _end_session(handles: HandlePool, logouts: Logouts, visit: Visit) -> None:
     await authenticate(handles, logouts, visit)
-    token, session = visit.handle.identity.name, visit.cookies.id_of("session")
+    token, session = visit.handle.identity.name, visit.cookies.derive_id("session")
     now = clock.now_us()
     until = now + SESSION_S * 1_000_000
     logouts.add(token, session, until, now)

@@ -31,7 +31,7 @@ def api_address(visit: Visit) -> str:
     return f"{scheme}://{host}{visit.url('/api/v1')}"
 
 
-def _native_and_http_urls(visit: Visit) -> tuple[str, str]:
+def _build_urls(visit: Visit) -> tuple[str, str]:
     """Return the server's address for Python clients, and the store's address in the HTTP API."""
     has_tls, host = _has_tls(visit), visit.request.headers.get("host", "")
     port = "" if host.rpartition(":")[2].isdigit() else ":443" if has_tls else ":80"
@@ -42,18 +42,18 @@ def _native_and_http_urls(visit: Visit) -> tuple[str, str]:
     return native, f"{api_address(visit)}/stores/{visit.store_id}"
 
 
-def _python_snippet(visit: Visit, imports: str, body: str) -> str:
-    opening = f"with pyesdb.open({_python_literal(_native_and_http_urls(visit)[0])}) as db:"
-    store = f"    store = db.store({_python_literal(visit.store_id)})"
+def _wrap_python(visit: Visit, imports: str, body: str) -> str:
+    opening = f"with pyesdb.open({_to_literal(_build_urls(visit)[0])}) as db:"
+    store = f"    store = db.store({_to_literal(visit.store_id)})"
     return f"{imports}\n\n{opening}\n{store}\n{body}"
 
 
-def _command_snippet(visit: Visit, words: str) -> str:
-    target = shlex.join(["--url", _native_and_http_urls(visit)[0], "--store", visit.store_id])
+def _wrap_command(visit: Visit, words: str) -> str:
+    target = shlex.join(["--url", _build_urls(visit)[0], "--store", visit.store_id])
     return f"pyesdb {words}{NEXT_LINE}{target}"
 
 
-def _python_literal(value: object) -> str:
+def _to_literal(value: object) -> str:
     if isinstance(value, datetime):
         return f'datetime.fromisoformat("{value.isoformat()}")'
     is_plain = isinstance(value, str) and value.isprintable()
@@ -64,10 +64,10 @@ def append_snippets(visit: Visit) -> dict[str, str]:
     """Return snippets that append an event with Python, the command line and curl."""
     event = 'pyesdb.NewEvent("OrderPlaced", {"total": 42})'
     body = '{"events": [{"type": "OrderPlaced", "data": {"total": 42}}]}'
-    address = shlex.quote(f"{_native_and_http_urls(visit)[1]}/stream/events?stream=order-1")
+    address = shlex.quote(f"{_build_urls(visit)[1]}/stream/events?stream=order-1")
     return {
-        "Python": _python_snippet(visit, "import pyesdb", f'    store.append("order-1", {event})'),
-        "Command line": _command_snippet(visit, """append order-1 OrderPlaced '{"total": 42}'"""),
+        "Python": _wrap_python(visit, "import pyesdb", f'    store.append("order-1", {event})'),
+        "Command line": _wrap_command(visit, """append order-1 OrderPlaced '{"total": 42}'"""),
         "curl": NEXT_LINE.join([f"curl {address}", BEARER, f"--json {shlex.quote(body)}"]),
     }
 
@@ -91,19 +91,19 @@ def read_snippets(visit: Visit) -> dict[str, str]:
         for name, value in bounds.items()
     ]
     options = _to_filter_options(terms)
-    snippets = {"Python": _python_read_snippet(visit, stream, terms, bounds)}
+    snippets = {"Python": _build_python_read(visit, stream, terms, bounds)}
     if options is not None:
         words = [f"--{n.replace('_', '-')}={shlex.quote(v)}" for n, v in [*options, *bound_options]]
         source = "--all" if not stream else shlex.quote(stream)
-        command = _command_snippet(visit, NEXT_LINE.join([f"read {source} --backwards", *words]))
+        command = _wrap_command(visit, NEXT_LINE.join([f"read {source} --backwards", *words]))
         if stream.startswith("-"):
             command = command.replace(f"read {source}", "read", 1) + f" -- {source}"
         snippets["Command line"] = command
-    snippets["curl"] = _curl_read_snippet(visit, stream, terms, options, bound_options)
+    snippets["curl"] = _build_curl_read(visit, stream, terms, options, bound_options)
     return snippets
 
 
-def _python_read_snippet(
+def _build_python_read(
     visit: Visit, stream: str, terms: list[Term], bounds: Mapping[str, object]
 ) -> str:
     imports = "import pyesdb\nfrom pyesdb import select" if terms else "import pyesdb"
@@ -111,22 +111,22 @@ def _python_read_snippet(
         imports = f"from datetime import datetime\n\n{imports}"
     groups = [" | ".join(map(_format_selector, group)) for group in filter_line.group_terms(terms)]
     lines = [f"    selector {'&=' if index else '='} {group}" for index, group in enumerate(groups)]
-    arguments = [_python_literal(stream)] if stream else ["select=selector"] if terms else []
+    arguments = [_to_literal(stream)] if stream else ["select=selector"] if terms else []
     arguments += [
-        f"{'to_version' if name == 'to' else name}={_python_literal(value)}"
+        f"{'to_version' if name == 'to' else name}={_to_literal(value)}"
         for name, value in {**bounds, "backwards": True}.items()
     ]
     lines.append(
         f"    for event in store.{'read' if stream else 'read_all'}({', '.join(arguments)}):"
     )
     lines.append("        print(event.position, event.type, event.data)")
-    return _python_snippet(visit, imports, "\n".join(lines))
+    return _wrap_python(visit, imports, "\n".join(lines))
 
 
 def _format_selector(term: Term) -> str:
-    value = _python_literal(term.value)
+    value = _to_literal(term.value)
     if term.kind == "data":
-        return f"select.payload({{{_python_literal(term.path)}: {value}}})"
+        return f"select.payload({{{_to_literal(term.path)}: {value}}})"
     if term.is_pattern:
         return f"select.pattern({term.kind}={value})"
     return f"select.{_FUNCTIONS[term.kind]}({value})"
@@ -148,10 +148,10 @@ def _to_filter_options(terms: list[Term]) -> Options | None:
     return None if {"stream", "prefix"} <= dict(options).keys() else options
 
 
-def _curl_read_snippet(
+def _build_curl_read(
     visit: Visit, stream: str, terms: list[Term], options: Options | None, bounds: Options
 ) -> str:
-    api = _native_and_http_urls(visit)[1]
+    api = _build_urls(visit)[1]
     parameters = [*bounds, ("backwards", "true")]
     if options is None:
         selector = filter_line.selector(terms)

@@ -36,12 +36,12 @@ def _new_transfer(scope: Scope, handle: Handle) -> bytes:
         with suppress(PyesdbError):  # the server also deletes the file after a timeout
             await handle.administer(files.EndTransfer(transfer))
 
-    def end() -> None:
+    def schedule_deletion() -> None:
         task = asyncio.create_task(delete_file())
         _cleanup_tasks.add(task)
         task.add_done_callback(_cleanup_tasks.discard)
 
-    get_exchange(scope).at_end.append(end)
+    get_exchange(scope).at_end.append(schedule_deletion)
     return transfer
 
 
@@ -59,25 +59,25 @@ async def upload(
     A retry with the same `key` and the same backup does not restore the backup again.
     """
     handle.require(store_id, "manage")  # before the body is read
-    transfer, offset, pending = _new_transfer(scope, handle), 0, bytearray()
+    transfer, offset, buffer = _new_transfer(scope, handle), 0, bytearray()
     total = min(int(dict(scope["headers"]).get(b"content-length", 0)), _SIZE_MAX)
     digest = blake2b()
 
-    async def send() -> int:
-        part = files.new_part(offset, bytes(pending[: files.PART_BYTES]))
-        del pending[: files.PART_BYTES]
+    async def send_part() -> int:
+        part = files.new_part(offset, bytes(buffer[: files.PART_BYTES]))
+        del buffer[: files.PART_BYTES]
         return await handle.administer(files.SendPart(transfer, part, total))
 
     async for data in content or iter_body_parts(scope):
-        pending += data
+        buffer += data
         if key is not None:
             digest.update(data)
-        while len(pending) >= files.PART_BYTES:
-            offset = await send()
-    if pending or not offset:
-        await send()
-    kind = files.RestoreSentFrozen if frozen else files.RestoreSent
-    restore = kind(transfer, store_id, "the uploaded file")
+        while len(buffer) >= files.PART_BYTES:
+            offset = await send_part()
+    if buffer or not offset:
+        await send_part()
+    request_type = files.RestoreSentFrozen if frozen else files.RestoreSent
+    restore = request_type(transfer, store_id, "the uploaded file")
     if frozen:
         digest.update(b"frozen")
     if key is None:
@@ -92,7 +92,7 @@ async def download(scope: Scope, handle: Handle, store_id: str) -> StreamedRespo
     name, transfer = f"{check_store_id(store_id)}.backup", _new_transfer(scope, handle)
     info = await handle.administer(files.WriteBackup(transfer, store_id, name))
 
-    async def parts() -> AsyncGenerator[bytes]:
+    async def fetch_parts() -> AsyncGenerator[bytes]:
         for offset in range(0, info.bytes, files.PART_BYTES):
             yield files.check_part(await handle.administer(files.FetchPart(transfer, offset)))
 
@@ -104,4 +104,4 @@ async def download(scope: Scope, handle: Handle, store_id: str) -> StreamedRespo
         "content-length": str(info.bytes),
         "repr-digest": f"sha-256=:{b64encode(bytes.fromhex(info.sha256)).decode()}:",
     }
-    return StreamedResponse(parts(), "application/octet-stream", headers)
+    return StreamedResponse(fetch_parts(), "application/octet-stream", headers)

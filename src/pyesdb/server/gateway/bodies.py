@@ -28,10 +28,10 @@ async def read_body(scope: Scope, limit: int = BODY_BYTES_MAX) -> bytes:
     if exchange.body is not None:
         return exchange.body
     _check_size(int(dict(scope["headers"]).get(b"content-length", 0)), limit)
-    body, more = bytearray(), True
+    body, has_more = bytearray(), True
     deadline = asyncio.get_running_loop().time() + BODY_MAX_S
-    while more:
-        part, more = await _receive_chunk(scope, deadline)
+    while has_more:
+        part, has_more = await _receive_chunk(scope, deadline)
         _check_size(len(body) + len(part), limit)
         body += part
         exchange.hold(len(part))
@@ -41,9 +41,9 @@ async def read_body(scope: Scope, limit: int = BODY_BYTES_MAX) -> bytes:
 
 async def iter_body_parts(scope: Scope) -> AsyncGenerator[bytes]:
     """Yield the parts of a body of any size. Raises RequestError if the client stops sending."""
-    more = True
-    while more:
-        part, more = await _receive_chunk(scope, asyncio.get_running_loop().time() + BODY_MAX_S)
+    has_more = True
+    while has_more:
+        part, has_more = await _receive_chunk(scope, asyncio.get_running_loop().time() + BODY_MAX_S)
         if part:
             yield part
 

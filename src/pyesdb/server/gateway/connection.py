@@ -89,8 +89,8 @@ class HttpConnection(asyncio.BufferedProtocol):
         self._deadline = 0.0
         self._is_discarding = False
         self._parsed_s = 0.0
-        self._turn: asyncio.Task[None] | None = None
-        self._lost = asyncio.Event()
+        self._resume_task: asyncio.Task[None] | None = None
+        self._disconnected = asyncio.Event()
         self._stop_listening: Callable[[], object] | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -117,7 +117,7 @@ class HttpConnection(asyncio.BufferedProtocol):
     def buffer_updated(self, nbytes: int) -> None:
         """Parse the bytes that have arrived."""
         self.backlog += nbytes
-        began = time.perf_counter()
+        started_at = time.perf_counter()
         if not self._is_discarding:
             # Use a weak reference: tasks inherit this context and may outlive the connection.
             CONNECTION.set(weakref.ref(self))
@@ -125,11 +125,11 @@ class HttpConnection(asyncio.BufferedProtocol):
         if self._is_websocket():
             self._release_resources()
         elif nbytes == READ_BYTES:
-            self._parsed_s += time.perf_counter() - began
+            self._parsed_s += time.perf_counter() - started_at
             # uvicorn cannot pause the transport meanwhile, because it receives no bytes.
             if self._parsed_s >= STEP_S and self._transport.is_reading():
                 self._transport.pause_reading()
-                self._turn = asyncio.create_task(self._resume_in_turn())
+                self._resume_task = asyncio.create_task(self._resume_in_turn())
 
     async def _resume_in_turn(self) -> None:
         parsed_s, self._parsed_s = self._parsed_s, 0.0
@@ -170,20 +170,20 @@ class HttpConnection(asyncio.BufferedProtocol):
         return not self._transport.is_closing() and self._transport.get_protocol() is not self
 
     def _release_resources(self) -> None:
-        self._lost.set()
+        self._disconnected.set()
         if self._stop_listening is not None:
             self._stop_listening()
         if self._timer is not None:
             self._timer.cancel()
-        if self._turn is not None:
-            self._turn.cancel()
+        if self._resume_task is not None:
+            self._resume_task.cancel()
         if self._traffic is not None:
             self._traffic.leave()
             self._traffic = None
 
     def admit(self, traffic: Traffic) -> None:
         """Count the connection against a token. Raises Unavailable at the token's limit."""
-        if traffic is self._traffic or self._lost.is_set():
+        if traffic is self._traffic or self._disconnected.is_set():
             return
         traffic.join()
         if self._traffic is not None:  # a proxy sends the requests of several tokens
@@ -198,7 +198,7 @@ class HttpConnection(asyncio.BufferedProtocol):
     def request_began(self, exchange: Exchange) -> None:
         """Track the active request, which suspends the idle timeout."""
         self._exchange = exchange
-        if self._lost.is_set():
+        if self._disconnected.is_set():
             asyncio.get_running_loop().call_soon(exchange.cancel)
         elif self._stop_listening is None:
             health = exchange.health
@@ -216,7 +216,7 @@ class HttpConnection(asyncio.BufferedProtocol):
         self._exchange = None
         if self._is_websocket():
             self._release_resources()
-        elif not self._lost.is_set():
+        elif not self._disconnected.is_set():
             self._abort_after(KEEP_ALIVE_S)
             self._close_in_outage(exchange.health)
 
@@ -248,10 +248,10 @@ class HttpConnection(asyncio.BufferedProtocol):
         self._resume_reading()
         with suppress(TimeoutError):
             async with asyncio.timeout(LINGER_S):
-                await self._lost.wait()
+                await self._disconnected.wait()
 
     async def abort(self) -> None:
         """Close the connection, even if the client does not read."""
-        if not self._lost.is_set():
+        if not self._disconnected.is_set():
             transports.abort(self._transport)
-            await self._lost.wait()
+            await self._disconnected.wait()

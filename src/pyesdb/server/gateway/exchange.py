@@ -64,10 +64,10 @@ class BaseExchange(ABC):
         """Callbacks that run after the response has ended."""
         self.traffic: Traffic | None = None
         """The traffic of the client's token, once the token is accepted."""
-        self._held = 0
+        self._held_bytes = 0
         self._is_over = False
         self._loop = asyncio.get_running_loop()
-        self._limit = asyncio.timeout(None)
+        self._timeout = asyncio.timeout(None)
 
     def admit(self, traffic: Traffic) -> None:
         """Attribute the request to a token."""
@@ -91,26 +91,26 @@ class BaseExchange(ABC):
                 "Send fewer large requests at once, or read smaller pages.",
                 retry_after=1.0,
             )
-        self._held += size
+        self._held_bytes += size
         share.bytes_in_flight += size
 
     def release(self, size: int) -> None:
         """Refund `size` bytes to the token. The rest is refunded when the request ends."""
-        size = min(size, self._held)
+        size = min(size, self._held_bytes)
         if self.traffic is not None and size > 0:
             self.traffic.share.bytes_in_flight -= size
-            self._held -= size
+            self._held_bytes -= size
 
     def cancel(self, delay_s: float = 0) -> None:
         """Cancel the request's task, unless the response ends within the delay."""
-        deadline, previous = self._loop.time() + delay_s, self._limit.when()
+        deadline, previous = self._loop.time() + delay_s, self._timeout.when()
         is_sooner = previous is None or deadline < previous
-        if is_sooner and not (self._is_over or self._limit.expired()):
-            self._limit.reschedule(deadline)
+        if is_sooner and not (self._is_over or self._timeout.expired()):
+            self._timeout.reschedule(deadline)
 
     def _end(self) -> None:
         self._is_over = True
-        self.release(self._held)
+        self.release(self._held_bytes)
         while self.at_end:
             self.at_end.pop()()
 
@@ -141,14 +141,14 @@ class Exchange(BaseExchange):
         EXCHANGE.set(ref(self))
         if self._connection is not None:
             self._connection.request_began(self)
-            self._connection.backlog -= _head_size(self._scope)
+            self._connection.backlog -= _measure_head(self._scope)
             self.at_end.append(partial(self._connection.request_ended, self))
         scope = {**self._scope, SCOPE_KEY: self}
         try:
-            async with self._limit:
+            async with self._timeout:
                 await application(scope, self.receive, self._send_message)
         except TimeoutError:
-            if not self._limit.expired():
+            if not self._timeout.expired():
                 raise
             if self._connection is not None:
                 await self._connection.abort()
@@ -212,19 +212,19 @@ class Exchange(BaseExchange):
         ends_response = is_last and not self._must_linger
         # A streamed response also keeps its page of events while waiting for the client.
         size = len(body) + (0 if is_last else ANSWER_BYTES)
-        self.release(self._held - len(self.body or b""))
+        self.release(self._held_bytes - len(self.body or b""))
         if traffic is not None:
-            traffic.unsent += size
+            traffic.unsent_bytes += size
         try:
             for offset in range(0, len(body) or 1, PART_BYTES):
                 if offset:  # a lost connection is noticed only in the loop's next turn
                     await asyncio.sleep(0)
                 part = body[offset : offset + PART_BYTES]
-                more = not ends_response or offset + PART_BYTES < len(body)
-                await self._send_part({**message, "body": part, "more_body": more})
+                has_more = not ends_response or offset + PART_BYTES < len(body)
+                await self._send_part({**message, "body": part, "more_body": has_more})
         finally:
             if traffic is not None:
-                traffic.unsent -= size
+                traffic.unsent_bytes -= size
         if is_last and self._must_linger and self._connection is not None:
             await self._connection.linger()
             await self._send_part({**message, "body": b""})
@@ -261,7 +261,7 @@ class Exchange(BaseExchange):
             self._stall_timer = self._loop.call_later(STALLED_S, self._check_stalled, since)
 
 
-def _head_size(scope: Scope) -> int:
+def _measure_head(scope: Scope) -> int:
     """Return a lower bound on the size of a request's head."""
     headers = sum(len(name) + len(value) + 2 for name, value in scope["headers"])
     return len(scope["path"]) + len(scope["query_string"]) + headers

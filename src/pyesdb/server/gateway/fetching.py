@@ -19,17 +19,17 @@ _EVENTS_MAX, _BYTES_MAX = 100, 256 << 10
 
 
 async def fetch_batch(
-    follower: AsyncFollower, wait_s: float | None, take: Callable[[RecordedEvent], object]
+    follower: AsyncFollower, wait_s: float | None, on_event: Callable[[RecordedEvent], object]
 ) -> None:
-    """Wait for one event, then call `take` for it and for further events that are ready.
+    """Wait for one event, then call `on_event` for it and for further events that are ready.
 
-    If the follower raises an error, `take` has already received all earlier events.
+    If the follower raises an error, `on_event` has already received all earlier events.
     """
     size, timeout = 0, asyncio.timeout(wait_s)
     try:
         async with timeout:  # cancelling a follower's call loses no event
             for count in range(_EVENTS_MAX):
-                take(event := await anext(follower))
+                on_event(event := await anext(follower))
                 size += len(event.data) + len(raw_metadata(event))
                 if follower.caught_up or size >= _BYTES_MAX:
                     break

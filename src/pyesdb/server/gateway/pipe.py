@@ -50,7 +50,7 @@ class _MeteredConnection(RemoteConnection):
         again: bool = False,
     ) -> Callable[[], None]:
         """See `RemoteConnection`. A query fails with RateLimited if its answer does not fit."""
-        if sent.kind == "query":  # `done` may prefetch a page, which belongs to the same request
+        if sent.kind == "query":  # `done` may prefetch a page for the same request
             done = partial(copy_context().run, partial(_charge_answer, sent, done))
         return super().call(sent, done, on_progress, again=again)
 
@@ -136,7 +136,7 @@ class _ServerEnd:
         if message["type"] == "websocket.send":
             if len(message["bytes"]) > SMALL_BYTES:
                 self._traffic.charge_conversion(len(message["bytes"]))
-                await self._traffic.make_room()  # the session defers its queries meanwhile
+                await self._traffic.wait_for_room()  # the session defers its queries meanwhile
             # A link expects its messages from a callback of the loop, and not from a task.
             asyncio.get_running_loop().call_soon(self._deliver, message["bytes"])
             await asyncio.sleep(0)

@@ -29,9 +29,9 @@ class Traffic:
         self._shares, self.identity = shares, identity
         self.share = shares.join(identity)
         self.leave()
-        self.unsent = 0
+        self.unsent_bytes = 0
         """The size in bytes of the responses that are being sent."""
-        self._starts, self._steps = asyncio.Lock(), asyncio.Lock()
+        self._start_lock, self._step_lock = asyncio.Lock(), asyncio.Lock()
 
     def join(self) -> None:
         """Count a connection. Raises Unavailable if there are too many."""
@@ -43,8 +43,8 @@ class Traffic:
 
     async def start(self) -> None:
         """Wait to start a request. One request starts per turn of the loop, so turns stay short."""
-        await self._starts.acquire()
-        asyncio.get_running_loop().call_soon(self._starts.release)
+        await self._start_lock.acquire()
+        asyncio.get_running_loop().call_soon(self._start_lock.release)
         self.share.add_cost(time.monotonic(), REQUEST_S)
         await self.yield_if_expensive()
 
@@ -63,7 +63,7 @@ class Traffic:
         An expensive token leaves the loop idle before a long step. Otherwise the loop would read
         new calls only after that step, and committing threads would not get the interpreter lock.
         """
-        async with self._steps:
+        async with self._step_lock:
             if is_long and self.share.is_expensive():
                 await asyncio.sleep(PAUSE_S)
             await self.share.yield_on_loop()
@@ -71,9 +71,9 @@ class Traffic:
     @property
     def is_full(self) -> bool:
         """True if the token's unsent responses exceed the limit, so large results must wait."""
-        return self.unsent > limits.TOKEN_UNREAD_BYTES_MAX
+        return self.unsent_bytes > limits.TOKEN_UNREAD_BYTES_MAX
 
-    async def make_room(self) -> None:
+    async def wait_for_room(self) -> None:
         """Wait until the token has enough free memory for a large answer from the database."""
         await self.step(is_long=True)
         while self.is_full:
@@ -98,9 +98,9 @@ def in_steps(items: Iterable[T]) -> Iterable[T]:
 
 
 def _iterate_in_steps(share: Share, items: Iterable[T]) -> Iterator[T]:
-    began = time.monotonic()
+    started_at = time.monotonic()
     for count, item in enumerate(items, 1):
         yield item
         if count % STEP_ITEMS == 0:
-            share.yield_to_others(time.monotonic() - began)
-            began = time.monotonic()
+            share.yield_to_others(time.monotonic() - started_at)
+            started_at = time.monotonic()

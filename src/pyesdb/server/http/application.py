@@ -40,7 +40,7 @@ class Api:
 
     def __init__(self, handles: HandlePool) -> None:
         self._handles = handles
-        self._repetitions = ResultCache()
+        self._results = ResultCache()
         by_path: dict[str, dict[str, Route]] = {}
         for route in ROUTES:
             by_path.setdefault(route.path, {})[route.method] = route
@@ -48,7 +48,7 @@ class Api:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """See the ASGI specification."""
-        request = Request(scope, self._repetitions)
+        request = Request(scope, self._results)
         try:
             response = await self._answer(request)
         except Exception as error:  # noqa: BLE001  (`to_problem` logs a defect)

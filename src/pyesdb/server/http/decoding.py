@@ -34,13 +34,13 @@ _JSON_TYPE_NAMES = {
 }
 
 
-def _union_members(kind: inspect.Type) -> Iterator[inspect.Type]:
+def _iter_members(kind: inspect.Type) -> Iterator[inspect.Type]:
     """Yield the alternatives of a type, without their annotations."""
     if isinstance(kind, inspect.Metadata):
-        yield from _union_members(kind.type)
+        yield from _iter_members(kind.type)
     elif isinstance(kind, inspect.UnionType):
         for member in kind.types:
-            yield from _union_members(member)
+            yield from _iter_members(member)
     else:
         yield kind
 
@@ -64,15 +64,15 @@ class _Parameter(NamedTuple):
     is_list: bool
     pattern: str | None
 
-    def convert(self, texts: list[str], what: str) -> object:
+    def convert(self, texts: list[str], label: str) -> object:
         if len(texts) > 1 and not self.is_list:
-            raise RequestError(f"The {what} is repeated. Send it once.")
+            raise RequestError(f"The {label} is repeated. Send it once.")
         values = [self._parse_value(text) for text in texts]
         try:
             return msgspec.convert(values if self.is_list else values[0], self.hint)
         except msgspec.ValidationError as error:
             reason = self._explain(error, texts[0])
-            raise RequestError(f"The {what} is invalid: {reason}.") from None
+            raise RequestError(f"The {label} is invalid: {reason}.") from None
 
     def _explain(self, error: Exception, text: str) -> str:
         """Explain an invalid value. msgspec's "got `string`" is useless, as all values are text."""
@@ -97,15 +97,15 @@ class _Parameter(NamedTuple):
 
 @cache
 def _build_parameter(hint: object) -> _Parameter:
-    members = list(_union_members(inspect.type_info(hint)))
+    members = list(_iter_members(inspect.type_info(hint)))
     items = [member.item_type for member in members if isinstance(member, inspect.CollectionType)]
-    members = list(_union_members(items[0])) if items else members
+    members = list(_iter_members(items[0])) if items else members
     pattern = next((m.pattern for m in members if isinstance(m, inspect.StrType)), None)
     return _Parameter(hint, frozenset(map(type, members)), bool(items), pattern)
 
 
 @cache
-def _parameters_by_name(
+def _get_parameters(
     kind: type[msgspec.Struct],
 ) -> dict[str, tuple[msgspec.structs.FieldInfo, _Parameter]]:
     fields = msgspec.structs.fields(kind)
@@ -113,12 +113,12 @@ def _parameters_by_name(
 
 
 def _decode_struct(kind: type[T], pairs: Iterable[tuple[str, str]], noun: str) -> T:
-    fields, values = _parameters_by_name(kind), dict[str, object]()
+    fields, values = _get_parameters(kind), dict[str, object]()
     texts_by_name: dict[str, list[str]] = {}
     for name, text in pairs:
         if name not in fields:
-            close = get_close_matches(name[:80], fields, 1)
-            hint = f"Did you mean {close[0]!r}?" if close else f"Known are: {', '.join(fields)}."
+            names = get_close_matches(name[:80], fields, 1)
+            hint = f"Did you mean {names[0]!r}?" if names else f"Known are: {', '.join(fields)}."
             raise RequestError(f"This route has no {noun} {name[:80]!r}. {hint}")
         texts_by_name.setdefault(name, []).append(text)
     for name, (field, parameter) in fields.items():
@@ -144,7 +144,7 @@ def decode_query(kind: type[T], query: bytes) -> T:
 
 def decode_headers(kind: type[T], headers: Iterable[tuple[bytes, bytes]]) -> T:
     """Decode the headers that are fields of `kind`. Raises RequestError."""
-    names = {name.lower().encode(): name for name in _parameters_by_name(kind)}
+    names = {name.lower().encode(): name for name in _get_parameters(kind)}
     pairs = [(names[name], decode_header(value)) for name, value in headers if name in names]
     return _decode_struct(kind, pairs, "header")
 
@@ -190,13 +190,13 @@ class _JsonShape(NamedTuple):
 def _is_omissible(field: inspect.Field) -> bool:
     nullable = inspect.NoneType, inspect.RawType, inspect.AnyType
     return not (
-        field.required or any(isinstance(kind, nullable) for kind in _union_members(field.type))
+        field.required or any(isinstance(kind, nullable) for kind in _iter_members(field.type))
     )
 
 
 def _build_shape(kind: inspect.Type) -> _JsonShape | None:
     fields, is_array, item, omissible = None, False, None, frozenset[str]()
-    for member in _union_members(kind):
+    for member in _iter_members(kind):
         if isinstance(member, inspect.StructType | inspect.TypedDictType):
             fields = {field.encode_name: _build_shape(field.type) for field in member.fields}
             omissible = frozenset(f.encode_name for f in member.fields if _is_omissible(f))
@@ -218,7 +218,7 @@ _decode_fields = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
 @cache
-def _long_array_decoder() -> msgspec.json.Decoder[Any]:
+def _get_array_decoder() -> msgspec.json.Decoder[Any]:
     """Return a decoder that keeps the first ITEMS_MAX + 1 items, and skips the rest."""
     fields = [(f"item{number}", msgspec.Raw, None) for number in range(ITEMS_MAX + 1)]
     return msgspec.json.Decoder(msgspec.defstruct("Items", fields, array_like=True))
@@ -261,7 +261,7 @@ class _BodyChecker:
         first_byte = bytes(memoryview(text)[:1])
         if first_byte == b"[" and shape.is_array:
             is_long = len(text) > 2 * ITEMS_MAX
-            if is_long and astuple(_long_array_decoder().decode(text))[-1] is not None:
+            if is_long and astuple(_get_array_decoder().decode(text))[-1] is not None:
                 raise _too_many_error(f"items in `{path}`", ITEMS_MAX)
             if shape.item is not None:
                 for index, item in enumerate(in_steps(_decode_array(text))):
@@ -277,7 +277,7 @@ class _BodyChecker:
 
 
 @cache
-def _decoder_and_shape(kind: Any) -> tuple[msgspec.json.Decoder[Any], _JsonShape | None]:
+def _get_decoder(kind: Any) -> tuple[msgspec.json.Decoder[Any], _JsonShape | None]:
     return msgspec.json.Decoder(kind), _build_shape(inspect.type_info(kind))
 
 
@@ -312,7 +312,7 @@ def decode_body(kind: type[T], body: bytes, *, is_patch: bool = False) -> T:
     """
     if not body:
         raise RequestError("The body is empty, but this route needs JSON.")
-    (decoder, shape), body = _decoder_and_shape(kind), body.lstrip(b" \t\r\n")
+    (decoder, shape), body = _get_decoder(kind), body.lstrip(b" \t\r\n")
     try:
         if shape is not None:
             _BodyChecker().check(shape, body, "$")

@@ -130,7 +130,7 @@ class EventToAppend(Strict, kw_only=True):
     id: Annotated[UUID | None, doc("By default, it is derived from the request.")] = None
     time: Annotated[Time | None, doc("When it happened.")] = None
 
-    def new_event(self, default_id: UUID) -> NewEvent:
+    def to_new_event(self, default_id: UUID) -> NewEvent:
         """Convert this event to a `NewEvent`. Raises InvalidEvent or LimitExceeded."""
         data, content_type = self.data_base64, self.content_type
         if data is None:

@@ -23,7 +23,7 @@ def rule(**keywords: object) -> Meta:
     return Meta(extra_json_schema=keywords)
 
 
-def _name_constraints(max_length: int) -> Meta:
+def _constrain_name(max_length: int) -> Meta:
     no_controls = {"pattern": "^[^\\x00-\\x1f\\x7f-\\x9f\u2028\u2029]+$"}
     return Meta(min_length=1, max_length=max_length, extra_json_schema=no_controls)
 
@@ -33,10 +33,10 @@ Number = Annotated[int, Meta(ge=0, lt=limits.POSITION_MAX)]
 Position = Annotated[int, Meta(ge=1, lt=limits.POSITION_MAX)]
 Seconds = Annotated[float, Meta(gt=0, lt=SECONDS_MAX)]
 StoreId = Annotated[str, rule(pattern="^[a-z][a-z0-9_-]{0,62}$")]
-StreamName = Annotated[str, _name_constraints(limits.STREAM_NAME_BYTES_MAX)]
-TypeName = Annotated[str, _name_constraints(limits.TYPE_BYTES_MAX)]
-Tag = Annotated[str, _name_constraints(limits.TAG_BYTES_MAX)]
-Label = Annotated[str, _name_constraints(limits.SOURCE_BYTES_MAX)]
+StreamName = Annotated[str, _constrain_name(limits.STREAM_NAME_BYTES_MAX)]
+TypeName = Annotated[str, _constrain_name(limits.TYPE_BYTES_MAX)]
+Tag = Annotated[str, _constrain_name(limits.TAG_BYTES_MAX)]
+Label = Annotated[str, _constrain_name(limits.SOURCE_BYTES_MAX)]
 """The name of a source or a subscription."""
 KEY_BYTES_MAX = 255
 Key = Annotated[str, Meta(min_length=1, max_length=KEY_BYTES_MAX)]

@@ -48,7 +48,7 @@ def list_errors(route: Route) -> list[Failure]:
     ]
 
 
-def _sse_schema(items: list[Json]) -> Json:
+def _build_sse_schema(items: list[Json]) -> Json:
     """Return the schema of one server-sent event, whose data is the JSON of one of these items."""
     text = {"type": "string"}
     data = text | {"contentMediaType": JSON, "contentSchema": {"anyOf": items}}
@@ -56,12 +56,12 @@ def _sse_schema(items: list[Json]) -> Json:
     return {"type": "object", "properties": fields, "required": ["data"]}
 
 
-def _subschemas(schema: Json) -> Iterator[Json]:
+def _iter_schemas(schema: Json) -> Iterator[Json]:
     """Yield all nested schemas, and then the schema itself."""
     nested = [schema.get("items"), schema.get("additionalProperties"), *schema.get("anyOf", ())]
     for child in (*nested, *schema.get("properties", {}).values()):
         if isinstance(child, dict):
-            yield from _subschemas(cast("Json", child))
+            yield from _iter_schemas(cast("Json", child))
     yield schema
 
 
@@ -73,7 +73,7 @@ def _to_conditional(options: list[Json]) -> Json:
 
 def _adapt_to_generators(root: Json) -> None:
     """Rewrite constructs that client generators mishandle, without changing their meaning."""
-    for schema in _subschemas(root):
+    for schema in _iter_schemas(root):
         schema.pop("default", None)  # generators treat a field with a default as required
         if "contentEncoding" in schema:  # many tools know only this older keyword
             schema["format"] = "byte"
@@ -87,18 +87,18 @@ class _SchemaRegistry:
     """Collects the named schemas that the document refers to."""
 
     def __init__(self) -> None:
-        self.named: Json = {}
+        self.by_name: Json = {}
 
-    def of(self, hint: object) -> Json:
+    def add(self, hint: object) -> Json:
         (schema,), components = msgspec.json.schema_components([hint], ref_template=_REF)
         _adapt_to_generators(schema)
         for name, component in components.items():
             _adapt_to_generators(component)
-            if self.named.setdefault(name, component) != component:
+            if self.by_name.setdefault(name, component) != component:
                 raise TypeError(f"Two structs of the API are named {name}. Rename one.")
         return schema
 
-    def content(self, bodies: Mapping[str, Any]) -> Json:
+    def build_content(self, bodies: Mapping[str, Any]) -> Json:
         content: Json = {}
         for media_type, hint in bodies.items():
             if hint is bytes:
@@ -106,17 +106,17 @@ class _SchemaRegistry:
                 if media_type == "*/*":  # validators parse JSON, and would then demand a string
                     content[JSON] = {"schema": {}}
             elif media_type in (NDJSON, EVENT_STREAM):
-                items = [self.of(item) for item in hint]
-                schema = {"type": "string"} if media_type == NDJSON else _sse_schema(items)
+                items = [self.add(item) for item in hint]
+                schema = {"type": "string"} if media_type == NDJSON else _build_sse_schema(items)
                 content[media_type] = {"schema": schema, "x-item-schemas": items}
             else:
-                content[media_type] = {"schema": self.of(hint)}
+                content[media_type] = {"schema": self.add(hint)}
         return content
 
-    def parameter(
+    def build_parameter(
         self, name: str, place: str, hint: object, default: object, *, required: bool
     ) -> Json:
-        schema = self.of(hint)
+        schema = self.add(hint)
         parameter: Json = {"name": name, "in": place, "required": required}
         if "description" in schema:
             parameter["description"] = schema.pop("description")
@@ -131,11 +131,11 @@ class _SchemaRegistry:
 
 def _describe_parameters(route: Route, schemas: _SchemaRegistry) -> Iterator[Json]:
     for name, hint in route.path_parameters.items():
-        yield schemas.parameter(name, "path", hint, None, required=True)
+        yield schemas.build_parameter(name, "path", hint, None, required=True)
     for location, kind in (("query", route.query), ("header", route.headers)):
         fields = () if kind is None else msgspec.structs.fields(kind)
         for field in sorted(fields, key=lambda field: not field.required):
-            yield schemas.parameter(
+            yield schemas.build_parameter(
                 field.encode_name, location, field.type, field.default, required=field.required
             )
 
@@ -150,9 +150,9 @@ def _describe_responses(route: Route, schemas: _SchemaRegistry) -> Json:
                 for name, text in route.answer_headers.items()
             }
         if route.answers and status != 204:
-            response["content"] = schemas.content(route.answers)
+            response["content"] = schemas.build_content(route.answers)
         responses[str(status)] = response
-    problem = schemas.content({PROBLEM: Problem})
+    problem = schemas.build_content({PROBLEM: Problem})
     for status, kinds in group_by_status(list_errors(route)).items():
         codes = ", ".join(f"`{kind.code}`" for kind in kinds)
         responses[str(status)] = {"description": codes, "content": problem}
@@ -168,7 +168,7 @@ def _describe_operation(route: Route, schemas: _SchemaRegistry) -> Json:
         operation["security"] = []
     operation["parameters"] = list(_describe_parameters(route, schemas))
     if route.takes:
-        content = schemas.content(route.takes)
+        content = schemas.build_content(route.takes)
         operation["requestBody"] = {"required": not route.is_body_optional, "content": content}
     return operation | {"responses": _describe_responses(route, schemas)}
 
@@ -199,7 +199,7 @@ def build_document(routes: Sequence[Route]) -> Json:
         "tags": [{"name": name} for name in dict.fromkeys(route.section for route in routes)],
         "paths": paths,
         "components": {
-            "schemas": dict(sorted(schemas.named.items())),
+            "schemas": dict(sorted(schemas.by_name.items())),
             "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
         },
     }

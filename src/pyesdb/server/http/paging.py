@@ -34,21 +34,21 @@ Next = Annotated[
 _CHECKSUM_BYTES = 8
 
 
-def _checksum(read: object, state: bytes) -> bytes:
+def _hash(read: object, state: bytes) -> bytes:
     return blake2b(msgspec.msgpack.encode((read, state)), digest_size=_CHECKSUM_BYTES).digest()
 
 
 def encode_cursor(read: object, state: object) -> str:
     """Return a cursor. `read` identifies the read: its route and its filter arguments."""
     encoded = msgspec.msgpack.encode(state)
-    return urlsafe_b64encode(_checksum(read, encoded) + encoded).decode().rstrip("=")
+    return urlsafe_b64encode(_hash(read, encoded) + encoded).decode().rstrip("=")
 
 
 def try_decode_cursor(read: object, text: str, kind: type[T]) -> T | None:
     """Return the state in a cursor, or None unless the cursor belongs to the same `read`."""
     try:
         cursor = b64decode(text + "=" * (-len(text) % 4), b"-_", validate=True)
-        if cursor[:_CHECKSUM_BYTES] == _checksum(read, cursor[_CHECKSUM_BYTES:]):
+        if cursor[:_CHECKSUM_BYTES] == _hash(read, cursor[_CHECKSUM_BYTES:]):
             return msgspec.msgpack.decode(cursor[_CHECKSUM_BYTES:], type=kind)
     except (ValueError, msgspec.DecodeError):
         pass

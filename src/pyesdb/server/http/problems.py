@@ -103,7 +103,7 @@ def set_status(error: E, status: int) -> E:
     return error
 
 
-def _http_status(error: e.PyesdbError) -> int:
+def _get_status(error: e.PyesdbError) -> int:
     if isinstance(error, e.LimitExceeded) and vars(error).get("setting") in _SIZE_LIMITS:
         return 413
     return vars(error).get("http_status") or default_status(type(error))
@@ -182,7 +182,7 @@ def to_problem(error: Exception, key: str | None = None) -> Problem:
     return Problem(
         type=f"urn:pyesdb:error:{type(error).__name__}",
         title=error.code.replace("_", " ").capitalize(),
-        status=_http_status(error),
+        status=_get_status(error),
         detail=_format_detail(error, key),
         code=error.code,
         retryable=error.retryable,

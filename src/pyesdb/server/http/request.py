@@ -43,9 +43,9 @@ class Request:
 
     handle: Handle
 
-    def __init__(self, scope: Scope, repetitions: ResultCache) -> None:
+    def __init__(self, scope: Scope, results: ResultCache) -> None:
         self.scope = scope
-        self._repetitions = repetitions
+        self._results = results
         self.headers = Headers(raw=scope["headers"])
         self.path: dict[str, Any] = {}
         """The parameters in the path."""
@@ -115,7 +115,7 @@ class Request:
             await self.ask(q.Head())  # the cached store may have been removed
             incarnation = await self.incarnation()
         key = self.handle.identity._replace(host=""), incarnation, self.command_id()
-        return await self._repetitions.run_once(key, content, run, valid_s)
+        return await self._results.run_once(key, content, run, valid_s)
 
     async def in_steps(self, items: Iterable[T]) -> AsyncIterator[T]:
         """Iterate over `items`, letting other clients run after every `STEP_EVENTS` items."""
@@ -129,7 +129,7 @@ class Request:
         if self.key is None:
             self.key = str(UUID(bytes=uuid7_bytes()))
         base_id = command_id_of(self.key)
-        return derived_id(f"{base_id}\n{step}") if step else base_id  # no key has a line break
+        return derive_id(f"{base_id}\n{step}") if step else base_id  # no key has a line break
 
     def prefers(self, media_type: str) -> bool:
         """True if the Accept header ranks this media type above JSON.
@@ -176,10 +176,10 @@ def command_id_of(key: str) -> UUID:
     """Return the command id of an idempotency key. A key that is a UUID is its own id."""
     if len(key.encode()) > KEY_BYTES_MAX:
         raise RequestError(f"An Idempotency-Key may have at most {KEY_BYTES_MAX} bytes.")
-    return UUID(key) if _UUID.fullmatch(key) else derived_id(key)
+    return UUID(key) if _UUID.fullmatch(key) else derive_id(key)
 
 
-def derived_id(name: str) -> UUID:
+def derive_id(name: str) -> UUID:
     """Return a command id that depends only on a name.
 
     The id's timestamp is zero, to preserve the fast path for the newest id (see `model.ids`).

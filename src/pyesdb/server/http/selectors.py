@@ -38,7 +38,7 @@ class Alternative(Strict, kw_only=True, omit_defaults=True):
         doc('All of these values in the data, by path: `{"customer.id": 42}`.'),
     ] = field(default_factory=dict)
 
-    def selector(self) -> Selector:
+    def to_selector(self) -> Selector:
         """Convert this alternative to a selector. Raises InvalidSelector."""
         if max(map(len, (self.stream_patterns, self.type_patterns, self.payload))) > _PARTS_MAX:
             raise InvalidSelector(
@@ -64,7 +64,7 @@ Select = Annotated[
 
 def to_selector(alternatives: Sequence[Alternative]) -> Selector:
     """Convert the JSON of a selector. Raises InvalidSelector."""
-    return Query(alternative.selector() for alternative in alternatives)
+    return Query(alternative.to_selector() for alternative in alternatives)
 
 
 def selector_to_json(selector: Selector) -> list[Alternative]:

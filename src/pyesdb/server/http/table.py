@@ -3,7 +3,7 @@
 from functools import cache
 from typing import Any
 
-from pyesdb.server.asgi import forwarded_prefix
+from pyesdb.server.asgi import get_proxy_prefix
 from pyesdb.server.http.openapi import build_document
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routes import (
@@ -33,7 +33,7 @@ _openapi_routes = Routes("Server")
 async def get_openapi(request: Request) -> dict[str, Any]:
     """Return the OpenAPI document of this API."""
     mount = request.scope.get("root_path", "")
-    server = {"url": forwarded_prefix(request.scope) + mount + PREFIX}
+    server = {"url": get_proxy_prefix(request.scope) + mount + PREFIX}
     return document() | {"servers": [server]}
 
 

@@ -72,7 +72,7 @@ async def _store_events(request: Request, target: m.Target, events: list[NewEven
     return m.Appended(revision=revision, position=log_position)
 
 
-def _conflict_fields(error: e.WrongExpectedVersion) -> dict[str, object]:
+def _describe_conflict(error: e.WrongExpectedVersion) -> dict[str, object]:
     actual = {"actual": error.actual} if isinstance(error.actual, int) else {"missing": m.Flag()}
     if isinstance(error.expected, int):
         return {**actual, "expected": error.expected}
@@ -91,7 +91,7 @@ async def append(request: Request) -> None:
     try:
         success = await request.handle.run(lambda: _store_events(request, target, events))
     except e.WrongExpectedVersion as error:
-        fields = _conflict_fields(error)
+        fields = _describe_conflict(error)
         old = {f"old_{name}": value for name, value in fields.items()}
         if old.pop("old_no_stream", None) is not None:
             old["old_expected"] = 2**64 - 1
@@ -113,8 +113,8 @@ class _Batch:
         # A copy, because a part of a message keeps the whole message in memory.
         self._head = m.BatchHead(correlation=first.correlation, target=first.target)
         self.stream = first.target.stream.name
-        left_s = _timeout_s(first.target)
-        self._deadline = None if left_s is None else asyncio.get_running_loop().time() + left_s
+        timeout_s, loop = _parse_timeout(first.target), asyncio.get_running_loop()
+        self._deadline = None if timeout_s is None else loop.time() + timeout_s
         self._proposed = ProposedEvents(request)
         self._events: list[NewEvent] = []
         self._error: Exception | None = None
@@ -173,7 +173,7 @@ class _Batch:
             return await request.handle.run(lambda: _store_events(request, target, self._events))
 
 
-def _timeout_s(target: m.Target) -> float | None:
+def _parse_timeout(target: m.Target) -> float | None:
     """Return the seconds until the batch's deadline; None if unset or beyond `TIMEOUT_MAX_S`."""
     if target.HasField("within"):
         remaining_s = target.within.seconds + target.within.nanos / 1e9
@@ -241,7 +241,7 @@ def _to_batch_status(error: Exception, stream: m.StreamName) -> m.Status:
     """Return the status of a failed batch. Clients need exactly one detail, of a known type."""
     if isinstance(error, e.WrongExpectedVersion):
         code, text, name = Code.ALREADY_EXISTS, "WrongExpectedVersion", "WrongExpectedVersion"
-        body = m.BatchWrongRevision(**_conflict_fields(error))
+        body = m.BatchWrongRevision(**_describe_conflict(error))
     elif isinstance(error, TimeoutError):
         code, text, name, body = Code.DEADLINE_EXCEEDED, "Timeout", "Timeout", m.Flag()
     else:

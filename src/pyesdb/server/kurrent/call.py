@@ -97,7 +97,7 @@ class Call(BaseExchange):
         self._is_paused = False
         self._received = bytearray()
         self._window_used = self._receive_count = self._answer_bytes = 0
-        self._arrived, self._has_room = asyncio.Event(), asyncio.Event()
+        self._has_input, self._has_room = asyncio.Event(), asyncio.Event()
         self._send_lock = asyncio.Lock()
         self._failure: Failure | None = None
         self._needs_no_token = False
@@ -107,18 +107,18 @@ class Call(BaseExchange):
         EXCHANGE.set(ref(self))
         failure = None
         try:
-            async with self._limit:
+            async with self._timeout:
                 if timeout := self.headers.get(b"grpc-timeout"):
                     super().cancel(_parse_grpc_timeout(timeout))
                 await handler(self)
         except Exception as error:  # noqa: BLE001  (the status has the error)
-            failure = self._cancellation_status() if self._limit.expired() else to_failure(error)
+            failure = self._explain_cancel() if self._timeout.expired() else to_failure(error)
         finally:
             self._end()
         trailers = _OK if failure is None else _encode_trailers(failure)
         self.connection.end_call(self, trailers if self.has_sent else _HEAD + trailers)
 
-    def _cancellation_status(self) -> Failure:
+    def _explain_cancel(self) -> Failure:
         if self._failure is not None:
             return self._failure
         if self.handle_ended is not None and self.handle_ended.done():
@@ -147,7 +147,7 @@ class Call(BaseExchange):
     def charge_answer_bytes(self, size: int, *, is_poll: bool) -> None:
         """Charge a query's answer to the token, replacing the last charge. Raises RateLimited."""
         if not (self._is_over or self._is_paused) and size > SMALL_BYTES:
-            needed_bytes = self._share_used - self._answer_bytes + 2 * size
+            needed_bytes = self._token_bytes - self._answer_bytes + 2 * size
             if self.can_pause and needed_bytes > _PAGES_BYTES_MAX:
                 self.lacks_room = True
                 raise RateLimited("The readers of this token have too many pages.", retry_after=1.0)
@@ -156,7 +156,7 @@ class Call(BaseExchange):
             self._answer_bytes = 2 * size
 
     @property
-    def _share_used(self) -> int:
+    def _token_bytes(self) -> int:
         return 0 if self.traffic is None else self.traffic.share.bytes_in_flight
 
     def release_answer(self) -> None:
@@ -180,12 +180,12 @@ class Call(BaseExchange):
             return
         self._received += data
         self._window_used += window_used
-        self._arrived.set()
+        self._has_input.set()
 
     def end_received(self) -> None:
         """Record that the client has ended its side of the call."""
         self.has_received_all = True
-        self._arrived.set()
+        self._has_input.set()
 
     async def receive(self, bytes_max: int = REQUEST_BYTES_MAX) -> bytes | None:
         """Return the next message, or None at the end of the request.
@@ -230,8 +230,8 @@ class Call(BaseExchange):
             if self._window_used > WINDOW_BYTES // 2:
                 self.connection.open_window(self, self._window_used)
                 self._window_used = 0
-            self._arrived.clear()
-            await self._arrived.wait()
+            self._has_input.clear()
+            await self._has_input.wait()
         return True
 
     async def _decompress(self, message: bytes, flag: int, bytes_max: int) -> bytes:
@@ -292,7 +292,7 @@ class Call(BaseExchange):
         """
         data = b"".join(map(frame_message, messages))
         if rest := self._begin_send(data):
-            wait_s = _CROWDED_S if self._share_used > _CROWDED_BYTES else STALLED_S
+            wait_s = _CROWDED_S if self._token_bytes > _CROWDED_BYTES else STALLED_S
             with suppress(TimeoutError):
                 async with asyncio.timeout(wait_s):
                     while rest:
@@ -311,7 +311,7 @@ class Call(BaseExchange):
             self.connection.credit_frames(len(unsent))
         while self.lacks_room:
             await asyncio.sleep(random.uniform(1, 5) * _CROWDED_S)  # not all readers at once
-            self.lacks_room = self._share_used + 2 * ANSWER_BYTES > _PAGES_BYTES_MAX
+            self.lacks_room = self._token_bytes + 2 * ANSWER_BYTES > _PAGES_BYTES_MAX
         self._is_paused = False
 
     async def _send_with_backpressure(self, data: memoryview) -> None:
@@ -319,10 +319,10 @@ class Call(BaseExchange):
 
         A subscriber may work for minutes on the events in its buffers, so there is no timeout.
         """
-        traffic, size = self.traffic, len(data) + self._held
+        traffic, size = self.traffic, len(data) + self._held_bytes
         check_at = self._loop.time() + STALLED_S
         if traffic is not None:
-            traffic.unsent += size
+            traffic.unsent_bytes += size
         try:
             while data:
                 self._has_room.clear()
@@ -338,7 +338,7 @@ class Call(BaseExchange):
                         raise Failure(Code.ABORTED, _TOO_SLOW)
         finally:
             if traffic is not None:
-                traffic.unsent -= size
+                traffic.unsent_bytes -= size
 
     def wake_sender(self) -> None:
         """Wake a send that waits for flow control."""

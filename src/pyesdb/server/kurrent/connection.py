@@ -70,34 +70,34 @@ class _FrameCounter:
     """
 
     def __init__(self) -> None:
-        self.idle = 0
+        self.idle_frames = 0
         """The flood counter: frames without a message, minus the credits granted."""
         self.has_goaway = False
         self._header_bytes = 0
-        self._skip = len(PREFACE)
+        self._skip_bytes = len(PREFACE)
         """The number of bytes before the next frame header."""
-        self._head = b""
+        self._partial_head = b""
         """An incomplete frame header, buffered until the next read."""
 
     def count(self, data: bytes, *, counts_data: bool) -> bytes | None:
         """Count idle frames. Return the bytes for h2; None if a frame or headers are too large."""
-        data, offset = self._head + data, self._skip
+        data, offset = self._partial_head + data, self._skip_bytes
         while offset + _FRAME_HEAD_BYTES <= len(data):
             size, kind = int.from_bytes(data[offset : offset + 3]), data[offset + 3]
             if kind in (_HEADERS, _PUSH_PROMISE, _CONTINUATION):
                 self._header_bytes = size + (self._header_bytes if kind == _CONTINUATION else 0)
-            self.idle += counts_data or kind != _DATA or size < _MESSAGE_BYTES_MIN
+            self.idle_frames += counts_data or kind != _DATA or size < _MESSAGE_BYTES_MIN
             if size > FRAME_BYTES_MAX or self._header_bytes > HEADER_BYTES_MAX:
                 return None
             if kind == _GOAWAY_TYPE:
                 self.has_goaway = True
                 data = data[: offset + 3] + _IGNORED_TYPE + data[offset + 4 :]
             offset += _FRAME_HEAD_BYTES + size
-        self._skip, self._head = max(0, offset - len(data)), data[offset:]
+        self._skip_bytes, self._partial_head = max(0, offset - len(data)), data[offset:]
         return data[:offset]
 
     def credit_frames(self, count: int) -> None:
-        self.idle = max(0, self.idle - count)
+        self.idle_frames = max(0, self.idle_frames - count)
 
 
 class Http2Connection(asyncio.Protocol):
@@ -194,7 +194,7 @@ class Http2Connection(asyncio.Protocol):
         """
         while self._unparsed and not self._transport.is_closing():
             idle_max = IDLE_FRAMES_MAX if self._is_admitted else IDLE_FRAMES_UNAUTHENTICATED_MAX
-            if self._frames.idle > idle_max:
+            if self._frames.idle_frames > idle_max:
                 if self.calls and not self._is_admitted:
                     self._transport.pause_reading()
                 else:
@@ -322,7 +322,7 @@ class Http2Connection(asyncio.Protocol):
             self._used_at = self._loop.time()
             self.credit_frames(0)
         elif not (self._is_admitted or self.calls):
-            if self._frames.idle > IDLE_FRAMES_UNAUTHENTICATED_MAX // 2:
+            if self._frames.idle_frames > IDLE_FRAMES_UNAUTHENTICATED_MAX // 2:
                 self.go_away()  # a client with a wrong token then sees no other error
             self._continue_parsing()
 

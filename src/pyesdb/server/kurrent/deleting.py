@@ -7,7 +7,7 @@ from pyesdb.model.states import ExpectedVersion, StreamState
 from pyesdb.server.kurrent import messages as m
 from pyesdb.server.kurrent.request import Request
 from pyesdb.server.kurrent.status import Code, Failure, stream_deleted
-from pyesdb.server.kurrent.writing import check_writable, code_of, decode_expected, stream_exists
+from pyesdb.server.kurrent.writing import check_writable, decode_expected, stream_exists, to_code
 
 _MAY_BE_MISSING = StreamState.ANY, StreamState.NO_STREAM
 
@@ -22,10 +22,10 @@ async def delete(request: Request, *, tombstone: bool = False) -> None:
         raise Failure(
             Code.FAILED_PRECONDITION,
             f"Delete failed due to WrongExpectedVersion. Stream: {stream}, Expected version: "
-            f"{code_of(expected)}, Actual version: {actual}",
+            f"{to_code(expected)}, Actual version: {actual}",
             exception="wrong-expected-version",
             stream_name=stream,
-            expected_version=code_of(expected),
+            expected_version=to_code(expected),
             actual_version=actual,
         )
     head = await request.head()  # a deletion has no position of its own
@@ -42,7 +42,7 @@ async def _try_delete(
         else:
             await request.store.delete_stream(stream, expected=expected)
     except e.WrongExpectedVersion as error:
-        return code_of(error.actual)
+        return to_code(error.actual)
     except e.StreamTombstoned:
         raise stream_deleted(stream) from None
     except (e.StreamDeleted, e.StreamNotFound) as error:

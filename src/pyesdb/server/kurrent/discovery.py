@@ -61,7 +61,7 @@ async def answer_gossip(call: Call, health: HealthMonitor) -> None:
     await call.send(m.Gossip(members=[member]).SerializeToString())
 
 
-def features_response(paths: Iterable[str]) -> bytes:
+def encode_features(paths: Iterable[str]) -> bytes:
     """Return the response that lists the methods with these paths."""
     methods: list[m.SupportedMethod] = []
     for path in paths:

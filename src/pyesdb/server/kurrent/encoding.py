@@ -41,22 +41,22 @@ def _to_field(tag: bytes, value: bytes) -> bytes:
     return tag + _to_varint(len(value)) + value
 
 
-def _system_field(key: bytes, value: bytes) -> bytes:
+def _to_system_field(key: bytes, value: bytes) -> bytes:
     return _to_field(b"\x32", _to_field(b"\x0a", key) + _to_field(b"\x12", value))
 
 
 @lru_cache(4096)
-def _stream_field(stream: str) -> bytes:
+def _to_stream_field(stream: str) -> bytes:
     return _to_field(b"\x12", _to_field(b"\x1a", stream.encode()))
 
 
 @lru_cache(4096)
-def _type_fields(type_: str, content_type: str | None) -> bytes:
+def _to_type_fields(type_: str, content_type: str | None) -> bytes:
     declared = original_content_type(content_type or JSON).encode()
-    return _system_field(b"type", type_.encode()) + _system_field(b"content-type", declared)
+    return _to_system_field(b"type", type_.encode()) + _to_system_field(b"content-type", declared)
 
 
-_CREATED = [_system_field(b"created", bytes(size))[: -size or None] for size in range(24)]
+_CREATED = [_to_system_field(b"created", bytes(size))[: -size or None] for size in range(24)]
 """Encoded prefixes of the `created` field, indexed by the timestamp's digit count."""
 
 
@@ -151,11 +151,11 @@ class ResponseEncoder:
         ticks = b"%d" % (10 * (event._created if event._time is None else event._time))
         return b"%b%b\x18%b\x20%b\x28%b%b%b%b\x3a%b%b\x42%b%b" % (
             self._id_field(event._id),
-            _stream_field(event.stream),
+            _to_stream_field(event.stream),
             _to_varint(event.version),
             position,
             position,
-            _type_fields(event.type, event._content_type),
+            _to_type_fields(event.type, event._content_type),
             _CREATED[len(ticks)],
             ticks,
             _to_varint(len(metadata)),

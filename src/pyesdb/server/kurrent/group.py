@@ -188,9 +188,9 @@ async def load_group(store: AsyncStore, source: str, name: str) -> tuple[Group, 
     return group, info
 
 
-def status(code: Code, kind: str, source: str, group: str, what: str, **more: str) -> Failure:
-    """Build a gRPC error for a group. `what` is the end of the error message."""
-    text = f"Subscription group {group} on stream {source} {what}"
+def status(code: Code, kind: str, source: str, group: str, ending: str, **more: str) -> Failure:
+    """Build a gRPC error for a group. `ending` is the end of the error message."""
+    text = f"Subscription group {group} on stream {source} {ending}"
     kind = f"persistent-subscription-{kind}"
     return Failure(code, text, exception=kind, stream_name=source, group_name=group, **more)
 

@@ -80,7 +80,7 @@ class GroupDispatcher(BaseExchange):
         super().__init__()
         self.group, self.members = group, list["Member"]()
         self.has_ended = False
-        self.sent_before = 0
+        self.sent_to_former = 0
         """The number of events that were sent to members that have left."""
         self.traffic = first.call.traffic
         self.handle = handles.use({SCOPE_KEY: self}, first.handle.identity)
@@ -90,7 +90,7 @@ class GroupDispatcher(BaseExchange):
         """Maps the position of each assigned event to its member."""
         self._unassigned = EventQueue(self)
         """Unpinned events that wait for a member with room."""
-        self._acked: dict[int, Lease] = {}
+        self._recent_acks: dict[int, Lease] = {}
         """Recent acks that the engine may have ignored, because it had requeued their events."""
         self._blocked: dict[str, int] = {}
         """For `Pinned`: the first position of each stream that was requeued since `distribute`."""
@@ -98,7 +98,7 @@ class GroupDispatcher(BaseExchange):
         self._has_claimed_ahead = False
         """While False, the engine itself delivers retries first, and nothing is reserved."""
         self._changed = asyncio.Event()
-        self._turn = self._answer_bytes = self._accepted = self._rejected = 0
+        self._next_turn = self._answer_bytes = self._accepted = self._rejected = 0
         self.task = asyncio.create_task(self._run(list(closing)), context=Context())
 
     @property
@@ -131,7 +131,7 @@ class GroupDispatcher(BaseExchange):
     def leave(self, member: Member) -> None:
         """Remove a member. The events sent to that member count as retried, but are not parked."""
         self.members.remove(member)
-        self.sent_before += member.sent_total
+        self.sent_to_former += member.sent_total
         for position in list(member.queued.deliveries):
             self._requeue(position)
         for position, delivery in list(member.sent.items()):
@@ -146,11 +146,11 @@ class GroupDispatcher(BaseExchange):
         else:
             self.end(dropped_status(self.group))
 
-    def end(self, why: Failure) -> None:
+    def end(self, failure: Failure) -> None:
         """End the calls of all members. Their events are released, and use no retry."""
         self.has_ended = True
         for member in self.members:
-            member.request.call.fail(why)
+            member.request.call.fail(failure)
         self._consumer.stop()
         self._changed.set()
 
@@ -203,9 +203,9 @@ class GroupDispatcher(BaseExchange):
             self._reservations.cancel(event.position)
 
     def _remember_ack(self, event: DeliveredEvent) -> None:
-        self._acked[event.position] = event._lease
-        if len(self._acked) > _AHEAD_MAX:
-            del self._acked[next(iter(self._acked))]
+        self._recent_acks[event.position] = event._lease
+        if len(self._recent_acks) > _AHEAD_MAX:
+            del self._recent_acks[next(iter(self._recent_acks))]
 
     def _is_last_attempt(self, event: DeliveredEvent) -> bool:
         return event.attempt > self._steps.settings.max_retries
@@ -240,7 +240,7 @@ class GroupDispatcher(BaseExchange):
         EXCHANGE.set(ref(self))
         check_task = asyncio.create_task(self._run_periodic_checks())
         try:
-            async with self._limit:
+            async with self._timeout:
                 if closing:
                     await asyncio.wait(closing)
                 async with self._consumer:
@@ -268,7 +268,7 @@ class GroupDispatcher(BaseExchange):
                 if event is None:
                     await self._changed.wait()
                     continue
-                key = await self._pinning_key(event)
+                key = await self._get_pinning_key(event)
                 if not self.has_ended:
                     started_at = time.perf_counter()
                     self._enqueue(event, key)
@@ -302,7 +302,7 @@ class GroupDispatcher(BaseExchange):
             if self._is_being_handled(event):
                 return
             self._pop_delivery(position)
-        if self._acked.get(position) == event._lease or not self._is_selected(event):
+        if self._recent_acks.get(position) == event._lease or not self._is_selected(event):
             self._consumer.ack(event)
         elif key:
             member = self._pick_member(key)
@@ -331,7 +331,7 @@ class GroupDispatcher(BaseExchange):
         if self._blocked:
             self._requeue_blocked()
         try:
-            while (delivery := self._unassigned.first) and (member := self._next_member()):
+            while (delivery := self._unassigned.first) and (member := self._choose_member()):
                 self._assign(member, self._unassigned.remove(delivery.event.position))
         except RateLimited as error:
             self.end(to_failure(error))
@@ -360,7 +360,7 @@ class GroupDispatcher(BaseExchange):
             self._accepted, self._rejected = self._accepted // 2, self._rejected // 2
         return is_selected
 
-    async def _pinning_key(self, event: RecordedEvent) -> str:
+    async def _get_pinning_key(self, event: RecordedEvent) -> str:
         """Return the key that pins an event to a member, or "" if the strategy does not pin."""
         settings, key = self.group.settings, None
         if settings.strategy == "PinnedByCorrelation":
@@ -377,13 +377,13 @@ class GroupDispatcher(BaseExchange):
         # Hash a string: tuple hashes with the same key are correlated and spread keys unevenly.
         return max(self.members, key=lambda m: (key in m.keys, hash(f"{id(m)}/{key}")))
 
-    def _next_member(self) -> Member | None:
+    def _choose_member(self) -> Member | None:
         """Return the first member with room. Round robin starts after the previous choice."""
         count = len(self.members)
-        first = self._turn if self.group.settings.strategy == "RoundRobin" else 0
+        first = self._next_turn if self.group.settings.strategy == "RoundRobin" else 0
         for turn in range(first, first + count):
             if (member := self.members[turn % count]).free_slots:
-                self._turn = turn % count + 1
+                self._next_turn = turn % count + 1
                 return member
         return None
 

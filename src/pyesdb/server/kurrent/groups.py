@@ -101,7 +101,7 @@ class GroupService:
                 live_after=previous.live_after,
             )
             if group.start != previous.start and info.position <= previous.after:
-                group = replace(group, after=await _position_before(request, group))
+                group = replace(group, after=await _find_start(request, group))
                 await store.reset_subscription(group.name, after=group.after)
             else:  # the group keeps its progress, so a later start must not skip events
                 first_version = min(group.first_version, previous.first_version)
@@ -124,7 +124,7 @@ class GroupService:
         await _run_change(request, source, options.group, delete)
 
     def _end_dispatchers(self, request: Request, group: Group, failure: Failure) -> None:
-        for dispatcher in self._active_dispatchers(request, group):
+        for dispatcher in self._list_dispatchers(request, group):
             dispatcher.end(failure)
 
     async def _restart(self, request: Request) -> None:
@@ -137,7 +137,7 @@ class GroupService:
 
     # -- consuming
 
-    def _active_dispatchers(self, request: Request, group: Group) -> list[GroupDispatcher]:
+    def _list_dispatchers(self, request: Request, group: Group) -> list[GroupDispatcher]:
         """Return the dispatchers that serve this generation of a group."""
         running = self._running.get((request.store_id, group.name), ())
         return [d for d in running if d.group.generation == group.generation and not d.has_ended]
@@ -172,7 +172,7 @@ class GroupService:
 
     def _get_dispatcher(self, request: Request, group: Group) -> GroupDispatcher:
         """Return the dispatcher of the caller's token. Raises Failure if the group is full."""
-        running, identity = self._active_dispatchers(request, group), request.handle.identity
+        running, identity = self._list_dispatchers(request, group), request.handle.identity
         if 0 < group.settings.max_subscribers <= sum(len(other.members) for other in running):
             raise Failure(
                 Code.FAILED_PRECONDITION,
@@ -229,24 +229,24 @@ class GroupService:
     async def _describe_group(
         self, request: Request, group: Group, info: SubscriptionInfo
     ) -> m.GroupInfo:
-        def text_of(number: int | None) -> str:
+        def to_text(number: int | None) -> str:
             if number is None:
                 return ""
             return f"C:{number}/P:{number}" if group.source == ALL else str(number)
 
         last, checkpoint = await _read_progress(request, group)
-        running = self._active_dispatchers(request, group)
+        running = self._list_dispatchers(request, group)
         members = [member for dispatcher in running for member in dispatcher.members]
         return m.GroupInfo(
             source=group.source,
             group=group.group,
             status="Live",
             connections=[_describe_connection(member) for member in members],
-            sent=sum(dispatcher.sent_before for dispatcher in running)
+            sent=sum(dispatcher.sent_to_former for dispatcher in running)
             + sum(member.sent_total for member in members),
-            checkpoint=text_of(checkpoint if info.position > group.after else None),
-            last_known=text_of(last),
-            start=text_of(-1 if group.start == END else group.start),
+            checkpoint=to_text(checkpoint if info.position > group.after else None),
+            last_known=to_text(last),
+            start=to_text(-1 if group.start == END else group.start),
             in_flight=info.in_flight,
             outstanding=info.in_flight,
             parked=info.parked,
@@ -271,9 +271,7 @@ async def _create_group(request: Request) -> None:
     async def create() -> None:
         await request.is_past_head(END)  # brings this node up to date
         head = await request.head()
-        group = replace(
-            requested, after=await _position_before(request, requested), live_after=head
-        )
+        group = replace(requested, after=await _find_start(request, requested), live_after=head)
         try:
             await request.store.save_subscription(
                 group.name,
@@ -291,7 +289,7 @@ async def _create_group(request: Request) -> None:
     await _run_change(request, requested.source, requested.group, create)
 
 
-async def _position_before(request: Request, group: Group) -> int:
+async def _find_start(request: Request, group: Group) -> int:
     """Return the position after which a group starts."""
     if group.start == END:
         await request.is_past_head(END)  # brings this node up to date

@@ -13,7 +13,7 @@ from pyesdb.model.states import ExpectedVersion, StreamState
 from pyesdb.server.kurrent.encoding import synthetic_event
 from pyesdb.server.kurrent.request import END, Request
 from pyesdb.server.kurrent.status import Code, Failure
-from pyesdb.server.kurrent.writing import check_writable, code_of
+from pyesdb.server.kurrent.writing import check_writable, to_code
 
 METADATA_PREFIX = "$$"
 _AGE_MAX_S = (2**63 - 1) // 10**7
@@ -71,7 +71,7 @@ async def write_metadata(
         custom["$tb"] = before  # retention also hides events, so $tb cannot be derived later
     if expected is StreamState.EXISTS and await read_metadata(request, name) is None:
         raise e.WrongExpectedVersion(stream=name, expected=expected, actual=StreamState.NO_STREAM)
-    revision = code_of(expected) + 1
+    revision = to_code(expected) + 1
     if expected == 0 and (info := await request.stream_info(stream)) and not info.revision:
         revision = 0 if _to_document(info) else 1  # see `read_metadata`
     try:

@@ -32,9 +32,9 @@ from pyesdb.server.kurrent.writing import (
     ProposedEvents,
     check_parseable,
     check_writable,
-    code_of,
     parse_uuid,
     stream_exists,
+    to_code,
 )
 
 _DELETED, _TOMBSTONED = -5, -6
@@ -167,7 +167,7 @@ async def append_session(request: Request) -> None:
     try:
         await _append(request, events, checks)
     except e.WrongExpectedVersion as error:
-        expected, actual = code_of(error.expected), code_of(error.actual)
+        expected, actual = to_code(error.expected), to_code(error.actual)
         text = (
             f"Append failed due to a revision conflict on stream {error.stream!a:.600}. Expected "
             f"revision: {expected}. Actual revision: {actual}."
@@ -199,7 +199,7 @@ async def append_records(request: Request) -> None:
             # For a check alone, a tombstone means "no stream". That is final, so a read is safe.
             remaining = checks.copy()
             for stream in checks.keys() - written.keys():
-                if checks[stream] is not StreamState.EXISTS and code_of(checks[stream]) < 0:
+                if checks[stream] is not StreamState.EXISTS and to_code(checks[stream]) < 0:
                     info = await request.stream_info(stream)
                     if info is not None and info.state == "tombstoned":
                         del remaining[stream]
@@ -208,7 +208,7 @@ async def append_records(request: Request) -> None:
         violations = await _find_violations(request, {**checks, **written, **checks}, set(written))
         if not violations and isinstance(error, e.WrongExpectedVersion):
             # The stream has changed since the conflict, or some events were already stored.
-            state = {"expected": code_of(error.expected), "actual": code_of(error.actual)}
+            state = {"expected": to_code(error.expected), "actual": to_code(error.actual)}
             index = list(checks | written).index(error.stream)
             violations = [m.Violation(check_index=index, stream={"stream": error.stream, **state})]
         text = "Append failed due to a consistency violation. Nothing was stored."
@@ -249,12 +249,12 @@ async def _append(request: Request, events: Events, checks: Checks) -> None:
 
     parts = await request.handle.work(build_parts, 0, len(events) + len(checks))
     results = await request.run(lambda: store_parts(request, parts))
-    last: dict[str | None, StreamEnd] = {}
+    ends: dict[str | None, StreamEnd] = {}
     for part, result in zip(parts, results, strict=True):
         if part.events:  # a later part may consist of events that were stored before
-            last[part.stream] = max(result, last.get(part.stream, result))
-    streams = [{"stream": stream, "revision": revision} for stream, (revision, _) in last.items()]
-    position = max(position or 0 for _, position in last.values())
+            ends[part.stream] = max(result, ends.get(part.stream, result))
+    streams = [{"stream": stream, "revision": revision} for stream, (revision, _) in ends.items()]
+    position = max(position or 0 for _, position in ends.values())
     await request.send(m.MultiStreamResponse(streams=streams, position=position))
 
 
@@ -266,20 +266,20 @@ async def _find_violations(
     size = 0
     for index, (stream, expected) in enumerate(checks.items() if request.may_read else ()):
         info = await request.stream_info(stream)
-        last = -1 if info is None else info.version
-        actual = _DELETED if info is not None and info.state == "deleted" and last >= 0 else last
+        revision = -1 if info is None else info.version
+        actual = _DELETED if info and info.state == "deleted" and revision >= 0 else revision
         if info is not None and info.state == "tombstoned":
             actual = _TOMBSTONED
         if actual == _TOMBSTONED and (stream in written or isinstance(expected, int)):
-            holds = False
+            is_satisfied = False
         elif isinstance(expected, int):
-            holds = expected == last
+            is_satisfied = expected == revision
         elif expected is StreamState.EXISTS:
-            holds = stream_exists(info)
+            is_satisfied = stream_exists(info)
         else:
-            holds = expected is StreamState.ANY or actual < 0
-        if not holds:
-            state = {"stream": stream, "expected": code_of(expected), "actual": actual}
+            is_satisfied = expected is StreamState.ANY or actual < 0
+        if not is_satisfied:
+            state = {"stream": stream, "expected": to_code(expected), "actual": actual}
             violations.append(m.Violation(check_index=index, stream=state))
             size += violations[-1].ByteSize()
             if size > _VIOLATIONS_BYTES_MAX:

@@ -286,10 +286,10 @@ class _StreamReader(_Reader):
         async with self.store.follow(selector, after=self._position) as follower:
             while True:
                 wait_s = TOMBSTONE_CHECK_S + (time.monotonic() - active_at) / 10
-                fetched = await self.fetch(follower, min(wait_s, TOMBSTONE_CHECK_MAX_S))
-                if not fetched:
+                events = await self.fetch(follower, min(wait_s, TOMBSTONE_CHECK_MAX_S))
+                if not events:
                     await self._check_tombstone()
-                for event in fetched:
+                for event in events:
                     active_at = time.monotonic()
                     if event.version >= first:
                         await self.emit(event)

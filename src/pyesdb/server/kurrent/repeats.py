@@ -16,7 +16,7 @@ from pyesdb.model.results import AppendManyResult, AppendResult
 from pyesdb.model.states import StreamState
 from pyesdb.server.gateway.handles import append_with_keys
 from pyesdb.server.kurrent.status import Code, Failure
-from pyesdb.server.kurrent.writing import code_of, stream_exists
+from pyesdb.server.kurrent.writing import stream_exists, to_code
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -118,7 +118,7 @@ def _derive_command_id(parts: Sequence[Append]) -> UUID:
     """
     digest = blake2b(digest_size=15)
     for part in parts:
-        revision = None if part.expected in _UNCOUNTED else code_of(part.expected)
+        revision = None if part.expected in _UNCOUNTED else to_code(part.expected)
         digest.update(f"{len(part.events)}@{revision}@{part.stream}\0".encode())
         digest.update(b"".join([event._record[1] for event in part.events]))
     return UUID(bytes=b"\0" + digest.digest())
@@ -148,7 +148,7 @@ async def _find_stored(request: Request, parts: Sequence[Append]) -> list[Stream
         if not part.events:
             results.append((None, None))
             continue
-        first = next_revisions.get(part.stream, code_of(part.expected) + 1)
+        first = next_revisions.get(part.stream, to_code(part.expected) + 1)
         if not 0 <= first < limits.POSITION_MAX:
             return None
         stored = await request.store.read(

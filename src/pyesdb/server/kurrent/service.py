@@ -53,7 +53,7 @@ class KurrentService:
         self._connections: set[Http2Connection] = set()
         self._groups = GroupService(handles)
         self._methods = METHODS | self._groups.methods()
-        self._features = discovery.features_response([*self._methods, _GOSSIP, _FEATURES])
+        self._features = discovery.encode_features([*self._methods, _GOSSIP, _FEATURES])
         self._is_stopping = False
 
     def protocol(self, outer: HttpConnection, http1: asyncio.Protocol) -> asyncio.Protocol:

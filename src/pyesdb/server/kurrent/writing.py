@@ -33,7 +33,7 @@ _EVENT_OVERHEAD_BYTES = 100
 """How much larger an event may be in its message than in the store."""
 
 
-def code_of(state: ExpectedVersion) -> int:
+def to_code(state: ExpectedVersion) -> int:
     """Return a revision, or the negative code of a state."""
     return state if isinstance(state, int) else STATE_CODES[state]
 

@@ -26,7 +26,7 @@ Otherwise each sample would replace all rings when more than RINGS_MAX series ke
 """
 
 
-def _step_index(time: float, step: int) -> int:
+def _to_step(time: float, step: int) -> int:
     """Return the index of the last step boundary before `time`."""
     return ceil(time / step) - 1
 
@@ -34,10 +34,10 @@ def _step_index(time: float, step: int) -> int:
 class _RingBuffer:
     """A ring buffer with the values of one series, up to its last change."""
 
-    __slots__ = ("changed", "since", "values")
+    __slots__ = ("changed_at", "since", "values")
 
-    def __init__(self, value: float, changed: float, since: float) -> None:
-        self.changed = changed
+    def __init__(self, value: float, changed_at: float, since: float) -> None:
+        self.changed_at = changed_at
         self.since = since
         """The series is unknown before this time."""
         self.values = {name: array("d", [value]) * steps for name, (_, steps) in PERIODS.items()}
@@ -46,13 +46,13 @@ class _RingBuffer:
         """Record that the series was `old` up to time `before`, and is `new` now."""
         slope = (new - old) / (now - before)
         for name, (step, steps) in PERIODS.items():
-            last = _step_index(now, step)
-            count = min(steps, last - _step_index(self.changed, step))
+            last_step = _to_step(now, step)
+            count = min(steps, last_step - _to_step(self.changed_at, step))
             if count:
-                times = range((last - count + 1) * step, last * step + 1, step)
+                times = range((last_step - count + 1) * step, last_step * step + 1, step)
                 added = [old + slope * max(0.0, time - before) for time in times]
                 self.values[name] = self.values[name][count:] + array("d", added)
-        self.changed = now
+        self.changed_at = now
 
 
 class SeriesHistory:
@@ -84,7 +84,7 @@ class SeriesHistory:
         ring.change(old, new, self._previous, self.now)
         self._rings.move_to_end(key)
 
-    def per_minute(self, growth: float) -> float | None:
+    def to_rate(self, growth: float) -> float | None:
         """Convert the growth since the last sample into a rate."""
         return growth * 60 / (self.now - self._previous) if self.now > self._previous else None
 
@@ -92,10 +92,10 @@ class SeriesHistory:
         if len(self._rings) < RINGS_MAX:
             return True
         key, oldest = next(iter(self._rings.items()))
-        if oldest.changed > self.now - KEPT_S:
+        if oldest.changed_at > self.now - KEPT_S:
             return False
         del self._rings[key]
-        self._lost_until = max(self._lost_until, oldest.changed)
+        self._lost_until = max(self._lost_until, oldest.changed_at)
         return True
 
     def window(
@@ -107,23 +107,23 @@ class SeriesHistory:
     ) -> SeriesWindow:
         """Combine series over a period. Pass each series as (key, last value)."""
         step, steps = PERIODS[period]
-        last = _step_index(self.now, step)
+        last_step = _to_step(self.now, step)
         constants: list[float] = []
         arrays: list[array[float]] = []
         since = max(since, self.began)
         for key, value in series:
             ring = self._rings.get(key)
             since = max(since, self._lost_until if ring is None else ring.since)
-            unchanged_steps = steps if ring is None else last - _step_index(ring.changed, step)
+            unchanged_steps = steps if ring is None else last_step - _to_step(ring.changed_at, step)
             if ring is None or unchanged_steps >= steps:
                 constants.append(value)
             else:
-                rest = array("d", [value]) * (unchanged_steps + 1)
-                arrays.append(ring.values[period][unchanged_steps:] + rest)
+                padding = array("d", [value]) * (unchanged_steps + 1)
+                arrays.append(ring.values[period][unchanged_steps:] + padding)
         if constants or not arrays:
             arrays.append(array("d", [combine(constants or [0.0])]) * (steps + 1))
         values = list(arrays[0] if len(arrays) == 1 else map(combine, zip(*arrays, strict=True)))
-        return SeriesWindow((last - steps + 1) * step, step, values, since, self.now)
+        return SeriesWindow((last_step - steps + 1) * step, step, values, since, self.now)
 
 
 class SeriesWindow:

@@ -19,7 +19,7 @@ from pyesdb.model.durations import to_datetime
 from pyesdb.model.results import StoreStatus
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.monitoring.history import PERIODS, SeriesWindow
-from pyesdb.server.monitoring.paging import Key, has_all_words, paginate, search_words
+from pyesdb.server.monitoring.paging import Key, has_all_words, paginate, split_search
 from pyesdb.server.monitoring.sampled import NEARLY_FULL, SampledStore, SampledSubscription
 from pyesdb.server.monitoring.sampler import STORE_SERIES, Sampler, now
 
@@ -36,11 +36,11 @@ _STORE_SORT_VALUES: dict[m.StoreOrder, Callable[[SampledStore], float]] = {
     "streams": lambda store: store.sample.figures.streams,
     "size": lambda store: store.sample.figures.file_bytes,
     "lag": lambda store: store.lag_s,
-    "last_event": lambda store: _last_event_time(store),  # noqa: PLW0108  (defined below)
+    "last_event": lambda store: _get_last_time(store),  # noqa: PLW0108  (defined below)
 }
 _SUBSCRIPTION_SORT_VALUES: dict[m.SubscriptionOrder, Callable[[SampledSubscription], float]] = {
     "attention": lambda subscription: (
-        _severity(subscription.attention[0])[0] if subscription.attention else len(_WORST_FIRST)
+        _rank(subscription.attention[0])[0] if subscription.attention else len(_WORST_FIRST)
     ),
     "store": lambda _: 0,
     "name": lambda _: 0,
@@ -51,11 +51,11 @@ _SUBSCRIPTION_SORT_VALUES: dict[m.SubscriptionOrder, Callable[[SampledSubscripti
 }
 
 
-def _last_event_time(store: SampledStore) -> float:
+def _get_last_time(store: SampledStore) -> float:
     return store.sample.last_event.timestamp() if store.sample.last_event else 0
 
 
-def _severity(problem: m.Attention) -> tuple[int, int, str, str]:
+def _rank(problem: m.Attention) -> tuple[int, int, str, str]:
     return _WORST_FIRST.index(problem.kind), -problem.value, problem.store_id, problem.subscription
 
 
@@ -73,7 +73,7 @@ class MonitoringQueries:
         troubled: Callable[[], Collection[str]],
     ) -> None:
         self._sampler, self._identity, self._hide_paths = sampler, identity, hide_paths
-        self._troubled = troubled
+        self._list_troubled = troubled
 
     def answer(self, request: m.ListStoreRows | m.SumUpStores | m.ListSubscriptionRows) -> object:
         """Dispatch a request to the method for its type."""
@@ -81,36 +81,36 @@ class MonitoringQueries:
             case m.ListStoreRows():
                 return self.stores(request)
             case m.SumUpStores():
-                return self.totals(request)
+                return self.sum_totals(request)
             case m.ListSubscriptionRows():
                 return self.subscriptions(request)
 
-    def _visible_stores(self, store_id: str | None = None) -> list[SampledStore]:
-        sees = self._identity.may_see
+    def _list_visible(self, store_id: str | None = None) -> list[SampledStore]:
+        may_see = self._identity.may_see
         if store_id is None:
-            return self._sampler.stores(bool if self._identity.may_see_all else sees)
-        return self._sampler.stores(lambda other: other == store_id and sees(other))
+            return self._sampler.stores(bool if self._identity.may_see_all else may_see)
+        return self._sampler.stores(lambda other: other == store_id and may_see(other))
 
-    def _worst_problems(self, problems: Iterable[m.Attention]) -> list[m.Attention]:
+    def _select_worst(self, problems: Iterable[m.Attention]) -> list[m.Attention]:
         return [
             replace(problem, detail=self._hide_paths(problem.detail))
             if problem.kind == "failed"
             else problem
-            for problem in sorted(problems, key=_severity)[:ATTENTION_MAX]
+            for problem in sorted(problems, key=_rank)[:ATTENTION_MAX]
         ]
 
     # -- stores
 
     def stores(self, request: m.ListStoreRows) -> m.StoreList:
         """Return a page of stores."""
-        sampler, stores = self._sampler, self._visible_stores(request.store_id)
+        sampler, stores = self._sampler, self._list_visible(request.store_id)
         if request.prefix:
             stores = [store for store in stores if store.record.store_id.startswith(request.prefix)]
         if tags := set(request.tags):
             stores = [store for store in stores if tags.issubset(store.settings.get("tags", ()))]
-        if words := search_words(request.search):
-            stores = [store for store in stores if has_all_words(words, *_searchable_texts(store))]
-        troubled = self._troubled() if request.show == "attention" else ()
+        if words := split_search(request.search):
+            stores = [store for store in stores if has_all_words(words, *_list_texts(store))]
+        troubled = self._list_troubled() if request.show == "attention" else ()
         is_fresh = sampler.refresh(stores)
         with sampler.mutex:
             stores = _filter_stores(stores, request, troubled)
@@ -120,11 +120,12 @@ class MonitoringQueries:
         if not is_fresh:
             sampler.refresh(page)
         with sampler.mutex:
-            rows = [self._store_row(store, request.period) for store in page]
+            rows = [self._to_store_row(store, request.period) for store in page]
         return m.StoreList(rows, len(stores), next_page)
 
-    def _store_row(self, store: SampledStore, period: m.Period | None) -> m.StoreRow:
+    def _to_store_row(self, store: SampledStore, period: m.Period | None) -> m.StoreRow:
         record, sample, figures = store.record, store.sample, store.sample.figures
+        position = None if store.recorded is None else store.recorded.position
         return m.StoreRow(
             store_id=record.store_id,
             incarnation=record.incarnation,
@@ -145,11 +146,11 @@ class MonitoringQueries:
             subscriptions=sample.subscription_count,
             parked=sum([subscription.parked for subscription in figures.subscriptions]),
             lag_s=store.lag_s,
-            attention=self._worst_problems(store.attention),
-            rates=period and self._window(store, ("position",), _position(store), period).rates(),
+            attention=self._select_worst(store.attention),
+            rates=period and self._get_window(store, ("position",), position, period).rates(),
         )
 
-    def _window(
+    def _get_window(
         self, store: SampledStore, key: tuple[object, ...], value: float | None, period: m.Period
     ) -> SeriesWindow:
         """Return one series of a store. `value` is None if the series has no history yet."""
@@ -159,9 +160,9 @@ class MonitoringQueries:
 
     # -- totals
 
-    def totals(self, request: m.SumUpStores) -> m.Totals:
+    def sum_totals(self, request: m.SumUpStores) -> m.Totals:
         """Return the totals of the visible stores."""
-        sampler, identity, stores = self._sampler, self._identity, self._visible_stores()
+        sampler, identity, stores = self._sampler, self._identity, self._list_visible()
         node = sampler.database.node
         trashed = sum([identity.may_see(record.store_id) for record in node.catalog.trash()])
         disk_free, problems = self._check_server() if identity.may_see_all else (None, [])
@@ -186,9 +187,9 @@ class MonitoringQueries:
                 subscriptions_in_trouble=len(
                     {(p.store_id, p.subscription) for p in problems if p.subscription}
                 ),
-                attention=self._worst_problems(problems),
+                attention=self._select_worst(problems),
                 attention_total=len(problems),
-                curves=request.period and self._total_curves(stores, request.period),
+                curves=request.period and self._build_curves(stores, request.period),
             )
 
     def _check_server(self) -> tuple[int, list[m.Attention]]:
@@ -200,7 +201,7 @@ class MonitoringQueries:
             problems.append(m.Attention("nodes", value=unreachable))
         return disk.free, problems
 
-    def _total_curves(self, stores: list[SampledStore], period: m.Period) -> m.TotalCurves:
+    def _build_curves(self, stores: list[SampledStore], period: m.Period) -> m.TotalCurves:
         """Return the history of the totals.
 
         For a token that sees only some stores, this sums the series of those stores, so a removed
@@ -210,19 +211,19 @@ class MonitoringQueries:
         recorded = [
             (store.record.incarnation, store.recorded) for store in stores if store.recorded
         ]
-        traces: list[SeriesWindow] = []
+        windows: list[SeriesWindow] = []
         levels: list[m.Curve] = []
         for name in STORE_SERIES:
             if self._identity.may_see_all:
-                trace = sampler.overall_window(name, period)
+                window = sampler.get_overall(name, period)
             else:
                 series = [((key, name), getattr(figures, name)) for key, figures in recorded]
-                trace = sampler.history.window(series, period, since=sampler.known_since)
+                window = sampler.history.window(series, period, since=sampler.known_since)
             total = sum([getattr(figures, name) for _, figures in recorded])
-            traces.append(trace)
-            levels.append(trace.levels(total - trace.values[-1]))
+            windows.append(window)
+            levels.append(window.levels(total - window.values[-1]))
         if self._identity.may_see_all:
-            lag = sampler.overall_window("lag_s", period)
+            lag = sampler.get_overall("lag_s", period)
         else:
             lags = [
                 ((store.record.incarnation, name, 1), subscription.lag_s)
@@ -230,15 +231,15 @@ class MonitoringQueries:
                 for name, subscription in store.recorded_subscriptions.items()
             ]
             lag = sampler.history.window(lags, period, max, since=sampler.known_since)
-        appended = round(traces[0].growth)
-        return m.TotalCurves(traces[0].rates(), levels[1], levels[2], lag.levels(), appended)
+        appended = round(windows[0].growth)
+        return m.TotalCurves(windows[0].rates(), levels[1], levels[2], lag.levels(), appended)
 
     # -- subscriptions
 
     def subscriptions(self, request: m.ListSubscriptionRows) -> m.SubscriptionList:
         """Return a page of subscriptions."""
-        sampler, stores = self._sampler, self._visible_stores(request.store_id)
-        words, sort_value = search_words(request.search), _SUBSCRIPTION_SORT_VALUES[request.sort]
+        sampler, stores = self._sampler, self._list_visible(request.store_id)
+        words, sort_value = split_search(request.search), _SUBSCRIPTION_SORT_VALUES[request.sort]
         is_fresh = sampler.refresh(stores)
         keyed: list[tuple[Key, tuple[SampledStore, str]]] = []
         with sampler.mutex:
@@ -257,7 +258,7 @@ class MonitoringQueries:
             sampler.refresh(list({store: None for store, _ in page}))
         with sampler.mutex:
             rows = [
-                self._subscription_row(store, name, request.period)
+                self._to_row(store, name, request.period)
                 for store, name in page
                 if name in store.subscriptions
             ]
@@ -265,12 +266,12 @@ class MonitoringQueries:
         omitted = sum(sample.subscription_count - len(sample.subscriptions) for sample in samples)
         return m.SubscriptionList(rows, len(keyed), next_page, omitted)
 
-    def _subscription_row(
+    def _to_row(
         self, store: SampledStore, name: str, period: m.Period | None
     ) -> m.SubscriptionListRow:
         sampled, recorded = store.subscriptions[name], store.recorded_subscriptions.get(name)
         curves = [
-            period and self._window(store, (name, number), value, period).levels()
+            period and self._get_window(store, (name, number), value, period).levels()
             for number, value in enumerate(recorded.gauges() if recorded else [None] * 4)
         ]
         figures = sampled.figures
@@ -282,11 +283,7 @@ class MonitoringQueries:
         )  # fmt: skip
 
 
-def _position(store: SampledStore) -> int | None:
-    return None if store.recorded is None else store.recorded.position
-
-
-def _searchable_texts(store: SampledStore) -> tuple[str, ...]:
+def _list_texts(store: SampledStore) -> tuple[str, ...]:
     settings = store.settings
     return store.record.store_id, settings.get("description", ""), *settings.get("tags", ())
 
@@ -303,7 +300,7 @@ def _filter_stores(
     return [
         store
         for store in stores
-        if store.sample.is_read and (_last_event_time(store) > since) == show_active
+        if store.sample.is_read and (_get_last_time(store) > since) == show_active
     ]
 
 
@@ -312,7 +309,7 @@ def measure_server(sampler: Sampler, request: m.MeasureServer) -> m.ServerStatis
     meter, stores = sampler.meter, sampler.stores(bool)
     with sampler.mutex:
         calls, failed, seconds, free = (
-            sampler.overall_window(name, request.period)
+            sampler.get_overall(name, request.period)
             for name in ("calls", "failed", "seconds", "disk_free")
         )
     steps = zip(pairwise(calls.values), pairwise(seconds.values), strict=True)
@@ -320,7 +317,7 @@ def measure_server(sampler: Sampler, request: m.MeasureServer) -> m.ServerStatis
     backups = None
     if meter.backups is not None:
         times = [time for store in stores if (time := meter.backups.get(store.record.store_id))]
-        newest, oldest = _time(max(times, default=0)), _time(min(times, default=0))
+        newest, oldest = _to_time(max(times, default=0)), _to_time(min(times, default=0))
         backups = m.BackupStatistics(newest, oldest, len(stores) - len(times))
     disk = shutil.disk_usage(sampler.database.node.base)
     return m.ServerStatistics(
@@ -338,5 +335,5 @@ def measure_server(sampler: Sampler, request: m.MeasureServer) -> m.ServerStatis
     )
 
 
-def _time(seconds: float) -> datetime | None:
+def _to_time(seconds: float) -> datetime | None:
     return to_datetime(int(seconds * 1e6)) if seconds else None

@@ -26,7 +26,7 @@ _BY_NAME = ("id", "store", "name")
 _cursor_decoder = msgspec.json.Decoder(tuple[str, bool, Key])
 
 
-def search_words(search: str) -> list[str]:
+def split_search(search: str) -> list[str]:
     """Split a search into words. Raises RequestError if it has too many."""
     words = search.casefold().split()
     check_int(len(words), "The number of words of a search", most=WORDS_MAX)

@@ -28,7 +28,7 @@ class SampledSubscription:
     lag_s: float
     last_reason: str
     blocked: int
-    moved: datetime | None = None
+    moved_at: datetime | None = None
     """When a sample first showed the subscription at this position."""
     attention: list[Attention] = field(default_factory=list[Attention])
 
@@ -62,9 +62,9 @@ class SampledStore:
         self.rate: float | None = None
         self.refresh_after = 0.0
         """After a slow sample, requests do not resample the store before this monotonic time."""
-        self.describe(record, template)
+        self.set_record(record, template)
 
-    def describe(self, record: Record, template: Template | None) -> None:
+    def set_record(self, record: Record, template: Template | None) -> None:
         """Copy the fields from the store's catalog record."""
         self.record, self.template = record, template
         self.settings: dict[str, Any] = (
@@ -107,9 +107,9 @@ class SampledStore:
             )
             previous = self.subscriptions.get(counts.name)
             if previous is not None and previous.position == subscription.position:
-                subscription.moved = previous.moved
+                subscription.moved_at = previous.moved_at
             else:
-                subscription.moved = to_datetime(int(now * 1e6))
+                subscription.moved_at = to_datetime(int(now * 1e6))
             subscription.attention = _find_problems(store_id, subscription, now)
             attention += subscription.attention
         self.subscriptions, self.attention = subscriptions, attention
@@ -122,7 +122,7 @@ def _find_problems(store_id: str, sampled: SampledSubscription, now: float) -> l
     if parked := sampled.figures.parked:
         problems.append(Attention("parked", store_id, name, parked, 0, sampled.last_reason))
     if sampled.lag_s >= BEHIND_S:
-        is_stuck = sampled.moved is not None and now - sampled.moved.timestamp() >= BEHIND_S
-        since = sampled.moved if is_stuck else None
+        is_stuck = sampled.moved_at is not None and now - sampled.moved_at.timestamp() >= BEHIND_S
+        since = sampled.moved_at if is_stuck else None
         problems.append(Attention("behind", store_id, name, int(sampled.lag_s), since=since))
     return problems

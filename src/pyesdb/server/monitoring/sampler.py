@@ -75,14 +75,14 @@ class Sampler:
         """The sampled stores, by incarnation."""
         self._catalog_position = -1
         self._last_request_at = -WATCHED_S
-        self._wake = threading.Event()
-        self._closed = False
+        self._wakeup = threading.Event()
+        self._is_closed = False
         self._thread = spawn_thread("pyesdb-sampler", self._run)
 
     def close(self) -> None:
         """End the thread. A sample in progress ends when the database is closed."""
-        self._closed = True
-        self._wake.set()
+        self._is_closed = True
+        self._wakeup.set()
         self._thread.join(1.0)
 
     # -- requests
@@ -91,7 +91,7 @@ class Sampler:
         """Return the visible stores that exist now. Marks the sampler as watched."""
         if time.monotonic() - self._last_request_at > WATCHED_S:
             self._last_request_at = time.monotonic()
-            self._wake.set()
+            self._wakeup.set()
         self._last_request_at = time.monotonic()
         with self.mutex:
             self._follow_catalog()
@@ -106,33 +106,33 @@ class Sampler:
             return False
         cpu_deadline, deadline = time.thread_time() + REFRESH_CPU_S, time.monotonic() + REFRESH_S
         for store in stores:
-            began = time.thread_time()
-            if began > cpu_deadline or time.monotonic() > deadline:
+            started_at = time.thread_time()
+            if started_at > cpu_deadline or time.monotonic() > deadline:
                 break
             if time.monotonic() < store.refresh_after:
                 continue
             sample = self.database.samples.sample_store(self.database.node, store.record)
-            if (cost_s := time.thread_time() - began) > REFRESH_CPU_S:
+            if (cost_s := time.thread_time() - started_at) > REFRESH_CPU_S:
                 store.refresh_after = time.monotonic() + cost_s / SHARE
             if sample is not None:
                 with self.mutex:
                     store.update(sample, now())
         return True
 
-    def heads(self, store_ids: set[str]) -> dict[str, int]:
+    def get_heads(self, store_ids: set[str]) -> dict[str, int]:
         """Return the last position of each of these stores that has a sample."""
         stores = self.stores(store_ids.__contains__)
         self.refresh(stores)
         with self.mutex:
-            read = [store for store in stores if store.sample.is_read]
-            return {store.record.store_id: store.sample.figures.position for store in read}
+            sampled = [store for store in stores if store.sample.is_read]
+            return {store.record.store_id: store.sample.figures.position for store in sampled}
 
     @property
     def known_since(self) -> float:
         """The time at which the history begins; infinite before the first sample."""
         return math.inf if self.sampled is None else self.history.began
 
-    def overall_window(self, name: str, period: Period) -> SeriesWindow:
+    def get_overall(self, name: str, period: Period) -> SeriesWindow:
         """Return a series of the whole server."""
         series = [(name, self._last_values.get(name, 0.0))]
         return self.overall.window(series, period, since=self.known_since)
@@ -152,7 +152,7 @@ class Sampler:
             template = templates[record.template]
             store = self._stores.pop(record.incarnation, None) or SampledStore(record, template)
             if store.record is not record or store.template is not template:
-                store.describe(record, template)
+                store.set_record(record, template)
             stores[record.incarnation] = store
         for removed in self._stores.values():
             if removed.recorded is not None:
@@ -164,16 +164,16 @@ class Sampler:
 
     def _run(self) -> None:
         last_sample_at, cost_s, outcome = time.monotonic(), 0.0, "backlog"
-        while not self._closed:
+        while not self._is_closed:
             is_watched = time.monotonic() - self._last_request_at < WATCHED_S
             is_urgent = is_watched and outcome == "backlog"
             wait_s = last_sample_at + sample_interval_s(cost_s, outcome, is_watched=is_watched)
             wait_s -= time.monotonic()
             if wait_s > 0:
-                self._wake.wait(wait_s)
-                self._wake.clear()
+                self._wakeup.wait(wait_s)
+                self._wakeup.clear()
                 continue
-            began = time.thread_time()
+            started_at = time.thread_time()
             try:
                 outcome = self.sample(HURRIED_FIRST_READS_S if is_urgent else FIRST_READS_S)
             except (DatabaseClosed, Ended, Forked):
@@ -181,7 +181,7 @@ class Sampler:
             except Exception as error:  # noqa: BLE001  (the next sample may succeed)
                 outcome = "changed"
                 logger.warning("The stores' statistics could not be sampled: %r", error)
-            last_sample_at, cost_s = time.monotonic(), time.thread_time() - began
+            last_sample_at, cost_s = time.monotonic(), time.thread_time() - started_at
 
     def sample(self, first_reads_s: float = FIRST_READS_S) -> Outcome:
         """Take a sample. A node asks the other nodes only if it lacks a replica of some store."""
@@ -218,7 +218,7 @@ class Sampler:
 
     def _record(self, store: SampledStore) -> None:
         history, record, new = self.history, store.record, store.sample.figures
-        old = store.recorded or self._baseline(store)
+        old = store.recorded or self._get_baseline(store)
         if store.recorded is not new or store.rate != 0:
             for name in STORE_SERIES:
                 history.record((record.incarnation, name), getattr(old, name), getattr(new, name))
@@ -226,7 +226,7 @@ class Sampler:
             series = [((record.incarnation, "position"), new.position)]
             store.rate = history.window(series, "15m", since=store.since).last_rate()
             if store.rate is None and store.recorded is not None:  # the series has no ring
-                store.rate = history.per_minute(new.position - old.position)
+                store.rate = history.to_rate(new.position - old.position)
         if store.recorded is not None and store.recorded_subscriptions is not store.subscriptions:
             for name, subscription in store.subscriptions.items():
                 previous = store.recorded_subscriptions.get(name)
@@ -235,7 +235,7 @@ class Sampler:
                     history.record((record.incarnation, name, number), *pair)
         store.recorded, store.recorded_subscriptions = new, store.subscriptions
 
-    def _baseline(self, store: SampledStore) -> StoreFigures:
+    def _get_baseline(self, store: SampledStore) -> StoreFigures:
         """Return the statistics of a store before its first sample. A new store starts at zero."""
         record, figures = store.record, store.sample.figures
         if record.created / 1e6 > self.history.began and not (record.draft or record.recovered):

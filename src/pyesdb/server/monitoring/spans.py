@@ -23,7 +23,7 @@ def tracer() -> Tracer | None:
 
 
 def record(
-    to: Tracer, operation: str, store_id: str, trace_context: str, seconds: float, code: str
+    tracer: Tracer, operation: str, store_id: str, trace_context: str, seconds: float, code: str
 ) -> None:
     """Record a finished call as a span in the client's trace."""
     from opentelemetry.trace import SpanKind, Status, StatusCode
@@ -31,7 +31,7 @@ def record(
 
     end = now_us() * 1000
     with ignoring_errors:
-        span = to.start_span(
+        span = tracer.start_span(
             f"{operation} {store_id}".rstrip(),
             context=TraceContextTextMapPropagator().extract(trace_headers(trace_context)),
             kind=SpanKind.SERVER,

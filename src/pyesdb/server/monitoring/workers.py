@@ -21,7 +21,7 @@ from pyesdb.model.calls.worker_reports import (
 from pyesdb.model.durations import to_datetime
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.server.access.rights import Identity
-from pyesdb.server.monitoring.paging import has_all_words, paginate, search_words
+from pyesdb.server.monitoring.paging import has_all_words, paginate, split_search
 from pyesdb.server.monitoring.sampled import BEHIND_S
 
 Reports = Mapping[str, NodeWorkers | None]
@@ -40,13 +40,13 @@ class _Worker:
     def __init__(self, record: WorkerRecord, node: str) -> None:
         self.record, self.node = record, node
         self.key = record.token, record.identity.name
-        self.plans = {*record.identity.consumers, *dict(record.identity.projections)}
+        self.task_names = {*record.identity.consumers, *dict(record.identity.projections)}
         self.stores = self.failing = self.unserved = 0
         self.failing_consumers = Counter[str]()
 
     def is_same_program(self, other: _Worker) -> bool:
         """Compare more than names, because different programs may have the same default name."""
-        return self.key == other.key and not self.plans.isdisjoint(other.plans)
+        return self.key == other.key and not self.task_names.isdisjoint(other.task_names)
 
 
 class _Projection(NamedTuple):
@@ -61,13 +61,13 @@ class _Projection(NamedTuple):
 
 
 class WorkerView:
-    """The workers as one client may see them. `incarnations` lists the stores that need one."""
+    """The workers as one client may see them. `incarnations` lists the stores that need item."""
 
     def __init__(
         self, reports: Reports, incarnations: Mapping[str, int], identity: Identity
     ) -> None:
         self._reports, self._identity = reports, identity
-        self._workers = _latest_records(reports)
+        self._workers = _list_latest(reports)
         self._behind_before = to_datetime(now_us()) - timedelta(seconds=BEHIND_S)
         self._served: dict[str, list[tuple[_Worker, ServedStore]]] = defaultdict(list)
         sees_all = identity.may_see_all
@@ -79,7 +79,7 @@ class WorkerView:
                     self._served[store_id].append((worker, store))
                     worker.stores += 1
         self._projections = [
-            projection for served in self._served.values() for projection in _combine(served)
+            projection for served in self._served.values() for projection in _merge_reports(served)
         ]
 
     def _needs_attention(self, projection: _Projection) -> bool:
@@ -91,12 +91,12 @@ class WorkerView:
     def troubled_stores(self) -> dict[str, m.ProjectionState]:
         """Return the stores in which a projection needs attention, with the worst state."""
         troubled = filter(self._needs_attention, self._projections)
-        worst_last = sorted(troubled, key=lambda one: _RANKS[one.state], reverse=True)
+        worst_last = sorted(troubled, key=lambda item: _RANKS[item.state], reverse=True)
         return {projection.store_id: projection.state for projection in worst_last}
 
     def summaries(self) -> dict[str, dict[m.ProjectionState, int]]:
         """Count each projection's stores by state."""
-        counts = Counter([(one.name, one.state) for one in self._projections])
+        counts = Counter([(item.name, item.state) for item in self._projections])
         names = sorted({name for name, _ in counts})
         return {name: {state: counts[name, state] for state in _RANKS} for name in names}
 
@@ -138,29 +138,29 @@ class WorkerView:
         )
 
     def _count_consumers(self) -> dict[str, dict[str, int]]:
-        return {store_id: _running_consumers(served) for store_id, served in self._served.items()}
+        return {store_id: _count_running(served) for store_id, served in self._served.items()}
 
     def answer(self, request: m.DescribeWorkers, heads: Heads) -> m.WorkerOverview:
         """Return the workers, the totals, and one page of the matching projections."""
-        words, matches = search_words(request.search), self._projections
+        words, matches = split_search(request.search), self._projections
         troubled = list(filter(self._needs_attention, matches))
         if request.show == "attention":
             matches = troubled
         elif request.show != "all":
-            matches = [one for one in matches if one.state == request.show]
+            matches = [item for item in matches if item.state == request.show]
         if request.name is not None:
-            matches = [one for one in matches if one.name == request.name]
+            matches = [item for item in matches if item.name == request.name]
         if words:
-            matches = [one for one in matches if has_all_words(words, one.store_id, one.name)]
+            matches = [item for item in matches if has_all_words(words, item.store_id, item.name)]
         ranks = _RANKS if request.sort == "attention" else dict.fromkeys(_RANKS, 0)
-        keyed = (((ranks[one.state], one.store_id, one.name), one) for one in matches)
+        keyed = (((ranks[item.state], item.store_id, item.name), item) for item in matches)
         page, next_page = paginate(keyed, request)
-        positions = heads({one.store_id for one in page}) if page else dict[str, int]()
+        positions = heads({item.store_id for item in page}) if page else dict[str, int]()
         answered = [node for node in self._reports.values() if node is not None]
         return m.WorkerOverview(
             workers=self.workers(only_serving=request.store_ids is not None),
             summaries=self.summaries(),
-            projections=[_to_row(one, positions.get(one.store_id)) for one in page],
+            projections=[_to_row(item, positions.get(item.store_id)) for item in page],
             total=len(matches),
             next=next_page,
             troubled=len(troubled),
@@ -171,20 +171,21 @@ class WorkerView:
         )
 
 
-def _latest_records(reports: Reports) -> list[_Worker]:
+def _list_latest(reports: Reports) -> list[_Worker]:
     """Return each worker's newest record, running workers first. Two nodes may report a worker."""
 
-    def recency(worker: _Worker) -> tuple[bool, datetime]:
+    def to_recency(worker: _Worker) -> tuple[bool, datetime]:
         return worker.record.state == "running", worker.record.since
 
     workers = [
         _Worker(record, name) for name, node in reports.items() if node for record in node.workers
     ]
-    latest = {(one.record.token, one.record.id): one for one in sorted(workers, key=recency)}
-    return sorted(latest.values(), key=recency, reverse=True)
+    workers.sort(key=to_recency)
+    latest = {(worker.record.token, worker.record.id): worker for worker in workers}
+    return sorted(latest.values(), key=to_recency, reverse=True)
 
 
-def _running_consumers(served: list[tuple[_Worker, ServedStore]]) -> Counter[str]:
+def _count_running(served: list[tuple[_Worker, ServedStore]]) -> Counter[str]:
     return Counter(
         name
         for worker, store in served
@@ -194,7 +195,7 @@ def _running_consumers(served: list[tuple[_Worker, ServedStore]]) -> Counter[str
     )
 
 
-def _combine(served: list[tuple[_Worker, ServedStore]]) -> list[_Projection]:
+def _merge_reports(served: list[tuple[_Worker, ServedStore]]) -> list[_Projection]:
     """Merge the reports of one store, and update the workers' counts. Pass running workers first.
 
     Among running workers, the worst report wins, because each may have its own read model. An ended
@@ -222,7 +223,7 @@ def _combine(served: list[tuple[_Worker, ServedStore]]) -> list[_Projection]:
             paused = {name for at, name in enumerate(identity.consumers) if at in store.paused}
             worker.failing += is_failing or bool(paused)
             worker.failing_consumers.update(paused)
-        elif is_needed or not _running_consumers(served).keys() >= set(identity.consumers):
+        elif is_needed or not _count_running(served).keys() >= set(identity.consumers):
             worker.unserved += 1
     return list(combined.values())
 

@@ -12,7 +12,7 @@ import msgspec
 from pyesdb.model import limits
 from pyesdb.model.errors import PyesdbError, RequestError, Unavailable
 from pyesdb.server.access.rights import Identity
-from pyesdb.server.asgi import Receive, Scope, Send, peer_address, status_of
+from pyesdb.server.asgi import Receive, Scope, Send, format_peer, status_of
 from pyesdb.server.calls.call import shutdown_error
 from pyesdb.server.calls.caller import Observer
 from pyesdb.server.calls.quotas import SMALL_BYTES
@@ -36,7 +36,7 @@ async def serve_websocket(service: Service, scope: Scope, receive: Receive, send
     """Serve one WebSocket until either side ends it."""
     await receive()  # websocket.connect
     try:
-        session = Session(service, await service.identify(scope), peer_address(scope))
+        session = Session(service, await service.identify(scope), format_peer(scope))
     except PyesdbError as error:
         await _reject_handshake(scope, receive, send, error)
     else:

@@ -61,7 +61,7 @@ async def show_access(visit: Visit) -> View:
 
 
 async def _issue_token(
-    visit: Visit, form: Form, change: a.AddToken | a.RotateToken, kept: datetime | None = None
+    visit: Visit, form: Form, change: a.AddToken | a.RotateToken, previous: datetime | None = None
 ) -> datetime | None:
     """Store a secret's digest with the form's expiry, and return the effective expiry."""
     text = form.trimmed("expires")
@@ -69,7 +69,7 @@ async def _issue_token(
     if expires not in (None, "never"):  # so that the result shows exactly the stored time
         expires = token_expiry.expiry_time(expires, formats.now())
     await visit.handle.administer(token_expiry.add_expiry(change, expires))
-    return expires if isinstance(expires, datetime) else None if expires else kept
+    return expires if isinstance(expires, datetime) else None if expires else previous
 
 
 @action("/access/new-token", needs="admin")
@@ -132,8 +132,8 @@ async def rotate_token(visit: Visit) -> ActionForm:
         return View("secret.html", name=name, secret=secret, expires=expires)
 
     is_expired = token_expiry.has_expired(token.expires, formats.now())
-    kept = formats.moment(token.expires, visit.zone) if token.expires else "never"
-    state = f"The token expired on {kept}." if is_expired else f"Empty: as before ({kept})."
+    previous = formats.moment(token.expires, visit.zone) if token.expires else "never"
+    state = f"The token expired on {previous}." if is_expired else f"Empty: as before ({previous})."
     hint = f"{_EXPIRY_HINT} For no expiry, write never. {state}"
     fields = [Field("expires", "Expires", hint=hint, required=is_expired, placeholder="90d")]
     about = f"The present token stops working at once. {warning} The new token is shown once."

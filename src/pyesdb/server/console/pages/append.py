@@ -28,7 +28,7 @@ async def append(visit: Visit) -> ActionForm:
     original = None if position is None else await read_event_at(visit, position)
     stream = original.stream if original else visit.text("stream")
 
-    def page_of(name: str) -> str:
+    def get_page_url(name: str) -> str:
         is_on_stream = stream and name
         return visit.url("/stores/{store}/stream", name=name) if is_on_stream else events_url
 
@@ -40,7 +40,7 @@ async def append(visit: Visit) -> ActionForm:
             name or None, event, expected=expected, command_id=form.key
         )
         message = f"Appended {event.type} at position {result.position:,}."
-        return ActionResult(message, page_of(name) if visit.may("read") else visit.url("/"))
+        return ActionResult(message, get_page_url(name) if visit.may("read") else visit.url("/"))
 
     events_url = visit.url("/stores/{store}")
     data = (payloads.as_text(original.data) or "") if original else "{\n  \n}"
@@ -69,7 +69,7 @@ async def append(visit: Visit) -> ActionForm:
         ),
     ]  # fmt: skip
     title, about = f"Append to {visit.store_id}", "An event cannot be changed once it is stored."
-    return ActionForm(title, about, "Append", submit, page_of(stream), fields, is_wide=True)
+    return ActionForm(title, about, "Append", submit, get_page_url(stream), fields, is_wide=True)
 
 
 def _parse_event(form: Form, type_: str) -> NewEvent:

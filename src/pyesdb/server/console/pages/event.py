@@ -36,13 +36,13 @@ async def show_event(visit: Visit) -> View:
 @page("/stores/{store}/event/data")
 async def download_data(visit: Visit) -> Response:
     """Send the data byte for byte. Never use the event's content type, which could be HTML."""
-    recorded = await read_event_at(visit, _parse_position(visit))
-    is_text = payloads.as_text(recorded.data) is not None
+    event = await read_event_at(visit, _parse_position(visit))
+    is_text = payloads.as_text(event.data) is not None
     headers = {"content-security-policy": "sandbox; default-src 'none'"}
     if is_text and visit.text("as") == "text":
-        return Response(recorded.data, 200, headers, "text/plain")
+        return Response(event.data, 200, headers, "text/plain")
     check_started_here(visit)
-    suffix = "json" if is_json(recorded.content_type) else "txt" if is_text else "bin"
-    name = f"{recorded.store}-{recorded.position}.{suffix}"
+    suffix = "json" if is_json(event.content_type) else "txt" if is_text else "bin"
+    name = f"{event.store}-{event.position}.{suffix}"
     headers["content-disposition"] = f'attachment; filename="{name}"'
-    return Response(recorded.data, 200, headers, "application/octet-stream")
+    return Response(event.data, 200, headers, "application/octet-stream")

@@ -62,7 +62,7 @@ async def show_events(visit: Visit) -> View:
         attempt(_load_histogram(visit)),
         attempt(visit.ask(b.EventTypes(limit=b.ROWS_MAX))),
         attempt(visit.ask(b.SubscriptionStates(limit=100))),
-        attempt(_subscription_curves(visit)),
+        attempt(_load_curves(visit)),
         load_store_work(visit),
     )
     positions = [] if isinstance(previews, PyesdbError) else [e.position for e in previews.events]
@@ -75,7 +75,7 @@ async def show_events(visit: Visit) -> View:
         looser="" if isinstance(previews, PyesdbError) else _relax_filter(visit),
         hints=[]
         if isinstance(previews, PyesdbError)
-        else await find_hints(visit, _base_query(visit), has_matches=bool(positions)),
+        else await find_hints(visit, _build_query(visit), has_matches=bool(positions)),
         histogram=histogram,
         types=types,
         types_shown=b.ROWS_MAX if visit.text("types") == "all" else TYPES_SHOWN,
@@ -90,7 +90,7 @@ async def show_events(visit: Visit) -> View:
     )
 
 
-async def _subscription_curves(visit: Visit) -> tuple[list[m.SubscriptionListRow], int]:
+async def _load_curves(visit: Visit) -> tuple[list[m.SubscriptionListRow], int]:
     """Return the subscriptions with their curves, and how many steps of a curve to show."""
     rows: list[m.SubscriptionListRow] = []
     steps = 0
@@ -105,10 +105,10 @@ async def _subscription_curves(visit: Visit) -> tuple[list[m.SubscriptionListRow
 
 
 async def _read_page(visit: Visit) -> b.PreviewPage:
-    return await visit.ask(filter_line.build_search(visit.trimmed("q"), _base_query(visit)))
+    return await visit.ask(filter_line.build_search(visit.trimmed("q"), _build_query(visit)))
 
 
-def _base_query(visit: Visit) -> b.Previews:
+def _build_query(visit: Visit) -> b.Previews:
     """The query without a filter. `before` is the cursor; `top` pins a page with an open event."""
     as_of, top = visit.position_or_time("as_of"), visit.number("top")
     ends = [visit.number("before"), *[last + 1 for last in (as_of, top) if isinstance(last, int)]]

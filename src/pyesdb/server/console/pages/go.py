@@ -37,7 +37,7 @@ async def search_store(
     if not page.streams:
         search = b.StreamSearch(b.StreamRows(limit=limit), text)
         page = await attempt(visit.handle.ask(store_id, search))
-    places = [
+    results = [
         SearchResult(
             "stream",
             row.stream,
@@ -50,8 +50,8 @@ async def search_store(
     if isinstance(position, int) and position:
         url = visit.url("/stores/{store}", store=store_id, as_of=position, event=position)
         event = SearchResult("event", f"Position {position:,}", f"Event in {store_id}", url)
-        places.insert(0, event)
-    return places
+        results.insert(0, event)
+    return results
 
 
 async def _find_position(visit: Visit, store_id: str, text: str) -> int:
@@ -80,9 +80,9 @@ async def search_stores(visit: Visit) -> View:
         for row in (await visit.handle.administer(query)).stores
     ]
     store_id, slash, rest = text.partition("/")
-    places = await search_store(visit, visit.text("store"), text) if text else []
+    results = await search_store(visit, visit.text("store"), text) if text else []
     if slash:
-        places += await search_store(visit, store_id, rest)
-    places += stores
-    places.sort(key=lambda place: place.name != text)
-    return View("go.html", places=places)
+        results += await search_store(visit, store_id, rest)
+    results += stores
+    results.sort(key=lambda result: result.name != text)
+    return View("go.html", places=results)

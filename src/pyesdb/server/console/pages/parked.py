@@ -47,7 +47,7 @@ async def _select_parked(visit: Visit, info: SubscriptionInfo) -> _ParkedSelecti
     )
 
 
-async def _positions(visit: Visit, last: int) -> AsyncIterator[list[int]]:
+async def _iter_positions(visit: Visit, last: int) -> AsyncIterator[list[int]]:
     """Yield the positions of the chosen events up to `last`, page by page."""
     name, position = visit.text("name"), visit.number("position")
     if position is not None:
@@ -60,7 +60,7 @@ async def _positions(visit: Visit, last: int) -> AsyncIterator[list[int]]:
         after = page.next
 
 
-async def _action_form(visit: Visit, *, is_replay: bool) -> ActionForm:
+async def _build_form(visit: Visit, *, is_replay: bool) -> ActionForm:
     state, name, position = await load_state(visit), visit.text("name"), visit.number("position")
     selection = await _select_parked(visit, state.info)
     description = plural(selection.events, "event") if position is None else f"event {position:,}"
@@ -68,7 +68,8 @@ async def _action_form(visit: Visit, *, is_replay: bool) -> ActionForm:
 
     async def submit(form: Form) -> ActionResult:
         unpark = visit.store.replay_parked if is_replay else visit.store.discard_parked
-        pages = [page async for page in _positions(visit, form.number("last") or selection.last)]
+        last = form.number("last") or selection.last
+        pages = [page async for page in _iter_positions(visit, last)]
         if not is_replay and sum(map(len, pages)) > (form.number("events") or selection.events):
             raise ConflictError(  # events are not parked in the order of their positions
                 "More events were parked after you opened the form, so nothing was discarded. "
@@ -102,10 +103,10 @@ async def _action_form(visit: Visit, *, is_replay: bool) -> ActionForm:
 @action("/stores/{store}/subscription/replay", needs="write")
 async def replay_parked(visit: Visit) -> ActionForm:
     """Deliver parked events again."""
-    return await _action_form(visit, is_replay=True)
+    return await _build_form(visit, is_replay=True)
 
 
 @action("/stores/{store}/subscription/discard", needs="write")
 async def discard_parked(visit: Visit) -> ActionForm:
     """Discard parked events."""
-    return await _action_form(visit, is_replay=False)
+    return await _build_form(visit, is_replay=False)

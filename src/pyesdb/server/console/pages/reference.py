@@ -52,7 +52,7 @@ def _resolve_ref(schema: Json) -> Json:
     return _resolve_ref(schema["anyOf"][0]) if "anyOf" in schema else schema
 
 
-def _example(name: str, schema: Json) -> Any:
+def _to_example(name: str, schema: Json) -> Any:
     """Return a small valid value."""
     schema = _resolve_ref(schema)
     if "enum" in schema:
@@ -61,7 +61,7 @@ def _example(name: str, schema: Json) -> Any:
         return _EXAMPLES[name]
     match schema.get("type"):
         case "array":
-            return [_example("", schema.get("items", {}))]
+            return [_to_example("", schema.get("items", {}))]
         case "integer" | "number":
             return max(1, schema.get("minimum", 1))
         case "boolean":
@@ -71,7 +71,7 @@ def _example(name: str, schema: Json) -> Any:
         case _:
             included = {*schema.get("required", ()), *_ALWAYS_SHOWN}
             fields: Json = schema.get("properties", {})
-            return {key: _example(key, field) for key, field in fields.items() if key in included}
+            return {key: _to_example(key, fields[key]) for key in fields if key in included}
 
 
 def _build_operation(base: str, method: str, path: str, spec: Json) -> Operation:
@@ -79,7 +79,7 @@ def _build_operation(base: str, method: str, path: str, spec: Json) -> Operation
     inputs = [
         Input(p["name"], p["in"], p["required"], p.get("description", "")) for p in parameters
     ]
-    examples = {p["name"]: _example(p["name"], p["schema"]) for p in parameters if p["required"]}
+    examples = {p["name"]: _to_example(p["name"], p["schema"]) for p in parameters if p["required"]}
     address = base + re.sub(r"\{(\w+)\}", lambda match: str(examples.pop(match[1])), path)
     is_streaming = any(
         EVENT_STREAM in response.get("content", ()) for response in spec["responses"].values()
@@ -92,7 +92,7 @@ def _build_operation(base: str, method: str, path: str, spec: Json) -> Operation
     bodies: Json = spec.get("requestBody", {}).get("content", {})
     if JSON in bodies:
         schema = _resolve_ref(bodies[JSON].get("schema", {}))
-        lines.append(f"--json {shlex.quote(json.dumps(_example('', schema)))}")
+        lines.append(f"--json {shlex.quote(json.dumps(_to_example('', schema)))}")
         inputs += [
             Input(name, "body", name in schema.get("required", ()), field.get("description", ""))
             for name, field in schema.get("properties", {}).items()

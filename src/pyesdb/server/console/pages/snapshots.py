@@ -31,37 +31,37 @@ async def _read_snapshot(visit: Visit) -> Snapshot:
 @page("/stores/{store}/snapshot")
 async def show_snapshot(visit: Visit) -> View:
     """Show the state that a snapshot holds."""
-    record = await _read_snapshot(visit)
-    return View("snapshot.html", snapshot=record, metadata=stored_metadata(record))
+    snapshot = await _read_snapshot(visit)
+    return View("snapshot.html", snapshot=snapshot, metadata=stored_metadata(snapshot))
 
 
 @page("/stores/{store}/snapshot/data")
 async def download_data(visit: Visit) -> Response:
     """Send the data of a snapshot, byte for byte."""
     check_started_here(visit)
-    record = await _read_snapshot(visit)
-    name = f"{visit.store_id}-snapshot-{record.version}"
+    snapshot = await _read_snapshot(visit)
+    name = f"{visit.store_id}-snapshot-{snapshot.version}"
     headers = {"content-disposition": f'attachment; filename="{name}"'}
-    return Response(record.data, 200, headers, "application/octet-stream")
+    return Response(snapshot.data, 200, headers, "application/octet-stream")
 
 
 @action("/stores/{store}/snapshot/delete", needs="write")
 async def delete_snapshot(visit: Visit) -> ActionForm:
     """Delete one snapshot."""
-    record, back = await _read_snapshot(visit), visit.url("/stores/{store}/snapshots")
+    snapshot, back = await _read_snapshot(visit), visit.url("/stores/{store}/snapshots")
 
     async def submit(_: Form) -> ActionResult:
-        data = await audit_log.stream(visit, record.stream, version=record.version)
-        await visit.store.delete_snapshot(record.source, record.stream, record.version)
+        data = await audit_log.stream(visit, snapshot.stream, version=snapshot.version)
+        await visit.store.delete_snapshot(snapshot.source, snapshot.stream, snapshot.version)
         return ActionResult("Deleted the snapshot.", back, audit=("SnapshotDeleted", data))
 
     return ActionForm(
-        f"Delete the snapshot of {record.stream} at version {record.version:,}?",
+        f"Delete the snapshot of {snapshot.stream} at version {snapshot.version:,}?",
         "Its state must then be computed from the events again. If some of these events are "
         "hidden, the state is lost.",
         "Delete snapshot",
         submit,
         back,
         is_dangerous=True,
-        subject=(record.version, record.created),
+        subject=(snapshot.version, snapshot.created),
     )

@@ -135,9 +135,9 @@ async def recover_stream(visit: Visit) -> ActionForm:
             return View("recovered.html", name=info.stream, done=message, losses=losses, back=back)
         return ActionResult(message, back)
 
-    what = "truncation" if info.state == "active" else "deletion"
+    change = "truncation" if info.state == "active" else "deletion"
     return ActionForm(
-        f"Undo the {what} of {info.stream}?",
+        f"Undo the {change} of {info.stream}?",
         "The events become visible again, with their ids and positions. No subscription receives "
         "them twice. Events that a scavenge has removed or that retention hides do not return.",
         "Recover stream",

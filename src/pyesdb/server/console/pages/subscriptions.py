@@ -75,7 +75,7 @@ def _count_workers(
     ]
 
 
-async def _rows(visit: Visit, states: list[b.SubscriptionState]) -> list[m.SubscriptionListRow]:
+async def _to_rows(visit: Visit, states: list[b.SubscriptionState]) -> list[m.SubscriptionListRow]:
     """Combine the current state of subscriptions with their sampled curves."""
     query = m.ListSubscriptionRows(store_id=visit.store_id, limit=_SAMPLED_MAX)
     name = states[0].info.name if len(states) == 1 else None
@@ -110,7 +110,7 @@ async def _rows(visit: Visit, states: list[b.SubscriptionState]) -> list[m.Subsc
 async def list_subscriptions(visit: Visit) -> View:
     """Show one page of a store's subscriptions, by name."""
     states = await attempt(visit.ask(b.SubscriptionStates(None, visit.text("after"), PAGE_ROWS)))
-    rows = [] if isinstance(states, PyesdbError) else await _rows(visit, states.subscriptions)
+    rows = [] if isinstance(states, PyesdbError) else await _to_rows(visit, states.subscriptions)
     work = await load_store_work(visit)
     rows = _count_workers(rows, work)
     return await store_view(
@@ -123,8 +123,9 @@ async def show_subscription(visit: Visit) -> View:
     """Show a subscription with its parked events: their reasons, and one page of the events."""
     name, state = visit.text("name"), await load_state(visit)
     query = b.ParkedPreviews(name, visit.text("group") or None, visit.number("after") or 0)
+    groups = b.ParkedGroups(name)
     rows, summary, parked = await asyncio.gather(
-        _rows(visit, [state]), attempt(visit.ask(b.ParkedGroups(name))), attempt(visit.ask(query))
+        _to_rows(visit, [state]), attempt(visit.ask(groups)), attempt(visit.ask(query))
     )
     positions = [] if isinstance(parked, PyesdbError) else [p.event.position for p in parked.events]
     clauses = state.info.select.clauses
@@ -145,20 +146,20 @@ async def show_subscription(visit: Visit) -> View:
 def _to_filter_terms(clause: Clause) -> list[list[str]]:
     """Convert a clause to lists of filter terms. An event must match one term in each list."""
 
-    def any_of(kind: str, names: tuple[str, ...]) -> list[str]:
-        rest = [f"{len(names) - _NAMES_SHOWN:,} more"] if names[_NAMES_SHOWN:] else []
-        return [filter_line.format_term(kind, name) for name in names[:_NAMES_SHOWN]] + rest
+    def format_names(kind: str, names: tuple[str, ...]) -> list[str]:
+        overflow = [f"{len(names) - _NAMES_SHOWN:,} more"] if names[_NAMES_SHOWN:] else []
+        return [filter_line.format_term(kind, name) for name in names[:_NAMES_SHOWN]] + overflow
 
-    def value(key: str) -> str:
+    def format_value(key: str) -> str:
         return json.dumps(key_to_scalar(key), ensure_ascii=False)
 
     conditions = [
-        any_of("type", clause.types or ()),
-        any_of("stream", clause.streams or ()),
+        format_names("type", clause.types or ()),
+        format_names("stream", clause.streams or ()),
         *([f"type:{pattern}"] for pattern in clause.type_patterns),
         *([f"stream:{pattern}"] for pattern in clause.stream_patterns),
         *([filter_line.format_term("tag", tag)] for tag in clause.tags),
-        *([f"data.{path}:{value(key)}"] for path, key in clause.payload),
+        *([f"data.{path}:{format_value(key)}"] for path, key in clause.payload),
     ]
     return [terms for terms in conditions if terms]
 
@@ -166,7 +167,7 @@ def _to_filter_terms(clause: Clause) -> list[list[str]]:
 # -- actions
 
 
-def _setting_fields(settings: Any) -> list[Field]:
+def _build_fields(settings: Any) -> list[Field]:
     orders = {"stream": "In order within each stream", "none": "In any order"}
     policies = {"park_stream": "Park it, and hold its stream", "park_event": "Park only the event"}
     timeout = format_duration_input(settings["ack_timeout"])
@@ -195,7 +196,7 @@ def _parse_settings(form: Form) -> Any:
     return {name: value for name, value in values.items() if value is not None}
 
 
-def _start_field(label: str) -> Field:
+def _build_start_field(label: str) -> Field:
     hint = "A position or a time. With 0 it delivers all events, and with end only new events."
     return Field("after", label, "0", hint, required=True)
 
@@ -233,8 +234,8 @@ async def create_subscription(visit: Visit) -> ActionForm:
         *([] if visit.store_id else [Field("store", "Store", required=True)]),
         Field("name", "Name", required=True, placeholder="send-receipts"),
         Field("q", "Filter", visit.text("q"), hint),
-        _start_field("Start after"),
-        *_setting_fields(defaults),
+        _build_start_field("Start after"),
+        *_build_fields(defaults),
     ]
     about = "A subscription delivers each selected event to one of its consumers."
     back = visit.url("/stores/{store}/subscriptions" if visit.store_id else "/subscriptions")
@@ -252,7 +253,7 @@ async def edit_subscription(visit: Visit) -> ActionForm:
         return ActionResult("Saved the settings.", page_url(visit))
 
     about = "The settings apply at once. The selector cannot be changed."
-    fields = _setting_fields(info.settings)
+    fields = _build_fields(info.settings)
     title, subject = f"Settings of {info.name}", (state.number, info.settings)
     return ActionForm(title, about, "Save", submit, page_url(visit), fields, subject=subject)
 
@@ -279,7 +280,7 @@ async def reset_subscription(visit: Visit) -> ActionForm:
         "Reset subscription",
         submit,
         page_url(visit),
-        [_start_field("Continue after")._replace(value="")],
+        [_build_start_field("Continue after")._replace(value="")],
         is_dangerous=True,
         name_to_type=info.name,
         subject=state.number,

@@ -84,8 +84,8 @@ async def erase_store(visit: Visit) -> ActionForm:
     async def submit(_: Form) -> ActionResult | View:
         await visit.db.erase_from_trash(store.store_id, incarnation=store.incarnation)
         note = " Each node deletes its files when it is running." if visit.options.nodes else ""
-        done = f"Erased the store {store.store_id}.{note}"
-        return await finish_erasure(visit, store.store_id, back, erased=done, pending=done)
+        text = f"Erased the store {store.store_id}.{note}"
+        return await finish_erasure(visit, store.store_id, back, erased=text, pending=text)
 
     return ActionForm(
         f"Erase {store.store_id}, which was removed {formats.ago(store.removed)}?",

@@ -38,7 +38,7 @@ from pyesdb.server.http.fields import (
     Strict,
     doc,
 )
-from pyesdb.server.http.request import Request, command_id_of, derived_id
+from pyesdb.server.http.request import Request, command_id_of, derive_id
 from pyesdb.server.http.routing import STORE, Failure, Routes
 from pyesdb.server.http.selectors import Select, to_selector
 from pyesdb.server.http.versions import (
@@ -98,7 +98,7 @@ class Guarded(Strict, kw_only=True):
     condition: Condition | None = None
     tracking: Tracking | None = None
 
-    def guards(self) -> _Guards:
+    def to_guards(self) -> _Guards:
         """Return the arguments of `append` and `append_many` for these fields."""
         arguments: _Guards = {}
         if self.condition is not None:
@@ -174,7 +174,7 @@ class _EventConverter:
         self._ids = (derive_uuid(seed[:6], seed, str(index), version=8) for index in count())
 
     def __call__(self, events: list[EventToAppend]) -> list[NewEvent]:
-        return [event.new_event(next(self._ids)) for event in in_steps(events)]
+        return [event.to_new_event(next(self._ids)) for event in in_steps(events)]
 
 
 @routes.add(
@@ -193,7 +193,7 @@ async def append_to_stream(request: Request, query: OfStream, headers: Condition
     # The annotation is quoted, so that it is not evaluated for each request.
     def convert(body: bytes) -> "tuple[list[NewEvent], Expected | None, _Guards]":
         append = decode_body(StreamAppend, body)
-        return _EventConverter(command_id, body)(append.events), append.expected, append.guards()
+        return _EventConverter(command_id, body)(append.events), append.expected, append.to_guards()
 
     events, expected_in_body, guards = await request.read(convert)
     expected = await headers.expected(request, expected_in_body)
@@ -274,7 +274,7 @@ def _decode_appends(command_id: UUID, body: bytes) -> tuple[list[Append], _Guard
         )
         for part in in_steps(store_append.appends)
     ]
-    return appends, store_append.guards()
+    return appends, store_append.to_guards()
 
 
 class _Attributes(msgspec.Struct):
@@ -317,7 +317,7 @@ def _decode_cloudevents(
         names.append((header.source, header.id))
     appends = [Append(name, list(events.values())) for name, events in streams.items()]
     digests = [(key, contents[key]) for events in streams.values() for key in events]
-    request_id = derived_id(msgspec.json.encode(names).decode())
+    request_id = derive_id(msgspec.json.encode(names).decode())
     return appends, EventKeys("cloudevents", digests, request_id.bytes)
 
 

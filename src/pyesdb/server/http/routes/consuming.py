@@ -53,7 +53,7 @@ class _Lease(msgspec.Struct, array_like=True):
     positions: list[int]
 
 
-def _lease_scope(request: Request, name: str) -> object:
+def _to_scope(request: Request, name: str) -> object:
     return "lease", request.store_id, name
 
 
@@ -92,7 +92,7 @@ class Settlement(Strict):
     ack: Annotated[tuple[Position, ...], _BATCH, doc("The events that were handled.")] = ()
     nack: Annotated[tuple[Nack, ...], _BATCH] = ()
 
-    def nacks(self) -> tuple[c.Nack, ...]:
+    def to_nacks(self) -> tuple[c.Nack, ...]:
         """Convert the nacks, and truncate their reasons to fit into one command."""
         characters = min(limits.REASON_CHARACTERS_MAX, REASONS_MAX // max(1, len(self.nack)))
         return tuple(nack.to_command_nack(characters) for nack in self.nack)
@@ -112,8 +112,8 @@ class Settlement(Strict):
 
 
 async def _settle(request: Request, name: str, settlement: Settlement) -> int:
-    nacks = settlement.nacks()
-    lease = paging.try_decode_cursor(_lease_scope(request, name), settlement.lease, _Lease)
+    nacks = settlement.to_nacks()
+    lease = paging.try_decode_cursor(_to_scope(request, name), settlement.lease, _Lease)
     if lease is None:
         raise e.RequestError(
             "This is not a lease of this subscription, so nothing was settled. Send the `lease` "
@@ -192,11 +192,11 @@ async def claim_events(
     request.handle.require(request.store_id, "read", "write")  # an empty claim sends no command
     name, options = requests.check_subscription(query.name), body or ClaimRequest()
     return await request.run_once(
-        ("claim", name, options), lambda: _claim(request, name, options), _lease_left_s
+        ("claim", name, options), lambda: _claim(request, name, options), _get_lease_left_s
     )
 
 
-def _lease_left_s(claimed: Claimed) -> float:
+def _get_lease_left_s(claimed: Claimed) -> float:
     """Return how long a claim is valid. Afterwards, its events may belong to another consumer."""
     return 0 if claimed.expires is None else claimed.expires.timestamp() - now_us() / 1e6
 
@@ -215,7 +215,7 @@ async def _claim(request: Request, name: str, options: ClaimRequest) -> Claimed:
         events.append(ClaimedEvent(*fields, attempt=event.attempt, last_reason=event.last_reason))
     holder = claim.number, claim.lease.epoch, claim.lease.consumer
     lease = _Lease(store.incarnation, *holder, [event.position for event in events])
-    encoded_lease = paging.encode_cursor(_lease_scope(request, name), lease)
+    encoded_lease = paging.encode_cursor(_to_scope(request, name), lease)
     return Claimed(events, encoded_lease, claim.expires, settled)
 
 

@@ -95,7 +95,7 @@ async def _stream_messages(
     request: Request, follower: AsyncFollower, form: Format
 ) -> AsyncGenerator[bytes]:
     now = time.monotonic
-    began = now()
+    started_at = now()
     has_caught_up, progress_at = False, now() + PROGRESS_S
     unsent: list[bytes] = []
     try:
@@ -103,14 +103,14 @@ async def _stream_messages(
             while True:
                 if not has_caught_up and follower.caught_up:
                     has_caught_up = True
-                    yield _progress_message("caught_up", follower)
+                    yield _encode_progress("caught_up", follower)
                 if now() >= progress_at:
                     progress_at = now() + PROGRESS_S
-                    yield _progress_message("progress", follower)
+                    yield _encode_progress("progress", follower)
                 wait_s = progress_at - now() if has_caught_up else CATCHING_UP_S
-                async with request.handle.health.cancel_on_outage(began):
+                async with request.handle.health.cancel_on_outage(started_at):
                     await fetch_batch(
-                        follower, wait_s, lambda event: unsent.append(_event_message(event, form))
+                        follower, wait_s, lambda event: unsent.append(_encode_message(event, form))
                     )
                 if unsent:
                     yield b"".join(unsent)
@@ -120,11 +120,11 @@ async def _stream_messages(
         yield b"".join(unsent) + encode_sse("problem", to_problem(error))
 
 
-def _event_message(event: RecordedEvent, form: Format) -> bytes:
+def _encode_message(event: RecordedEvent, form: Format) -> bytes:
     data = to_one_line(encode_event(event, form))
     return b"id: %b\ndata: %b\n\n" % (str(event.cursor).encode(), data)
 
 
-def _progress_message(name: str, follower: AsyncFollower) -> bytes:
+def _encode_progress(name: str, follower: AsyncFollower) -> bytes:
     cursor = str(follower.cursor)
     return encode_sse(name, Progress(follower.position, cursor), cursor)

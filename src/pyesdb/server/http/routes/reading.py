@@ -114,7 +114,7 @@ class _PageBuilder:
         self._form: Format = form
         self._remaining_bytes = paging.PAGE_BYTES_MAX - _ENVELOPE_BYTES
         self.events: list[bytes] = []
-        self.last: RecordedEvent | None = None
+        self.last_event: RecordedEvent | None = None
         self.fields: dict[str, Any] = {}
         """The other fields of the page."""
 
@@ -128,7 +128,7 @@ class _PageBuilder:
             if self._remaining_bytes < 0 and self.events:
                 return False
             self.events.append(encoded)
-            self.last = event
+            self.last_event = event
             if len(self.events) % STEP_EVENTS == 0:
                 await self._request.handle.yield_to_others()
         return True
@@ -145,12 +145,12 @@ async def _respond_with_events(request: Request, query: Paged, fill: _Fill) -> R
     await fill(page, query.page)
     await set_etag(request, page.fields.get("version"))
     if is_ndjson:
-        return StreamedResponse(_ndjson_lines(request, query, fill, page), NDJSON)
+        return StreamedResponse(_stream_ndjson(request, query, fill, page), NDJSON)
     body = msgspec.json.encode({"events": list(map(Raw, page.events)), **page.fields})
     return Response(body, media_type=JSON if query.format == "json" else CLOUDEVENTS_PAGE)
 
 
-async def _ndjson_lines(
+async def _stream_ndjson(
     request: Request, query: Paged, fill: _Fill, page: _PageBuilder
 ) -> AsyncGenerator[bytes]:
     remaining, problem = query.limit, UNSET
@@ -187,25 +187,25 @@ class _RemainingRange(msgspec.Struct, array_like=True):
     """
 
 
-async def _end_position(request: Request, rest: _RemainingRange | None) -> int:
+async def _find_end(request: Request, state: _RemainingRange | None) -> int:
     """Return the end of a read. Call this after its first page: `Head` is not linearizable."""
-    return await request.ask(q.Head()) if rest is None else rest.end
+    return await request.ask(q.Head()) if state is None else state.end
 
 
 async def _resume_from_cursor(request: Request, read: object, cursor: str) -> _RemainingRange:
     """Decode a cursor, and make sure that this node has all events up to the end of the read."""
-    rest = paging.decode_cursor(read, cursor, _RemainingRange)
+    state = paging.decode_cursor(read, cursor, _RemainingRange)
     head = await request.ask(q.Head())
     store = await request.handle.backend(request.store_id)
-    if head < rest.end and store.incarnation == rest.incarnation:
+    if head < state.end and store.incarnation == state.incarnation:
         await store.catch_up(request.timeout or store.timeout_s)
         head = await request.ask(q.Head())
-    if head < rest.end or store.incarnation != rest.incarnation:
+    if head < state.end or store.incarnation != state.incarnation:
         raise e.HistoryChanged(
             f"The parameter 'page' belongs to another history of store {request.store_id!r}. "
             "Begin the read again."
         )
-    return rest
+    return state
 
 
 # -- one stream
@@ -238,8 +238,8 @@ async def read_stream(request: Request, query: StreamRead) -> Response:
     read = request.store_id, query.stream, query.first, query.to, query.as_of, query.backwards
 
     async def fill(page: _PageBuilder, cursor: str | None) -> None:
-        rest = None if cursor is None else await _resume_from_cursor(request, read, cursor)
-        low, high = (query.first or 0, query.to) if rest is None else (rest.low, rest.high)
+        state = None if cursor is None else await _resume_from_cursor(request, read, cursor)
+        low, high = (query.first or 0, query.to) if state is None else (state.low, state.high)
         async with request.store.read(
             query.stream,
             from_version=low,
@@ -249,21 +249,21 @@ async def read_stream(request: Request, query: StreamRead) -> Response:
             backwards=query.backwards,
             missing_ok=query.missing_ok,
         ) as events:
-            version = events.version if rest is None else rest.first
+            version = events.version if state is None else state.first
             page.fields = {"version": version, "next": None}
             async for event in events:
                 if not await page.add([event]):
                     break
             else:
                 return
-        assert page.last is not None
+        assert page.last_event is not None
         assert isinstance(version, int)
         if query.backwards:
-            high = page.last.version - 1
+            high = page.last_event.version - 1
         else:
-            low, high = page.last.version + 1, version if high is None else min(high, version)
+            low, high = page.last_event.version + 1, version if high is None else min(high, version)
         next_range = _RemainingRange(
-            await request.incarnation(), await _end_position(request, rest), low, high, version
+            await request.incarnation(), await _find_end(request, state), low, high, version
         )
         page.fields["next"] = paging.encode_cursor(read, next_range)
 
@@ -315,17 +315,19 @@ async def _read_store(request: Request, query: StoreRead, select: Selector | Non
     read = request.store_id, full_read
 
     async def fill(page: _PageBuilder, cursor: str | None) -> None:
-        rest = None if cursor is None else await _resume_from_cursor(request, read, cursor)
-        low, high = (full_read.after, full_read.before) if rest is None else (rest.low, rest.high)
+        state = None if cursor is None else await _resume_from_cursor(request, read, cursor)
+        low, high = (
+            (full_read.after, full_read.before) if state is None else (state.low, state.high)
+        )
         page_read = msgspec.structs.replace(full_read, after=low, before=high, limit=page.limit + 1)
         head, scanned_to = await _scan(request, page_read, page)
-        if query.backwards and rest is not None:
-            head = rest.first
+        if query.backwards and state is not None:
+            head = state.first
         incarnation = await request.incarnation()
         page.fields = {"head": head, "cursor": str(Cursor(incarnation, head)), "next": None}
         if scanned_to is None:
             return
-        end = await _end_position(request, rest)
+        end = await _find_end(request, state)
         if query.backwards:
             high = scanned_to
         else:
@@ -343,8 +345,8 @@ async def _scan(request: Request, read: q.ReadAll, page: _PageBuilder) -> tuple[
     batch = await request.ask(read)
     while True:
         if not await page.add(batch.events):
-            assert page.last is not None
-            scanned_to = page.last.position
+            assert page.last_event is not None
+            scanned_to = page.last_event.position
             break
         if batch.following is None:
             return batch.head, None

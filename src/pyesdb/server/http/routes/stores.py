@@ -60,7 +60,7 @@ _RANGES: dict[str, Any] = {
 """Mirrors the ranges in `config.settings`. The conformance test checks that they agree."""
 
 
-def settings_struct(name: str, about: str, *, nullable: bool = False, **more: Any) -> Any:
+def build_settings_struct(name: str, about: str, *, nullable: bool = False, **more: Any) -> Any:
     """Build a body with an optional field for each setting of a store, and for each of `more`.
 
     If `nullable` is true, null resets a setting. `sent_fields` returns what a client has sent.
@@ -78,12 +78,12 @@ if TYPE_CHECKING:
     Settings = msgspec.Struct
     StoreChanges = msgspec.Struct
 else:
-    NewStore = settings_struct(
+    NewStore = build_settings_struct(
         "NewStore",
         "The settings of a new store. Durations are in seconds.",
         template=Annotated[StoreId, doc("The template that supplies the other settings.")],
     )
-    StoreChanges = settings_struct(
+    StoreChanges = build_settings_struct(
         "StoreChanges",
         "An omitted setting stays unchanged. Null resets it to the inherited value.",
         nullable=True,

@@ -155,7 +155,7 @@ class SubscriptionChanges(Strict, kw_only=True):
     on_poison: _OnPoison | UnsetType = UNSET
     custom: JsonObjectOrNull = absent()
 
-    def arguments(self) -> dict[str, Any]:
+    def to_arguments(self) -> dict[str, Any]:
         """Return the fields that were sent. Null clears the custom metadata."""
         fields = sent_fields(self)
         if custom := fields.pop("custom"):
@@ -205,7 +205,7 @@ async def create_subscription(
     The status is 200 if it already exists with this selector and these settings. It then keeps its
     position.
     """
-    fields = (body or NewSubscription()).arguments()
+    fields = (body or NewSubscription()).to_arguments()
     selector = to_selector(fields.pop("select"))
     try:
         await request.store.subscription_info(query.name)
@@ -235,7 +235,7 @@ async def update_subscription(
     request: Request, query: OfSubscription, body: SubscriptionChanges
 ) -> Subscription:
     """Change the settings of a subscription. They also apply to the events in flight."""
-    settings = body.arguments()
+    settings = body.to_arguments()
     custom = settings.pop("custom", requests.UNCHANGED)
     await request.submit(requests.update_subscription(query.name, settings, custom))
     return _to_api_subscription(await request.store.subscription_info(query.name))
@@ -303,8 +303,8 @@ async def list_parked(request: Request, query: ParkedQuery) -> ParkedList:
     # The server also truncates by size, so a short answer is not always the last one.
     last = events[-1].position if events else None
     if last is not None:
-        rest = await request.ask(b.ParkedPositions(query.name, None, last, 1))
-        last = last if rest.positions or rest.next is not None else None
+        later = await request.ask(b.ParkedPositions(query.name, None, last, 1))
+        last = last if later.positions or later.next is not None else None
     return ParkedList(events, pages.next(last))
 
 

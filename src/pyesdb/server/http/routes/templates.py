@@ -11,7 +11,7 @@ from pyesdb.model.names import check_template_name
 from pyesdb.server.http import paging
 from pyesdb.server.http.fields import Parameters, StoreId, doc, sent_fields
 from pyesdb.server.http.request import Request
-from pyesdb.server.http.routes.stores import settings_struct
+from pyesdb.server.http.routes.stores import build_settings_struct
 from pyesdb.server.http.routing import Routes
 
 routes = Routes("Administration")
@@ -19,7 +19,7 @@ routes = Routes("Administration")
 if TYPE_CHECKING:
     TemplateSettings = msgspec.Struct
 else:
-    TemplateSettings = settings_struct(
+    TemplateSettings = build_settings_struct(
         "TemplateSettings", "The settings of a template. Durations are in seconds."
     )
 

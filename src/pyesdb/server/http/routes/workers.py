@@ -181,7 +181,7 @@ def _to_api_projection(row: m.ProjectionRow) -> Projection:
 async def list_projections(request: Request, query: ProjectionsQuery) -> ProjectionList:
     """List the projections that workers run in your stores. Workers report about once a second."""
     pages = paging.CursorCodec("projections", query.store, query.name, query.state)
-    wanted = m.DescribeWorkers(
+    description = m.DescribeWorkers(
         store_ids=None if query.store is None else (check_store_id(query.store),),
         name=query.name,
         show=query.state or "all",
@@ -189,7 +189,7 @@ async def list_projections(request: Request, query: ProjectionsQuery) -> Project
         after=pages.after(query.page, str) or "",
         limit=query.limit,
     )
-    overview = await request.handle.administer(wanted)
+    overview = await request.handle.administer(description)
     projections = [_to_api_projection(row) for row in overview.projections]
     coverage = overview.known_since, overview.silent_nodes
     return ProjectionList(projections, *coverage, pages.next(overview.next))
