@@ -103,7 +103,7 @@ class ScriptedCluster:
             Handler(DrainNode, lambda _, request: self.undo_removal(request.node)),
         )
 
-    def samples(self, _: float) -> list[StoreSample]:
+    def collect_samples(self, _: float) -> list[StoreSample]:
         return []
 
     def undo_removal(self, name: str) -> None:
