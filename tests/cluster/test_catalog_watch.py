@@ -177,7 +177,11 @@ def test_a_node_exits_if_the_others_have_deleted_its_stream(
     # no entry is delivered
     monkeypatch.setattr(watched.queue.follower.log._stream, "_dispatch", lambda: None)
     monkeypatch.setattr(watched.watch, "_differs_from", lambda _: False)
-    until(lambda: periods.drop_erased_texts() or node_of(database).system.applier.known.end.entry)
+    until(
+        lambda: (
+            periods.drop_erased_texts() or node_of(database).system.applier.known.last_close.entry
+        )
+    )
     for _ in range(3):
         assert not periods.drop_erased_texts()
         watched.watch.check()
@@ -197,7 +201,7 @@ def test_a_node_exits_if_the_others_have_deleted_its_stream(
     # If all logs are lost, the next start must copy the catalog, or recovery would lack this node.
     for stream in periods.names():
         periods.delete(stream)
-    end = node_of(database).system.applier.known.end
+    end = node_of(database).system.applier.known.last_close
     assert end.entry in nodes.replications[2].catalog_closes(0)
 
 

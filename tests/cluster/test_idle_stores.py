@@ -17,11 +17,11 @@ def test_an_idle_replica_stays_closed_until_an_entry_arrives(nodes: Nodes) -> No
         clean_replicas(node)
         node.open_stores.close(copy)
         clean_replicas(node)
-        return not copy.files.open
+        return not copy.files.is_open
 
     until(stays_closed)
     entry = nodes.databases[0].store("shop").append("s", NewEvent("E")).token.applied
-    until(lambda: copy.applier.newest >= entry)
+    until(lambda: copy.applier.newest_entry >= entry)
     until(stays_closed)
     assert nodes.databases[1].store("shop").append("s", NewEvent("E")).version == 2
 

@@ -194,7 +194,7 @@ def test_a_shared_stream_is_never_truncated_so_a_replica_can_be_rebuilt_from_it(
         if log.is_shared
     }
     runtimes = map(tenants.node().runtime, tenants.store_ids)
-    assert sizes == {runtime.store_id: (1, runtime.applier.newest) for runtime in runtimes}
+    assert sizes == {runtime.store_id: (1, runtime.applier.newest_entry) for runtime in runtimes}
 
     tenants.nodes.close()
     shutil.rmtree(data_dir / "c")

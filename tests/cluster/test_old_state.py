@@ -152,7 +152,7 @@ def test_another_node_confirms_the_last_entry_of_a_store_only_after_a_barrier(
     ]
     cluster = cluster_of("shop", "a", members, "a secret of tests")
     replica = node_of(served.nodes.databases[2]).runtime("shop")
-    last = replica.applier.newest
+    last = replica.applier.newest_entry
     with closing(Peers(cluster, served.nodes.replications[0].placement)) as peers:
         peers._token = Secret(PEER)
         assert (peers.confirm("shop", replica.incarnation, LONGEST_S) or 0) > last

@@ -148,10 +148,10 @@ def test_reads_that_wait_for_the_log_delay_no_others(
                 ]
                 await asyncio.to_thread(until, lambda: len(queue._queued) == count)
                 assert await store.version("s") == 0
-            before = queue._applier.known.applied
+            before = queue._applier.known.last_entry
             queue.follow()
             assert [len(events) for events in await asyncio.gather(*reads)] == [1] * count
-            assert queue._applier.known.applied == before + 1
+            assert queue._applier.known.last_entry == before + 1
 
     asyncio.run(read())
 

@@ -123,7 +123,7 @@ def test_a_listing_opens_no_closed_replica(nodes: Nodes, node: Any) -> None:
     node.open_stores.budget.stores = len(node.open_stores)
     listed = replica_files.list_copies(node, ListCopies(marks=True, store_ids=("shop", "busy")))
     assert [bool(replica.chain) for replica in listed] == [True, True]
-    assert (shop.files.open, node.running("busy").files.open) == (False, True)
+    assert (shop.files.is_open, node.running("busy").files.is_open) == (False, True)
 
 
 def test_a_settled_replica_is_replaced_when_damage_is_found(nodes: Nodes, node: Any) -> None:

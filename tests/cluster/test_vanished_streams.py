@@ -244,7 +244,7 @@ def test_a_file_under_a_previous_id_counts_as_a_replica(
     """Node c has the recovery in its catalog, but has not moved its file yet."""
     shop = Shop(nodes)
     late, step, may_move = shop.nodes[2], reconcile._reconcile_step, threading.Event()
-    applied = late.runtime("shop").applier.newest
+    applied = late.runtime("shop").applier.newest_entry
 
     def held_back(node: Any, store_id: str) -> Any:
         assert node is not late or may_move.wait(60)

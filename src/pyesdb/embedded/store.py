@@ -88,7 +88,7 @@ class LocalStore:
 
     def token(self, applied: int = 0) -> Token:
         """Return a token for the last entry that this process has seen, or a later `applied`."""
-        return Token(self.incarnation, max(applied, self.runtime.applier.newest))
+        return Token(self.incarnation, max(applied, self.runtime.applier.newest_entry))
 
     def on_submitted(self, command: Command) -> None:
         """Set `has_max_age` if the command may have given a stream a `max_age`."""
@@ -101,9 +101,9 @@ class LocalStore:
             self.runtime.config.record_traceparent
             and isinstance(command, AppendEvents)
             and is_trace_context(trace)
-            and self.runtime.applier.next_machine >= TRACES_SINCE
+            and self.runtime.applier.next_machine_version >= TRACES_SINCE
         ):
-            has_state = self.runtime.applier.next_machine >= TRACESTATE_SINCE
+            has_state = self.runtime.applier.next_machine_version >= TRACESTATE_SINCE
             return replace(command, trace=trace if has_state else trace.partition(" ")[0])
         return command
 
@@ -153,7 +153,7 @@ class EmbeddedStore(LocalStore):
         result = ask(partial(answer, self._source, runtime.clock, query))
         if query.__class__ is Poll and isinstance(result, PollResult):
             # The file may still have an older machine version. The claim will upgrade the file.
-            return replace(result, defers=runtime.applier.defers)
+            return replace(result, defers=runtime.applier.can_defer)
         return result
 
     def sql(

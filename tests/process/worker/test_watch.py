@@ -251,4 +251,4 @@ def test_the_expiry_task_does_not_reopen_a_store_that_a_worker_has_just_closed(
         with monkeypatch.context() as patch:
             patch.setattr(opened, "visit", close_and_visit)
             opened.expire()
-        assert [runtime.files.open for runtime in listed] == [False]
+        assert [runtime.files.is_open for runtime in listed] == [False]

@@ -293,7 +293,7 @@ def test_a_closed_member_receives_no_further_entries(tmp_path: Path) -> None:
     second.log.close()
     first.propose(some_command(Random(11), 11), START)
     sim.settle()
-    assert first.applier.known.applied == len(sim.entries) > second.applier.known.applied >= 9
+    assert first.applier.known.last_entry == len(sim.entries) > second.applier.known.last_entry >= 9
     for member in (first, second):
         member.applier.close()
 
@@ -315,7 +315,7 @@ def test_commands_wait_without_a_leader_and_are_ordered_later(tmp_path: Path) ->
     assert set(told) == {State.NO_LEADER}
     sim.status = LogStatus(State.OPEN)
     sim.settle()
-    assert member.applier.known.applied == len(sim.entries) >= 1
+    assert member.applier.known.last_entry == len(sim.entries) >= 1
     member.applier.close()
 
 

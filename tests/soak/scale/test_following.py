@@ -663,7 +663,7 @@ def test_polling_an_idle_store_leaves_its_files_unchanged(data_dir: Path) -> Non
         stamps = []
         for _ in range(3):
             runtime.poll()
-            while runtime.files.open:
+            while runtime.files.is_open:
                 runtime.files.close_if_idle()
             stamps.append(content_stamp(runtime.path))
     assert stamps[0] == stamps[1] == stamps[2]

@@ -97,7 +97,7 @@ def test_an_error_after_opening_closes_the_file_again(
         patch.setattr(node.catalog, "count", count)
         with pytest.raises(pyesdb.Unavailable):
             store.append("s", NewEvent("E")) if use == "append" else store.version("s")
-        assert not runtime.files.open
+        assert not runtime.files.is_open
     assert store.append("s", NewEvent("E")).version == 1
 
 
@@ -164,7 +164,7 @@ def test_expiry_skips_a_frozen_store(clock: Any, db: Any) -> None:
     clock.move(seconds=61)
     node.periodic_tasks.run("age")
     runtime = store._store().runtime
-    assert not runtime.files.open
+    assert not runtime.files.is_open
     assert not runtime.expiry.is_due
     db.thaw_store("ageing")
     assert runtime.expiry.is_due
@@ -183,7 +183,7 @@ def test_a_read_during_the_removal_of_its_store_leaves_no_connection_open(db: An
 
     readers._idle = Idle(readers._idle)
     assert store.version("s") == 0
-    assert readers.open == 0
+    assert readers.open_count == 0
 
 
 def test_two_interrupts_in_a_row_leave_the_write_queue_free(

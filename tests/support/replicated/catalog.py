@@ -49,13 +49,15 @@ class Node:
         self.applier = Applier(self.path, "os")
         self.applier.begin()
         self.applier.rollback()
-        if has_missed_close(self.applier.newest, [node.applier.known.end.entry for node in others]):
-            source = max(others, key=lambda node: node.applier.newest)
+        if has_missed_close(
+            self.applier.newest_entry, [node.applier.known.last_close.entry for node in others]
+        ):
+            source = max(others, key=lambda node: node.applier.newest_entry)
             source.sync()
             self.applier.close()
             shutil.copy(source.disk, self.path)
         world, applier = self._world, self.applier
-        self.log = CatalogLog(lambda: applier.known.end, world.follow, world.call_later)
+        self.log = CatalogLog(lambda: applier.known.last_close, world.follow, world.call_later)
         self.proposer = Proposer(applier, self.log, run_here, Internal, world.applied, now_us)
         self.runs = True
         self.proposer.follow()
@@ -64,8 +66,8 @@ class Node:
     def sync(self) -> CopyState:
         self.applier.close()
         shutil.copy(self.path, self.disk)
-        self.synced = self.applier.newest
-        return CopyState("$system", 0, self.applier.newest, "")
+        self.synced = self.applier.newest_entry
+        return CopyState("$system", 0, self.applier.newest_entry, "")
 
     def stop(self, *, power_cut: bool = False) -> None:
         self.runs = False

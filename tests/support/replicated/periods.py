@@ -122,7 +122,9 @@ class SimulatedNode:
         self.store.follow()
 
     def _configure(self, runtime: StoreRuntime) -> None:
-        known = [one for one in self.cluster.revisions if one.entry < self.system.applier.newest]
+        known = [
+            one for one in self.cluster.revisions if one.entry < self.system.applier.newest_entry
+        ]
         if known:
             runtime.configure(runtime.config, Control(known[-1].revision, {}, frozen=False))
 
@@ -137,7 +139,7 @@ class SimulatedNode:
 
     @property
     def entry(self) -> int:
-        return self.store.applier.newest
+        return self.store.applier.newest_entry
 
     def post(self, command: c.Command) -> Call:
         call = Call(command)
@@ -242,7 +244,7 @@ class SimulatedCluster:
         """Change the store's settings if it sleeps, which adds no entry to its log."""
         for node in self.nodes:
             last = node.periods.records.of(STORE).last
-            if node.system.applier.newest == self.catalog.last and last is not None:
+            if node.system.applier.newest_entry == self.catalog.last and last is not None:
                 revision = len(self.revisions) + 1
                 found = SimpleNamespace(entry=self.catalog.last, revision=revision, after=last)
                 self.revisions.append(found)
@@ -270,7 +272,7 @@ class SimulatedCluster:
         behind = [node for node in self.nodes if node.store.health.needs_copy]
         for node in behind:
             node.synced = max(other.entry for other in self.nodes)
-            node.restart(node.system.applier.newest, node.synced)
+            node.restart(node.system.applier.newest_entry, node.synced)
         return bool(behind)
 
     def upkeep(self, node: SimulatedNode) -> None:

@@ -220,7 +220,8 @@ class Node:
                 self.log.settle(batch)
 
     def running(self, _: str) -> Any:
-        return SimpleNamespace(applier=SimpleNamespace(newest=len(self.file)), sync=lambda: None)
+        applier = SimpleNamespace(newest_entry=len(self.file))
+        return SimpleNamespace(applier=applier, sync=lambda: None)
 
 
 class Cluster:

@@ -85,5 +85,5 @@ def written_stores(database: Any, count: int, **settings: Any) -> list[Any]:
 def open_ids(database: Any) -> list[str]:
     """The stores that have files open, the least recently used first."""
     return [
-        runtime.store_id for runtime in node_of(database).open_stores.all() if runtime.files.open
+        runtime.store_id for runtime in node_of(database).open_stores.all() if runtime.files.is_open
     ]

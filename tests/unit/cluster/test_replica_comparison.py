@@ -68,7 +68,7 @@ def test_a_replica_that_is_ahead_of_its_log_keeps_the_comparison_open_until_it_h
 ) -> None:
     assert not setting.is_finished()
     setting.now = 100 * LEADER_S
-    setting.runtime = Mock(health=Mock(is_halted=False, problem=None), applier=Mock(newest=5))
+    setting.runtime = Mock(health=Mock(is_halted=False, problem=None), applier=Mock(newest_entry=5))
     assert not setting.is_finished()
     setting.runtime.health.is_halted = True
     assert setting.is_finished()

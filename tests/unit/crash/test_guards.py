@@ -347,7 +347,7 @@ def test_a_thread_that_waits_for_a_lock_file_is_not_overtaken(tmp_path: Path) ->
     assert lock.try_acquire(scavenge)
     thread = threading.Thread(target=lock.acquire, args=(writer,))
     thread.start()
-    while not lock._queue:
+    while not lock._waiters:
         threading.Event().wait(0.001)
     lock.release(scavenge)
     overtaken = lock.try_acquire(scavenge)
@@ -373,7 +373,7 @@ def test_a_call_that_needs_exclusive_access_to_a_busy_store_is_not_starved(db: A
     assert lock.try_acquire(writer)
     with ThreadPoolExecutor(1) as pool:
         turn = pool.submit(reconcile.run_locked, node, "x", deadline, wait)
-        while not lock._queue and not turn.done():
+        while not lock._waiters and not turn.done():
             assert time.monotonic() < deadline, "it does not wait in the queue"
             time.sleep(0.001)
         lock.release(writer)
@@ -392,7 +392,7 @@ def test_a_call_that_stops_waiting_for_its_turn_keeps_no_lock(db: Any) -> None:
     lock, writer = node.lock_file("x"), object()
 
     def pause_for_fork(given_up: threading.Event) -> None:
-        while not lock._queue and not given_up.is_set():
+        while not lock._waiters and not given_up.is_set():
             time.sleep(0.0001)
         lock.release(writer)
 

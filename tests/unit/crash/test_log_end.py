@@ -36,9 +36,9 @@ def test_a_wal_that_restarts_during_the_check_is_not_damage(
             if len(looks) > 1:
                 return False
             looking.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
-            while wal_tail._frame_count(looking) < end:
+            while wal_tail._count_frames(looking) < end:
                 store.append("s", NewEvent("E"))
-            assert wal_tail._frame_count(looking) == end
+            assert wal_tail._count_frames(looking) == end
             return True
 
         store.append("s", NewEvent("E"))
@@ -71,7 +71,7 @@ def test_removing_a_store_keeps_the_commits_after_a_damaged_page(data_dir: Path)
 def test_an_entry_can_be_committed_to_a_torn_wal_that_was_never_synced(torn: Path) -> None:
     commit.commit_into(torn, [catalog_command(Seal, ("", 1), 1, True, 1)], None, durability="os")
     with closing(files.open_reader(torn)) as reader:
-        assert files.identity_of(reader)["sealed"] == 1
+        assert files.read_identity(reader)["sealed"] == 1
 
 
 @pytest.mark.usefixtures("torn")
@@ -82,7 +82,7 @@ def test_a_store_with_durability_os_can_be_removed_although_its_wal_is_torn(
         db.remove_store("x")
         [trashed] = (data_dir / "trash").iterdir()
         sealed = files.open_reader(trashed / "store.db")
-        assert files.identity_of(sealed)["sealed"] == 1
+        assert files.read_identity(sealed)["sealed"] == 1
         sealed.close()
         db.recover_store("x")
         left = [event.json() for event in db.store("x").read("s")]
@@ -144,7 +144,9 @@ def test_a_read_only_handle_reads_the_whole_wal_of_a_killed_process(
         assert db.backup_store("x", tmp_path / "backup").position == 40
     with closing(files.open_without_checkpoint(path)) as connection:
         assert (
-            wal_tail._recovered_end(Path(f"{path}-wal")) == wal_tail._frame_count(connection) > 40
+            wal_tail._count_recoverable_frames(Path(f"{path}-wal"))
+            == wal_tail._count_frames(connection)
+            > 40
         )
 
 

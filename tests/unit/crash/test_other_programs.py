@@ -157,7 +157,7 @@ def test_pages_torn_by_a_power_cut_are_read_from_the_wal(
     """Their checksums are left alone: the next checkpoint writes these pages again."""
     file = file_of(left)
     with closing(files.open_without_checkpoint(file)) as connection:
-        logged = wal_tail.pages_in_wal(connection, file)
+        logged = wal_tail.find_pages_in_wal(connection, file)
     before = file.read_bytes()
     number = max(n for n in logged if n * PAGE <= len(before) and n > 1)
     torn = bytearray(before)

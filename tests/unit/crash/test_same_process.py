@@ -138,7 +138,7 @@ def test_the_last_close_empties_the_wal_and_keeps_no_descriptor(tmp_path: Path) 
 
 @pytest.fixture
 def always_looked_at(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(applier, "LOG_CHECK_S", 0.0)
+    monkeypatch.setattr(applier, "WAL_CHECK_S", 0.0)
 
 
 @pytest.mark.usefixtures("always_looked_at")

@@ -192,14 +192,14 @@ def test_a_store_finishes_pending_work_and_answers_correctly_meanwhile(data_dir:
         applier = node_of(db).runtime("default").applier
         before = store.append("s", NewEvent("E", {"a": 3})).token.applied
         while applier.known.has_pending_work:
-            assert applier.open
+            assert applier.is_open
         assert len(list(store.read_all(select=select.payload({"a": 3})))) == wanted + 1
         assert store.append("s", NewEvent("E")).token.applied > before
         assert store.verify().problems == ()
         db.freeze_store("default")
         db.update_store("default", indexed_payload=["b"])  # a frozen store is tidied, too
         while applier.known.has_pending_work:
-            assert applier.open
+            assert applier.is_open
 
 
 def test_the_next_process_finishes_pending_work(
@@ -218,7 +218,7 @@ def test_the_next_process_finishes_pending_work(
         store.append("s", NewEvent("E"))
         applier = node_of(db).runtime("default").applier
         while applier.known.has_pending_work:
-            assert applier.open
+            assert applier.is_open
         assert store.verify().problems == ()
         assert store.append("s", NewEvent("E"), expected=pyesdb.StreamState.EXISTS).version == 3001
 

@@ -63,15 +63,15 @@ def test_statistics_keep_no_store_open(tmp_path: Path, monkeypatch: pytest.Monke
     with pyesdb.open(tmp_path / "data") as db:
         runtime = db._backend.find("default", None, None).runtime  # type: ignore[attr-defined]
         db.store().append("s", pyesdb.NewEvent("E"))
-        used = runtime.used
+        used = runtime.last_used_at
         sample(db)
-        assert (runtime.used, runtime.files.open) == (used, True)
+        assert (runtime.last_used_at, runtime.files.is_open) == (used, True)
         assert runtime.files.close_if_idle()
         sample(db)  # closing has written the file
         assert runtime.files.close_if_idle()
         read = reads(monkeypatch)
         assert sample(db).stores[0].events == 1
-        assert (read, runtime.files.open) == ([], False)
+        assert (read, runtime.files.is_open) == ([], False)
 
 
 def test_a_damaged_store_is_reported_and_hides_no_other(tmp_path: Path) -> None:

@@ -70,7 +70,7 @@ def act(cluster: SimulatedCluster, appends: list[Call], stale: list[str]) -> Non
         case 3 | 4 | 5:
             read(node, stale)
         case 6:  # a power cut
-            catalog = random.randint(0, node.system.applier.newest)
+            catalog = random.randint(0, node.system.applier.newest_entry)
             node.restart(catalog, random.choice((node.synced, node.entry)))
         case 7:
             cluster.away = random.choice(("", "", node.name))

@@ -92,7 +92,7 @@ def act(cluster: SharingCluster, appends: list[tuple[int, Call]]) -> None:
             read(node, store)
         case 10:  # a power cut
             kept = {s: random.choice((node.synced[s], last)) for s, last in node.entries().items()}
-            node.restart(random.randint(1, node.system.applier.newest), kept)
+            node.restart(random.randint(1, node.system.applier.newest_entry), kept)
         case 11:
             cluster.away = random.choice(("", "", node.name))
         case 12:

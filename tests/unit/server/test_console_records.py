@@ -22,7 +22,7 @@ def test_an_audit_entry_needs_version_4_and_does_not_recompute_the_placement(
         node = db._backend.node
         placement = node.catalog.placement()
         with monkeypatch.context() as patch:
-            patch.setattr(Applier, "next_machine", 3)
+            patch.setattr(Applier, "next_machine_version", 3)
             record_user_action(node, Identity("ops"), "$action-shop", "Before", {})
         record_user_action(node, Identity("ops"), "$action-shop", "After", {})
         assert [entry.type for entry in db.audit(store_id="shop")] == ["After"]

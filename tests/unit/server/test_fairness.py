@@ -112,10 +112,10 @@ def test_a_write_queue_limits_each_commit_to_the_batch_size(tmp_path: Path) -> N
             await store.append("s", NewEvent("E"))
             runtime = db._backend.node.runtime("default")
             runtime.queue.batch_size = lambda: 100
-            before = runtime.applier.newest
+            before = runtime.applier.newest_entry
             calls = [store.append(f"s{n}", [NewEvent("E") for _ in range(50)]) for n in range(10)]
             await asyncio.gather(*calls)
-            return int(runtime.applier.newest - before)
+            return int(runtime.applier.newest_entry - before)
 
     assert asyncio.run(main()) == 5
 

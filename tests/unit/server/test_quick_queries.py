@@ -243,7 +243,11 @@ def test_a_query_waits_only_briefly_for_the_commit_of_a_quiet_store(
                 assert version.result() == 0
         finally:
             may_commit.set()
-        assert is_stalled or (version.result(), on_threads, runtime.readers.peak) == (1, [], 0)
+        assert is_stalled or (version.result(), on_threads, runtime.readers.peak_count) == (
+            1,
+            [],
+            0,
+        )
 
 
 def test_a_read_looks_up_only_the_types_of_its_events(store: pyesdb.Store, database: Any) -> None:

@@ -32,7 +32,7 @@ def test_reads_open_no_second_connection(quiet: Any) -> None:
     with pytest.raises(pyesdb.StreamNotFound):
         quiet.read("other").to_list()
     assert runtime_of(quiet).ask_nowait(answers.head, 1000) == 2
-    assert runtime_of(quiet).readers.peak == 0
+    assert runtime_of(quiet).readers.peak_count == 0
 
 
 def test_a_long_read_lets_writes_continue(quiet: Any) -> None:

@@ -87,4 +87,4 @@ def test_shutdown_needs_no_mutex_that_a_signal_may_have_interrupted(
         patch.setattr(open_stores, "LARGE_MAX", 2)
         patch.setattr(opened, "_mutex", None)
         opened.close_in_parallel()
-    assert not any(runtime_of(store).files.open for store in stores)
+    assert not any(runtime_of(store).files.is_open for store in stores)

@@ -99,7 +99,7 @@ class ShortLogRepair:
         logs, store = self._replication, check.question
         if check not in self._deleted:
             replica = self._node.running(store.store_id) if store.incarnation else self._node.system
-            if replica is None or replica.applier.newest != last:
+            if replica is None or replica.applier.newest_entry != last:
                 raise Unavailable("This node cannot write its copy.")
             replica.sync()
             facts = logs.streams.fetch_metadata(store.incarnation, period)

@@ -55,7 +55,9 @@ class CatalogPeriods:
                 return False
             if state[0] > int(self._replication.streams.fetch_metadata(0).get(_ERASURE, 0)):
                 self._end_period(state[1])
-            elif state[1] == self._node.system.applier.known.end.entry == self._log.end.entry:
+            elif (
+                state[1] == self._node.system.applier.known.last_close.entry == self._log.end.entry
+            ):
                 self._cleaned_up = state
             return state == self._cleaned_up
 

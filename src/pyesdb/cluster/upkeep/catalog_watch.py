@@ -120,14 +120,14 @@ class CatalogWatch:
     def _is_stream_deleted(self) -> bool:
         """True if other nodes have ended the period this node follows, and deleted its stream."""
         node, closes = self._node, [copy.closed for copy in self._catalogs.values()]
-        applied = node.system.applier.newest
+        applied = node.system.applier.newest_entry
         if node.replication is None or not has_missed_close(applied, closes):
             return False
         try:
             node.replication.first_entry(0)
         except Unavailable as error:
             is_missing = isinstance(error, StreamError) and error.number == NO_STREAM
-            return is_missing and node.system.applier.newest == applied
+            return is_missing and node.system.applier.newest_entry == applied
         return False
 
     def _has_removed_tokens(self) -> bool:

@@ -112,8 +112,8 @@ class ReplicaComparison:
         runtime = node.running(record.store_id)
         if runtime is not None and (runtime.health.is_halted or runtime.health.problem):
             return 0
-        if runtime is not None and runtime.applier.newest:
-            return runtime.applier.newest
+        if runtime is not None and runtime.applier.newest_entry:
+            return runtime.applier.newest_entry
         state = read_idle_state(node, record)
         return state.entry if state is not None else 0
 

@@ -231,7 +231,11 @@ class PeriodCloser:
         for incarnation, period in periods.items():
             runtime = self._find_runtime(incarnation)
             # read first, so that a `Close` does not count as a write
-            entry = runtime.applier.newest if runtime else self._replication.last_entry(incarnation)
+            entry = (
+                runtime.applier.newest_entry
+                if runtime
+                else self._replication.last_entry(incarnation)
+            )
             if runtime is not None and log_of(runtime).end.entry > period.after:
                 if self._is_my_turn(step := ("record", incarnation, period.after)):
                     rank = self._replication.placement.get_own_rank(incarnation)
@@ -305,7 +309,7 @@ class PeriodCloser:
         """True if a store that leaves its stream will soon write to a shared stream again."""
         applier = runtime.applier
         is_recent = self._records.now() - applier.known.clock < ACTIVE_S * 1e6
-        has_repeated = applier.newest - period.after > 1
+        has_repeated = applier.newest_entry - period.after > 1
         return is_recent and has_repeated and self._periods.shares(runtime.incarnation)
 
     def _may_sleep(self, incarnation: int) -> bool:

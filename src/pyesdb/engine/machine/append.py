@@ -82,10 +82,10 @@ def stored_digest(
     return blake2b(content + place, digest_size=16).digest()
 
 
-def append_one(tx: Tx, command: AppendEvents, known: RecordMap) -> tuple[Appended, bytes] | None:
+def append_one(tx: Tx, command: AppendEvents, records: RecordMap) -> tuple[Appended, bytes] | None:
     """Append the event and record the outcome; return None to fall back to `append`."""
     id_, appends, now, settings = command.id, command.appends, tx.now, tx.settings
-    if id_ in known or now > command.expires or command.tracking or command.many or command.keys:
+    if id_ in records or now > command.expires or command.tracking or command.many or command.keys:
         return None
     part = appends[0]
     stream, size = tx.streams.get(part.stream), part.size
@@ -120,7 +120,7 @@ def append_one(tx: Tx, command: AppendEvents, known: RecordMap) -> tuple[Appende
         for tag in tags:
             tag_id = tx.tag_id(tag)
             tx.new_event_tags += (tag_id, position)
-            tx.newest[tag_id] = position
+            tx.newest_by_tag[tag_id] = position
     digest = stored_digest(part.digest, stream_id, version, position, now, 1)
     # the same row as in `_write_events`; sharing its loop makes concurrent appends 4 % slower
     tx.new_events += (
@@ -132,13 +132,13 @@ def append_one(tx: Tx, command: AppendEvents, known: RecordMap) -> tuple[Appende
     tx.new_records += (id_, command.digest, now, encoded)
     if id_ > tx.newest_record:
         tx.newest_record = id_
-    known[id_] = [(command.digest, encoded)]
+    records[id_] = [(command.digest, encoded)]
     return outcome, encoded
 
 
 def append(tx: Tx, command: AppendEvents) -> Appended | Refused:
     """Check and write an append to one or more streams, all or nothing."""
-    parts, begins = command.appends, set(command.begins or ())
+    parts, new_streams = command.appends, set(command.begins or ())
     has_context = bool(command.context)
     command = apply_context(command)  # `parts` lack the context, to recognise duplicates
     refusal = _check_limits(tx, command)
@@ -146,18 +146,18 @@ def append(tx: Tx, command: AppendEvents) -> Appended | Refused:
         return refusal
     if command.many and (refusal := _check_tombstones(tx, command)):
         return refusal
-    earlier: list[Result] = []
+    earlier_results: list[Result] = []
     refusals: list[Refused] = []
     has_new_events = has_duplicate = False
     joined = _join_by_stream(parts) if command.many else parts
     for part in joined:
-        check = _check_first_version if part.stream in begins else _check_expected
+        check = _check_first_version if part.stream in new_streams else _check_expected
         outcome = check(tx, part, tx.streams.get(part.stream), has_context=has_context)
         if isinstance(outcome, Refused):
             return outcome
         if outcome:
             has_duplicate = True
-            earlier.append(outcome[0])
+            earlier_results.append(outcome[0])
             if part.expected >= NO_STREAM:
                 refusals.append(
                     wrong_version(part.stream, part.expected, _last_version(tx, part.stream))
@@ -165,16 +165,20 @@ def append(tx: Tx, command: AppendEvents) -> Appended | Refused:
         elif part.events:
             has_new_events = True
         else:
-            earlier.append(_write_events(tx, part))  # no events: only return the result
+            earlier_results.append(_write_events(tx, part))  # no events: only return the result
     if has_duplicate and not has_new_events:
-        results = earlier if joined is parts else _split_results(tx, parts, joined, earlier)
+        results = (
+            earlier_results
+            if joined is parts
+            else _split_results(tx, parts, joined, earlier_results)
+        )
         return Appended(tuple(results), command.many, duplicate=True)
     if refusals:
         return refusals[0]
-    refusal = None if joined is parts else _check_later_parts(tx, parts, begins)
+    refusal = None if joined is parts else _check_later_parts(tx, parts, new_streams)
     if refusal := refusal or _check_conflicts(tx, command):
         return refusal
-    _set_first_versions(tx, joined, begins)
+    _set_first_versions(tx, joined, new_streams)
     if command.tracking:
         tx.run("set_tracked", *command.tracking)
     command = _add_trace(tx, command, command.trace) if command.trace else command
@@ -205,7 +209,7 @@ def _split_results(
     """Return the result of each part of a repeated call, given the results of the joined parts."""
     latest: dict[str, Result] = {}
     for joined_part, (stream, count, version, position) in zip(joined, stored, strict=True):
-        before = _stream_result(tx, stream, 0, version - count) if count else None
+        before = _read_stream_result(tx, stream, 0, version - count) if count else None
         latest[joined_part.stream] = before or (stream, 0, version, position)
     results: list[Result] = []
     for part in parts:
@@ -213,13 +217,13 @@ def _split_results(
         count = len(part.events)
         result = stream, 0, version, position
         if count:
-            result = _stream_result(tx, stream, count, version + count)
+            result = _read_stream_result(tx, stream, count, version + count)
         latest[part.stream] = result
         results.append(result)
     return results
 
 
-def _stream_result(tx: Tx, stream: int, count: int, version: int) -> Result:
+def _read_stream_result(tx: Tx, stream: int, count: int, version: int) -> Result:
     rows = tx.all("stored_ids", stream, version, version)
     return stream, count, version, rows[0][2] if rows else -1
 
@@ -227,14 +231,16 @@ def _stream_result(tx: Tx, stream: int, count: int, version: int) -> Result:
 def _add_trace(tx: Tx, command: AppendEvents, trace: str) -> AppendEvents:
     """Add the traceparent to the events' metadata, unless the append would then exceed a limit."""
     parts = tuple(
-        stream_append(part.stream, part.expected, [_traced(event, trace) for event in part.events])
+        stream_append(
+            part.stream, part.expected, [_with_trace(event, trace) for event in part.events]
+        )
         for part in command.appends
     )
     traced = replace(command, appends=parts)
     return command if _check_limits(tx, traced) or _check_quotas(tx, traced) else traced
 
 
-def _traced(event: Record, trace: str) -> Record:
+def _with_trace(event: Record, trace: str) -> Record:
     kind, id_, time, content_type, data, metadata, tags = event
     return kind, id_, time, content_type, data, add_traceparent(metadata, trace), tags
 
@@ -312,10 +318,10 @@ def _check_first_version(
     return _check_expected(tx, part, stream, has_context=has_context)
 
 
-def _set_first_versions(tx: Tx, parts: tuple[StreamAppend, ...], begins: set[str]) -> None:
+def _set_first_versions(tx: Tx, parts: tuple[StreamAppend, ...], new_streams: set[str]) -> None:
     """Start new streams after `expected`, as if a scavenge had removed the earlier events."""
     for part in parts:
-        if part.stream in begins:
+        if part.stream in new_streams:
             stream = tx.stream(part.stream) or tx.add_stream(part.stream)
             if stream.last < part.expected:
                 stream.last = part.expected
@@ -323,7 +329,9 @@ def _set_first_versions(tx: Tx, parts: tuple[StreamAppend, ...], begins: set[str
                 tx.touch(part.stream, stream)
 
 
-def _check_later_parts(tx: Tx, parts: tuple[StreamAppend, ...], begins: set[str]) -> Refused | None:
+def _check_later_parts(
+    tx: Tx, parts: tuple[StreamAppend, ...], new_streams: set[str]
+) -> Refused | None:
     """Check each part against the version that its stream has after the earlier parts."""
     last_versions: dict[str, int] = {}
     for part in parts:
@@ -331,7 +339,7 @@ def _check_later_parts(tx: Tx, parts: tuple[StreamAppend, ...], begins: set[str]
         if last is not None:
             if part.expected not in (ANY, EXISTS, last):
                 return wrong_version(name, part.expected, last)
-        elif name in begins:
+        elif name in new_streams:
             last = part.expected
         else:
             outcome = _check_expected(tx, replace(part, events=[]), tx.stream(name))
@@ -382,10 +390,12 @@ def _is_stored_as(tx: Tx, event: Record, stored: _Content) -> bool:
         return True
     trace = get_traceparent(stored.metadata)  # "" matches a redacted traceparent
     if tx.meta["machine"] >= TRACESTATE_SINCE and b'"tracestate"' in stored.metadata:
-        with_state = _traced(event, f"{trace} {get_tracestate(stored.metadata)}")
+        with_state = _with_trace(event, f"{trace} {get_tracestate(stored.metadata)}")
         if _has_content(tx, with_state, stored):
             return True
-    return tx.meta["machine"] >= TRACES_SINCE and _has_content(tx, _traced(event, trace), stored)
+    return tx.meta["machine"] >= TRACES_SINCE and _has_content(
+        tx, _with_trace(event, trace), stored
+    )
 
 
 def _has_content(tx: Tx, event: Record, stored: _Content) -> bool:
@@ -435,16 +445,18 @@ def _check_quotas(tx: Tx, command: AppendEvents) -> Refused | None:
         if total > settings.max_bytes:
             return over_limit("max_bytes", settings.max_bytes, total)
     if settings.max_streams is not None:
-        new = len({p.stream for p in command.appends if p.events and tx.stream(p.stream) is None})
-        if new and state.streams + new > settings.max_streams:
-            return over_limit("max_streams", settings.max_streams, state.streams + new)
+        new_count = len(
+            {p.stream for p in command.appends if p.events and tx.stream(p.stream) is None}
+        )
+        if new_count and state.streams + new_count > settings.max_streams:
+            return over_limit("max_streams", settings.max_streams, state.streams + new_count)
     return None
 
 
 def _write_events(tx: Tx, part: StreamAppend) -> Result:
     stream = tx.streams.get(part.stream)
     if not part.events:
-        return (-1, 0, -1, -1) if stream is None else _empty_result(stream)
+        return (-1, 0, -1, -1) if stream is None else _to_empty_result(stream)
     if stream is None:
         stream = tx.add_stream(part.stream)
     state = tx.state
@@ -463,7 +475,7 @@ def _write_events(tx: Tx, part: StreamAppend) -> Result:
             for tag in tags:
                 tag_id = tx.tag_id(tag)
                 tx.new_event_tags += (tag_id, position)
-                tx.newest[tag_id] = position
+                tx.newest_by_tag[tag_id] = position
         events += (
             position, id_, version, type_id, event_id, created,
             time, content_type, data, metadata, encoded_tags, None, None,
@@ -491,19 +503,24 @@ def _record_revival(tx: Tx, stream: Stream, position: int) -> None:
         tx.run("set_revival", stream.id, position)
 
 
-def _empty_result(stream: Stream) -> Result:
-    visible = stream.state == ACTIVE
-    return stream.id, 0, stream.last if visible else -1, stream.last_position if visible else -1
+def _to_empty_result(stream: Stream) -> Result:
+    is_visible = stream.state == ACTIVE
+    return (
+        stream.id,
+        0,
+        stream.last if is_visible else -1,
+        stream.last_position if is_visible else -1,
+    )
 
 
 def _update_visibility(tx: Tx, name: str, stream: Stream, max_count: int | None) -> None:
     """Update the visible range after an append: revive a deleted stream and apply `max_count`."""
-    changed = stream.state == DELETED
+    has_changed = stream.state == DELETED
     stream.state = ACTIVE
     if max_count is not None and stream.last + 1 - max_count > stream.first:
         stream.first = stream.last + 1 - max_count
-        changed = True
-    if changed:
+        has_changed = True
+    if has_changed:
         tx.touch(name, stream)
 
 

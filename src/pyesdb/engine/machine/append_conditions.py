@@ -19,12 +19,12 @@ _NARROW = 256
 
 class _ScanBudget:
     def __init__(self) -> None:
-        self.left = limits.CONDITION_SCAN_MAX
-        self.counting = limits.CONDITION_SCAN_MAX
+        self.scan_rows = limits.CONDITION_SCAN_MAX
+        self.count_rows = limits.CONDITION_SCAN_MAX
 
     def spend(self, rows: int) -> bool:
-        self.left -= rows
-        return self.left >= 0
+        self.scan_rows -= rows
+        return self.scan_rows >= 0
 
 
 def find_matching_position(tx: Tx, condition: Condition) -> int | Refused | None:
@@ -42,9 +42,9 @@ def find_matching_position(tx: Tx, condition: Condition) -> int | Refused | None
         position = _find_match(tx, clause, after, budget)
         if position is not None:
             return position
-        if budget.left < 0:
+        if budget.scan_rows < 0:
             limit = limits.CONDITION_SCAN_MAX
-            return over_limit("condition_scan", limit, limit - budget.left)
+            return over_limit("condition_scan", limit, limit - budget.scan_rows)
     return None
 
 
@@ -52,7 +52,7 @@ def _may_match(tx: Tx, clause: Clause, after: int) -> bool:
     """Whether every tag of a clause has an event past a position. Uses only the cache."""
     for tag in clause.tags:
         id_ = tx.tags.get(tag)
-        if id_ is None or tx.newest[id_] <= after:
+        if id_ is None or tx.newest_by_tag[id_] <= after:
             return False
     return True
 
@@ -64,7 +64,7 @@ def _may_match_buffered(tx: Tx, clause: Clause) -> bool:
     """
     if not tx.new_events:
         return False
-    first, newest = tx.new_events[0], tx.newest
+    first, newest = tx.new_events[0], tx.newest_by_tag
     return all(newest.get(tx.tags.get(tag, 0), 0) >= first for tag in clause.tags)
 
 
@@ -107,7 +107,7 @@ def _find_by_tags(
     if len(tags) > 1:
         counts = sorted((_count_tag(tx, tag, after, _NARROW, budget), tag) for tag in tags)
         if counts[0][0] >= _NARROW:
-            limit = max(1, budget.left + 1)
+            limit = max(1, budget.scan_rows + 1)
             counts = sorted((_count_tag(tx, tag, after, limit, budget), tag) for tag in tags)
     rarest, other_tags = counts[0][1], [tag for _, tag in counts[1:]]
     last = after
@@ -127,10 +127,10 @@ def _find_by_tags(
 
 def _count_tag(tx: Tx, tag: int, after: int, limit: int, budget: _ScanBudget) -> int:
     """Count a tag's events. Once the budget is spent, return `limit`, so tags are ordered by id."""
-    if budget.counting <= 0:
+    if budget.count_rows <= 0:
         return limit
-    count = tx.all("count_tag", tag, after, min(limit, budget.counting))[0][0]
-    budget.counting -= count
+    count = tx.all("count_tag", tag, after, min(limit, budget.count_rows))[0][0]
+    budget.count_rows -= count
     return count
 
 

@@ -84,11 +84,11 @@ def claim_new(tx: Tx, command: c.ClaimNew, newest: NewestEvents) -> Done | Refus
         tx.insert("add_deliveries", len(values) // len(selected), values)
     if tx.state.position > after:
         tx.run("set_cursor", tx.state.position, id_)
-    held = _held_positions(deliveries, command.consumer)
+    held = _list_held_positions(deliveries, command.consumer)
     return Done(NewClaim(after, held, [row[2] for row in selected], to_event_rows(rows)))
 
 
-def _held_positions(deliveries: Deliveries, consumer: bytes) -> list[int]:
+def _list_held_positions(deliveries: Deliveries, consumer: bytes) -> list[int]:
     in_flight = deliveries.in_flight.items()
     return sorted([position for position, delivery in in_flight if delivery[1] == consumer])
 
@@ -116,7 +116,7 @@ def _may_deliver(deliveries: Deliveries, command: c.ClaimNew, selected: list[Row
     if not selected:
         return True
     rules, in_flight = deliveries.rules, deliveries.in_flight
-    held_count = len(_held_positions(deliveries, command.consumer))
+    held_count = len(_list_held_positions(deliveries, command.consumer))
     if len(selected) > min(rules.window - len(in_flight), command.limit - held_count):
         return False
     if not command.hidden and any(row[1] < row[_FIRST_VISIBLE] for row in selected):

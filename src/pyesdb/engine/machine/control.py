@@ -79,7 +79,10 @@ def adopt(tx: Tx, command: Adopt) -> Done:
 
     The source store may have been sealed. Revisions restart. The command is idempotent.
     """
-    if store_in(tx.meta) == (command.identity.get("database"), command.identity["incarnation"]):
+    if get_store_key(tx.meta) == (
+        command.identity.get("database"),
+        command.identity["incarnation"],
+    ):
         return Done()
     tx.set_meta(PREVIOUS, _format_previous(tx.meta, command.identity))
     _set_meta_rows(tx, {**command.identity, "sealed": 0, SEALING: 0})
@@ -87,7 +90,7 @@ def adopt(tx: Tx, command: Adopt) -> Done:
     return Done()
 
 
-def store_in(meta: Mapping[str, SqlValue]) -> tuple[object, object]:
+def get_store_key(meta: Mapping[str, SqlValue]) -> tuple[object, object]:
     """Return the database id and the incarnation from a file's `meta` table."""
     return meta.get("database"), meta.get("incarnation")
 
@@ -114,7 +117,7 @@ def raise_machine(tx: Tx, command: RaiseMachine) -> Done:
             tx.run("create_revisions")
             tx.run("first_revisions")
         tx.set_meta("machine", command.version)
-        if tx.defers:
+        if tx.can_defer:
             tx.run("index_deliveries")  # a file of an older release lacks some of these indexes
         tx.migrate()
     return Done(tx.meta["machine"])

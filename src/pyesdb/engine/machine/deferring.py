@@ -39,7 +39,7 @@ def _precedes_revival(tx: Tx, stream: int, position: int) -> bool:
 def queue_due_events(subscription: Subscription) -> None:
     """Queue the next deferred events whose delay has elapsed."""
     tx = subscription.tx
-    rows = tx.all("deferred_until", subscription.id, tx.now, WAKE_ROWS) if tx.defers else ()
+    rows = tx.all("deferred_until", subscription.id, tx.now, WAKE_ROWS) if tx.can_defer else ()
     positions = [position for position, _ in rows]
     if subscription.rules.in_order:
         tx.find("set_overdue", positions, subscription.cursor, subscription.id)

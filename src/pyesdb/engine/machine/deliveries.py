@@ -166,14 +166,14 @@ class Deliveries:
     def _park(self, position: int, reason: str) -> None:
         self.tx.run("set_delivery", PARKED, self.tx.now, reason, self.subscription.id, position)
 
-    def requeue_following(self, firsts: dict[int, int]) -> None:
+    def requeue_following(self, first_positions: dict[int, int]) -> None:
         """Requeue each stream's in-flight events past a position, without counting an attempt."""
         if not self.rules.in_order:
             return
         requeued = [
             position
             for position, (stream, _, _) in self.in_flight.items()
-            if position > firsts.get(stream, position)
+            if position > first_positions.get(stream, position)
         ]
         done = [position for position in requeued if self.in_flight[position][2] == DONE]
         self.run_for_positions("drop_owed", done)
@@ -218,13 +218,13 @@ class ClaimHandler(Deliveries):
         self.command = command
         self.consumer = command.consumer
         self.settled_count = self.settle(command.consumer, command.acks, command.nacks)
-        self.free = max(0, min(self.rules.window - len(self.in_flight), command.limit))
+        self.free_slots = max(0, min(self.rules.window - len(self.in_flight), command.limit))
         self.holders: dict[int, bytes] = {}
         for stream, consumer, _ in self.in_flight.values() if self.rules.in_order else ():
             if self.holders.setdefault(stream, consumer) != consumer:
                 self.holders[stream] = _SEVERAL_CONSUMERS
         self.redeliveries: list[list[int | str]] = []
-        self.alone = False
+        self.needs_single_delivery = False
         """Whether the next due event must be delivered alone, but the consumer holds events."""
 
     def may_receive(self, stream: int) -> bool:
@@ -233,13 +233,13 @@ class ClaimHandler(Deliveries):
 
     def deliver_due(self) -> bool:
         """Deliver due events. Return whether new events may be delivered, too."""
-        limit = self.free + len(self.in_flight)
+        limit = self.free_slots + len(self.in_flight)
         rows = self.tx.all("due_deliveries", self.subscription.id, self.tx.now, limit)
         rows = [row for row in rows if self.may_receive(row[1])]
         lost = [row for row in rows if row[4] != NO_CONSUMER]
         if lost and not self.command.together:
             if any(consumer == self.consumer for _, consumer, _ in self.in_flight.values()):
-                self.alone = True
+                self.needs_single_delivery = True
             else:
                 self._redeliver([min(lost)])
             return False
@@ -248,13 +248,13 @@ class ClaimHandler(Deliveries):
 
     def _redeliver(self, rows: list[Row]) -> None:
         """Redeliver queued events. Their attempts count from now on."""
-        rows = rows[: self.free]
+        rows = rows[: self.free_slots]
         self._redeliver_rows(rows)
         if self.rules.in_order:
-            alone = rows[0][4] != NO_CONSUMER if rows else False
+            was_lost = rows[0][4] != NO_CONSUMER if rows else False
             for row in rows:
                 self.holders[row[1]] = self.consumer
-                if not alone or self.command.together:
+                if not was_lost or self.command.together:
                     self._deliver_following(row[1])
             self.set_heads(row[1] for row in rows)
 
@@ -264,25 +264,25 @@ class ClaimHandler(Deliveries):
         self.redeliveries += [
             [position, attempt + 1, reason] for position, _, attempt, reason, *_ in rows
         ]
-        self.free -= len(rows)
+        self.free_slots -= len(rows)
 
     def _deliver_following(self, stream: int) -> None:
         """Deliver a stream's waiting events, up to the first one that is blocked or not due."""
-        if not self.free:
+        if not self.free_slots:
             return
         barrier = earliest(*self.subscription.queue(stream)[2:])
-        run: list[Row] = []
-        for row in self.tx.all("waiting_run", self.subscription.id, stream, self.free):
+        deliverable: list[Row] = []
+        for row in self.tx.all("waiting_run", self.subscription.id, stream, self.free_slots):
             position, _, _, _, lost_by, due = row
-            blocked = barrier is not None and position > barrier
+            is_blocked = barrier is not None and position > barrier
             if (
-                blocked
+                is_blocked
                 or (lost_by != NO_CONSUMER and not self.command.together)
                 or due > self.tx.now
             ):
                 break
-            run.append(row)
-        self._redeliver_rows(run)
+            deliverable.append(row)
+        self._redeliver_rows(deliverable)
 
     def deliver_new(self) -> tuple[int, list[int]]:
         """Deliver new events. Return how many positions were accepted, and the undelivered ones."""
@@ -291,38 +291,38 @@ class ClaimHandler(Deliveries):
             p for p in command.positions if self.subscription.cursor < p <= command.scanned_to
         ]
         streams: dict[int, int] = dict(self.tx.find("event_streams", positions))
-        blocked = self.find_blocked_streams(set(streams.values()))
+        blocked_streams = self.find_blocked_streams(set(streams.values()))
         lease = self.tx.now + self.rules.ack_timeout
         rows: list[SqlValue] = []
         waiting: list[int] = []
-        taken_count = 0
+        accepted_count = 0
         for position in command.positions:
             stream = streams.get(position)
             if stream is None:  # before the cursor, or reclaimed
                 waiting.append(position)
-            elif stream in blocked:
+            elif stream in blocked_streams:
                 rows += (id_, position, stream, WAITING, NO_CONSUMER, 0, 0, "")
                 waiting.append(position)
             elif not self.may_receive(stream):
                 rows += (id_, position, stream, DUE, NO_CONSUMER, 0, 0, "")
                 waiting.append(position)
-                blocked.add(stream)
-            elif self.free:
+                blocked_streams.add(stream)
+            elif self.free_slots:
                 rows += (id_, position, stream, IN_FLIGHT, self.consumer, lease, 1, "")
-                self.free -= 1
+                self.free_slots -= 1
             else:
                 break
-            taken_count += 1
+            accepted_count += 1
         if rows:
             self.tx.insert("add_deliveries", _COLUMNS, rows)
-        return taken_count, waiting
+        return accepted_count, waiting
 
-    def cursor(self, taken: int) -> int:
-        """Return the new cursor after `taken` of the selected events were accepted."""
+    def cursor(self, accepted_count: int) -> int:
+        """Return the new cursor after `accepted_count` of the selected events were accepted."""
         command = self.command
         reached = command.scanned_to
-        if taken < len(command.positions):
-            reached = min(reached, command.positions[taken - 1]) if taken else 0
+        if accepted_count < len(command.positions):
+            reached = min(reached, command.positions[accepted_count - 1]) if accepted_count else 0
         return max(self.subscription.cursor, min(reached, self.tx.state.position))
 
 
@@ -355,15 +355,25 @@ def claim(tx: Tx, command: c.Claim) -> Done | Refused:
         run_pending_tasks(tx)
         return Done([epoch, subscription.cursor, handler.settled_count, [], 0, [], False])
     queue_due_events(subscription)
-    taken, waiting = 0, list[int]()
+    accepted_count, waiting = 0, list[int]()
     cursor = subscription.cursor
     if handler.deliver_due() and command.cursor == cursor:
-        taken, waiting = handler.deliver_new()
-        cursor = handler.cursor(taken)
+        accepted_count, waiting = handler.deliver_new()
+        cursor = handler.cursor(accepted_count)
         if cursor != subscription.cursor:
             tx.run("set_cursor", cursor, subscription.id)
     redeliveries = sorted(handler.redeliveries)
-    return Done([epoch, cursor, handler.settled_count, redeliveries, taken, waiting, handler.alone])
+    return Done(
+        [
+            epoch,
+            cursor,
+            handler.settled_count,
+            redeliveries,
+            accepted_count,
+            waiting,
+            handler.needs_single_delivery,
+        ]
+    )
 
 
 def _check_claim_size(positions: tuple[int, ...]) -> Refused | None:

@@ -45,7 +45,7 @@ class _Event(msgspec.Struct, gc=False):
     record: Record
     key: bytes
     content: bytes
-    place: _Location | None = None
+    location: _Location | None = None
     is_key_used: bool = False
 
 
@@ -54,7 +54,7 @@ def append_once(tx: Tx, command: AppendEvents, keys: EventKeys) -> Appended | Re
     parts = _group_events(command, keys)
     if outcome := _detect_duplicates(tx, command, keys, parts):
         return outcome
-    if any(event.place for events in parts for event in events):
+    if any(event.location for events in parts for event in events):
         return _append_unstored(tx, command, parts)
     return _append_new(tx, command, parts)
 
@@ -67,11 +67,11 @@ def check_duplicates(tx: Tx, command: Command) -> Appended | None:
     return outcome if isinstance(outcome, Appended) else None
 
 
-def recall_events(tx: Tx, known: deduplication.RecordMap, command: Command) -> Appended | None:
+def recall_events(tx: Tx, records: deduplication.RecordMap, command: Command) -> Appended | None:
     """Return the command id's recorded success if the events match, even with other metadata."""
     repetition = check_duplicates(tx, command)
     if repetition and sum(result[1] for result in repetition.results) == weight(command)[0]:
-        for _, encoded in known[command.id]:
+        for _, encoded in records[command.id]:
             outcome = decode_outcome(encoded)
             if isinstance(outcome, Appended) and outcome.results == repetition.results:
                 return repetition
@@ -95,23 +95,23 @@ def _detect_duplicates(
     else:
         _find_by_key(tx, events)
         refusal = _check_mismatch(events)
-    if refusal is None and events and all(event.place for event in events):
-        return Appended(tuple(map(_original_result, parts)), command.many, duplicate=True)
+    if refusal is None and events and all(event.location for event in events):
+        return Appended(tuple(map(_to_original_result, parts)), command.many, duplicate=True)
     return refusal
 
 
 def _find_by_key(tx: Tx, events: Sequence[_Event]) -> None:
     oldest = tx.now - tx.settings.dedup_window
-    places: dict[bytes, dict[bytes, _Location]] = {}
+    locations: dict[bytes, dict[bytes, _Location]] = {}
     for key, content, *place in tx.find("event_keys", [event.key for event in events], oldest):
-        places.setdefault(key, {})[content] = _Location(*place)
+        locations.setdefault(key, {})[content] = _Location(*place)
     for event in events:
-        if by_content := places.get(event.key):
-            event.is_key_used, event.place = True, by_content.get(event.content)
+        if by_content := locations.get(event.key):
+            event.is_key_used, event.location = True, by_content.get(event.content)
 
 
 def _find_at_version(tx: Tx, events: Sequence[_Event], stream: int, first: int) -> bool:
-    """Set each event's `place` if the stream has the same ids, types and data from `first` on."""
+    """Locate the events if the stream has the same ids, types and data from `first` on."""
     tx.flush()
     span = stream, first, first + len(events) - 1
     rows = tx.all("stored_ids", *span)
@@ -125,7 +125,7 @@ def _find_at_version(tx: Tx, events: Sequence[_Event], stream: int, first: int) 
         if kind != row[1] or not has_same_data:
             return False
     for event, (version, _, position) in zip(events, rows, strict=True):
-        event.place = _Location(stream, version, position)
+        event.location = _Location(stream, version, position)
     return True
 
 
@@ -133,7 +133,7 @@ def _find_by_request(
     tx: Tx, command: AppendEvents, request: bytes, parts: Sequence[Sequence[_Event]]
 ) -> None:
     """Find the events that the same request stored without keys, before machine version 4."""
-    records = deduplication.load_outcomes(tx, [request], recent=tx.may_carry([request]))
+    records = deduplication.load_outcomes(tx, [request], recent=tx.may_embed_records([request]))
     for _, encoded in records.get(request, ()):
         if isinstance(outcome := decode_outcome(encoded), Appended):
             for part, events, result in zip(command.appends, parts, outcome.results, strict=False):
@@ -146,7 +146,7 @@ def _find_by_request(
 
 def _check_mismatch(events: Sequence[_Event]) -> Refused | None:
     for event in events:
-        if event.is_key_used and event.place is None:
+        if event.is_key_used and event.location is None:
             return refuse("command_mismatch", event_id=event.record[1].hex())
     return None
 
@@ -166,9 +166,9 @@ def _deduplicate_streams(
             continue
         if refusal := _deduplicate_stream(tx, name, stream, expected, events):
             return refusal
-        if events[0].place and conflict is None:
+        if events[0].location and conflict is None:
             conflict = wrong_version(name, expected, stream.last)
-    return None if all(event.place for events in parts for event in events) else conflict
+    return None if all(event.location for events in parts for event in events) else conflict
 
 
 def _deduplicate_stream(
@@ -194,19 +194,19 @@ def _mark_after_expected(tx: Tx, events: Sequence[_Event], stream: Stream, expec
     if any(_find_at_version(tx, events, stream.id, first) for first in sorted(starts)):
         return
     _find_by_key(tx, events)  # the events may have been deleted
-    versions = [event.place.version if event.place else None for event in events]
+    versions = [event.location.version if event.location else None for event in events]
     if versions != list(range(expected + 1, expected + 1 + len(events))):
         for event in events:
-            event.place = None
+            event.location = None
 
 
-def _original_result(events: Sequence[_Event]) -> Result:
+def _to_original_result(events: Sequence[_Event]) -> Result:
     """Build the result for duplicates, counting only the last run of consecutive positions."""
-    places = [event.place for event in reversed(events) if event.place]
-    if not places:
+    locations = [event.location for event in reversed(events) if event.location]
+    if not locations:
         return -1, 0, -1, -1
-    last, count = places[0], 1
-    while count < len(places) and places[count].position == last.position - count:
+    last, count = locations[0], 1
+    while count < len(locations) and locations[count].position == last.position - count:
         count += 1
     return last.stream, count, last.version, last.position
 
@@ -222,23 +222,23 @@ def _append_unstored(
     tx: Tx, command: AppendEvents, parts: Sequence[list[_Event]]
 ) -> Appended | Refused:
     """Append the events that are not stored yet. The results count only these events."""
-    new = [[event for event in events if event.place is None] for events in parts]
+    unstored_parts = [[event for event in events if event.location is None] for events in parts]
     remaining = [
         (stream_append(part.stream, part.expected, [event.record for event in events]), events)
-        for part, events in zip(command.appends, new, strict=True)
+        for part, events in zip(command.appends, unstored_parts, strict=True)
         if events or not part.events
     ]
     reduced = replace(command, appends=tuple(part for part, _ in remaining))
     outcome = _append_new(tx, reduced, [events for _, events in remaining])
     if isinstance(outcome, Refused):
         return outcome
-    written, results = iter(outcome.results), list[Result]()
-    for events, unstored in zip(parts, new, strict=True):
+    new_results, results = iter(outcome.results), list[Result]()
+    for events, unstored in zip(parts, unstored_parts, strict=True):
         if events and not unstored:
-            stream, _, version, position = _original_result(events)
+            stream, _, version, position = _to_original_result(events)
             results.append((stream, 0, version, position))
         else:
-            results.append(next(written))
+            results.append(next(new_results))
     return replace(outcome, results=tuple(results))
 
 

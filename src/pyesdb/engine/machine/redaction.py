@@ -16,11 +16,11 @@ from pyesdb.engine.machine.refusals import over_limit, refuse
 from pyesdb.engine.machine.state import REDACTED_AT
 from pyesdb.engine.machine.stored_appends import (
     Row,
-    append_around,
     drop_payloads,
     hash_rows,
     is_intact,
-    record_of,
+    read_append_around,
+    to_record,
 )
 from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model import limits, redaction
@@ -50,7 +50,7 @@ def redact_events(tx: Tx, command: RedactEvents) -> Done | Refused:
     """Run one step. The outcome is [changed events, dropped snapshots, last position examined]."""
     tx.flush()
     try:
-        changes, reached = _plan_step(tx, command)
+        changes, last_position = _plan_step(tx, command)
     except LimitExceeded as error:
         return over_limit(error.setting, error.limit, error.value)
     outdated: dict[tuple[str, str, int], None] = {}
@@ -70,18 +70,18 @@ def redact_events(tx: Tx, command: RedactEvents) -> Done | Refused:
     if count:
         record_removals(tx, count)
         tx.set_meta(REDACTED_AT, tx.state.position)
-    return Done([count, len(outdated), reached])
+    return Done([count, len(outdated), last_position])
 
 
 def _plan_step(tx: Tx, command: RedactEvents) -> tuple[list[_RedactedAppend], int]:
     changes: list[_RedactedAppend] = []
-    positions, reached, hashed = set(command.positions), 0, 0
+    positions, last_position, hashed_bytes = set(command.positions), 0, 0
     for position in command.positions:
-        if position <= reached or hashed >= _STEP_BYTES:
+        if position <= last_position or hashed_bytes >= _STEP_BYTES:
             continue
-        reached = position
+        last_position = position
         for stream, version, _ in tx.all("event_place", position):
-            old = append_around(tx, stream, version)
+            old = read_append_around(tx, stream, version)
             new = [_redact_row(row, command) if row[1] in positions else row for row in old]
             if _size(new) > _APPEND_BYTES_MAX:
                 raise LimitExceeded(
@@ -89,9 +89,9 @@ def _plan_step(tx: Tx, command: RedactEvents) -> tuple[list[_RedactedAppend], in
                 )
             if new != old:
                 changes.append(_RedactedAppend(stream, old, new))
-            reached = min(old[-1][1], command.positions[-1])
-            hashed += max(_size(old), _size(new))
-    return changes, reached
+            last_position = min(old[-1][1], command.positions[-1])
+            hashed_bytes += max(_size(old), _size(new))
+    return changes, last_position
 
 
 def _size(rows: list[Row]) -> int:
@@ -111,7 +111,7 @@ def _write_redacted(tx: Tx, change: _RedactedAppend) -> int:
         tx.run("renew_pruned", digest, end)
     events = change.events
     for old_row, new_row in events:
-        position, old, new = old_row[1], record_of(old_row), record_of(new_row)
+        position, old, new = old_row[1], to_record(old_row), to_record(new_row)
         tx.run("set_event_content", new[4], new[5], position)
         tx.run("redact_reasons", position, REASON)  # a handler's error may quote the event
         drop_payloads(tx, position, old)
@@ -132,7 +132,7 @@ def redact_catalog(tx: Tx, command: Redact) -> Done:
     for position, data in command.events:
         for stream, version, length in tx.all("event_place", position):
             if length == len(data):
-                old = append_around(tx, stream, version)
+                old = read_append_around(tx, stream, version)
                 new = [(*row[:7], data, *row[8:]) if row[1] == position else row for row in old]
                 count += _write_redacted(tx, _RedactedAppend(stream, old, new))
     return Done(count)

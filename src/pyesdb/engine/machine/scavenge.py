@@ -17,12 +17,12 @@ from typing import NamedTuple
 from pyesdb.engine.machine.forgetting import record_removals
 from pyesdb.engine.machine.state import ERASING_PAST_DEFERRED_SINCE, Stream
 from pyesdb.engine.machine.stored_appends import (
-    append_around,
-    append_from,
     array_header_bytes,
     drop_payloads,
     hash_rows,
-    record_of,
+    read_append_around,
+    read_append_from,
+    to_record,
 )
 from pyesdb.engine.machine.subscriptions import decode_clauses
 from pyesdb.engine.machine.transaction import Tx
@@ -48,10 +48,10 @@ class NeededEvents:
     selector.
     """
 
-    def __init__(self, ask: Ask) -> None:
-        self._query = ask
-        cursor = ask("subscription_cursors")[0][0]
-        unacked = ask("owed_positions")[0][0]
+    def __init__(self, query: Ask) -> None:
+        self._query = query
+        cursor = query("subscription_cursors")[0][0]
+        unacked = query("owed_positions")[0][0]
         self.first = min(
             POSITION_MAX if cursor is None else cursor + 1,
             POSITION_MAX if unacked is None else unacked,
@@ -155,7 +155,7 @@ def _count_unneeded(
     while count < len(rows):
         limit = min(_ROWS, len(rows) - count)
         for row in tx.all("events_to_sweep", stream.id, rows[count][0], limit):
-            if needed.find_subscribers(name, row[1], record_of(row)):
+            if needed.find_subscribers(name, row[1], to_record(row)):
                 return count
             count += 1
     return count
@@ -163,34 +163,34 @@ def _count_unneeded(
 
 def _remove_events(tx: Tx, name: str, stream: Stream, rows: list[Row]) -> int:
     """Remove events, and return their size in bytes."""
-    first, cut = rows[0][0], rows[-1][0] + 1
+    first, end_version = rows[0][0], rows[-1][0] + 1
     leaves_gap = first > stream.swept and tx.meta["machine"] >= ERASING_PAST_DEFERRED_SINCE
     if leaves_gap:
         _split_append(tx, stream, first)
         record_removals(tx, len(rows))
     _keep_digests(tx, stream, rows)
     if tx.has_recent:  # an index run would do, but a full disk may have no room for it
-        tx.run("save_recent_records", stream.id, first, cut)
-    freed = 0
+        tx.run("save_recent_records", stream.id, first, end_version)
+    freed_bytes = 0
     for start in range(0, len(rows), _ROWS):
         count = min(_ROWS, len(rows) - start)
         part = tx.all("events_to_sweep", stream.id, rows[start][0], count)
-        freed += sum(_drop_event(tx, row) for row in part)
+        freed_bytes += sum(_drop_event(tx, row) for row in part)
     if not leaves_gap:
-        following = tx.all("places_to_sweep", stream.id, cut, 1)
-        stream.swept = min(following[0][0], stream.first) if following else stream.first
-    if cut > stream.last:  # as after a reload: the stream has no last event
+        next_rows = tx.all("places_to_sweep", stream.id, end_version, 1)
+        stream.swept = min(next_rows[0][0], stream.first) if next_rows else stream.first
+    if end_version > stream.last:  # as after a reload: the stream has no last event
         stream.last_id, stream.last_position = b"", -1
     tx.touch(name, stream)
     tx.state.events -= len(rows)
-    tx.state.bytes = max(0, tx.state.bytes - freed)
+    tx.state.bytes = max(0, tx.state.bytes - freed_bytes)
     tx.flush()
-    return freed
+    return freed_bytes
 
 
 def _split_append(tx: Tx, stream: Stream, version: int) -> None:
     """Split an append before a version, because `pruned` can describe only a missing prefix."""
-    rows = append_around(tx, stream.id, version)
+    rows = read_append_around(tx, stream.id, version)
     before, end = rows[: version - rows[0][0]], rows[-1]
     if not before:
         return
@@ -211,7 +211,7 @@ def _keep_digests(tx: Tx, stream: Stream, rows: list[Row]) -> None:
             _record_pruned(tx, stream, rows[start][0], row, kept=None)
             start = index + 1
     if start < len(rows):  # the last append keeps its later events
-        remaining = append_from(tx, stream.id, rows[-1][0] + 1)
+        remaining = read_append_from(tx, stream.id, rows[-1][0] + 1)
         remaining_digest = hash_rows(stream.id, remaining)
         _record_pruned(tx, stream, rows[start][0], remaining[-1], kept=remaining_digest)
 
@@ -224,7 +224,7 @@ def _record_pruned(tx: Tx, stream: Stream, first: int, last: Row, *, kept: bytes
 
 
 def _drop_event(tx: Tx, row: Row) -> int:
-    position, record = row[1], record_of(row)
+    position, record = row[1], to_record(row)
     for tag in record[6]:
         tx.run("drop_event_tag", tag, position)
         if tx.has_recent:

@@ -91,12 +91,12 @@ decode_state = msgspec.msgpack.Decoder(State).decode
 
 
 def load_last_state(
-    ask: Callable[[str], Iterable[Row]], decode: Callable[[bytes], State] = decode_state
+    query: Callable[[str], Iterable[Row]], decode: Callable[[bytes], State] = decode_state
 ) -> State:
-    """Load the state after a store's last entry. `ask` returns the rows of a named statement.
+    """Load the state after a store's last entry. `query` returns the rows of a named statement.
 
     An entry stores its state in the row of its last event. An entry without events uses a table.
     """
-    rows = [*ask("last_state"), *ask("last_event_state")]
+    rows = [*query("last_state"), *query("last_event_state")]
     states = [decode(row[0]) for row in rows if row[0]]
     return max(states, key=lambda state: state.seq, default=State())

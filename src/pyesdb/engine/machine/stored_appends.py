@@ -9,13 +9,13 @@ from pyesdb.model.events import Record
 from pyesdb.model.formats.encoding import decode_tags, is_json
 
 
-def append_around(tx: Tx, stream: int, version: int) -> list[Row]:
+def read_append_around(tx: Tx, stream: int, version: int) -> list[Row]:
     """Return the events of the append that contains `version`."""
     previous_end = tx.all("cut_whole_before", stream, version)[0][0]
-    return append_from(tx, stream, 0 if previous_end is None else previous_end + 1)
+    return read_append_from(tx, stream, 0 if previous_end is None else previous_end + 1)
 
 
-def append_from(tx: Tx, stream: int, version: int) -> list[Row]:
+def read_append_from(tx: Tx, stream: int, version: int) -> list[Row]:
     """Return the events from `version` to the end of their append."""
     count, next_version = 0, version
     while places := tx.all("places_to_sweep", stream, next_version, max(4, count)):
@@ -29,7 +29,7 @@ def append_from(tx: Tx, stream: int, version: int) -> list[Row]:
 
 def hash_rows(stream: int, rows: list[Row]) -> bytes:
     """Compute the stored digest of an append that consists of these events."""
-    content = digest_of([record_of(row) for row in rows])
+    content = digest_of([to_record(row) for row in rows])
     return stored_digest(content, stream, rows[0][0], rows[0][1], rows[0][10], len(rows))
 
 
@@ -39,7 +39,7 @@ def is_intact(tx: Tx, stream: int, rows: list[Row]) -> bool:
     return hash_rows(stream, rows) == (pruned[0][1] if pruned else rows[-1][2])
 
 
-def record_of(row: Row) -> Record:
+def to_record(row: Row) -> Record:
     """Convert an event row to the record format of an append."""
     return row[3], row[4], row[5], row[6], row[7], row[8], decode_tags(row[9])
 

@@ -10,7 +10,7 @@ hidden.
 from pyesdb.engine.machine.hiding import Hiding, find_last_hiding
 from pyesdb.engine.machine.refusals import not_found, refuse, stream_tombstoned
 from pyesdb.engine.machine.state import ACTIVE, RECOVERED_AT, TOMBSTONED, Stream
-from pyesdb.engine.machine.streams import first_created_since, increment_revision
+from pyesdb.engine.machine.streams import find_first_created_since, increment_revision
 from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model.calls.outcomes import Done, Refused
 from pyesdb.model.commands import RecoverStream
@@ -27,27 +27,33 @@ def recover(tx: Tx, command: RecoverStream) -> Done | Refused:
     if hiding is None:
         return _refuse_recovery("unrecorded")
     tx.flush()
-    intact = _find_first_intact(tx, stream, hiding.first)
-    first = _find_first_retained(tx, stream, intact, min(command.now, tx.now))
-    if reason := _find_obstacle(stream, hiding, intact, first):
+    first_intact = _find_first_intact(tx, stream, hiding.first)
+    first = _find_first_retained(tx, stream, first_intact, min(command.now, tx.now))
+    if reason := _find_obstacle(stream, hiding, first_intact, first):
         return _refuse_recovery(reason)
     stream.state, stream.first = ACTIVE, first
     tx.touch(name, stream)
     tx.run("drop_hiding", stream.id)
     increment_revision(tx, stream)
     snapshots = hiding.snapshots if hiding.deleted else _drop_snapshots(tx, name, first, hiding)
-    counts = hiding.until - first, first, intact - hiding.first, first - intact, snapshots
+    counts = (
+        hiding.until - first,
+        first,
+        first_intact - hiding.first,
+        first - first_intact,
+        snapshots,
+    )
     return Done([stream.last_position, *counts, bool(hiding.deadlines)])
 
 
-def _find_obstacle(stream: Stream, hiding: Hiding, intact: int, retained: int) -> str:
+def _find_obstacle(stream: Stream, hiding: Hiding, first_intact: int, first_retained: int) -> str:
     """Return why a recorded deletion or truncation cannot be undone, or "" if it can."""
     has_hidden_events = hiding.first < hiding.until
     if hiding.deleted and stream.state == ACTIVE:
         return "written"
-    if stream.erased or (has_hidden_events and intact >= hiding.until):
+    if stream.erased or (has_hidden_events and first_intact >= hiding.until):
         return "scavenged"
-    if stream.first > hiding.until or (has_hidden_events and retained >= hiding.until):
+    if stream.first > hiding.until or (has_hidden_events and first_retained >= hiding.until):
         return "retention"
     return ""
 
@@ -73,7 +79,7 @@ def _find_first_retained(tx: Tx, stream: Stream, start: int, now: int) -> int:
     count = tx.settings.max_count if stream.max_count is None else stream.max_count
     age = tx.settings.max_age if stream.max_age is None else stream.max_age
     first = start if count is None else max(start, stream.last + 1 - count)
-    return first if age is None else first_created_since(tx, stream, first, now - age)
+    return first if age is None else find_first_created_since(tx, stream, first, now - age)
 
 
 def _drop_snapshots(tx: Tx, name: str, first: int, hiding: Hiding) -> int:
@@ -83,14 +89,16 @@ def _drop_snapshots(tx: Tx, name: str, first: int, hiding: Hiding) -> int:
     They are kept unless they can be rebuilt, because they may be the only record of earlier events.
     """
     rows = tx.all("snapshots_since", name, hiding.until - 1)
-    covering = {row[0] for row in rows if row[1] < hiding.until or hiding.was_covered_by(row[0])}
-    doubtful = [
+    covering_sources = {
+        row[0] for row in rows if row[1] < hiding.until or hiding.was_covered_by(row[0])
+    }
+    suspect_snapshots = [
         (source, version)
         for source, version, created in rows
         if version >= hiding.until
-        and (source not in covering or (first == 0 and created > hiding.time))
+        and (source not in covering_sources or (first == 0 and created > hiding.time))
     ]
-    for source, version in doubtful:
+    for source, version in suspect_snapshots:
         tx.run("drop_snapshot", name, source, version)
     tx.set_meta(RECOVERED_AT, tx.state.position)
-    return len(doubtful)
+    return len(suspect_snapshots)

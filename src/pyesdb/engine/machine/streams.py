@@ -122,7 +122,7 @@ def _truncate(tx: Tx, name: str, stream: Stream, before: int) -> bool:
     return True
 
 
-def _metadata_target(tx: Tx, command: SetStreamMetadata) -> Stream | Refused:
+def _find_metadata_target(tx: Tx, command: SetStreamMetadata) -> Stream | Refused:
     """Return the stream whose metadata may be changed. Add a missing stream after all checks."""
     name, stream = command.stream, tx.stream(command.stream)
     lookup = get_active(tx, name)
@@ -144,7 +144,7 @@ def set_metadata(tx: Tx, command: SetStreamMetadata) -> Done | Refused:
 
     The outcome is the new revision, or None if the command is valid in machine version 2.
     """
-    stream = _metadata_target(tx, command)
+    stream = _find_metadata_target(tx, command)
     if isinstance(stream, Refused):
         return stream
     _truncate(tx, command.stream, stream, command.before or 0)
@@ -184,13 +184,13 @@ def expire(tx: Tx, command: Expire) -> Done:
 
 
 def _hide_before(tx: Tx, name: str, stream: Stream, created: int) -> None:
-    first = first_created_since(tx, stream, stream.first, created)
+    first = find_first_created_since(tx, stream, stream.first, created)
     if first > stream.first:
         stream.first = first
         tx.touch(name, stream)
 
 
-def first_created_since(tx: Tx, stream: Stream, start: int, created: int) -> int:
+def find_first_created_since(tx: Tx, stream: Stream, start: int, created: int) -> int:
     """Return the first version, at least `start`, whose event is not older than `created`."""
     low, high = start, stream.last + 1
     while low < high:  # `created` never decreases along a stream

@@ -46,10 +46,10 @@ class Subscription:
         self.rules = decode_rules(row[2])
         self.cursor: int = row[3]
 
-    def save_rules(self, kept: Kept) -> None:
+    def save_rules(self, rules: Kept) -> None:
         """Store new settings or a new epoch."""
-        self.rules = kept
-        self.tx.run("set_subscription", _encode(kept), self.id)
+        self.rules = rules
+        self.tx.run("set_subscription", _encode(rules), self.id)
 
     def queue(self, stream: int) -> tuple[int | None, int | None, int | None, int | None]:
         """Return four positions of a stream's queue, each None if there is no such event.
@@ -99,13 +99,13 @@ class Subscription:
 
     def on_acknowledged(self, streams: Iterable[int]) -> None:
         """Queue the OVERDUE events that waited only for acknowledged events of these streams."""
-        if self.tx.defers and self.tx.all("any_overdue", self.id):
+        if self.tx.can_defer and self.tx.all("any_overdue", self.id):
             self.set_heads(streams)
 
 
-def earliest(one: int | None, other: int | None) -> int | None:
+def earliest(first: int | None, second: int | None) -> int | None:
     """Return the lower of two positions, ignoring None."""
-    return other if one is None or (other is not None and other < one) else one
+    return second if first is None or (second is not None and second < first) else first
 
 
 def find_by_name(tx: Tx, name: str) -> Subscription | Refused:

@@ -87,10 +87,10 @@ def _run_step(tx: Tx, key: str, budget: int) -> int:
 # -- the index of payload values
 
 
-def start_indexing(tx: Tx, before: tuple[str, ...], paths: tuple[str, ...]) -> None:
+def start_indexing(tx: Tx, previous_paths: tuple[str, ...], paths: tuple[str, ...]) -> None:
     """Start to build the indexes of added paths, and to drop the indexes of removed paths."""
-    for path in sorted({*before} ^ {*paths}):
-        has_old_rows = path in before or _INDEX + path in tx.meta
+    for path in sorted({*previous_paths} ^ {*paths}):
+        has_old_rows = path in previous_paths or _INDEX + path in tx.meta
         task = IndexWork(path in paths, has_old_rows, until=tx.state.position)
         tx.set_meta(_INDEX + path, _encode(task))
     run_pending_tasks(tx)
@@ -170,7 +170,7 @@ def start_reordering(tx: Tx, number: int, state: int | None) -> None:
 
 def drop_deferred(tx: Tx, stream: int) -> None:
     """Start to drop the deferred events of a deleted stream in all subscriptions."""
-    if tx.defers and tx.all("deferred_of_stream", stream, 1):
+    if tx.can_defer and tx.all("deferred_of_stream", stream, 1):
         tx.set_meta(f"{_DEFERRED}{stream}", 1)
         run_pending_tasks(tx)
 
@@ -218,11 +218,11 @@ def _order_step(tx: Tx, key: str, budget: int) -> int:
         return 1
     if task.state is None:
         cost = _set_heads(subscription, task, budget)
-        finished = cost < budget
+        is_finished = cost < budget
     else:
         cost = _set_states(subscription, task, task.state, budget)
-        finished = cost < budget and not subscription.rules.in_order
-    if finished:
+        is_finished = cost < budget and not subscription.rules.in_order
+    if is_finished:
         tx.drop_meta(key)
     else:
         tx.set_meta(key, _encode(task))

@@ -143,7 +143,7 @@ def _shorten_wal(node: Context, store: StoreRuntime, shorten: Callable[[Compacto
     keys = node.keys.of(SYSTEM if store is node.system else store.store_id)
     try:
         with closing(Compactor(store.path, keys)) as file:
-            if store.readers.synced:  # commits after a damaged frame must be kept
+            if store.readers.is_synced:  # commits after a damaged frame must be kept
                 wal_tail.check(file.connection, store.path)
             deadline = time.monotonic() + _QUIET_S
             return run_without_writers(node, store, deadline, lambda: shorten(file))

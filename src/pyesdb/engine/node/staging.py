@@ -200,15 +200,16 @@ def build_key_fields(node: Context, store_id: str, check: KeyCheck) -> dict[str,
 def check_cluster_version(node: Context, store_id: str) -> None:
     """Raise NewerFormat if a node of the cluster may be unable to follow an encrypted store."""
     system = node.system
-    if node.replication is None or system.applier.machine >= ENCRYPTION_SINCE:
+    if node.replication is None or system.applier.machine_version >= ENCRYPTION_SINCE:
         return
     # A new cluster creates its default store before it adopts its first version.
     version = node.replication.first_machine_version()
     if version < ENCRYPTION_SINCE:
         raise NewerFormat(
             f"Store {store_id!r} would be encrypted, but this cluster has machine version "
-            f"{system.applier.machine}, and encrypted stores need version {ENCRYPTION_SINCE}. "
-            "Nothing was stored. Upgrade all nodes, then run `pyesdb cluster upgrade`."
+            f"{system.applier.machine_version}, and encrypted stores need version "
+            f"{ENCRYPTION_SINCE}. Nothing was stored. Upgrade all nodes, then run "
+            "`pyesdb cluster upgrade`."
         )
     raising = catalog_command(RaiseMachine, (node.database, 0), version, version)
     system.submit(raising, system.config.timeout)

@@ -18,7 +18,7 @@ from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.engine.node.lifecycle.listing import Visible, allow_all, status_of
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replicas.files import open_file
-from pyesdb.engine.sqlite.files import content_stamp, identity_of
+from pyesdb.engine.sqlite.files import content_stamp, read_identity
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading import answers
 from pyesdb.engine.store.reading.browsing.deliveries import subscription_state
@@ -157,14 +157,16 @@ def _can_reuse_sample(node: Node, cached: _CachedSample, *, may_read: bool) -> b
     if cached.sample.reason or content_stamp(cached.path) != cached.checked_stamp:
         return False
     runtime = node.running(cached.record.store_id)
-    if runtime is not None and (runtime.health.failure or runtime.applier.newest > cached.applied):
+    if runtime is not None and (
+        runtime.health.failure or runtime.applier.newest_entry > cached.applied
+    ):
         return False
     return cached.checked_stamp == cached.stamp or not may_read
 
 
 def _last_applied(node: Node, record: Record) -> int:
     runtime = node.running(record.store_id)
-    return 0 if runtime is None else runtime.applier.newest
+    return 0 if runtime is None else runtime.applier.newest_entry
 
 
 def _peek_sample(node: Node, record: Record, status: StoreStatus) -> StoreSample:
@@ -173,7 +175,7 @@ def _peek_sample(node: Node, record: Record, status: StoreStatus) -> StoreSample
     if node.replication and node.running(record.store_id) is None and path.exists():
         # Read the file directly: a runtime would follow the log. Only faulty replicas need one.
         with suppress(PyesdbError), open_file(path) as reader:
-            if identity_of(reader.connection).get("incarnation") == record.incarnation:
+            if read_identity(reader.connection).get("incarnation") == record.incarnation:
                 return _read(reader, record.store_id, status)
     with node.open_stores.visit(record.store_id):
         runtime = node.runtime(record.store_id, 0.0)

@@ -234,7 +234,7 @@ class LocalStores:
         if not record.ready:
             return self._read_trashed_state(store)
         runtime = node.running(record.store_id)
-        if runtime is not None and (runtime.applier.open or runtime.health.problem):
+        if runtime is not None and (runtime.applier.is_open or runtime.health.problem):
             return self._peek_state(store)
         stamp = store.read_stamp()
         if store.closed_state and store.closed_state[0] == stamp:

@@ -37,7 +37,7 @@ class Compactor:
     def __init__(self, path: Path, keys: cipher.Keys | None) -> None:
         self.path = path
         self._key, self.connection = cipher.open_with_key(
-            path, keys, lambda key: (key, files.reader_with(path, key, read_only=False))
+            path, keys, lambda key: (key, files.open_reader_with_key(path, key, read_only=False))
         )
         with map_errors(path):
             for pragma in (
@@ -69,26 +69,28 @@ class Compactor:
         """Whether `release_free_pages` can shorten the file. An old file needs a rewrite first."""
         return self._read_pragma("auto_vacuum") == _INCREMENTAL
 
-    def rewrite(self, aside: Path) -> None:
-        """Rewrite the file; `aside` is the path of a temporary copy.
+    def rewrite(self, copy_path: Path) -> None:
+        """Rewrite the file; `copy_path` is the path of a temporary copy.
 
         The caller must exclude all writers. Raises DiskFull; then nothing has changed.
         """
         connection = self.connection
         with map_errors(self.path):
             try:
-                os.close(os.open(aside, CREATE_NEW, 0o600))
+                os.close(os.open(copy_path, CREATE_NEW, 0o600))
                 connection.execute(f"PRAGMA auto_vacuum={_INCREMENTAL}").fetchall()
-                connection.vacuum_into(aside, cipher.to_uri(aside, self._key) if self._key else "")
+                connection.vacuum_into(
+                    copy_path, cipher.to_uri(copy_path, self._key) if self._key else ""
+                )
                 with (
-                    closing(self._open_copy(aside)) as source,
+                    closing(self._open_copy(copy_path)) as source,
                     in_sqlite(),  # a child forked between two steps could not open the file
                     closing(connection.copy_from(source, STEP_PAGES)) as steps,
                 ):
                     for _ in steps:
                         pause_for_fork()
             finally:
-                remove_file(aside, missing_ok=True)
+                remove_file(copy_path, missing_ok=True)
 
     def _open_copy(self, copy_path: Path) -> files.Connection:
         if self._key is None:
@@ -97,12 +99,12 @@ class Compactor:
 
     def release_free_pages(self) -> bool:
         """Truncate some free pages in one short transaction; returns whether more are left."""
-        before = self.free_pages
-        if not before or not self.can_release_pages:
+        free_before = self.free_pages
+        if not free_before or not self.can_release_pages:
             return False
         with map_errors(self.path):
             self.connection.execute(f"PRAGMA incremental_vacuum({STEP_PAGES})").fetchall()
-        return 0 < self.free_pages < before
+        return 0 < self.free_pages < free_before
 
     def empty_wal(self) -> bool:
         """Checkpoint and truncate the WAL; returns False if a reader still needs it."""

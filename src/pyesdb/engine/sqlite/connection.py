@@ -44,28 +44,28 @@ def is_open(path: Path) -> bool:
 class AdaptingCursor(apsw.Cursor):
     """A cursor for a file that had format 1, and that any process may migrate at any moment."""
 
-    def execute(self, *args: Any, **named: Any) -> apsw.Cursor:
+    def execute(self, *args: Any, **kwargs: Any) -> apsw.Cursor:
         """Execute a statement, retrying once if the views had to be adapted to the format."""
         try:
-            return super().execute(*args, **named)
+            return super().execute(*args, **kwargs)
         except apsw.SQLError:
             if not formats.adapt_views(self.connection):
                 raise
-        return super().execute(*args, **named)
+        return super().execute(*args, **kwargs)
 
 
 class Cursor(AdaptingCursor):
     """A cursor that holds the thread's lock only during a call."""
 
-    def execute(self, *args: Any, **named: Any) -> apsw.Cursor:
+    def execute(self, *args: Any, **kwargs: Any) -> apsw.Cursor:
         """See apsw."""
         with in_sqlite():
-            return super().execute(*args, **named)
+            return super().execute(*args, **kwargs)
 
-    def executemany(self, *args: Any, **named: Any) -> apsw.Cursor:
+    def executemany(self, *args: Any, **kwargs: Any) -> apsw.Cursor:
         """See apsw."""
         with in_sqlite():
-            return super().executemany(*args, **named)
+            return super().executemany(*args, **kwargs)
 
     def fetchall(self) -> list[tuple[apsw.SQLiteValue, ...]]:
         """Fetch all rows under one lock acquisition. apsw's method would lock for each row."""
@@ -86,7 +86,7 @@ class Cursor(AdaptingCursor):
 class Connection(apsw.Connection):
     """A connection to one of PyESDB's SQLite files."""
 
-    def __init__(self, *args: Any, **named: Any) -> None:
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
         self._is_abandoned = False
         self._compile_count = self.statement_bytes = 0
         """The memory of the cached statements, when it was last measured."""
@@ -95,7 +95,7 @@ class Connection(apsw.Connection):
         self.rollback_is_silent = False
         """Whether a rollback writes to no file, because there is no journal."""
         with in_sqlite():
-            super().__init__(*args, **named)
+            super().__init__(*args, **kwargs)
             self.cursor_factory = Cursor
             self.set_progress_handler(forking.pause_for_fork, _FORK_CHECK_STEPS)
             stat = os.stat(self.filename)

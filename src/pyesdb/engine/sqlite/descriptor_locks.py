@@ -34,9 +34,9 @@ class _OpenFile:
         self.connections: WeakConnections[InheritedConnection] = WeakConnections()
         self.descriptors: dict[str, int] = {}
         """Descriptors by file name. The files may be unlocked: see `unregister`."""
-        self.held = False
+        self.is_lock_attempted = False
         """Whether `lock_files` was called since the locks were last released."""
-        self.locked = False
+        self.is_locked = False
         """Whether both locks are held."""
 
 
@@ -65,20 +65,20 @@ def lock_files(key: Key, path: str) -> bool:
         file = _files.get(key)
         if file is None:
             return False
-        if file.held:
-            return file.locked
+        if file.is_lock_attempted:
+            return file.is_locked
         # without a WAL, or without free descriptors, SQLite's own locks have to suffice
         with suppress(OSError):
             index = _get_descriptor(file, f"{path}-shm")
-            file.held = True
+            file.is_lock_attempted = True
             # If no process uses the index, a read-only connection distrusts it, because a crash may
             # have left it. A lock held here would make SQLite treat the index as valid.
             index_in_use = is_byte_locked(index, _INDEX_IN_USE_BYTE)
             if index_in_use:
                 lock_range(index, _INDEX_IN_USE_BYTE, 1)
             lock_range(_get_descriptor(file, path), _SHARED, _SHARED_BYTES)
-            file.locked = index_in_use
-        return file.locked
+            file.is_locked = index_in_use
+        return file.is_locked
 
 
 def _get_descriptor(file: _OpenFile, name: str) -> int:
@@ -97,7 +97,7 @@ def unregister(connection: InheritedConnection, key: Key) -> None:
         if file is not None:
             file.connections.discard(connection)
             if not file.connections:
-                file.held = file.locked = False
+                file.is_lock_attempted = file.is_locked = False
                 # Unlock explicitly, because a child may have a copy of the descriptor.
                 for descriptor in file.descriptors.values():
                     with suppress(OSError):  # a system without such locks has granted none

@@ -53,9 +53,9 @@ CHECKSUM_BYTES = 8
 STATEMENTS = 400
 WRITER_KIB, READER_KIB = 2000, 1000
 """The initial page cache sizes of write and read connections."""
-LOG_PAGES = 4000
+WAL_PAGES = 4000
 """A checkpoint runs when the WAL reaches this many pages."""
-LOG_KEPT = 64 << 20
+WAL_KEPT_BYTES = 64 << 20
 """A WAL up to this size is reused; a longer one is truncated when it restarts."""
 _WAL_HEADER = 32
 _WRITER_S, _WRITER_POLL_S = BUSY_MS / 1000, 0.005
@@ -127,8 +127,8 @@ def _connect_writer(path: Path, key: Key | None, durability: str) -> Connection:
                 f"synchronous={synchronous}",
                 "fullfsync=1",
                 "checkpoint_fullfsync=1",
-                f"wal_autocheckpoint={LOG_PAGES}",
-                f"journal_size_limit={LOG_KEPT}",
+                f"wal_autocheckpoint={WAL_PAGES}",
+                f"journal_size_limit={WAL_KEPT_BYTES}",
                 f"cache_size=-{WRITER_KIB}",
                 "temp_store=MEMORY",
                 "secure_delete=FAST",
@@ -169,7 +169,9 @@ def open_reader(
 
     An encrypted file is opened with one of `keys`. Raises AccessDenied if no key matches.
     """
-    return cipher.open_with_key(path, keys, lambda key: reader_with(path, key, read_only=read_only))
+    return cipher.open_with_key(
+        path, keys, lambda key: open_reader_with_key(path, key, read_only=read_only)
+    )
 
 
 def is_unwritten(path: Path) -> bool:
@@ -181,7 +183,7 @@ def is_unwritten(path: Path) -> bool:
     return not Path(f"{path}-shm").exists()
 
 
-def reader_with(path: Path, key: Key | None, *, read_only: bool) -> Connection:
+def open_reader_with_key(path: Path, key: Key | None, *, read_only: bool) -> Connection:
     """Open a read connection with the file's key, which is None for an unencrypted file."""
     if not read_only:
         return _connect_reader(path, key, _WRITE)
@@ -276,7 +278,7 @@ def truncate_wal_on_close(connection: Connection) -> None:
     Otherwise each read of an idle store would repeat that checkpoint. Call `wal_tail.check` first:
     SQLite skips the commits after a damaged frame, and truncation would lose them.
     """
-    connection.execute(f"PRAGMA journal_size_limit={LOG_KEPT}").fetchall()
+    connection.execute(f"PRAGMA journal_size_limit={WAL_KEPT_BYTES}").fetchall()
 
 
 def check_format(connection: Connection, path: Path) -> None:
@@ -322,7 +324,7 @@ def template() -> bytes:
         connection = open_new(path)
         # lets `sqlite.compacting` release free pages in small steps
         connection.execute("PRAGMA auto_vacuum=INCREMENTAL").fetchall()
-        _make_tables(connection)
+        _create_tables(connection)
         connection.close()
         return path.read_bytes()
 
@@ -353,7 +355,7 @@ def open_raw(path: Path) -> Connection:
     return Connection(str(path), flags=apsw.SQLITE_OPEN_READONLY)
 
 
-def _make_tables(connection: Connection) -> None:
+def _create_tables(connection: Connection) -> None:
     connection.execute(f"BEGIN; {statement('schema')}; COMMIT").fetchall()
     connection.execute(f"PRAGMA user_version={FIRST_FORMAT}").fetchall()
 
@@ -396,7 +398,7 @@ def create_staging(
         if key is None:
             connection = Connection(str(path), flags=flags, vfs=VFS)
         else:
-            _make_encrypted(path, key)
+            _create_encrypted_tables(path, key)
             connection = cipher.connect(path, key, flags=flags)
         # a single connection needs no WAL index, and no sync before the file is complete
         set_pragmas(connection, "locking_mode=EXCLUSIVE", "synchronous=OFF", "temp_store=MEMORY")
@@ -418,17 +420,17 @@ def finish_staging(connection: Connection) -> None:
         connection.execute("PRAGMA journal_mode=WAL").fetchall()
 
 
-def _make_encrypted(path: Path, key: Key) -> None:
+def _create_encrypted_tables(path: Path, key: Key) -> None:
     """Create tables and key check of an encrypted file, and check that the file is encrypted."""
     connection = cipher.open_new(path, key)
     connection.execute("PRAGMA journal_mode=WAL").fetchall()
-    _make_tables(connection)
+    _create_tables(connection)
     connection.close()
     cipher.check_encrypted(path)
     cipher.write_key_check(path, cipher.new_key_check(key))
 
 
-def identity_of(connection: Connection) -> dict[str, int | str]:
+def read_identity(connection: Connection) -> dict[str, int | str]:
     """Read a file's `meta` table, which contains the store's identity."""
     rows: list[Row] = connection.execute(statement("meta")).fetchall()
     return dict(rows)

@@ -161,8 +161,8 @@ def _block_threads(deadline: float) -> bool:
     if not _entry_lock.acquire(timeout=max(0.0, deadline - time.monotonic())):
         return False
     own_lock = getattr(_thread_state, "lock", None)
-    others = [lock for lock in _locks.copy() if lock is not own_lock]
-    return all(lock.acquire(timeout=max(0.0, deadline - time.monotonic())) for lock in others)
+    other_locks = [lock for lock in _locks.copy() if lock is not own_lock]
+    return all(lock.acquire(timeout=max(0.0, deadline - time.monotonic())) for lock in other_locks)
 
 
 def _unblock_threads() -> None:

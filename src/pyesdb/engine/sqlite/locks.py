@@ -36,20 +36,20 @@ class LockFile:
         self.path = path
         self.writable = writable
         self._fd = -1
-        self._closed = False
+        self._is_closed = False
         self._owner: object = None
         # Always enter this mutex directly: a signal can interrupt a Condition's `with` half-way.
         self._mutex = new_lock()
         self._released: threading.Condition | None = None
         """Created lazily to save memory, because a process keeps a lock file for every store."""
-        self._queue: list[object] = []
+        self._waiters: list[object] = []
         """Threads of this process that wait in `acquire`, in order of arrival."""
         self._open_mutex = new_lock()
         _lock_files.add(self)
 
     def _open(self) -> int:
         with self._open_mutex:
-            if self._closed:
+            if self._is_closed:
                 raise OSError(errno.EBADF, "the lock file was closed")
             if self._fd < 0:
                 flags = OPEN_OR_CREATE if self.writable else READ
@@ -84,7 +84,7 @@ class LockFile:
         `release(owner)` is correct in both cases.
         """
         with self._mutex:
-            if self._owner is not None or self._queue:
+            if self._owner is not None or self._waiters:
                 return False
             self._owner = owner
         if self._lock(_GATE, locks.EXCLUSIVE | locks.NO_WAIT, 2):  # both bytes, or none
@@ -97,14 +97,14 @@ class LockFile:
         """Wait for the lock in order of arrival. Event loops and the main thread must not wait."""
         ticket = object()
         with self._mutex:
-            self._queue.append(ticket)
+            self._waiters.append(ticket)
             try:
-                while self._owner is not None or self._queue[0] is not ticket:
+                while self._owner is not None or self._waiters[0] is not ticket:
                     self._released = self._released or threading.Condition(self._mutex)
                     self._released.wait(_POLL_S)
                 self._owner = owner
             finally:
-                self._queue.remove(ticket)
+                self._waiters.remove(ticket)
         try:
             self._lock(_GATE, locks.EXCLUSIVE)
             self._lock(_LOCK, locks.EXCLUSIVE)
@@ -138,7 +138,7 @@ class LockFile:
                 if self._fd >= 0:
                     locks.lockf(self._fd, locks.UNLOCK, 2, _GATE)
             except (OSError, ValueError):  # closed meanwhile: no lock is held any more
-                if not self._closed:
+                if not self._is_closed:
                     raise
             self._clear_owner()
 
@@ -160,7 +160,7 @@ class LockFile:
     def _clear_owner(self) -> None:
         with self._mutex:
             self._owner = None
-            if self._queue and self._released:
+            if self._waiters and self._released:
                 self._released.notify_all()
 
     def try_shared(self) -> bool:
@@ -218,7 +218,7 @@ class LockFile:
 
     def close(self) -> None:
         """Release all locks and close the file permanently."""
-        self._closed = True
+        self._is_closed = True
         self._close_descriptor()
 
     def delete(self) -> None:

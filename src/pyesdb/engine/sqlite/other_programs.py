@@ -70,7 +70,7 @@ def find_mismatches(path: Path) -> dict[int, Mismatch]:
         return {
             number: _to_mismatch(_read_page(plain_file, size, number))
             for number in range(1, total + 1)
-            if pages.page_problem(checksum_file, number, size)
+            if pages.find_page_problem(checksum_file, number, size)
         }
 
 
@@ -92,7 +92,7 @@ def write_checksums(path: Path, mismatches: Mapping[int, Mismatch]) -> None:
             file.xSync(apsw.SQLITE_SYNC_FULL)
 
 
-def rowid_ranges(path: Path, numbers: list[int]) -> list[tuple[int, int]]:
+def read_rowid_ranges(path: Path, numbers: list[int]) -> list[tuple[int, int]]:
     """Return the first and last rowid of each of these pages that is a table's leaf."""
     ranges: list[tuple[int, int]] = []
     with map_errors(path), open_raw_file(path) as file:
@@ -151,7 +151,7 @@ def has_only_new_pointers(path: Path, number: int, roots: Collection[int]) -> bo
     with map_errors(path), open_raw_file(path) as file:
         size, total = pages.read_sizes(file)
         content = _read_page(file, size, number)
-    misfit, weights = _to_mismatch(content), _word_weights((size - CHECKSUM_BYTES) // 4)
+    mismatch, weights = _to_mismatch(content), _word_weights((size - CHECKSUM_BYTES) // 4)
     changes: set[tuple[int, ...]] = {(0, 0)}
     for start in range(size - CHECKSUM_BYTES - 3):
         pointer = content[start : start + 4]
@@ -161,7 +161,7 @@ def has_only_new_pointers(path: Path, number: int, roots: Collection[int]) -> bo
                 words = [(at // 4, (new - old) << 8 * (at % 4)) for at, new, old in places]
                 changes.add(tuple(sum(w[at] * by for at, by in words) % _MODULUS for w in weights))
     first, second = (
-        correct - stored for correct, stored in zip(misfit.sums, misfit.stored, strict=True)
+        correct - stored for correct, stored in zip(mismatch.sums, mismatch.stored, strict=True)
     )
     return any(((first - a) % _MODULUS, (second - b) % _MODULUS) in changes for a, b in changes)
 
@@ -199,7 +199,7 @@ def _strip_comments(sql: str) -> str:
 
 def _to_mismatch(content: bytes) -> Mismatch:
     return Mismatch(
-        _digest(content), _weighted_sums(content), _CHECKSUM.unpack(content[-CHECKSUM_BYTES:])
+        _digest(content), _compute_checksum(content), _CHECKSUM.unpack(content[-CHECKSUM_BYTES:])
     )
 
 
@@ -241,7 +241,7 @@ def _advance_sums(sums: tuple[int, int]) -> tuple[int, int]:
     return first, (first + sums[1]) % _MODULUS
 
 
-def _weighted_sums(content: bytes) -> tuple[int, int]:
+def _compute_checksum(content: bytes) -> tuple[int, int]:
     count = (len(content) - CHECKSUM_BYTES) // 4
     words = struct.unpack_from(f"<{count}I", content)
     first, second = _word_weights(count)

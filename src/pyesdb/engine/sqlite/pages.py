@@ -26,14 +26,14 @@ _PAUSE_S = 0.01
 def find_damaged(
     path: Path,
     on_pages: Callable[[int, int], None],
-    most: int,
-    settle: Callable[[], None] = lambda: None,
+    limit: int,
+    checkpoint: Callable[[], None] = lambda: None,
 ) -> list[tuple[int, str]]:
-    """Return up to `most` damaged pages as (page number from 1, problem).
+    """Return up to `limit` damaged pages as (page number from 1, problem).
 
     `on_pages` is called with (done, total) pages. A page that a checkpoint is writing may look
     damaged, and a page that a power cut tore during a checkpoint is intact in the WAL. So suspect
-    pages are read again after `settle` has run a checkpoint. Raises Unavailable, Corrupt. An
+    pages are read again after `checkpoint` has run a checkpoint. Raises Unavailable, Corrupt. An
     encrypted file has no checksums: the cipher authenticates each page that a query reads.
     """
     if cipher.key_check_path(path).exists():
@@ -43,14 +43,14 @@ def find_damaged(
         size, total = read_sizes(file)
         suspects: list[int] = []
         for number in range(1, total + 1):
-            if len(suspects) >= most:
+            if len(suspects) >= limit:
                 break
-            if page_problem(file, number, size):
+            if find_page_problem(file, number, size):
                 suspects.append(number)
             if number % _STEP == 0:
                 on_pages(number, total)
         on_pages(total, total)
-        return _recheck(file, suspects, settle)
+        return _recheck(file, suspects, checkpoint)
 
 
 def _recheck(
@@ -66,7 +66,7 @@ def _recheck(
         problems = [
             (n, problem)
             for n in suspects
-            if n <= total and (problem := page_problem(file, n, size))
+            if n <= total and (problem := find_page_problem(file, n, size))
         ]
         missing = total - file.xFileSize() // size
         if missing > 0:
@@ -91,7 +91,7 @@ def read_sizes(file: apsw.VFSFile) -> tuple[int, int]:
     return size, max(1, int.from_bytes(header[28:32]))
 
 
-def page_problem(file: apsw.VFSFile, number: int, size: int) -> str:
+def find_page_problem(file: apsw.VFSFile, number: int, size: int) -> str:
     """Return the problem of a page (numbered from 1), or "". `file` must use the checksum VFS."""
     try:
         with in_sqlite():

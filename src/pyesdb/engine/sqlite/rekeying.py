@@ -54,7 +54,7 @@ def rekey_staging(path: Path, keys: cipher.Keys | None, key: Key) -> None:
 def summarize_file(path: Path, keys: cipher.Keys | None) -> list[object]:
     """Return the values that a file and its copy must share. Reads every page; raises Corrupt."""
     with closing(files.open_reader(path, keys=keys)) as connection, map_errors(path):
-        values: list[object] = [files.identity_of(connection)]
+        values: list[object] = [files.read_identity(connection)]
         for query in (statement("last_state"), statement("last_event_state"), _CHECK):
             values += connection.execute(query).fetchall()
         return values

@@ -170,8 +170,8 @@ def _restrict_to_select(connection: apsw.Connection) -> list[str]:
 
 def _read(path: Path, request: Request, columns: tuple[str, ...]) -> SqlResult:
     key = None if request.key is None else Key(request.key)
-    unlocked = files.is_unwritten(path)
-    connection = files.reader_with(path, key, read_only=True)
+    is_unlocked = files.is_unwritten(path)
+    connection = files.open_reader_with_key(path, key, read_only=True)
     try:
         connection.use_caller_lock()
         connection.execute("PRAGMA query_only=0")  # for temporary tables; the file stays read-only
@@ -183,14 +183,14 @@ def _read(path: Path, request: Request, columns: tuple[str, ...]) -> SqlResult:
             views = views.replace("e.recent", "NULL")
         connection.execute(views)
         connection.execute(definition.replace("CREATE VIEW", "CREATE TEMP VIEW", 1))
-        if not request.identity.items() <= files.identity_of(connection).items():
+        if not request.identity.items() <= files.read_identity(connection).items():
             raise _file_changed_error(path)
         head = connection.execute(statement("head")).get
         _restrict_to_select(connection)
         rows, truncated = _fetch_rows(connection.execute(request.sql, request.parameters), columns)
     finally:
         connection.close()
-    if unlocked and not files.is_unwritten(path):
+    if is_unlocked and not files.is_unwritten(path):
         raise _file_changed_error(path)
     return SqlResult(columns, rows, truncated, head)
 

@@ -34,9 +34,9 @@ _LITTLE, _BIG = 0x377F0682, 0x377F0683
 _MAX_GAP_FRAMES = 8
 """Search at most this many frames for a recognizable frame, starting at a damaged frame."""
 _CHUNK = 1 << 20
-_ZERO_BYTES = 256 << 10
+_ZERO_FILL_BYTES = 256 << 10
 _ZEROS = bytes(4096)
-ZERO_PAGES = _ZERO_BYTES // len(_ZEROS)
+ZERO_PAGES = _ZERO_FILL_BYTES // len(_ZEROS)
 """How many pages fit in the zeros that one `write_zeros` call appends."""
 PAGES_WRITTEN = apsw.SQLITE_DBSTATUS_CACHE_WRITE
 """The counter of `Connection.status` for the pages that a connection has written."""
@@ -72,10 +72,10 @@ def check(connection: apsw.Connection, path: Path) -> None:
     error, the connection closes without a checkpoint, which would move the readable frames into the
     file and discard the rest.
     """
-    log = Path(f"{path}-wal")
+    wal = Path(f"{path}-wal")
     connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
     with map_errors(path):
-        _check(path, log, lambda: _frame_count(connection))
+        _check(path, wal, lambda: _count_frames(connection))
     connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 0)
 
 
@@ -84,30 +84,30 @@ def check_unused(path: Path) -> None:
 
     SQLite does not tell a read-only connection where the WAL ends.
     """
-    log = Path(f"{path}-wal")
+    wal = Path(f"{path}-wal")
     with map_errors(path):
-        _check(path, log, lambda: _recovered_end(log))
+        _check(path, wal, lambda: _count_recoverable_frames(wal))
 
 
-def _check(path: Path, log: Path, end_of_wal: Callable[[], int]) -> None:
+def _check(path: Path, wal: Path, end_of_wal: Callable[[], int]) -> None:
     while True:
-        before = _read_header(log), end_of_wal()
+        before = _read_header(wal), end_of_wal()
         if not before[0]:  # an empty WAL may have been written and emptied meanwhile
             return
-        if before[1] < 0 or not _is_damaged(log, before[1]):
+        if before[1] < 0 or not _is_damaged(wal, before[1]):
             return
         end = end_of_wal()
-        if before == (_read_header(log), end):  # the WAL was not written or restarted meanwhile
+        if before == (_read_header(wal), end):  # the WAL was not written or restarted meanwhile
             raise Corrupt(
                 f"{path}-wal is damaged in frame {end + 1}, and commits follow it"
                 + format_remedy(path, "restore a backup of this store")
             )
 
 
-def _read_header(log: Path) -> bytes:
+def _read_header(wal: Path) -> bytes:
     """Read the WAL's header, which changes each time the WAL restarts."""
     try:
-        with log.open("rb") as file:
+        with wal.open("rb") as file:
             return file.read(_HEADER)
     except FileNotFoundError:
         return b""
@@ -125,7 +125,7 @@ def rewrite_frames(connection: apsw.Connection, path: Path) -> None:
     2020.) Call this only if the store's COMMITs are synced. Raises PyesdbError.
     """
     with map_errors(path):
-        end = _frame_count(connection)
+        end = _count_frames(connection)
         if end <= 0:
             return
         connection.execute("BEGIN IMMEDIATE")  # no process can write to the WAL or restart it
@@ -136,15 +136,15 @@ def rewrite_frames(connection: apsw.Connection, path: Path) -> None:
 
 
 def _copy_in_place(path: Path, frames: int) -> None:
-    with _open_wal(path, READ_WRITE) as log:
-        if log is not None:
-            end, offset = _HEADER + frames * log.size, 0
-            while content := read_at(log.descriptor, min(_CHUNK, end - offset), offset):
-                offset += write_at(log.descriptor, content, offset)
-            flush(log.descriptor)
+    with _open_wal(path, READ_WRITE) as wal:
+        if wal is not None:
+            end, offset = _HEADER + frames * wal.size, 0
+            while content := read_at(wal.descriptor, min(_CHUNK, end - offset), offset):
+                offset += write_at(wal.descriptor, content, offset)
+            flush(wal.descriptor)
 
 
-def write_zeros(log: str, size: int) -> int:
+def write_zeros(wal: str, size: int) -> int:
     """Write zeros past the end of a WAL of `size` bytes; returns its new size.
 
     A growing file needs two syncs: one for its content, and one for its size. After this call,
@@ -152,18 +152,18 @@ def write_zeros(log: str, size: int) -> int:
     the WAL. Call this only within a write transaction, because otherwise another program may write
     at the same offset.
     """
-    descriptor = os.open(log, READ_WRITE)
+    descriptor = os.open(wal, READ_WRITE)
     try:
         # Write page by page. Linux may cache a large write as one unit, and then counts the whole
         # unit as written at each later COMMIT into that unit.
-        for offset in range(size, size + _ZERO_BYTES, len(_ZEROS)):
+        for offset in range(size, size + _ZERO_FILL_BYTES, len(_ZEROS)):
             write_at(descriptor, _ZEROS, offset)
-        return size + _ZERO_BYTES
+        return size + _ZERO_FILL_BYTES
     finally:
         os.close(descriptor)
 
 
-def _frame_count(connection: apsw.Connection) -> int:
+def _count_frames(connection: apsw.Connection) -> int:
     """Count the frames that SQLite accepts; -1 without a WAL, or without write access to it."""
     try:
         _, frames, _ = connection.execute("PRAGMA wal_checkpoint(NOOP)").fetchall()[0]
@@ -172,15 +172,15 @@ def _frame_count(connection: apsw.Connection) -> int:
     return frames if isinstance(frames, int) else -1
 
 
-def _recovered_end(path: Path) -> int:
+def _count_recoverable_frames(path: Path) -> int:
     """Count the frames that SQLite will accept when it recovers a WAL; -1 without a WAL."""
-    with suppress(FileNotFoundError), _open_wal(path) as log:
-        if log is None:
+    with suppress(FileNotFoundError), _open_wal(path) as wal:
+        if wal is None:
             return -1
         end = number = 0
-        last = log.checksum if _is_valid_header(read_at(log.descriptor, _HEADER, 0)) else b""
-        while last and log.follows(frame := log.frame(number), last):
-            last, number = frame[16:24], number + 1
+        checksum = wal.checksum if _is_valid_header(read_at(wal.descriptor, _HEADER, 0)) else b""
+        while checksum and wal.follows(frame := wal.frame(number), checksum):
+            checksum, number = frame[16:24], number + 1
             if any(frame[4:8]):
                 end = number
             yield_to_fork()
@@ -188,39 +188,41 @@ def _recovered_end(path: Path) -> int:
     return -1
 
 
-def pages_in_wal(connection: apsw.Connection, path: Path) -> set[int]:
+def find_pages_in_wal(connection: apsw.Connection, path: Path) -> set[int]:
     """Return the pages that SQLite reads from the WAL instead of the file."""
     with map_errors(path):
         _, frames, copied = connection.execute("PRAGMA wal_checkpoint(NOOP)").fetchall()[0]
         if not isinstance(frames, int) or not isinstance(copied, int) or frames <= copied:
             return set()
-        with _open_wal(Path(f"{path}-wal")) as log:
-            if log is None:
+        with _open_wal(Path(f"{path}-wal")) as wal:
+            if wal is None:
                 return set()
-            offsets = (_HEADER + number * log.size for number in range(copied, frames))
-            return {int.from_bytes(read_at(log.descriptor, 4, offset)) for offset in offsets}
+            offsets = (_HEADER + number * wal.size for number in range(copied, frames))
+            return {int.from_bytes(read_at(wal.descriptor, 4, offset)) for offset in offsets}
 
 
 def _is_damaged(path: Path, end: int) -> bool:
-    with suppress(FileNotFoundError), _open_wal(path) as log:
-        if log is not None and os.fstat(log.descriptor).st_size > _HEADER + end * log.size:
-            return _commit_follows(log, end)
+    with suppress(FileNotFoundError), _open_wal(path) as wal:
+        if wal is not None and os.fstat(wal.descriptor).st_size > _HEADER + end * wal.size:
+            return _has_later_commit(wal, end)
     return False
 
 
-def _commit_follows(log: _Wal, end: int) -> bool:
+def _has_later_commit(wal: _Wal, end: int) -> bool:
     """Whether a bad frame is followed by a COMMIT, and that COMMIT by another write."""
-    last, bad = log.frame(end - 1)[16:24] if end else log.checksum, end
-    while log.follows(frame := log.frame(bad), last):
+    checksum, bad_number = wal.frame(end - 1)[16:24] if end else wal.checksum, end
+    while wal.follows(frame := wal.frame(bad_number), checksum):
         if any(frame[4:8]):
             return False  # SQLite ignores this valid COMMIT, so the WAL is restarting
-        last, bad = frame[16:24], bad + 1
-    nearby = ((n, log.frame(n)) for n in range(bad, bad + _MAX_GAP_FRAMES))
-    number, frame = next(((n, data) for n, data in nearby if log.is_current(data)), (bad, b""))
-    while log.is_current(frame):
+        checksum, bad_number = frame[16:24], bad_number + 1
+    nearby = ((n, wal.frame(n)) for n in range(bad_number, bad_number + _MAX_GAP_FRAMES))
+    number, frame = next(
+        ((n, data) for n, data in nearby if wal.is_current(data)), (bad_number, b"")
+    )
+    while wal.is_current(frame):
         number += 1
-        next_frame = log.frame(number)
-        if any(frame[4:8]) and log.follows(next_frame, frame[16:24]):
+        next_frame = wal.frame(number)
+        if any(frame[4:8]) and wal.follows(next_frame, frame[16:24]):
             return True
         frame = next_frame
     return False

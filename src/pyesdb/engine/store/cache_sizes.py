@@ -17,9 +17,9 @@ class CacheSizes(NamedTuple):
     """The limit on cached streams, types and tags. Writes and reads have separate caches."""
     parameters: int
     """A cached statement may retain at most this many bytes of event data."""
-    log_pages: int
+    wal_pages: int
     """The length of the write-ahead log at which a checkpoint runs."""
-    log_bytes: int
+    wal_bytes: int
     """A longer write-ahead log is truncated after its checkpoint."""
 
 
@@ -29,8 +29,8 @@ LARGE = CacheSizes(
     4,
     CACHE_MAX,
     PARAMETERS_MAX,
-    files.LOG_PAGES,
-    files.LOG_KEPT,
+    files.WAL_PAGES,
+    files.WAL_KEPT_BYTES,
 )
 """The sizes for a busy store, and for all stores while few are open."""
 SMALL = CacheSizes(128, 128, 1, 128, 32 << 10, 160, 900_000)

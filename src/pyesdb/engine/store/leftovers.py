@@ -10,7 +10,7 @@ from pathlib import Path
 
 from pyesdb.engine.machine.forgetting import CLEAN, FORGOTTEN, mentions_deleted_stream, quotes_text
 from pyesdb.engine.machine.scavenge import NeededEvents
-from pyesdb.engine.machine.stored_appends import record_of
+from pyesdb.engine.machine.stored_appends import to_record
 from pyesdb.engine.store.reader import Reader
 from pyesdb.model.commands import Forget, with_digest
 from pyesdb.model.ids import uuid7_bytes
@@ -19,13 +19,13 @@ from pyesdb.model.limits import POSITION_MAX
 _NAMES = 1000
 _RECORDS = 2000
 _STREAMS = 1000
-"""`blocking_subscriptions` samples at most this many streams: most have the same blockers."""
+"""`find_blocking_subscriptions` samples at most this many streams: most have the same blockers."""
 Key = tuple[bytes, bytes]
 Ids = tuple[int, int, int]
 """The ids of a stream, a type and a tag."""
 
 
-def next_name_erasure(reader: Reader, after: Ids) -> tuple[Forget | None, Ids]:
+def plan_name_erasure(reader: Reader, after: Ids) -> tuple[Forget | None, Ids]:
     """Return a command that erases the next unused names (None at the end), and a cursor."""
     streams, types, tags = (
         tuple(row[0] for row in reader.all(name, id_, _NAMES))
@@ -42,7 +42,7 @@ def _resume_after(ids: tuple[int, ...]) -> int:
     return ids[-1] if len(ids) == _NAMES else POSITION_MAX
 
 
-def next_redaction(
+def plan_text_erasure(
     reader: Reader, after: Key, *, gone_only: bool
 ) -> tuple[Forget | None, Key | None]:
     """Return a command that erases the texts in the next recorded outcomes, and a cursor.
@@ -50,8 +50,8 @@ def next_redaction(
     With `gone_only`, only outcomes that name a deleted stream are affected.
     """
     rows = reader.all("verify_commands", *after, _RECORDS)
-    quotes = mentions_deleted_stream if gone_only else quotes_text
-    keys = tuple((id_, digest) for id_, digest, _, outcome in rows if quotes(outcome))
+    has_text = mentions_deleted_stream if gone_only else quotes_text
+    keys = tuple((id_, digest) for id_, digest, _, outcome in rows if has_text(outcome))
     command = with_digest(Forget, uuid7_bytes(), (), (), (), keys) if keys else None
     return command, rows[-1][:2] if len(rows) == _RECORDS else None
 
@@ -85,12 +85,12 @@ def removal_state(reader: Reader) -> tuple[int, bool]:
     return count, count == meta.get(CLEAN, 0)
 
 
-def blocking_subscriptions(reader: Reader) -> tuple[str, ...]:
+def find_blocking_subscriptions(reader: Reader) -> tuple[str, ...]:
     """Return the subscriptions that keep a scavenge from removing hidden events."""
     names: dict[str, None] = {}
     with reader.transaction():
         needed = NeededEvents(reader.all)
         for id_, name in reader.all("streams_to_sweep", 0, _STREAMS):
             for row in reader.all("events_to_sweep", id_, 0, 1):
-                names.update(dict.fromkeys(needed.find_subscribers(name, row[1], record_of(row))))
+                names.update(dict.fromkeys(needed.find_subscribers(name, row[1], to_record(row))))
     return tuple(sorted(names))

@@ -44,25 +44,25 @@ class OpenFiles:
         self._is_replica = not isinstance(queue, WriteQueue)
         self.names = NameCache()
         self.sizes = LARGE
-        self.configured = False
+        self.is_configured = False
         """Whether the settings were checked against the catalog since the files were opened."""
         self._must_close = False
         """Whether the store should be small, but holds resources that only a close frees."""
-        self._last_collision = -_READER_KEPT_S
+        self._last_collision_at = -_READER_KEPT_S
         """When a read last found the write connection in use (monotonic seconds)."""
 
     @property
-    def open(self) -> bool:
+    def is_open(self) -> bool:
         """Whether the store has any file open."""
-        return self._applier.open or self._readers.open > 0
+        return self._applier.is_open or self._readers.open_count > 0
 
     @property
     def descriptors(self) -> int:
         """The store's descriptors: file and WAL per connection, the WAL index, and locks."""
-        reader_descriptors = self._readers.peak + self._readers.open
+        reader_descriptors = self._readers.peak_count + self._readers.open_count
         has_lock = self._lock is not None and (self.sizes is LARGE or self._lock.is_open)
         has_journal = self._applier.journals.is_on and self.sizes is LARGE
-        connections = max(2, 2 * self._applier.open + reader_descriptors)
+        connections = max(2, 2 * self._applier.is_open + reader_descriptors)
         return 3 + connections + has_lock + has_journal + 3 * self._must_close
 
     @property
@@ -85,7 +85,7 @@ class OpenFiles:
     def set_sizes(self, sizes: CacheSizes) -> None:
         """Set the sizes of the caches, from the next commit or read on."""
         if sizes is not self.sizes:
-            self._must_close = sizes is SMALL and self.open
+            self._must_close = sizes is SMALL and self.is_open
         self.sizes = self._applier.file.sizes = self._readers.sizes = sizes
         self._applier.file.must_resize = True
 
@@ -96,7 +96,7 @@ class OpenFiles:
     def apply_sizes(self) -> bool:
         """Apply changed sizes to the writer's caches. Return whether they were applied."""
         file = self._applier.file
-        return file.must_resize and self._applier.open and self._queue.run_if_idle(file.resize)
+        return file.must_resize and self._applier.is_open and self._queue.run_if_idle(file.resize)
 
     def shrink(self) -> bool:
         """Shrink the caches to `sizes`. Returns False if this must be repeated later.
@@ -111,29 +111,29 @@ class OpenFiles:
             return self.close_if_idle()
         if self.names.count > self.sizes.names:
             self.names = NameCache()
-        if self._is_replica or not (self._readers.open and self._applier.open):
+        if self._is_replica or not (self._readers.open_count and self._applier.is_open):
             return True
         return (
-            time.monotonic() > self._last_collision + _READER_KEPT_S
+            time.monotonic() > self._last_collision_at + _READER_KEPT_S
             and self._readers.close_if_idle()
         )
 
     def close_if_idle(self) -> bool:
         """Close unused files until the next call; return True if all are closed."""
         self._queue.run_if_idle(self.close)
-        return not self.open
+        return not self.is_open
 
     def close(self) -> None:
         """Close the files until the next call, unless a read uses them. Only for the leader."""
         self._before_close()
         if self._readers.close_if_idle():
-            self.configured = self._must_close = False
-            if self._applier.open and (self._is_replica or self.sizes is SMALL):
+            self.is_configured = self._must_close = False
+            if self._applier.is_open and (self._is_replica or self.sizes is SMALL):
                 self._empty_wal()
             self._applier.close()
             if self._lock is not None:
                 self._lock.close_if_unused()
-            self._readers.peak = self._readers.open
+            self._readers.peak_count = self._readers.open_count
             self.names = NameCache()
 
     def _empty_wal(self) -> None:
@@ -180,7 +180,7 @@ class OpenFiles:
         self._queue.run_if_idle(read)
         if not errors:
             if not results:
-                self._last_collision = time.monotonic()
+                self._last_collision_at = time.monotonic()
             return results
         if isinstance(errors[0], PyesdbError):
             raise errors.pop()

@@ -34,7 +34,7 @@ class Reader:
     ) -> None:
         """With `held`, callers must hold `in_sqlite`. A given `connection` is used as it is."""
         # checked before opening, because another process may open the file meanwhile
-        self.immutable = read_only and files.is_unwritten(path)
+        self.is_immutable = read_only and files.is_unwritten(path)
         """Whether SQLite treats the file as immutable. Then this connection never sees a change."""
         self.read_only = read_only
         self.connection = connection or files.open_reader(path, read_only=read_only, keys=keys)
@@ -45,7 +45,8 @@ class Reader:
         self.sizes = LARGE
         self.inode: tuple[int, int] | None = None
         """Device and inode of the file, if the file can be replaced."""
-        self.reusable = not self.immutable and (read_only or not self.connection.readonly("main"))
+        is_opened_as_requested = read_only or not self.connection.readonly("main")
+        self.is_reusable = not self.is_immutable and is_opened_as_requested
         """Whether the connection may be kept open.
 
         A connection to an unwritable file makes the WAL index read-only for all connections of
@@ -53,7 +54,7 @@ class Reader:
 
     def may_be_torn(self, path: Path) -> bool:
         """Whether a read may be inconsistent, because another process began to write."""
-        return self.immutable and not files.is_unwritten(path)
+        return self.is_immutable and not files.is_unwritten(path)
 
     def run_nowait(self, question: Callable[[Reader], T], value_bytes: int) -> T:
         """Run a query without blocking. Fails on a lock, or on a value above `value_bytes`."""

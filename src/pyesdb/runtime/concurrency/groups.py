@@ -122,7 +122,7 @@ class ConsumerGroups:
     def __init__(self) -> None:
         self._mutex = new_rlock()
         self._groups: WeakValueDictionary[int, ConsumerGroup] = WeakValueDictionary()
-        self.used = False
+        self.has_had_group = False
         """Whether a group has ever existed. If not, commits skip the notifications."""
 
     def of(self, number: int) -> ConsumerGroup:
@@ -130,7 +130,7 @@ class ConsumerGroups:
         with self._mutex:
             group = self._groups.get(number)
             if group is None:
-                self.used = True
+                self.has_had_group = True
                 group = self._groups[number] = ConsumerGroup(number)
             return group
 

@@ -51,7 +51,7 @@ class Cancellable:
 
     def __init__(self, on_progress: Callable[[int, int], None] | None) -> None:
         self._on_progress = on_progress
-        self.ended = False
+        self.is_cancelled = False
 
     def __call__(self, done: int, total: int) -> None:
         """Report progress."""
@@ -61,7 +61,7 @@ class Cancellable:
 
     def check(self) -> None:
         """Raise Unavailable if the call was cancelled."""
-        if self.ended:
+        if self.is_cancelled:
             raise Unavailable("The call was cancelled: try again.")
 
 
@@ -95,4 +95,4 @@ class BoundLoop:
         try:
             return await self.run(None, lambda: work(report))
         finally:
-            report.ended = True
+            report.is_cancelled = True

@@ -80,18 +80,18 @@ class Relay:
         self._jobs: deque[tuple[float, Job]] = deque()
         """The queued jobs, each with the time of its submission."""
         self._gathered: dict[Callable[[list[Any]], None], list[Any]] = {}
-        self._turn: int | None = None
-        self._spare: int | None = None
+        self._turn_holder: int | None = None
+        self._spare_thread: int | None = None
         """The id of the single idle thread, if there is one."""
-        self._working = 0
+        self._worker_count = 0
         """The number of threads that run jobs."""
-        self._last_progress = 0.0
+        self._last_progress_at = 0.0
         """When a job last ended, or a thread got the turn."""
         self._finished_jobs = 0
         """How many jobs have ended since the last check."""
         self._last_check = 0.0, 0.0
         """The monotonic time and the processor time of the last check."""
-        self._is_held_up = False
+        self._is_delayed = False
         self._has_watcher = self._is_watched = self._is_shut_down = False
 
     def submit(self, function: Callable[[*Ts], object], *args: *Ts) -> None:
@@ -107,7 +107,7 @@ class Relay:
                 raise RuntimeError(f"The threads {self._name} are shut down.")
             if jobs:
                 self._ensure_watched()
-                if self._turn is None and self._working < THREADS_MAX:
+                if self._turn_holder is None and self._worker_count < THREADS_MAX:
                     self._add_thread()
                 self._jobs += jobs
 
@@ -120,7 +120,7 @@ class Relay:
     def hold(self, function: Callable[[list[T]], None], items: list[T]) -> bool:
         """Buffer items for `gather`. Return False if this thread does not have the turn."""
         with self._mutex:
-            if self._turn != threading.get_ident():
+            if self._turn_holder != threading.get_ident():
                 return False
             self._gathered.setdefault(function, []).extend(items)
             return True
@@ -133,7 +133,7 @@ class Relay:
             self._is_shut_down = True
             self._spare_needed.notify()
             self._changed.notify_all()
-            self._changed.wait_for(lambda: not self._working)
+            self._changed.wait_for(lambda: not self._worker_count)
 
     # -- under the mutex
 
@@ -146,10 +146,13 @@ class Relay:
 
     def _add_thread(self) -> None:
         """Pass the turn to the spare thread, or to a new thread."""
-        self._turn, self._spare = self._spare or spawn_thread(self._name, self._work).ident, None
+        self._turn_holder, self._spare_thread = (
+            self._spare_thread or spawn_thread(self._name, self._work).ident,
+            None,
+        )
         self._spare_needed.notify()
-        self._working += 1
-        self._last_progress = time.monotonic()
+        self._worker_count += 1
+        self._last_progress_at = time.monotonic()
 
     # -- the working threads
 
@@ -159,7 +162,7 @@ class Relay:
         while True:
             self._run_jobs(thread_id)
             with self._mutex:
-                if self._jobs and self._turn in (thread_id, None):
+                if self._jobs and self._turn_holder in (thread_id, None):
                     continue
                 if not self._wait_as_spare(thread_id):
                     return
@@ -172,25 +175,25 @@ class Relay:
                     break
                 job = self._jobs.popleft()[1]
             self._run(job)
-            self._last_progress = time.monotonic()
+            self._last_progress_at = time.monotonic()
             self._finished_jobs += 1
-            if self._turn != thread_id and not self._is_held_up:
+            if self._turn_holder != thread_id and not self._is_delayed:
                 break
         self._flush_gathered()
 
     def _wait_as_spare(self, thread_id: int) -> bool:
         """Wait as the spare thread, if there is none. Return True if there is new work."""
-        self._working -= 1
-        if self._turn == thread_id:
-            self._turn = None
+        self._worker_count -= 1
+        if self._turn_holder == thread_id:
+            self._turn_holder = None
         if self._is_shut_down:
             self._changed.notify_all()
-        elif self._spare is None:
-            self._spare = thread_id
+        elif self._spare_thread is None:
+            self._spare_thread = thread_id
             self._spare_needed.wait(LINGER_S)
-            if self._spare != thread_id:
+            if self._spare_thread != thread_id:
                 return True
-            self._spare = None
+            self._spare_thread = None
         return False
 
     def _run(self, job: Job) -> None:
@@ -209,10 +212,10 @@ class Relay:
     # -- the watching thread
 
     def _watch(self) -> None:
-        added = 0
+        added_count = 0
         while self._wait_for_check():
             with self._mutex:
-                added = self._grow_if_stalled(2 * added or 1)
+                added_count = self._grow_if_stalled(2 * added_count or 1)
             self._flush_gathered()
 
     def _wait_for_check(self) -> bool:
@@ -223,29 +226,31 @@ class Relay:
             if not self._is_watched:
                 self._has_watcher = False
                 return False
-            remaining_s = self._last_progress + PATIENCE_S - time.monotonic()
+            remaining_s = self._last_progress_at + PATIENCE_S - time.monotonic()
             self._changed.wait(remaining_s if remaining_s > 0 else PATIENCE_S)
             return True
 
-    def _measure_slowness(self, now: float) -> bool:
+    def _are_jobs_slow(self, now: float) -> bool:
         """Return whether the jobs have been slow since the last check."""
         (began, cpu_before), cpu = self._last_check, time.process_time()
-        ended, self._finished_jobs, self._last_check = self._finished_jobs, 0, (now, cpu)
-        return ended < SLOW_PER_S * (now - began) or cpu - cpu_before < SLOW_CPU * (now - began)
+        finished_count, self._finished_jobs, self._last_check = self._finished_jobs, 0, (now, cpu)
+        return finished_count < SLOW_PER_S * (now - began) or cpu - cpu_before < SLOW_CPU * (
+            now - began
+        )
 
     def _grow_if_stalled(self, step: int) -> int:
         """Add up to `step` threads if jobs are delayed. Return the number of added threads."""
         now = time.monotonic()
-        is_slow = self._measure_slowness(now)
-        self._is_held_up = is_slow and bool(self._jobs) and now >= self._jobs[0][0] + LATE_S
-        if now >= self._last_progress + PATIENCE_S:
-            self._turn, self._is_watched = None, bool(self._jobs)
+        is_slow = self._are_jobs_slow(now)
+        self._is_delayed = is_slow and bool(self._jobs) and now >= self._jobs[0][0] + LATE_S
+        if now >= self._last_progress_at + PATIENCE_S:
+            self._turn_holder, self._is_watched = None, bool(self._jobs)
             limit = THREADS_MAX
-        elif self._is_held_up:
+        elif self._is_delayed:
             limit = SLOW_THREADS_MAX
         else:
             return 0
-        count = max(0, min(step, len(self._jobs), limit - self._working))
+        count = max(0, min(step, len(self._jobs), limit - self._worker_count))
         with suppress(RuntimeError):  # the next check tries again
             for _ in range(count):
                 self._add_thread()

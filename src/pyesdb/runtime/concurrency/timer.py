@@ -31,9 +31,9 @@ class Timer:
         self._pid = os.getpid()
         self._changed = threading.Condition()
         self._actions: list[tuple[float, int, Action]] = []
-        self._number = count()
+        self._sequence = count()
         self._thread: threading.Thread | None = None
-        self._failing = False
+        self._has_start_failed = False
 
     @property
     def is_running(self) -> bool:
@@ -46,7 +46,7 @@ class Timer:
             if self._thread is None and not self._start():
                 return False
             is_earliest = not self._actions or when < self._actions[0][0]
-            heapq.heappush(self._actions, (when, next(self._number), action))
+            heapq.heappush(self._actions, (when, next(self._sequence), action))
             if is_earliest:
                 self._changed.notify()
             return True
@@ -55,13 +55,13 @@ class Timer:
         try:
             self._thread = spawn_thread("pyesdb-acks", self._run)
         except RuntimeError as error:
-            if not (self._failing or sys.is_finalizing()):
+            if not (self._has_start_failed or sys.is_finalizing()):
                 logger.warning(
                     "Acknowledgements are delayed, no thread could be started: %s", error
                 )
-            self._failing = True
+            self._has_start_failed = True
             return False
-        self._failing = False
+        self._has_start_failed = False
         return True
 
     def drop(self, action: Action) -> None:

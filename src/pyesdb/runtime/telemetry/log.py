@@ -48,17 +48,17 @@ class Summary:
         self._mutex = threading.Lock()
         self._stores: dict[str, int | None] = {}
         self._counts = Counter[str]()
-        self._work_s = self._since = 0.0
+        self._work_s = self._pending_since = 0.0
         self._logged_at = -math.inf
 
     def __enter__(self) -> Self:
-        self._began, self._was_summarized = monotonic(), _is_summarized.get()
+        self._began_at, self._was_summarized = monotonic(), _is_summarized.get()
         _is_summarized.set(True)
         return self
 
     def __exit__(self, *_: object) -> None:
         _is_summarized.set(self._was_summarized)
-        self._work_s = monotonic() - self._began
+        self._work_s = monotonic() - self._began_at
         self.flush()
 
     @property
@@ -71,14 +71,17 @@ class Summary:
     ) -> None:
         """Count a store whose work is done. The line reports the sums of `work_s` and `counts`."""
         with self._mutex:
-            self._since = self._since if self._stores else monotonic()
+            self._pending_since = self._pending_since if self._stores else monotonic()
             self._stores[store_id] = position
             self._counts.update({name: int(count) for name, count in counts.items()})
             self._work_s += work_s
 
     def flush_if_due(self, *, expects_more: bool = False) -> None:
         """Write the line unless the previous one is recent. `expects_more` delays it further."""
-        if monotonic() - (self._since if expects_more else self._logged_at) >= SUMMARY_EVERY_S:
+        if (
+            monotonic() - (self._pending_since if expects_more else self._logged_at)
+            >= SUMMARY_EVERY_S
+        ):
             self.flush()
 
     def flush(self) -> None:

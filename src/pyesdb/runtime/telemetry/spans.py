@@ -65,8 +65,8 @@ class _TracerCache:
         if not hasattr(trace, "get_tracer_provider"):  # another thread may be importing the module
             return None
         with ignoring_errors:
-            provider, (known, tracer) = trace.get_tracer_provider(), self._last
-            if provider is not known:
+            provider, (cached_provider, tracer) = trace.get_tracer_provider(), self._last
+            if provider is not cached_provider:
                 is_off = isinstance(provider, (trace.ProxyTracerProvider, trace.NoOpTracerProvider))
                 tracer = None if is_off else provider.get_tracer("pyesdb")
                 self._last = provider, tracer

@@ -107,7 +107,7 @@ def record_user_action(
     node: Node, identity: Identity, stream: str, kind: str, data: dict[str, object]
 ) -> None:
     """Record what a user has done in the console. Blocks until the entry is stored."""
-    if node.system.applier.next_machine < RECORDS_SINCE:
+    if node.system.applier.next_machine_version < RECORDS_SINCE:
         text = "%s in %s by %s from %s was not recorded. Run `pyesdb cluster upgrade`."
         logger.warning(text, kind, stream, identity.name, identity.host)
         return

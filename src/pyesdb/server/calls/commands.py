@@ -98,7 +98,7 @@ class ClientCommands:
             waiting.append((call, command))
             return None
         store = self._client.shared.cached_store(call.message.store, call.message.incarnation)
-        if store is not None and store.runtime.applier.open:
+        if store is not None and store.runtime.applier.is_open:
             self._check_and_queue(call, command, store)
             return store
         self._awaiting_store[key := _to_key(call)] = [(call, command)]
@@ -128,7 +128,7 @@ class ClientCommands:
 
     def _check_and_queue(self, call: ClientCall, command: Command, store: EmbeddedStore) -> None:
         store.node.check_writable()
-        store.runtime.used = time.monotonic()
+        store.runtime.last_used_at = time.monotonic()
         self._queue(call, command, store)
 
     def _queue(self, call: ClientCall, command: Command, store: EmbeddedStore) -> None:
@@ -209,4 +209,4 @@ def _answer_all(commands: list[_QueuedCommand]) -> None:
 
 def _answer(call: ClientCall, store: EmbeddedStore, outcome: Outcome) -> None:
     refusal = outcome.code if isinstance(outcome, Refused) else ""
-    call.finish(m.encode(outcome), store.runtime.applier.newest, refusal)
+    call.finish(m.encode(outcome), store.runtime.applier.newest_entry, refusal)

@@ -169,7 +169,7 @@ class SharedState:
     def wait_for_catalog_entry(self, entry: int, timeout_s: float) -> None:
         """Wait until this node has applied the catalog entry that a client saw on another node."""
         system = self.database.node.system
-        if entry > system.applier.newest:
+        if entry > system.applier.newest_entry:
             system.catch_up(timeout_s)
 
     def _prune_cache(self) -> None:
@@ -178,7 +178,7 @@ class SharedState:
         for store_id, store in self._stores.copy().items():
             incarnation = store.incarnation
             must_follow = store.may_lag and not replica_files.may_lack_runtime(node, incarnation)
-            if store.end_error is not None or not (must_follow or store.runtime.files.open):
+            if store.end_error is not None or not (must_follow or store.runtime.files.is_open):
                 self._stores.pop(store_id, None)
         self._prune_at = 2 * len(self._stores) + PRUNE_GROWTH
 

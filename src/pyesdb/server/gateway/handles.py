@@ -87,7 +87,7 @@ class Handle:
     @property
     def has_event_keys(self) -> bool:
         """True if stores deduplicate individual events. An older cluster must upgrade first."""
-        return self._client.shared.database.node.system.applier.next_machine >= KEYS_SINCE
+        return self._client.shared.database.node.system.applier.next_machine_version >= KEYS_SINCE
 
     def require(self, store_id: str, *rights: Right) -> None:
         """Raise AccessDenied, and audit the refusal, unless the token has these rights.

@@ -11,9 +11,10 @@ from contextlib import contextmanager
 from typing import Any
 from weakref import WeakSet
 
+from pyesdb.engine.store.is_open_files import OpenFiles
+
 from pyesdb.engine.node.upkeep.open_stores import OpenStores
 from pyesdb.engine.store.cache_sizes import SMALL
-from pyesdb.engine.store.open_files import OpenFiles
 from pyesdb.engine.store.writing.applier import Applier, WriteConnection
 from tests.support.crash.power import vfs
 
@@ -67,14 +68,14 @@ class Phases:
     def _trim(self, original: Any, opened: OpenStores, *args: Any) -> None:
         if not opened.budget.find_exceeded_limit():
             return original(opened, *args)
-        stores = [store.files for store in opened.all() if store.files.open]
-        with self._phase("eviction", lambda: not all(store.open for store in stores)):
+        stores = [store.files for store in opened.all() if store.files.is_open]
+        with self._phase("eviction", lambda: not all(store.is_open for store in stores)):
             return original(opened, *args)
 
     def _shrink(self, original: Any, store: OpenFiles) -> bool:
-        if not (store._must_close and store._applier.open):
+        if not (store._must_close and store._applier.is_open):
             return original(store)
-        with self._phase("shrinking", lambda: not store.open):
+        with self._phase("shrinking", lambda: not store.is_open):
             return original(store)
 
     def _read(self, original: Any, files: OpenFiles, question: Any) -> Any:

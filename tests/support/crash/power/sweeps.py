@@ -45,7 +45,7 @@ async def _write(directory: str, journal: Journal) -> None:
                 leaders.run(lambda busy=busy: (busy.wait(), busy.wait()))
             busy.wait()
             appends = asyncio.gather(*(append(name, version) for name in STORES))
-            while len(leaders._waiting) < len(STORES):  # noqa: ASYNC110  (it has no event)
+            while len(leaders._waiting_turns) < len(STORES):  # noqa: ASYNC110  (it has no event)
                 await asyncio.sleep(0)
             busy.wait()
             await appends

@@ -122,7 +122,7 @@ def _copy_selected(
         map_errors(runtime.path),
         reader.transaction(),
     ):
-        check_identity(files.identity_of(reader.connection), runtime)
+        check_identity(files.read_identity(reader.connection), runtime)
         until = answers.resolve_as_of(reader, as_of)
         snapshot = OneConnection(reader, Origin(source, runtime.incarnation))
         extract.copy_selected(snapshot, select, until, draft.file, lambda: [key] if key else [])

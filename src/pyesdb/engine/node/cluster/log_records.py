@@ -81,13 +81,13 @@ class LogRecords:
     def of(self, incarnation: int) -> LogRecord:
         """The record of a store's log. Never blocks."""
         if incarnation == 0:
-            return to_log_record(self._system.applier.known.end)
+            return to_log_record(self._system.applier.known.last_close)
         record = self._records.get(incarnation)
         return record or (NEVER_WRITTEN if incarnation in self._streamless else ONLY_FIRST)
 
     def owner(self, stream: str) -> tuple[int, Period] | None:
         """The incarnation and the period of a stream that is not shared. Never blocks."""
-        catalog = to_period(self._system.applier.known.end)
+        catalog = to_period(self._system.applier.known.last_close)
         return (0, catalog) if stream == catalog.stream else self._owners.get(stream)
 
     def with_streams(self) -> set[int]:

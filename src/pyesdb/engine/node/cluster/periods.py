@@ -69,7 +69,7 @@ class Periods:
     @property
     def is_on(self) -> bool:
         """Whether periods may end. Earlier machine versions keep one period forever."""
-        return self._system.applier.machine >= PERIODS_SINCE
+        return self._system.applier.machine_version >= PERIODS_SINCE
 
     def source(self) -> StorePeriodSource:
         """Return the source for the log of a new runtime."""
@@ -79,7 +79,7 @@ class Periods:
 
     def shares(self, incarnation: int) -> bool:
         """Whether a store's next period belongs in a shared stream. Raises PyesdbError."""
-        if self._system.applier.machine < sharing.SHARED_SINCE:
+        if self._system.applier.machine_version < sharing.SHARED_SINCE:
             return False
         stores = self._catalog.count()[0]  # first, because counting also reads new settings
         setting = self._raft_group(incarnation)
@@ -243,7 +243,7 @@ class StorePeriodSource:
 
     def end(self) -> End:
         """See `log.periods.PeriodSource`."""
-        return self.runtime.applier.known.end
+        return self.runtime.applier.known.last_close
 
     def chain(self, entry: int) -> bytes:
         """See `log.periods.PeriodSource`."""

@@ -131,11 +131,11 @@ class SavedPeriods:
             applier.rollback()
             try:
                 for period in self.of(incarnation):
-                    if period.after <= applier.known.applied < period.last:
+                    if period.after <= applier.known.last_entry < period.last:
                         self._apply_period(period, applier, codec)
             except CommitInDoubtError as error:
                 raise error.error from error
-            last = applier.known.applied
+            last = applier.known.last_entry
             with map_errors(path), suppress(FileNotFoundError):
                 files.sync(Path(f"{path}-wal"))
         self.delete(incarnation, last)
@@ -148,7 +148,7 @@ class SavedPeriods:
             logger.error("%s", error)
             return
         for number, (time_us, batch) in enumerate(batches, period.after + 1):
-            if number > applier.known.applied:
+            if number > applier.known.last_entry:
                 applier.deliver(Entry(number, time_us, codec.decode(batch)))
             elif time_us > applier.known.clock:  # the log has lost an entry of the replica
                 logger.error("%s does not continue its store's replica.", self._path(period))

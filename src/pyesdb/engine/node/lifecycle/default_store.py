@@ -68,7 +68,7 @@ def is_used(node: Node, record: c.Record) -> bool:
     try:
         try_repair(path)
         with closing(Reader(path, read_only=False, keys=keys)) as reader, map_errors(path):
-            identity = files.identity_of(reader.connection)
+            identity = files.read_identity(reader.connection)
             return identity.get("incarnation") != record.incarnation or _has_content(reader)
     except Unavailable:
         if node.catalog.get(record.store_id) == record:

@@ -180,7 +180,7 @@ def _record_creation(
         if "draft" not in data and (key := node.keys.for_new(store_id)) is not None:
             data = data | build_key_fields(node, store_id, cipher.new_key_check(key))
         data = {**data, "begins": node.initial_control(store_id, data)}
-        if (machine := node.system.applier.next_machine) >= FIRST_VERSION_RECORDED_SINCE:
+        if (machine := node.system.applier.next_machine_version) >= FIRST_VERSION_RECORDED_SINCE:
             data["machine"] = machine
         change = (c.store_stream(store_id), version, c.CREATED, data)
         try:

@@ -305,7 +305,7 @@ def unseal(node: Context, runtime: StoreRuntime, record: c.Record) -> None:
 
     This is also necessary if the replica is not sealed yet, because the seal may still arrive.
     """
-    if node.replication is None or runtime.unsealed >= record.recovered:
+    if node.replication is None or runtime.unsealed_position >= record.recovered:
         return
     if runtime.peek(answers.seal_revision) < record.recovered:
         store = node.database, record.incarnation
@@ -326,7 +326,7 @@ def unseal(node: Context, runtime: StoreRuntime, record: c.Record) -> None:
                 return  # a halted store accepts no entries, but can still be read and backed up
             else:
                 break
-    runtime.unsealed = record.recovered
+    runtime.unsealed_position = record.recovered
 
 
 def list_copies(node: Context, request: ListCopies) -> list[CopyState]:
@@ -356,12 +356,12 @@ def _read_state(node: Context, record: c.Record, request: ListCopies) -> CopySta
     if keyless := _check_replica_key(node, record, path):
         if not request.durable:  # the status must warn, even for an open or missing replica
             return keyless
-        if runtime is not None and runtime.applier.open and not runtime.health.is_halted:
+        if runtime is not None and runtime.applier.is_open and not runtime.health.is_halted:
             state = read_live_state(node, runtime, request)  # allows truncating the log
             return state if state.chain else keyless
         return keyless if path.exists() else None
     is_idle = runtime is None or not (
-        runtime.files.open or runtime.health.is_halted or runtime.health.problem
+        runtime.files.is_open or runtime.health.is_halted or runtime.health.problem
     )
     if is_idle and may_lack_runtime(node, record.incarnation):
         state = read_idle_state(node, record, durable=request.durable)
@@ -415,12 +415,12 @@ def _load_state(node: Context, record: c.Record, path: Path, *, durable: bool) -
 def cache_state(node: Context, runtime: StoreRuntime) -> None:
     """Cache the state of a replica that was just closed, which saves opening it again."""
     applier, stamp = runtime.applier, content_stamp(runtime.path)
-    entry = applier.newest
+    entry = applier.newest_entry
     is_clean = applier.known.cleaned_count == local_cleaned_count(runtime.path)
     chain = applier.known.get_chain_at(entry)
     # another store's file, or a newly fetched replica, may have replaced this file
     is_same_file = applier.file.is_in_place() and runtime.end_error is None
-    if chain and is_same_file and not (runtime.files.open or runtime.health.is_halted):
+    if chain and is_same_file and not (runtime.files.is_open or runtime.health.is_halted):
         node.file_states.put(runtime.incarnation, FileState(stamp, entry, chain, is_clean))
 
 
@@ -436,7 +436,7 @@ def _read_file_state(
 ) -> CopyState | None:
     """Read the state of a replica from its file; None if the file belongs to another store."""
     with open_file(path, node.keys.of(record.store_id)) as reader:
-        meta = files.identity_of(reader.connection)
+        meta = files.read_identity(reader.connection)
         if meta.get("incarnation") != record.incarnation:
             return None
         marks = progress.read_marks(reader)
@@ -511,7 +511,7 @@ def read_live_state(node: Context, runtime: StoreRuntime, request: ListCopies) -
     kept = _stays_on_node(node, runtime.incarnation)
     problem, _ = to_message(runtime.health.current_failure).split_advice()
     cause = _classify_failure(runtime) if problem else ""
-    closed = runtime.applier.known.end.entry if runtime is node.system else 0
+    closed = runtime.applier.known.last_close.entry if runtime is node.system else 0
     return CopyState(*names, state.seq, state.chain.hex(), problem, marks, kept, cause, closed)
 
 
@@ -526,7 +526,7 @@ def _unreadable_state(store_id: str, incarnation: int, error: PyesdbError) -> Co
 
 def _classify_failure(runtime: StoreRuntime) -> str:
     """The kind of a replica's current failure."""
-    if runtime.health.damaged:
+    if runtime.health.is_damaged:
         return Corrupt.code
     if runtime.health.log_state is State.SHORT:
         return CopyState.AHEAD
@@ -545,7 +545,7 @@ def read_progress(node: Context, store_id: str, incarnation: int) -> Progress:
             if not path.exists():
                 continue
             with closing(Reader(path, read_only=False, keys=keys)) as reader, reader.transaction():
-                meta, state = files.identity_of(reader.connection), progress.state(reader)
+                meta, state = files.read_identity(reader.connection), progress.state(reader)
         if meta.get("incarnation") == incarnation:
             return Progress(state.seq, state.clock, parse_last_close(meta).entry)
     return Progress()

@@ -260,9 +260,9 @@ class Reconciler:
 
     def _renew(self, record: c.Record, runtime: StoreRuntime) -> None:
         """Apply a replica's saved periods. If that is impossible, replace the replica."""
-        node, entry = self._node, runtime.applier.newest
+        node, entry = self._node, runtime.applier.newest_entry
         periods = node.saved_periods.of(record.incarnation)
-        if not runtime.health.damaged and any(old.after <= entry < old.last for old in periods):
+        if not runtime.health.is_damaged and any(old.after <= entry < old.last for old in periods):
             self._close(record)
             if stuck.apply_saved(node, record):
                 return
@@ -310,7 +310,7 @@ class Reconciler:
         health = runtime.health
         if runtime.incarnation != record.incarnation or health.is_halted or health.problem:
             return None
-        entry, cleaned = runtime.applier.newest, runtime.applier.known.cleaned_count
+        entry, cleaned = runtime.applier.newest_entry, runtime.applier.known.cleaned_count
         is_clean = cleaned == 0 or cleaned == leftovers.local_cleaned_count(runtime.path)
         return entry if is_clean else None
 

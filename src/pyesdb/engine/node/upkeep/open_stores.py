@@ -127,11 +127,11 @@ class OpenStores:
             if is_first:
                 has_room = self.budget.used.stores < self.budget.large_stores
                 runtime.files.set_sizes(LARGE if has_room and not self._is_crowded() else SMALL)
-                self._open[runtime] = _Account(runtime.operations)
+                self._open[runtime] = _Account(runtime.operation_count)
                 if visit is not None:
                     visit.opened = runtime
             self._open[runtime].has_changed = True
-            runtime.counted_in = self._due
+            runtime.active_stores = self._due
             self._due.add(runtime)
             self._update_usage(runtime)
         if is_first and visit is None:
@@ -197,8 +197,8 @@ class OpenStores:
                 if self._visits.get(store_id) is visit:
                     del self._visits[store_id]
             if (runtime := visit.opened) is not None:
-                was_used = runtime.was_used and runtime.used >= visit.began
-                is_active = was_used or runtime.written >= visit.began
+                was_used = runtime.was_used and runtime.last_used_at >= visit.began
+                is_active = was_used or runtime.last_written_at >= visit.began
                 if (keep_if_used and is_active) or not self.close(runtime, was_used=was_used):
                     with self._mutex:
                         self._update_usage(runtime)
@@ -215,7 +215,7 @@ class OpenStores:
         except Exception as error:  # noqa: BLE001  (must not fail the call of another store)
             logger.warning("Closing the files of store %s failed: %s", runtime.store_id, error)
         with self._mutex:
-            if runtime.files.open:
+            if runtime.files.is_open:
                 return False
             was_open = runtime in self._open
             self._remove(runtime)
@@ -250,7 +250,7 @@ class OpenStores:
         """Give the busiest stores large caches, and update the budget's usage."""
         accounts = self._take_due()
         for runtime, account in accounts:
-            if operations := runtime.operations - account.operations:
+            if operations := runtime.operation_count - account.operations:
                 account.operations += operations
                 account.has_changed = True
             intervals, account.intervals = account.intervals, 1
@@ -260,21 +260,21 @@ class OpenStores:
         for runtime, account in accounts:
             sizes = LARGE if runtime in large else SMALL
             if account.has_changed or sizes is not runtime.files.sizes:
-                account.has_changed, was_open = False, runtime.files.open
+                account.has_changed, was_open = False, runtime.files.is_open
                 runtime.files.set_sizes(sizes)
                 try:
                     if not runtime.files.shrink():
                         account.has_changed = True
                 except Exception as error:  # noqa: BLE001  (the other stores must shrink)
                     logger.warning("Shrinking store %s failed: %s", runtime.store_id, error)
-                if was_open and not runtime.files.open:
+                if was_open and not runtime.files.is_open:
                     self.close(runtime)
                 with self._mutex:
                     self._update_usage(runtime)
                     if runtime in self._open:
                         self._unmeasured.add(runtime)
             is_active = account.has_changed or sizes is LARGE or account.rate >= _QUIET
-            if is_active and runtime.files.open:
+            if is_active and runtime.files.is_open:
                 self._due.add(runtime)
         self.trim()
 
@@ -297,7 +297,7 @@ class OpenStores:
         for runtime in due:
             if (account := self._open.get(runtime)) is None:
                 continue
-            is_busy = runtime.operations >= account.operations + BUSY
+            is_busy = runtime.operation_count >= account.operations + BUSY
             if is_busy or account.has_changed or runtime.files.sizes is LARGE:
                 urgent[runtime] = None
             else:
@@ -378,5 +378,5 @@ class OpenStores:
                     runtime.expiry.expire_if_used()
             except Exception as error:  # noqa: BLE001  (only this store; the next run tries again)
                 logger.warning("The expiry check of store %s failed: %s", runtime.store_id, error)
-                if not runtime.files.open:
+                if not runtime.files.is_open:
                     self.close(runtime)

@@ -33,7 +33,7 @@ class EventCheck:
     """Checks and counts all events up to a position, in one pass."""
 
     def __init__(
-        self, reader: Reader, findings: Findings, until: int, clock: int, begins: int = 0
+        self, reader: Reader, findings: Findings, until: int, clock: int, start_position: int = 0
     ) -> None:
         self.reader = reader
         self.findings = findings
@@ -42,20 +42,20 @@ class EventCheck:
         self.events = self.bytes = 0
         self.marks: dict[int, bytes] = {}
         """The hash chain of every 1000th entry, by entry number."""
-        self.complete = True
+        self.is_complete = True
         """False if some rows were unreadable. The counters are then not compared."""
         self.paths: tuple[str, ...] = ()
         self._last_created = 0
         self._state = State()
-        self._after = begins  # the position before the next page
+        self._checked_to = start_position  # the position before the next page
         self._follows_damage = False  # whether the events before the next page were unreadable
 
     def run(self, on_step: OnStep) -> None:
         """Check all events; `on_step` gets the number of positions after each page."""
-        while self._after < self.until:
-            before = self._after
+        while self._checked_to < self.until:
+            before = self._checked_to
             self._check_next_page()
-            on_step(self._after - before)
+            on_step(self._checked_to - before)
 
     # -- pages
 
@@ -64,20 +64,20 @@ class EventCheck:
             rows, damaged_after = self._fetch_rows()
             if rows:
                 self._check(rows)
-                self._after = rows[-1][POSITION]
+                self._checked_to = rows[-1][POSITION]
                 self._follows_damage = False
             if damaged_after is not None:
                 self._skip_unreadable(damaged_after)
             elif not rows:
-                self._check_gap(self._after, self.until + 1, 0)
-                self._after = self.until
+                self._check_gap(self._checked_to, self.until + 1, 0)
+                self._checked_to = self.until
 
     def _fetch_rows(self) -> tuple[list[Row], int | None]:
         """Return the next rows up to an append's end, and the last position before any damage."""
         rows: list[Row] = []
         size = 0
         try:
-            with self.reader.scan("verify_events", self._after, self.until) as scanned:
+            with self.reader.scan("verify_events", self._checked_to, self.until) as scanned:
                 for row in scanned:
                     rows.append(row)
                     size += len(row[DATA]) + len(row[METADATA]) + len(row[TAGS])
@@ -85,7 +85,7 @@ class EventCheck:
                     if (is_full and row[DIGEST] is not None) or len(rows) >= _ROWS_MAX:
                         break
         except FAILURES:
-            last = rows[-1][POSITION] if rows else self._after
+            last = rows[-1][POSITION] if rows else self._checked_to
             while rows and rows[-1][DIGEST] is None:
                 rows.pop()
             return rows, last
@@ -100,9 +100,9 @@ class EventCheck:
         while low + 1 < high:
             middle = (low + high) // 2
             low, high = (low, middle) if self._is_readable(middle) else (middle, high)
-        self.complete = False
+        self.is_complete = False
         self._follows_damage = True
-        self._after = high
+        self._checked_to = high
         where = f"position {start + 1}" if high <= start + 1 else f"positions {start + 1}-{high}"
         self.findings.add("unreadable events", where, "the events cannot all be read", RESTORE)
 
@@ -117,16 +117,18 @@ class EventCheck:
     # -- one page
 
     def _check(self, rows: list[Row]) -> None:
-        first, last = self._after, rows[-1][POSITION]
+        first, last = self._checked_to, rows[-1][POSITION]
         pruned = {row[0]: row[1:] for row in self._query("verify_pruned_of", first, last)}
         payloads: list[tuple[str, str, int]] = []
         self.paths = indexed_paths(dict(self._query("meta")))
-        previous, partial = first, self._follows_damage
+        previous, is_partial = first, self._follows_damage
         for group in _group_by_append(rows):
-            scavenged = self._check_append(group, pruned.get(group[-1][POSITION]), partial=partial)
-            if not partial:
+            scavenged = self._check_append(
+                group, pruned.get(group[-1][POSITION]), partial=is_partial
+            )
+            if not is_partial:
                 self._check_gap(previous, group[0][POSITION], scavenged)
-            previous, partial = group[-1][POSITION], False
+            previous, is_partial = group[-1][POSITION], False
             for row in group:
                 if row[ENTRY] is not None or row[CREATED] != self._last_created:
                     self._check_order(row)
@@ -141,10 +143,10 @@ class EventCheck:
         try:
             return self.reader.all(name, *args)
         except FAILURES as error:
-            self.complete = False
+            self.is_complete = False
             self.findings.add(
                 f"unreadable: {name}",
-                f"positions {self._after + 1}-{self.until}",
+                f"positions {self._checked_to + 1}-{self.until}",
                 f"{_TABLES_BY_STATEMENT.get(name, 'a table')} cannot be read there ({error})",
                 RESTORE,
             )
@@ -202,17 +204,17 @@ class EventCheck:
             )
             return ()
 
-    def _check_gap(self, before: int, after: int, lost: int) -> None:
+    def _check_gap(self, before: int, after: int, scavenged: int) -> None:
         """Check that a scavenge has recorded every position that has no event."""
-        missing = after - before - 1
-        if missing == lost:
+        missing = after - before - 1 - scavenged
+        if not missing:
             return
         pruned = self._query("verify_gone", before, after)
-        if pruned and pruned[0][0] != missing - lost:
+        if pruned and pruned[0][0] != missing:
             self.findings.add(
                 "missing events",
                 f"positions {before + 1}-{after - 1}",
-                f"{missing - lost - pruned[0][0]} events are missing, and no scavenge removed them",
+                f"{missing - pruned[0][0]} events are missing, and no scavenge removed them",
                 RESTORE,
             )
 

@@ -47,7 +47,7 @@ class Findings:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self.unreadable = False
+        self.is_unreadable = False
         """True if the store's counters are unreadable. Their checks are then skipped."""
         self._problems: list[Problem] = []
         self._counts: dict[str, int] = {}

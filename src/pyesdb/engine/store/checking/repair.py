@@ -58,14 +58,16 @@ def try_repair(path: Path, *, read_only: bool = False) -> PageVerdict:
     """
     with _locks.setdefault(path, new_lock()):
         try:
-            before = _file_stamp(path)
+            stamp_before = _file_stamp(path)
             cached = _outcomes.get(path)
-            if cached is not None and cached[0] == before:
+            if cached is not None and cached[0] == stamp_before:
                 return cached[1]
             result = _repair(path, read_only=read_only)
-            after = _file_stamp(path)
-            if result is PageVerdict.REPAIRED or after == before:  # else the result is outdated
-                _outcomes[path] = after, result
+            stamp_after = _file_stamp(path)
+            if (
+                result is PageVerdict.REPAIRED or stamp_after == stamp_before
+            ):  # else the result is outdated
+                _outcomes[path] = stamp_after, result
         except FileNotFoundError:
             return PageVerdict.DAMAGED
         except Unavailable:
@@ -90,8 +92,8 @@ def _exclude_pages_in_wal(path: Path, mismatches: dict[int, Mismatch]) -> dict[i
     if not mismatches:
         return mismatches
     with closing(files.open_without_checkpoint(path, checked=False)) as connection:
-        logged = wal_tail.pages_in_wal(connection, path)
-    return {number: page for number, page in mismatches.items() if number not in logged}
+        wal_pages = wal_tail.find_pages_in_wal(connection, path)
+    return {number: page for number, page in mismatches.items() if number not in wal_pages}
 
 
 def _are_foreign_pages(path: Path, mismatches: dict[int, Mismatch], *, read_only: bool) -> bool:
@@ -124,15 +126,15 @@ def _repair(path: Path, *, read_only: bool) -> PageVerdict:
         logger.error("%s has pages that do not match their checksums: %s", path, problem)
         return PageVerdict.DAMAGED
     # Repair the evidence page last, so that an interrupted repair can be completed.
-    last = {evidence: mismatches.pop(evidence)}
+    evidence_page = {evidence: mismatches.pop(evidence)}
     other_programs.write_checksums(path, mismatches)
-    other_programs.write_checksums(path, last)
+    other_programs.write_checksums(path, evidence_page)
     logger.warning(
         "%s: another SQLite program wrote %d pages without their checksums. The data was "
         "verified as intact, and the checksums were written. To avoid this, open the file of a "
         "store read-only (file:...?mode=ro), use the command line (pyesdb read), or open a backup.",
         path,
-        len(mismatches) + len(last),
+        len(mismatches) + len(evidence_page),
     )
     return (
         PageVerdict.DAMAGED
@@ -156,10 +158,12 @@ def _verify_mismatches(path: Path, mismatches: dict[int, Mismatch]) -> tuple[str
             if message != "ok":
                 return str(message), 0
         reader = Reader(path, read_only=False, connection=connection)
-        proof = _PageVerifier(path, reader, mismatches, wal_tail.pages_in_wal(connection, path))
-        if evidence := proof.find_foreign_page(other_programs.find_foreign_roots(connection)):
+        verifier = _PageVerifier(
+            path, reader, mismatches, wal_tail.find_pages_in_wal(connection, path)
+        )
+        if evidence := verifier.find_foreign_page(other_programs.find_foreign_roots(connection)):
             return "", evidence
-        return proof.problem(), proof.evidence
+        return verifier.problem(), verifier.evidence
 
 
 def _merge_ranges(ranges: list[tuple[int, int]]) -> list[tuple[int, int]]:
@@ -176,39 +180,43 @@ class _PageVerifier:
     """Compares the content of pages with the digests and rows that were recorded with it."""
 
     def __init__(
-        self, path: Path, reader: Reader, mismatches: dict[int, Mismatch], logged: set[int]
+        self, path: Path, reader: Reader, mismatches: dict[int, Mismatch], wal_pages: set[int]
     ) -> None:
         self._path = path
         self._reader = reader
-        self._misfits = mismatches
-        self._pages_in_log = logged
+        self._mismatches = mismatches
+        self._pages_in_wal = wal_pages
         self._findings = Findings(path)
         self._owners, self._leaves = self._find_owners()
-        proven = (number for number, owner in self._owners.items() if owner in _PROVABLE)
-        self.evidence = next((n for n in proven if not mismatches[n].is_single_byte_error()), 0)
+        provable_pages = (number for number, owner in self._owners.items() if owner in _PROVABLE)
+        self.evidence = next(
+            (n for n in provable_pages if not mismatches[n].is_single_byte_error()), 0
+        )
 
-    def find_foreign_page(self, added: dict[str, int]) -> int:
+    def find_foreign_page(self, foreign_roots: dict[str, int]) -> int:
         """Return a page that another program wrote, or 0 if the store's data may have changed.
 
         The caller has checked the schema, and the pages without an owner, such as the free list.
         """
         path, owners = self._path, self._owners
-        foreign_pages = [number for number, owner in owners.items() if owner in added]
-        if 1 not in self._misfits:  # a change of the schema would have changed the header
+        foreign_pages = [number for number, owner in owners.items() if owner in foreign_roots]
+        if 1 not in self._mismatches:  # a change of the schema would have changed the header
             return foreign_pages[0] if foreign_pages and len(foreign_pages) == len(owners) else 0
         # a dropped table leaves a trace only in the header
         if not (foreign_pages or other_programs.has_header_of_other_sqlite(path)):
             return 0
         for number, owner in owners.items():
-            is_ours = owner not in added and owner != "sqlite_schema"
-            if is_ours and not other_programs.has_only_new_pointers(path, number, added.values()):
+            is_ours = owner not in foreign_roots and owner != "sqlite_schema"
+            if is_ours and not other_programs.has_only_new_pointers(
+                path, number, foreign_roots.values()
+            ):
                 return 0
         return 1
 
     def problem(self) -> str:
         """Return the first reason why the pages are not provably intact, or ""."""
         for number, owner in self._owners.items():
-            if owner in _NEVER_UPDATED and self._misfits[number].is_single_byte_error():
+            if owner in _NEVER_UPDATED and self._mismatches[number].is_single_byte_error():
                 return f"a byte of page {number} changed, in table {owner}"
         if not self.evidence:
             return "nothing proves that another program wrote them"
@@ -219,7 +227,7 @@ class _PageVerifier:
             (ids,) = self._reader.all("dictionary_ids")
         if totals != (state.events, state.streams):
             return f"the last state counts {state.events} events and {state.streams} streams"
-        for begin, end in self._position_ranges(until):
+        for begin, end in self._find_position_ranges(until):
             EventCheck(self._reader, self._findings, end, state.clock, begin).run(lambda _: None)
         tables = TableCheck(self._reader, self._findings, lambda _: None, until)
         for table, check in (
@@ -251,19 +259,19 @@ class _PageVerifier:
         for name, tree_path, number in self._reader.all("repair_pages"):
             if name == "event":
                 numbers[tree_path] = number
-            if number in self._misfits:
+            if number in self._mismatches:
                 owners[number] = name
                 if name == "event":  # "/000/1c2/" is a leaf, "/000/1c2/004+000000" an overflow
                     leaf_paths.add(tree_path[: tree_path.rindex("/") + 1])
         return owners, [numbers[tree_path] for tree_path in leaf_paths]
 
-    def _position_ranges(self, until: int) -> list[tuple[int, int]]:
+    def _find_position_ranges(self, until: int) -> list[tuple[int, int]]:
         """Return the position ranges (exclusive, inclusive] of the appends on these pages."""
         # if one of these pages is in the WAL, its version in the file lacks the newest rows
-        if not self._pages_in_log.isdisjoint(self._leaves):
+        if not self._pages_in_wal.isdisjoint(self._leaves):
             return [(self._start_position(), until)]
         ranges: list[tuple[int, int]] = []
-        for first, last in sorted(other_programs.rowid_ranges(self._path, self._leaves)):
+        for first, last in sorted(other_programs.read_rowid_ranges(self._path, self._leaves)):
             begin = self._reader.all("repair_begin", first)
             end = self._reader.all("repair_end", last)
             ((begins,),) = begin or [(self._start_position(),)]
@@ -277,11 +285,11 @@ class _PageVerifier:
 
     def _check_snapshots(self) -> None:
         """Compare each snapshot with the digest of its command, if that is still recorded."""
-        recorded: dict[int, set[bytes]] = {}
+        digests_by_time: dict[int, set[bytes]] = {}
         for time, digest in self._reader.all("repair_recorded"):
-            recorded.setdefault(time, set()).add(digest)
+            digests_by_time.setdefault(time, set()).add(digest)
         for *content, created in self._reader.all("repair_snapshots"):
-            digests = recorded.get(created)
+            digests = digests_by_time.get(created)
             if digests and with_digest(RecordSnapshot, b"", *content).digest not in digests:
                 place = f"snapshot of {content[1]!r} by {content[0]!r} at version {content[2]}"
                 self._findings.add("snapshot", place, "it is not what was recorded", RESTORE)

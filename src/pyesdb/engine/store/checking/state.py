@@ -14,7 +14,7 @@ def query_or_report(reader: Reader, findings: Findings, name: str) -> list[Row]:
     try:
         return reader.all(name)
     except FAILURES as error:
-        findings.unreadable = True
+        findings.is_unreadable = True
         message = f"the store's counters ({name}) cannot be read ({error})"
         findings.add("unreadable", "", message, RESTORE)
         return []

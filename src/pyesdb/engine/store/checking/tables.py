@@ -47,7 +47,7 @@ class TableCheck:
         self.findings = findings
         self.on_step = on_step
         self.until = until
-        self.complete = True
+        self.is_complete = True
 
     def _check_rows(
         self, name: str, key: Row, bounds: tuple[int, ...], check: Callable[[Row], None]
@@ -69,7 +69,7 @@ class TableCheck:
             key = rows[-1][:width]
 
     def _report_unreadable(self, name: str, error: BaseException) -> None:
-        self.complete = False
+        self.is_complete = False
         table = name.removeprefix("verify_")
         self.findings.add(
             f"unreadable: {table}",
@@ -140,7 +140,7 @@ class TableCheck:
                 return
             paths, unfinished = indexed_paths(meta), unfinished_indexes(meta)
             for row in rows:
-                if row[0] not in unfinished and not _has_payload(paths, row):
+                if row[0] not in unfinished and not _matches_payload(paths, row):
                     self.findings.add(
                         "index event_payload", f"index event_payload, {row[0]}, position {row[2]}",
                         "there is no event with this value", REINDEX,
@@ -161,7 +161,7 @@ class TableCheck:
 
     # -- dictionaries and other tables
 
-    def check_streams(self, last: int, clock: int) -> int:
+    def check_streams(self, last_id: int, clock: int) -> int:
         """Check the rows of the `stream` table, and return their count."""
 
         def check(row: Row) -> None:
@@ -177,7 +177,7 @@ class TableCheck:
                 message = "its numbers contradict each other or its events"
                 self.findings.add("stream", f"stream {name!r} (row {id_})", message, RESTORE)
 
-        return self._check_rows("verify_streams", (0,), (last,), check)
+        return self._check_rows("verify_streams", (0,), (last_id,), check)
 
     def check_pruned(self) -> None:
         """Check the records of the appends from which a scavenge removed events."""
@@ -199,21 +199,21 @@ class TableCheck:
 
         self._check_rows("verify_pruned", (0,), (self.until,), check)
 
-    def check_marks(self, known: dict[int, bytes], last: int) -> None:
+    def check_marks(self, known_chains: dict[int, bytes], last_entry: int) -> None:
         """Check the recorded chain of every 1000th entry."""
-        seen: set[int] = set()
+        seen_entries: set[int] = set()
 
         def check(row: Row) -> None:
             seq, chain = row
-            seen.add(seq)
-            if seq % 1000 or (seq in known and known[seq] != chain):
+            seen_entries.add(seq)
+            if seq % 1000 or (seq in known_chains and known_chains[seq] != chain):
                 self.findings.add(
                     "mark", f"mark {seq}", "the chain differs from the entry's chain", RESTORE
                 )
 
         self._check_rows("verify_marks", (0,), (), check)
-        for seq in range(1000, last + 1, 1000):
-            if self.complete and seq not in seen:
+        for seq in range(1000, last_entry + 1, 1000):
+            if self.is_complete and seq not in seen_entries:
                 self.findings.add("mark", f"mark {seq}", "it is missing", RESTORE)
 
     def check_snapshots(self) -> None:
@@ -262,23 +262,25 @@ class TableCheck:
 
     def check_commands(self) -> int:
         """Check that recorded outcomes can be decoded. Return the highest position in them."""
-        last = 0
+        last_position = 0
 
         def check(row: Row) -> None:
-            nonlocal last
+            nonlocal last_position
             try:
                 outcome = decode_outcome(row[3])
                 if isinstance(outcome, Appended):
-                    last = max(last, *(result[3] for result in outcome.results), 0)
+                    last_position = max(
+                        last_position, *(result[3] for result in outcome.results), 0
+                    )
             except msgspec.MsgspecError as error:
                 message = f"its recorded outcome cannot be read: {error}"
                 self.findings.add("command", f"command {row[0].hex()}", message, RESTORE)
 
         self._check_rows("verify_commands", (b"", b""), (), check)
-        return last
+        return last_position
 
 
-def _has_payload(paths: tuple[str, ...], row: Row) -> bool:
+def _matches_payload(paths: tuple[str, ...], row: Row) -> bool:
     path, value, position, content, data = row
     if path not in paths or data is None or not (content is None or is_json(content)):
         return False

@@ -95,34 +95,34 @@ def verify(
         start = last_state(reader, findings)
         until = check_head(reader, start, findings)
         (ids,) = query_or_report(reader, findings, "dictionary_ids") or [(start.streams, 0, 0)]
-        begins = _check_identity(reader, identity, findings)
+        start_position = _check_identity(reader, identity, findings)
         removals = _count_removals(reader)
-    steps = path.stat().st_size // 4096 + until - begins + 2 * start.events + ids[0]
+    steps = path.stat().st_size // 4096 + until - start_position + 2 * start.events + ids[0]
     progress = StepReporter(steps, on_progress)
     _check_pages(path, findings, progress, lambda: _checkpoint(reader))
-    tally = EventCheck(reader, findings, until, start.clock, begins)
-    tally.run(progress)
+    events = EventCheck(reader, findings, until, start.clock, start_position)
+    events.run(progress)
     tables = TableCheck(reader, findings, progress, until)
     tables.check_structure()
     tables.check_indexes()
     streams = tables.check_streams(ids[0], start.clock)
     tables.check_pruned()
-    tables.check_marks(tally.marks, start.seq)
+    tables.check_marks(events.marks, start.seq)
     tables.check_snapshots()
     tables.check_subscriptions()
     tables.check_event_keys()
     last_recorded = tables.check_commands()
     with reader.transaction():  # the state is in two rows, and an entry may update either
         end = last_state(reader, findings)
-    if last_recorded > end.position and not findings.unreadable:
+    if last_recorded > end.position and not findings.is_unreadable:
         message = f"a command stored events up to position {last_recorded}, after the last entry"
         findings.add("head", "the last state", message, RESTORE)
-    if tally.complete and tables.complete and not findings.unreadable:
-        _check_counters(reader, start, end, tally, streams, removals, findings)
+    if events.is_complete and tables.is_complete and not findings.is_unreadable:
+        _check_counters(reader, start, end, events, streams, removals, findings)
     progress.end()
     return VerifyResult(
         ok=not findings.problems(),
-        events=tally.events,
+        events=events.events,
         streams=streams,
         entries=start.seq,
         problems=findings.problems(),
@@ -154,9 +154,11 @@ def _checkpoint(reader: Reader) -> None:
     try:
         reader.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
     except FAILURES as error:
-        translated = translate(error, "the write-ahead log")
-        if isinstance(translated, DiskFull):  # the file is incomplete now, but the WAL has the rest
-            raise translated from error
+        store_error = translate(error, "the write-ahead log")
+        if isinstance(
+            store_error, DiskFull
+        ):  # the file is incomplete now, but the WAL has the rest
+            raise store_error from error
         # a read-only handle cannot run a checkpoint
         logger.info("Verification could not run a checkpoint: %s", error)
 
@@ -186,8 +188,8 @@ def _check_identity(reader: Reader, identity: Mapping[str, int | str], findings:
         if meta.get(key) != value:
             message = f"its {key} is {meta.get(key)!r}, and must be {value!r}"
             findings.add("identity", "table meta", message, IDENTITY)
-    begins = meta.get("begins", 0)
-    return begins if type(begins) is int else 0
+    start_position = meta.get("begins", 0)
+    return start_position if type(start_position) is int else 0
 
 
 def _count_removals(reader: Reader) -> object:
@@ -202,7 +204,7 @@ def _check_counters(
     reader: Reader,
     start: State,
     end: State,
-    tally: EventCheck,
+    events: EventCheck,
     streams: int,
     removals: object,
     findings: Findings,
@@ -212,14 +214,14 @@ def _check_counters(
     If a scavenge ran meanwhile, the event count may be lower by the reclaimed events, and bytes are
     not compared. A redaction also changes the bytes.
     """
-    size = tally.bytes + sum(
+    size = events.bytes + sum(
         array_header_bytes(length) * count
         for length, count in reader.all("verify_gone_sizes", start.position)
     )
     reclaimed = start.events + end.position - start.position - end.events
     is_resized = reclaimed or removals != _count_removals(reader)
     for name, counted, recorded, tolerance in (
-        ("events", tally.events, start.events, reclaimed),
+        ("events", events.events, start.events, reclaimed),
         ("bytes", start.bytes if is_resized else size, start.bytes, 0),
         ("streams", streams, start.streams, 0),
     ):

@@ -35,7 +35,7 @@ def commit_into(
 ) -> None:
     """Durably commit an entry to a closed file whose WAL was written with `durability`."""
     applier = Applier(path, "fsync", keys=keys)
-    applier.file.synced = durability == "fsync"
+    applier.file.is_synced = durability == "fsync"
     applier.journals = journals or JournalSwitch()
     try:
         applier.commit(commands)
@@ -107,10 +107,10 @@ def has_other_history(path: Path, other: Path, keys: Keys | None) -> bool:
 
 def _read_identity(path: Path, keys: Keys | None) -> dict[str, int | str]:
     with closing(files.open_reader(path, keys=keys)) as reader, map_errors(path):
-        return files.identity_of(reader)
+        return files.read_identity(reader)
 
 
-def _identity_after_repair(path: Path, keys: Keys | None) -> dict[str, int | str]:
+def _read_identity_or_repair(path: Path, keys: Keys | None) -> dict[str, int | str]:
     try:
         return _read_identity(path, keys)
     except Corrupt:
@@ -125,7 +125,7 @@ def incarnation_of(path: Path, keys: Keys | None = None, database: str | None = 
     An encrypted replica is identified even without its key.
     """
     try:
-        identity = _identity_after_repair(path, keys)
+        identity = _read_identity_or_repair(path, keys)
     except PyesdbError:
         owner = read_owner(path)
         return owner.incarnation if owner and database in (None, owner.database) else None

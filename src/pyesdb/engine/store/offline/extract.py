@@ -100,8 +100,8 @@ class _CopyBuilder:
     def add(self, events: Iterable[RecordedEvent]) -> None:
         for event in events:
             created = event._created  # pyright: ignore[reportPrivateUsage]
-            full = len(self._records) >= _APPEND_EVENTS or self._pending_bytes >= _APPEND_BYTES
-            if event.stream != self._stream or created != self._time or full:
+            is_full = len(self._records) >= _APPEND_EVENTS or self._pending_bytes >= _APPEND_BYTES
+            if event.stream != self._stream or created != self._time or is_full:
                 self._end_append()
                 self._stream, self._time = event.stream, created
             self._records.append(_to_record(event))

@@ -60,23 +60,23 @@ def truncate_events(path: Path, position: int, keys: Keys | None = None) -> None
 
 def _truncate_after(tx: Tx, position: int) -> None:
     tx.index_recent()
-    split_events = _events_of_split_append(tx, position)
-    size = _tail_bytes(tx, split_events, position)
-    split = tx.all("cut_pruned", position)
+    split_events = _read_split_append(tx, position)
+    size = _count_tail_bytes(tx, split_events, position)
+    split_pruned = tx.all("cut_pruned", position)
     for name in ("cut_events", "cut_event_tags", "cut_event_payloads", "cut_prunings"):
         tx.run(name, position)
     if tx.meta["machine"] >= KEYS_SINCE:
         tx.run("cut_event_keys", position)
-    new_digest = _remainder_digest(split_events) if split_events else None
+    new_digest = _compute_remainder_digest(split_events) if split_events else None
     if new_digest is not None:
         tx.run("cut_digest", new_digest, position)
         size -= array_header_bytes(len(split_events))
-    for end, stream, first, last, digest in split:  # the append that the fork splits, if any
+    for end, stream, first, last, digest in split_pruned:  # the append that the fork splits, if any
         last -= end - position
         tx.run("set_pruned", position, stream, first, last, new_digest or digest, new_digest)
         size += array_header_bytes(len(split_events)) if split_events else 0
         size -= array_header_bytes(last - first + 1)
-    removed = _truncate_streams(tx)
+    removed_streams = _truncate_streams(tx)
     if tx.meta["machine"] >= ERASING_PAST_DEFERRED_SINCE:
         tx.run("cut_revivals")
         tx.run("cut_revival_positions", position)
@@ -90,10 +90,10 @@ def _truncate_after(tx: Tx, position: int) -> None:
     tx.run("cut_cursors", position)
     tx.run("cut_deliveries", position)
     tx.run("cut_overdue")
-    _set_state(tx, position, size, removed)
+    _set_state(tx, position, size, removed_streams)
 
 
-def _events_of_split_append(tx: Tx, position: int) -> list[Row]:
+def _read_split_append(tx: Tx, position: int) -> list[Row]:
     """Return the events up to `position` of the append that the fork splits, if there is one."""
     rows = tx.all("cut_event_at", position)
     if not rows or rows[0][2] is not None:
@@ -103,7 +103,7 @@ def _events_of_split_append(tx: Tx, position: int) -> list[Row]:
     return tx.all("cut_open_append", stream, -1 if previous_end is None else previous_end, version)
 
 
-def _tail_bytes(tx: Tx, split_events: list[Row], after: int) -> int:
+def _count_tail_bytes(tx: Tx, split_events: list[Row], after: int) -> int:
     """Count the bytes of the appends that end after a position, excluding `split_events`.
 
     An append's size includes the header of its array. A scavenge subtracts only the events.
@@ -128,7 +128,7 @@ def _to_record(row: Row) -> Record:
     return row[1], row[2], row[3], row[4], row[5], row[6], decode_tags(row[7])
 
 
-def _remainder_digest(append: list[Row]) -> bytes:
+def _compute_remainder_digest(append: list[Row]) -> bytes:
     position, (created, stream, version) = append[0][0], append[0][9:]
     content = digest_of([_to_record(row) for row in append])
     return stored_digest(content, stream, version, position, created, len(append))
@@ -138,10 +138,10 @@ def _truncate_streams(tx: Tx) -> int:
     """Remove the streams that began after the fork, and return their count. Truncate the rest."""
     after = removed = 0
     states = [decode_state(row[0]).streams for row in tx.all("cut_state")]
-    existing = max([tx.all("cut_last_stream")[0][0], *states])
+    last_stream_id = max([tx.all("cut_last_stream")[0][0], *states])
     while rows := tx.all("cut_streams", after, _PAGE):
         for id_, name, state, first, swept, max_age, max_count, touched, last in rows:
-            if id_ > existing:
+            if id_ > last_stream_id:
                 tx.run("cut_stream", id_)
                 removed += 1
             elif last < 0:  # at the fork, the stream had only metadata or a tombstone
@@ -152,11 +152,11 @@ def _truncate_streams(tx: Tx) -> int:
             tx.run("cut_snapshots", name, last)
         after = rows[-1][0]
     if tx.meta["machine"] >= REVISIONS_SINCE:
-        tx.run("cut_revisions", existing)
+        tx.run("cut_revisions", last_stream_id)
     return removed
 
 
-def _set_state(tx: Tx, position: int, size: int, removed: int) -> None:
+def _set_state(tx: Tx, position: int, size: int, removed_streams: int) -> None:
     """Reset the state to the last complete entry, with counters for the remaining data."""
     rows = tx.all("cut_state")
     state = decode_state(rows[0][0]) if rows else State()
@@ -164,7 +164,7 @@ def _set_state(tx: Tx, position: int, size: int, removed: int) -> None:
     state.position = position
     state.events = tx.all("cut_count")[0][0]
     state.bytes = max(0, tx.state.bytes - size)
-    state.streams = tx.state.streams - removed
+    state.streams = tx.state.streams - removed_streams
     tx.run("set_state", encode_state(state), position)
     tx.run("cut_marks", state.seq)
     tx.run("cut_records", state.clock)

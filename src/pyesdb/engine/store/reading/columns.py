@@ -31,7 +31,7 @@ def _join_statement(name: str) -> str:
 class JoinedPage:
     """Like `read.Page`, with the rows joined into columns. Raises NoColumnsError."""
 
-    cut = False
+    is_cut = False
 
     def __init__(self, reader: Reader, name: str, *args: SqlValue) -> None:
         text = _join_statement(name)

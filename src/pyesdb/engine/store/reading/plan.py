@@ -39,16 +39,16 @@ class IndexWalk:
     """The sort column of the walked index."""
 
     def __init__(
-        self, text: str, before: Sequence[SqlValue], after: Sequence[SqlValue] = ()
+        self, text: str, index_args: Sequence[SqlValue], filter_args: Sequence[SqlValue] = ()
     ) -> None:
         self.text = text
-        self.before = tuple(before)
-        self.after = tuple(after)
+        self.index_args = tuple(index_args)
+        self.filter_args = tuple(filter_args)
 
     def args(self, reader: Reader, low: int, high: int) -> tuple[SqlValue, ...]:
         """Return the parameters for the positions between `low` and `high`, both exclusive."""
         del reader
-        return (*self.before, low, high, *self.after)
+        return (*self.index_args, low, high, *self.filter_args)
 
 
 class StreamWalk(IndexWalk):
@@ -64,7 +64,7 @@ class StreamWalk(IndexWalk):
         """Return the parameters, which include the matching range of versions."""
         first = _version_after(reader, self.stream, low)
         last = _version_after(reader, self.stream, high - 1)
-        return (self.stream, first, last, low, high, *self.after)
+        return (self.stream, first, last, low, high, *self.filter_args)
 
 
 def _version_after(reader: Reader, stream: int, position: int) -> int:
@@ -97,8 +97,8 @@ class SelectorPlan:
     """The index walks of a selector. If it has residual conditions, Python must filter the rows."""
 
     def __init__(self, reader: Reader, selector: Selector) -> None:
-        self.residual = False
-        self.sparse = False
+        self.has_residual = False
+        self.is_sparse = False
         """Whether a walk may scan many positions without a match, and so is split into spans."""
         self.walks: list[IndexWalk] = []
         names = _SelectorIds(reader, selector)
@@ -108,9 +108,9 @@ class SelectorPlan:
             self._revision, indexed = _read_indexed_paths(reader)
         for clause in selector.clauses:
             self._add_clause(reader, clause, names, indexed)
-        parameters = sum(len(walk.before) + len(walk.after) + 4 for walk in self.walks)
+        parameters = sum(len(walk.index_args) + len(walk.filter_args) + 4 for walk in self.walks)
         if len(self.walks) > WALKS_MAX or parameters > PARAMETERS_MAX:
-            self.residual = True
+            self.has_residual = True
             self.walks = [IndexWalk(statement("pick_any"), ())]
 
     def _add_clause(
@@ -124,7 +124,7 @@ class SelectorPlan:
         filters = _Filters()
         payload = [field for field in clause.payload if field[0] in indexed]
         ranges = _stream_prefixes(clause)
-        self.residual |= len(payload) < len(clause.payload) or any(
+        self.has_residual |= len(payload) < len(clause.payload) or any(
             pattern[:-1] != prefix for pattern, prefix in ranges
         )
         if streams is None:
@@ -132,14 +132,16 @@ class SelectorPlan:
             if streams == []:
                 return
         few = True  # the walk has few index entries, or they were not counted
-        others: list[int] = []
+        other_tags: list[int] = []
         walks: list[tuple[str, tuple[SqlValue, ...]]] = []
         if tags:
-            (driver, *others), few = _sort_by_rarity(reader, [t for t in tags if t is not None])
-            walks = [("pick_tag", (driver,))]
+            (rarest_tag, *other_tags), few = _sort_by_rarity(
+                reader, [t for t in tags if t is not None]
+            )
+            walks = [("pick_tag", (rarest_tag,))]
         elif payload:
             walks = [("pick_payload", payload.pop(0))]
-        for tag in others:
+        for tag in other_tags:
             filters.add("and_tag", tag)
         for field in payload:
             filters.add("and_payload", *field)
@@ -170,11 +172,11 @@ class SelectorPlan:
             walks = [("pick_type", (type_,)) for type_ in types]
         elif types is not None:
             filters.add("and_type", *types, count=len(types))
-        self.sparse |= bool(filters.text) and not few
-        for name, before in walks or [("pick_any", ())]:
-            self.walks.append(IndexWalk(statement(name) + filters.text, before, filters.args))
+        self.is_sparse |= bool(filters.text) and not few
+        for name, index_args in walks or [("pick_any", ())]:
+            self.walks.append(IndexWalk(statement(name) + filters.text, index_args, filters.args))
 
-    def stale(self, reader: Reader) -> bool:
+    def is_stale(self, reader: Reader) -> bool:
         """Whether the settings have changed, so an index of this plan may no longer exist."""
         return self._revision is not None and _read_indexed_paths(reader)[0] != self._revision
 

@@ -37,20 +37,24 @@ def poll(reader: Reader, source: Source, clock: LogClock, query: q.Poll) -> q.Po
         rules, cursor = decode_rules(rows[0][2]), rows[0][3]
         if rules.number(row_id) != query.number:  # the subscription was replaced
             return None
-        last = state(reader)
-        now = clock.after(last.clock)
+        last_state = state(reader)
+        now = clock.after(last_state.clock)
         in_flight = reader.all("deliveries_in_flight", row_id)
-        free = rules.window - len(in_flight) + query.settling
+        free_slots = rules.window - len(in_flight) + query.settling
         next_due, next_late = reader.all("next_times", row_id, now)[0]
         rows = reader.all("due_deliveries", row_id, now, len(in_flight) + 1)
-        deferred = reader.all("next_deferred", row_id)[0][0] if free > 0 else None
-        is_deferred_due = deferred is not None and deferred <= now  # the claim will queue the event
-        due = is_deferred_due or (free > 0 and _can_claim_any(rows, query, rules, in_flight))
+        next_deferred = reader.all("next_deferred", row_id)[0][0] if free_slots > 0 else None
+        is_deferred_due = (
+            next_deferred is not None and next_deferred <= now
+        )  # the claim will queue the event
+        has_due_events = is_deferred_due or (
+            free_slots > 0 and _can_claim_any(rows, query, rules, in_flight)
+        )
         scanned = max(cursor, query.scanned) if cursor == query.cursor else cursor
         events: list[RecordedEvent] = []
-        more = False
-        if free > 0 and query.most > 0 and scanned < last.position:
-            limit = min(query.most, free, CLAIM_EVENTS_MAX)
+        has_more = False
+        if free_slots > 0 and query.most > 0 and scanned < last_state.position:
+            limit = min(query.most, free_slots, CLAIM_EVENTS_MAX)
             read = _read_after(scanned, query)
             same_connection = OneConnection(reader, source.origin, source.names)
             page = AllRead(same_connection, read, page=limit)
@@ -61,23 +65,23 @@ def poll(reader: Reader, source: Source, clock: LogClock, query: q.Poll) -> q.Po
                 events = page.next_piece()
             if len(events) > limit:  # the pieces after the first are larger
                 events = events[:limit]
-                scanned, more = events[-1].position, True
+                scanned, has_more = events[-1].position, True
             else:
-                is_cut = read.before is not None and read.before <= last.position
-                scanned, more = page.scanned_to, is_cut or not page.is_done
+                is_cut = read.before is not None and read.before <= last_state.position
+                scanned, has_more = page.scanned_to, is_cut or not page.is_done
     times = [moment for moment in (next_due, next_late) if moment is not None]
-    if deferred is not None:
-        times.append(min(deferred, now + _LONGEST_WAIT_US))
+    if next_deferred is not None:
+        times.append(min(next_deferred, now + _LONGEST_WAIT_US))
     return q.PollResult(
         kept=rules.to_consumer_settings(),
         cursor=cursor,
         scanned=scanned,
         events=events,
-        more=more,
-        due=due,
+        more=has_more,
+        due=has_due_events,
         late=next_late is not None and next_late <= now,
-        full=free <= 0,
-        idle=not (rows or events or more or is_deferred_due) and free > 0,
+        full=free_slots <= 0,
+        idle=not (rows or events or has_more or is_deferred_due) and free_slots > 0,
         wait_s=clock.wait_us(now, min(times)) / 1_000_000 if times else None,
     )
 

@@ -49,14 +49,14 @@ this many rows. The checks cost 1 % of a read's instructions; a smaller step wou
 
 
 class Page:
-    """A page of rows. `size`: bytes of data and metadata; `cut`: the byte limit ended the page."""
+    """A page of rows with their size in bytes. `is_cut` means that the byte limit ended it."""
 
-    __slots__ = ("count", "cut", "last", "rows", "size")
+    __slots__ = ("count", "is_cut", "last", "rows", "size")
 
-    def __init__(self, rows: list[Row], size: int, *, cut: bool) -> None:
+    def __init__(self, rows: list[Row], size: int, *, is_cut: bool) -> None:
         self.rows = rows
         self.size = size
-        self.cut = cut
+        self.is_cut = is_cut
         self.count = len(rows)
         self.last = rows[-1] if rows else (0, 0, 0)
         """The last row, which begins with the event's position, stream and version."""
@@ -78,7 +78,7 @@ def fetch_page(reader: Reader, name: str, *args: SqlValue) -> Page:
             chunk = list(islice(results, STEP))
             size += count_bytes(chunk)
             rows += chunk
-        return Page(rows, size, cut=size > BYTES)
+        return Page(rows, size, is_cut=size > BYTES)
     finally:
         cursor.close()
 
@@ -93,7 +93,7 @@ def fetch_at(reader: Reader, positions: list[int]) -> tuple[Page, int]:
         rows += chunk
         count += STEP
     rows.sort(key=itemgetter(0), reverse=len(positions) > 1 and positions[0] > positions[1])
-    return Page(rows, size, cut=size > BYTES), min(count, len(positions))
+    return Page(rows, size, is_cut=size > BYTES), min(count, len(positions))
 
 
 P = TypeVar("P", Page, JoinedPage)
@@ -200,19 +200,19 @@ class Read:
     _low: int
     _high: int
     _head: int
-    _page = _FIRST_PAGE_ROWS
-    _last = 0
-    _filtered = False
+    _page_rows = _FIRST_PAGE_ROWS
+    _last_position = 0
+    _is_filtered = False
     _hides_system = False
     _stream: str | None = None
-    _id = 0
+    _stream_id = 0
     """The name and the id of the stream, for a read of one stream."""
     version: StreamVersion = StreamState.NO_STREAM
     """The stream's last version when the read began; NO_STREAM for a read of all streams."""
-    _saved: dict[str, object] | None = None
+    _saved_attributes: dict[str, object] | None = None
     """The attributes before the current query, if that query may be repeated. This happens when a
     writer disturbs a read-only connection."""
-    advances = True
+    is_stateful = True
     """Tells `ReaderPool` that a failed query may have changed the read, and cannot be repeated.
 
     Only queries on a read-only connection restore the read first. Saving the attributes for every
@@ -224,23 +224,30 @@ class Read:
         """The position up to which the read has examined the store."""
         if self._remaining is None or self._backwards or (self.is_done and self._remaining > 0):
             return self._head
-        return self._last
+        return self._last_position
 
     def limit_page(self, rows: int) -> None:
         """Limit the next page to this many rows."""
-        self._page = rows
+        self._page_rows = rows
 
     def next_state(self) -> q.ReadState | None:
         """Return the state from which another object can resume this read; None at the end."""
         if self.is_done:
             return None
         version = -1 if self.version is StreamState.NO_STREAM else self.version
-        fields = self._low, self._high, self._head, self._remaining, self._last, self._page
-        return q.ReadState(*fields, int(version), self._id, self._hides_system)  # pyright: ignore[reportArgumentType]
+        fields = (
+            self._low,
+            self._high,
+            self._head,
+            self._remaining,
+            self._last_position,
+            self._page_rows,
+        )
+        return q.ReadState(*fields, int(version), self._stream_id, self._hides_system)  # pyright: ignore[reportArgumentType]
 
     def _resume(self, reader: Reader, state: q.ReadState) -> None:
         self._low, self._high, self._head = state.low, state.high, state.head
-        self._remaining, self._last, self._page = state.left, state.last, state.page
+        self._remaining, self._last_position, self._page_rows = state.left, state.last, state.page
         self.version = version_of(state.version)
 
     def open(self) -> list[RecordedEvent]:
@@ -258,34 +265,34 @@ class Read:
     def begin(self) -> list[RecordedEvent]:
         """Set the read's end and return the first piece, which may be empty even if more follow."""
         events = self._source.ask_short(self._read_first_page)
-        self._saved = None
+        self._saved_attributes = None
         return events
 
     def next_piece(self) -> list[RecordedEvent]:
         """Return the next piece, which may be empty. Call this after `begin`, until `is_done`."""
         events = self._source.ask_short(self._read_next_page)
-        self._saved = None
+        self._saved_attributes = None
         return events
 
     def _read_first_page(self, reader: Reader) -> list[RecordedEvent]:
-        if reader.read_only or self._saved is not None:
+        if reader.read_only or self._saved_attributes is not None:
             self._save_or_restore()
         return self._open(reader)
 
     def _read_next_page(self, reader: Reader) -> list[RecordedEvent]:
-        if reader.read_only or self._saved is not None:
+        if reader.read_only or self._saved_attributes is not None:
             self._save_or_restore()
         return self._fetch(reader)
 
     def _save_or_restore(self) -> None:
         """Save the read's attributes before a query, or restore them when the query repeats."""
-        attributes = self._saved
+        attributes = self._saved_attributes
         if attributes is None:
             attributes = self.__dict__.copy()
         else:
             self.__dict__.clear()
             self.__dict__.update(attributes)
-        self._saved = attributes
+        self._saved_attributes = attributes
 
     def _open(self, reader: Reader) -> list[RecordedEvent]:
         self._start(reader)
@@ -302,12 +309,12 @@ class Read:
         return events
 
     def _row_limit(self) -> int:
-        if self._remaining is None or self._filtered:
-            return self._page
-        return min(self._page, self._remaining)
+        if self._remaining is None or self._is_filtered:
+            return self._page_rows
+        return min(self._page_rows, self._remaining)
 
     def _count_returned(self, count: int, last: int) -> None:
-        self._last = last
+        self._last_position = last
         if self._remaining is not None:
             self._remaining -= count
             self.is_done = self.is_done or self._remaining == 0
@@ -315,25 +322,25 @@ class Read:
     def can_use_columns(self) -> bool:
         """Whether the next piece may be large, and needs no filtering in Python."""
         rows_max = min(self._row_limit(), self._high - self._low)
-        return rows_max >= _FIRST_PAGE_ROWS and not (self.is_done or self._filtered)
+        return rows_max >= _FIRST_PAGE_ROWS and not (self.is_done or self._is_filtered)
 
     def columns(self, reader: Reader) -> q.Columns:
         """Fetch the next piece as columns. After NoColumnsError, this read is unusable."""
         page = self._fetch_rows(reader, self._row_limit(), _COLUMNS)
         columns = page.columns(reader, self._source.names, backwards=self._backwards)
-        rows = self._page * 4
+        rows = self._page_rows * 4
         if page.count:
             self._count_returned(page.count, page.last[0])
             rows = min(rows, _JOINED_BYTES * page.count // page.size)
-        self._page = max(_FIRST_PAGE_ROWS, min(rows, _JOINED_ROWS_MAX))
+        self._page_rows = max(_FIRST_PAGE_ROWS, min(rows, _JOINED_ROWS_MAX))
         return columns
 
     def _adapt_page_size(self, size: int) -> None:
         """Raise the next page's row limit while pages stay small; otherwise lower it."""
         if size * 2 < BYTES:
-            self._page = min(_PAGE_ROWS_MAX, self._page * 4)
+            self._page_rows = min(_PAGE_ROWS_MAX, self._page_rows * 4)
         elif size > BYTES:
-            self._page = max(8, self._page // 4)
+            self._page_rows = max(8, self._page_rows // 4)
 
     def _filter_events(self, events: list[RecordedEvent]) -> list[RecordedEvent]:
         return events
@@ -371,6 +378,7 @@ def position_at(reader: Reader, moment: int) -> int:
 class StreamRead(Read):
     """A read of one stream, by version."""
 
+    version: StreamVersion
     _position = 0
 
     def __init__(self, source: Source, query: q.ReadStream) -> None:
@@ -385,12 +393,12 @@ class StreamRead(Read):
 
     def _resume(self, reader: Reader, state: q.ReadState) -> None:
         super()._resume(reader, state)
-        self._id, self._position = state.stream, state.head
+        self._stream_id, self._position = state.stream, state.head
 
     def _open(self, reader: Reader) -> list[RecordedEvent]:
         query = self._query
-        simple = query.last is None and query.until is None and query.until_time is None
-        if simple and self._page == _FIRST_PAGE_ROWS:
+        is_unbounded = query.last is None and query.until is None and query.until_time is None
+        if is_unbounded and self._page_rows == _FIRST_PAGE_ROWS:
             if self._backwards:
                 if self._remaining is not None and 0 < self._remaining <= _FIRST_PAGE_ROWS:
                     return self._open_backwards(reader, self._remaining)
@@ -445,7 +453,7 @@ class StreamRead(Read):
                 raise missing_stream_error(self._query.stream, None if is_unused else rows[0][1])
             self.is_done = True
             return
-        self._id, _, visible, swept, last, _, _ = rows[0]
+        self._stream_id, _, visible, swept, last, _, _ = rows[0]
         last = swept - 1 if last is None else last
         self.version = last
         self._low = max(self._low, visible)
@@ -453,21 +461,23 @@ class StreamRead(Read):
         if self._high >= last:
             self._high = last
         else:  # a read up to a version has examined everything before the next version
-            next_rows = reader.all("version_behind", self._id, self._high + 1)
+            next_rows = reader.all("version_behind", self._stream_id, self._high + 1)
             if next_rows:
                 self._head = min(self._head, next_rows[0][1] - 1)
         self.is_done = self.is_done or self._low > self._high
-        if self._page > self._high - self._low + 1 > 0:
-            self._page = self._high - self._low + 1
+        if self._page_rows > self._high - self._low + 1 > 0:
+            self._page_rows = self._high - self._low + 1
 
     def _fetch_rows(self, reader: Reader, limit: int, fetcher: Fetcher[P]) -> P:
         name = "stream_backwards" if self._backwards else "stream_forwards"
-        page = fetcher.page(reader, name, self._id, self._low, self._high, self._position, limit)
+        page = fetcher.page(
+            reader, name, self._stream_id, self._low, self._high, self._position, limit
+        )
         if page.count and self._backwards:
             self._high = page.last[2] - 1
         elif page.count:
             self._low = page.last[2] + 1
-        self.is_done = (page.count < limit and not page.cut) or self._low > self._high
+        self.is_done = (page.count < limit and not page.is_cut) or self._low > self._high
         return page
 
 
@@ -489,25 +499,25 @@ class AllRead(Read):
     def __init__(self, source: Source, query: q.ReadAll, *, page: int = _FIRST_PAGE_ROWS) -> None:
         """`page` is the row limit of the first page."""
         self._source = source
-        self._page = max(1, page)
+        self._page_rows = max(1, page)
         self._query = query
         self._selector = query.select
         self._remaining = query.limit
         self._backwards = query.backwards
-        self._low = self._last = query.after
+        self._low = self._last_position = query.after
         self._high = 0
         self._plan: SelectorPlan | None = None
-        self._filtered = query.hidden is False
+        self._is_filtered = query.hidden is False
         self.is_done = query.limit == 0
-        self.reach = 0
+        self.store_head = 0
         """The last position of the store when the read began, even if the read ends earlier."""
 
     def _resume(self, reader: Reader, state: q.ReadState) -> None:
         super()._resume(reader, state)
         self._hides_system = state.hide
-        self._filtered = self._filtered or state.hide
+        self._is_filtered = self._is_filtered or state.hide
         if self._selector is not None:
-            self._plan = self._make_plan(reader, self._selector)
+            self._plan = self._build_plan(reader, self._selector)
 
     @property
     def scanned_to(self) -> int:
@@ -515,7 +525,7 @@ class AllRead(Read):
         return self._head if self.is_done else self._low
 
     def _start(self, reader: Reader) -> None:
-        self._head = self.reach = int(reader.all("head")[0][0])
+        self._head = self.store_head = int(reader.all("head")[0][0])
         until = find_end_position(reader, self._query)
         if self._query.before is not None:
             self._head = min(self._head, max(0, self._query.before - 1))
@@ -524,14 +534,14 @@ class AllRead(Read):
         self._high = self._head + 1
         self._hides_system = not self._query.system and bool(reader.all("system_streams"))
         if self._selector is not None:
-            self._plan = self._make_plan(reader, self._selector)
+            self._plan = self._build_plan(reader, self._selector)
             self.is_done = self.is_done or not self._plan.walks
-        self._filtered = self._filtered or self._hides_system
+        self._is_filtered = self._is_filtered or self._hides_system
         self.is_done = self.is_done or self._low >= self._head
 
-    def _make_plan(self, reader: Reader, selector: Selector) -> SelectorPlan:
+    def _build_plan(self, reader: Reader, selector: Selector) -> SelectorPlan:
         plan = SelectorPlan(reader, selector)
-        self._filtered = self._filtered or plan.residual
+        self._is_filtered = self._is_filtered or plan.has_residual
         return plan
 
     def _find_positions(
@@ -542,13 +552,13 @@ class AllRead(Read):
         The selector is planned again if an index of the plan may have been dropped meanwhile.
         """
         low, high = self._low, self._high
-        if plan.sparse and self._backwards:
+        if plan.is_sparse and self._backwards:
             low = max(low, high - SPAN - 1)
-        elif plan.sparse:
+        elif plan.is_sparse:
             high = min(high, low + SPAN + 1)
         positions = plan.positions(reader, low, high, limit, backwards=self._backwards)
-        while self._selector is not None and plan.stale(reader):
-            plan = self._plan = self._make_plan(reader, self._selector)
+        while self._selector is not None and plan.is_stale(reader):
+            plan = self._plan = self._build_plan(reader, self._selector)
             positions = plan.positions(reader, low, high, limit, backwards=self._backwards)
         if len(positions) == limit or (low, high) == (self._low, self._high):
             return positions, None
@@ -575,7 +585,7 @@ class AllRead(Read):
             self._high = last
         else:
             self._low = last
-        self.is_done = (count < limit and not page.cut) or self._high - self._low <= 1
+        self.is_done = (count < limit and not page.is_cut) or self._high - self._low <= 1
         if self._query.hidden is False and isinstance(page, Page):  # never read as columns
             page.rows = visible_rows(reader, page.rows)
         return page
@@ -583,7 +593,7 @@ class AllRead(Read):
     def _filter_events(self, events: list[RecordedEvent]) -> list[RecordedEvent]:
         if self._hides_system:
             events = [e for e in events if e.stream[0] != "$" or e.stream == "$events"]
-        if self._plan is not None and self._plan.residual and self._selector is not None:
+        if self._plan is not None and self._plan.has_residual and self._selector is not None:
             events = [
                 e for e in events if selects(self._selector, e.stream, e.type, e.tags, e.data)
             ]
@@ -623,17 +633,17 @@ def next_page(reader: Reader, source: Source, query: q.ContinueRead) -> q.Page |
 
 
 def _read_bounded_page(
-    begin: Callable[[], Read], step: Callable[[Read], list[RecordedEvent]]
+    create: Callable[[], Read], step: Callable[[Read], list[RecordedEvent]]
 ) -> q.Page:
     """Read one page within the strict size limit of an answer on the wire.
 
     If the events are too large, this page is read again with a lower row limit, which later pages
     keep.
     """
-    read = begin()
+    read = create()
     events = step(read)
     while (count := count_fitting(events)) < len(events):
-        read = begin()
+        read = create()
         read.limit_page(count)
         events = step(read)
     return q.Page(events, read.version, read.head, read.next_state())
@@ -655,7 +665,8 @@ def read_for_follower(reader: Reader, source: Source, query: q.Examine) -> q.Exa
     is_selective = query.select is not None or query.hidden is False
     is_left_out = is_selective and not (events and events[-1].position == scanned)
     rows = reader.all("id_at", scanned) if is_left_out else []
-    return q.Examined(events, scanned, read.reach, read._page, rows[0][0] if rows else b"")  # pyright: ignore[reportPrivateUsage]
+    last_id = rows[0][0] if rows else b""
+    return q.Examined(events, scanned, read.store_head, read._page_rows, last_id)  # pyright: ignore[reportPrivateUsage]
 
 
 def stream_fields(stream: str, row: Row) -> dict[str, Any]:

@@ -12,7 +12,7 @@ from pyesdb.engine.log.contract import Deliver, Log, NotYetError
 from pyesdb.engine.sqlite.errors import MovedError
 from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.engine.store.writing.applier import Applier, CommitInDoubtError
-from pyesdb.engine.store.writing.batch import internal_error, moved_error
+from pyesdb.engine.store.writing.batch import explain_move, internal_error
 from pyesdb.engine.store.writing.group_commit import Pause
 from pyesdb.model.calls.outcomes import Outcome
 from pyesdb.model.commands import (
@@ -97,7 +97,7 @@ class LogFollower:
         self._on_moved, self._on_applied = on_moved, on_applied
         self._on_resume, self._on_error = on_resume, on_error
         self.state = ReplicaState("starting")
-        self._reopenings = 0
+        self._reopen_count = 0
         self._mutex = new_lock()
         self._file_released = threading.Condition(self._mutex)
         self.file_user: Pause | None = None
@@ -134,7 +134,7 @@ class LogFollower:
             except Exception as error:  # noqa: BLE001  (no entry may be skipped)
                 self._on_apply_error(entry, error)
                 return
-            self._reopenings = 0
+            self._reopen_count = 0
             if phase == "retrying":
                 self.change("written")
             if outcomes is not None:
@@ -143,7 +143,7 @@ class LogFollower:
     def _on_apply_error(self, entry: Entry, error: Exception) -> None:
         match error:
             case MovedError():
-                reason = moved_error(self._on_moved)
+                reason = explain_move(self._on_moved)
                 if isinstance(reason, Unavailable):  # the file is back, or will be back soon
                     self._pause(entry, reason)
                 else:
@@ -181,7 +181,7 @@ class LogFollower:
         try:
             self.run_exclusively(self._follow)
         except MovedError:
-            failure = moved_error(self._on_moved)
+            failure = explain_move(self._on_moved)
         except Corrupt as error:  # the replica must be copied from another node
             logger.error("The file of a store cannot be opened: %s", error)
             self._stop(failure := error)
@@ -213,17 +213,17 @@ class LogFollower:
         self.change("write failed", error, entry.seq)
         self._on_error(error)
         self._applier.close()
-        if self._reopenings:
-            raise NotYetError(Backoff(_RETRY_S, _RETRY_MAX_S).after(self._reopenings))
+        if self._reopen_count:
+            raise NotYetError(Backoff(_RETRY_S, _RETRY_MAX_S).after(self._reopen_count))
         self._reopen()
 
     def _reopen(self) -> None:
         """Open the file after a failed write, and follow the log again. Raises NotYetError."""
-        self._reopenings += 1
+        self._reopen_count += 1
         try:
             self._follow()
         except MovedError:
-            reason = moved_error(self._on_moved)
+            reason = explain_move(self._on_moved)
             if not isinstance(reason, Unavailable):
                 self._stop(reason)
         except Fault as fault:
@@ -232,7 +232,7 @@ class LogFollower:
             logger.warning("A store's file cannot be opened yet: %s", error)
         if self.state.phase == "paused":
             self._applier.close()
-            raise NotYetError(Backoff(_RETRY_S, _RETRY_MAX_S).after(self._reopenings))
+            raise NotYetError(Backoff(_RETRY_S, _RETRY_MAX_S).after(self._reopen_count))
 
     def _halt(self, entry: Entry, error: Exception) -> None:
         """Stop at an entry that cannot be applied."""

@@ -86,7 +86,7 @@ class _CommitSweep:
         self._committers, self._threads_max = committers, threads_max
         self._mutex = new_lock()
         self._prepared: deque[PreparedCommit] = deque()
-        self._committed: deque[Work] = deque()
+        self._finish_steps: deque[Work] = deque()
         """The `finish` steps of the stores whose COMMIT has returned."""
         self._held_calls: list[PendingCall] = []
         self._holds_answers = True
@@ -124,7 +124,7 @@ class _CommitSweep:
     def unblock(self) -> None:
         """On another thread: continue without the store that delays the sweep."""
         self._deliver()
-        if not self._start_threads(len(self._prepared) + len(self._committed)):
+        if not self._start_threads(len(self._prepared) + len(self._finish_steps)):
             with in_sqlite():
                 self._commit_prepared()
 
@@ -144,11 +144,11 @@ class _CommitSweep:
             if (prepared := _pop_first(self._prepared)) is None:
                 return
             _run_logged(prepared.commit)
-            self._committed.append(prepared.finish)
+            self._finish_steps.append(prepared.finish)
             self._add_to_open_count(-1)
 
     def _finish_committed(self) -> None:
-        while (finish := _pop_first(self._committed)) is not None:
+        while (finish := _pop_first(self._finish_steps)) is not None:
             with in_sqlite():
                 _run_logged(finish)
             self.steps += 1
@@ -162,13 +162,13 @@ class _CommitSweep:
 
     def _hold_answers(self, calls: list[PendingCall]) -> None:
         """Hold the answers for event loops until the sweep ends. Deliver the other answers now."""
-        others: list[PendingCall] = []
+        other_calls: list[PendingCall] = []
         with self._mutex:
             for call in calls:
-                held = self._holds_answers and isinstance(call, (AsyncCall, RemoteCall))
-                (self._held_calls if held else others).append(call)
-        if others:
-            wake_all(others)
+                is_held = self._holds_answers and isinstance(call, (AsyncCall, RemoteCall))
+                (self._held_calls if is_held else other_calls).append(call)
+        if other_calls:
+            wake_all(other_calls)
 
     def _deliver(self) -> None:
         with self._mutex:
@@ -228,7 +228,7 @@ class WritePool:
         self._slow_committers = ShrinkingPool(SWEEP_MAX, "pyesdb-slow-commit")
         self.slow_disk = SlowDiskThreads()
         self._mutex = new_lock()
-        self._waiting: deque[StoreTurn] = deque()
+        self._waiting_turns: deque[StoreTurn] = deque()
         self._starting_leaders = 0
         """The number of submitted `_lead` calls that have not started yet."""
         self._sweep: _CommitSweep | None = None
@@ -251,11 +251,11 @@ class WritePool:
         with self._mutex:
             # A leader runs until no store waits, so only the first stores need to start a leader.
             # The leader starts before the store is added, in case a signal interrupts this thread.
-            if len(self._waiting) < LEADERS and self._starting_leaders < LEADERS:
+            if len(self._waiting_turns) < LEADERS and self._starting_leaders < LEADERS:
                 if not self.run(self._lead):
                     return False
                 self._starting_leaders += 1
-            self._waiting.append(turn)
+            self._waiting_turns.append(turn)
         return True
 
     def _lead(self) -> None:
@@ -270,23 +270,23 @@ class WritePool:
         with self._mutex:
             if self._sweep is not None:
                 return partial(self._wait_for_sweep, self._sweep)
-            self._pass_on_others(keep=1)
-            if not self._waiting:
+            self._offload_unsweepable(keep=1)
+            if not self._waiting_turns:
                 return None
-            if len(self._waiting) < SWEEP_MIN or not self._waiting[0].is_small():
-                return self._waiting.popleft().lead
+            if len(self._waiting_turns) < SWEEP_MIN or not self._waiting_turns[0].is_small():
+                return self._waiting_turns.popleft().lead
             if self.slow_disk.is_slow:
                 self._sweep = _CommitSweep(self._slow_committers, SWEEP_MAX)
             else:
                 self._sweep = _CommitSweep(self._committers, COMMITTERS)
             return partial(self._run_sweep, self._sweep)
 
-    def _pass_on_others(self, keep: int) -> None:
+    def _offload_unsweepable(self, keep: int) -> None:
         """Move leading stores that cannot join a sweep to slow-disk threads. Needs the mutex."""
-        while len(self._waiting) > keep and not self._waiting[0].is_small():
-            if not self.slow_disk.try_run(partial(_run_logged, self._waiting[0].lead)):
+        while len(self._waiting_turns) > keep and not self._waiting_turns[0].is_small():
+            if not self.slow_disk.try_run(partial(_run_logged, self._waiting_turns[0].lead)):
                 return
-            self._waiting.popleft()
+            self._waiting_turns.popleft()
 
     def _run_sweep(self, sweep: _CommitSweep) -> None:
         try:
@@ -297,9 +297,9 @@ class WritePool:
 
     def _pop_small_turn(self, sweep: _CommitSweep) -> StoreTurn | None:
         with self._mutex:
-            self._pass_on_others(keep=0)
-            if self._sweep is sweep and self._waiting and self._waiting[0].is_small():
-                return self._waiting.popleft()
+            self._offload_unsweepable(keep=0)
+            if self._sweep is sweep and self._waiting_turns and self._waiting_turns[0].is_small():
+                return self._waiting_turns.popleft()
         return None
 
     def _wait_for_sweep(self, sweep: _CommitSweep) -> None:

@@ -30,17 +30,17 @@ def subscription_state(reader: Reader, name: str) -> b.SubscriptionState:
     row = subscription_row(reader, name)
     info = describe(reader, name, row)
     reasons = reader.all("last_parked_reason", row.number) if info.parked else []
-    since = _waiting_since(reader, row.number, info)
-    blocked = 0
+    since = _find_waiting_since(reader, row.number, info)
+    blocked_count = 0
     if info.parked and info.settings.get("on_poison") == "park_stream":
-        blocked = reader.all("count_all_blocked", row.number, b.BLOCKED_MAX)[0][0]
+        blocked_count = reader.all("count_all_blocked", row.number, b.BLOCKED_MAX)[0][0]
     unsettled = reader.all("first_unsettled", row.number)
     checkpoint = unsettled[0][0] - 1 if unsettled else info.position
     reason = reasons[0][0] if reasons else ""
-    return b.SubscriptionState(info, since, reason, row.number, blocked, checkpoint)
+    return b.SubscriptionState(info, since, reason, row.number, blocked_count, checkpoint)
 
 
-def _waiting_since(reader: Reader, number: int, info: SubscriptionInfo) -> datetime | None:
+def _find_waiting_since(reader: Reader, number: int, info: SubscriptionInfo) -> datetime | None:
     """Return the creation time of the oldest in-flight, due or unclaimed event.
 
     A deferred event counts from its due time, which may be in the future, and not from its
@@ -99,11 +99,13 @@ def list_deliveries(reader: Reader, query: b.DeliveriesOf) -> list[b.Delivery]:
 
 def _to_delivery(reader: Reader, row: Row) -> b.Delivery:
     position, name, state, attempts, reason, due, number, stream, settings = row
-    blocked = 0
+    blocked_count = 0
     if state == PARKED and decode_rules(settings).parks_streams:
-        blocked = reader.all("count_blocked", number, stream, position, b.BLOCKED_MAX)[0][0]
-    parked = to_datetime(due) if state == PARKED else None
-    return b.Delivery(position, name, _STATES[int(state)], attempts, reason, parked, blocked)
+        blocked_count = reader.all("count_blocked", number, stream, position, b.BLOCKED_MAX)[0][0]
+    parked_at = to_datetime(due) if state == PARKED else None
+    return b.Delivery(
+        position, name, _STATES[int(state)], attempts, reason, parked_at, blocked_count
+    )
 
 
 # -- parked events
@@ -117,25 +119,25 @@ def parked_groups(reader: Reader, query: b.ParkedGroups) -> b.ParkedSummary:
     """Answer `ParkedGroups`."""
     deadline, limit = Deadline(), min(check_limit(query.limit), DELIVERIES_MAX)
     groups: dict[str, list[int]] = {}
-    exact = True
+    is_exact = True
     with reader.transaction():
         number = subscription_row(reader, query.name).number
         with reader.scan("parked_after", number, 0) as rows:
-            for position, _, reason, parked in rows:
+            for position, _, reason, parked_at in rows:
                 if groups and deadline.has_passed:
-                    exact = False
+                    is_exact = False
                     break
                 count, first, _, newest = groups.get(reason) or (0, position, 0, 0)
-                groups[reason] = [count + 1, first, position, max(newest, parked)]
+                groups[reason] = [count + 1, first, position, max(newest, parked_at)]
     ordered = sorted(groups.items(), key=lambda group: -group[1][0])
     largest = [
-        b.ParkedGroup(_group_key(reason), reason, count, first, last, to_datetime(parked))
-        for reason, (count, first, last, parked) in ordered[:limit]
+        b.ParkedGroup(_group_key(reason), reason, count, first, last, to_datetime(parked_at))
+        for reason, (count, first, last, parked_at) in ordered[:limit]
     ]
-    return b.ParkedSummary(largest, sum(group[0] for _, group in ordered[limit:]), exact)
+    return b.ParkedSummary(largest, sum(group[0] for _, group in ordered[limit:]), is_exact)
 
 
-def _parked_page(
+def _read_parked_page(
     reader: Reader, query: b.ParkedPositions | b.ParkedPreviews
 ) -> tuple[list[Row], int | None]:
     """Return a page of parked deliveries, filtered by reason, and the position to resume from."""
@@ -150,7 +152,7 @@ def _parked_page(
 def parked_positions(reader: Reader, query: b.ParkedPositions) -> b.PositionPage:
     """Answer `ParkedPositions`."""
     with reader.transaction():
-        rows, next_after = _parked_page(reader, query)
+        rows, next_after = _read_parked_page(reader, query)
     return b.PositionPage([row[0] for row in rows], next_after)
 
 
@@ -159,10 +161,10 @@ def parked_previews(reader: Reader, query: b.ParkedPreviews) -> b.ParkedPage:
     deadline, page = Deadline(), PreviewCollector(query.data_bytes)
     previews: list[b.ParkedPreview] = []
     with reader.transaction():
-        rows, next_after = _parked_page(reader, query)
-        for position, attempts, reason, parked in rows:
+        rows, next_after = _read_parked_page(reader, query)
+        for position, attempts, reason, parked_at in rows:
             if previews and (page.is_full or deadline.has_passed):
                 return b.ParkedPage(previews, previews[-1].event.position)
             if event := page.add(reader, position, len(reason.encode())):
-                previews.append(b.ParkedPreview(event, attempts, reason, to_datetime(parked)))
+                previews.append(b.ParkedPreview(event, attempts, reason, to_datetime(parked_at)))
     return b.ParkedPage(previews, next_after)

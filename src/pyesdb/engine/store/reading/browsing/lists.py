@@ -28,20 +28,20 @@ def event_types(reader: Reader, names: NameCache, query: b.EventTypes) -> b.Type
     counts: list[b.TypeCount] = []
     timed_out, exact = False, True
     with reader.transaction():
-        current = state(reader)
+        last_state = state(reader)
         # a scavenge changes this number, but an append does not
-        removed = current.position - current.events
+        scavenged_count = last_state.position - last_state.events
         rows = reader.all("types_from", _lower_bound(query.after), limit + 1)
         for number, name in rows[:limit]:
-            cached = names.type_counts.get(number)
-            is_valid = cached is not None and cached[0] == removed and cached[1] <= current.position
-            _, reached, count = cached if cached and is_valid else (removed, 0, 0)
-            while reached < current.position and not timed_out:
-                end = min(current.position, reached + COUNT_SPAN)
-                count += reader.all("count_of_type", number, reached, end)[0][0]
-                reached, timed_out = end, deadline.has_passed
-            names.type_counts[number] = removed, reached, count
-            exact = exact and reached == current.position
+            scavenged_then, counted_to, count = names.type_counts.get(number, (0, 0, 0))
+            if scavenged_then != scavenged_count or counted_to > last_state.position:
+                counted_to = count = 0
+            while counted_to < last_state.position and not timed_out:
+                end = min(last_state.position, counted_to + COUNT_SPAN)
+                count += reader.all("count_of_type", number, counted_to, end)[0][0]
+                counted_to, timed_out = end, deadline.has_passed
+            names.type_counts[number] = scavenged_count, counted_to, count
+            exact = exact and counted_to == last_state.position
             counts.append(b.TypeCount(name, number, count))
     return b.TypePage(counts, counts[-1].type if len(rows) > limit else None, exact)
 

@@ -42,7 +42,7 @@ def search(
     The caller must hold a read transaction, so that the indexes of the plan stay valid.
     """
     plan = SelectorPlan(reader, selector)
-    has_filters = any(walk.after for walk in plan.walks)
+    has_filters = any(walk.filter_args for walk in plan.walks)
     hides_system = not system and bool(reader.all("has_system_streams")[0][0])
     needs_data = any(clause.payload for clause in selector.clauses)
     while high - low > 1:
@@ -51,10 +51,11 @@ def search(
         positions = plan.positions(reader, *bounds, _POSITIONS_MAX, backwards=backwards)
         for position in positions:
             is_selected = True
-            if plan.residual or hides_system:
+            if plan.has_residual or hides_system:
                 stream, type_, tags, data = reader.all("event_to_match", position, needs_data)[0]
                 is_selected = not (hides_system and stream[0] == "$" and stream != "$events") and (
-                    not plan.residual or selects(selector, stream, type_, decode_tags(tags), data)
+                    not plan.has_residual
+                    or selects(selector, stream, type_, decode_tags(tags), data)
                 )
             yield position, is_selected
         reached = high - span if backwards else low + span
