@@ -174,7 +174,8 @@ class LostLogRecovery:
             logs = [log for log in plan.logs if log.node]
             if self._has_periods:
                 return self._recover_periods(logs, lost, plan)
-            for log in sorted(logs, key=_sort_catalog_last):
+            # the catalog is last: once its log exists, new nodes expect all other logs to exist
+            for log in sorted(logs, key=lambda log: (log.store_id == SYSTEM, log.store_id)):
                 self._create_log(log)
             return plan
 
@@ -412,8 +413,3 @@ def is_replaced(lost: LogRecord, now: LogRecord, entry: int) -> bool:
     streams = {period.stream for period in now.periods}
     has_lost_period = any(period.stream in streams for period in lost.periods[-1:])
     return now.version > lost.version and now.first >= entry and not has_lost_period
-
-
-def _sort_catalog_last(log: NewLog) -> tuple[bool, str]:
-    """Sort the catalog last: once its log exists, new nodes expect all other logs to exist."""
-    return log.store_id == SYSTEM, log.store_id

@@ -472,7 +472,6 @@ class LogServer:
         self.server_name = settings.server_name
 
     def _reload(self) -> None:
-        """Signal the server to reload its configuration and its certificate."""
         if (pid := self._pid()) is not None:
             request_reload(pid)
 
