@@ -130,7 +130,7 @@ def test_the_cache_of_home_nodes_evicts_only_unused_stores(
         for number in range(3):
             gc.collect()  # the handles before this one
             db.create_store(f"other-{number}").append("s", NewEvent("E"))
-        assert set(db._backend.connection.homes._by_store) == {store.id, "other-2"}  # type: ignore[attr-defined]
+        assert set(db._backend.connection.homes._homes) == {store.id, "other-2"}  # type: ignore[attr-defined]
         assert append(served, store) == [home]
 
 

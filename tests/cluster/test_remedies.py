@@ -163,7 +163,7 @@ WRITERS = {
     "cluster/logs/stream_log.py": "build_short_log_error build_diverged_error",
     "cluster/upkeep/checks.py": "find_duplicates",
     "cluster/certificates.py": "describe_if_expired list_certificate_warnings",
-    "wire/certificates.py": "expiry_warning",
+    "wire/certificates.py": "describe_expiry",
 }
 """The functions whose text the status prints."""
 ADVICE = re.compile(

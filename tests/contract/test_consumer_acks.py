@@ -448,7 +448,7 @@ def test_a_blocked_event_loop_does_not_delay_the_events_of_a_thread(tmp_path: An
             twin = await pyesdb.open_async(tmp_path / "db")
             async with twin, twin.store().consume("sub") as consumer:
                 getting = asyncio.ensure_future(consumer.get())
-                while not consumer._steps._idle:  # noqa: ASYNC110  (it waits for all)
+                while not consumer._steps._is_idle:  # noqa: ASYNC110  (it waits for all)
                     await asyncio.sleep(0.001)
                 pause()
                 getting.cancel()

@@ -157,7 +157,7 @@ def test_an_event_of_another_stream_is_not_delayed_by_a_parked_stream(sub: Any) 
         assert [position for position, _ in seen(consumer)] == [2, 4, 6]
         sub.append("a", one())
         assert consumer.get(0) is None
-        consumer._steps._hold_until *= 1_000_000  # as if it waited for long
+        consumer._steps._backoff_until *= 1_000_000  # as if it waited for long
         sub.append("b", one())
         event = consumer.get(MOMENT_S)
         assert (event.stream, event.position) == ("b", 8)

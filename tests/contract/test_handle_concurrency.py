@@ -112,7 +112,7 @@ def test_competing_calls_are_queued_so_that_retries_stay_few(
             return await asyncio.gather(*[buy() for _ in range(20)])
 
     assert 1 <= max(asyncio.run(main())) <= 5
-    assert not queueing._tails
+    assert not queueing._last_tickets
 
 
 def call_handle_in_decide(data_dir: Path, run: Any) -> None:
@@ -125,7 +125,7 @@ def call_handle_in_decide(data_dir: Path, run: Any) -> None:
             run(store.handle, counter, "s", lambda _: sales.pop(0), timeout=100)
 
         assert store.handle(counter, "s", decide, timeout=100).retries == 1
-    assert not queueing._tails
+    assert not queueing._last_tickets
 
 
 def test_a_blocked_call_does_not_fail_the_calls_in_its_queue(

@@ -49,8 +49,8 @@ class Binding(Generic[S]):
 
         Comparing incarnations is not enough, because an older copy has the same incarnation.
         """
-        if self.store is not None and isinstance(ended := self.store.end_error, HistoryChanged):
-            raise ended.with_traceback(None)
+        if self.store is not None and isinstance(end_error := self.store.end_error, HistoryChanged):
+            raise end_error.with_traceback(None)
 
     def _replaced_error(self) -> StoreRemoved:
         return StoreRemoved(

@@ -20,7 +20,7 @@ from pyesdb.model.selectors import Selector
 from pyesdb.model.versions import Cursor
 
 _FIRST_PAGE = 64
-_SERVER_WAIT_MIN_S = 1.0
+_QUERY_TIMEOUT_MIN_S = 1.0
 """The minimum time that a call with a timeout waits for an unreachable server."""
 
 
@@ -59,19 +59,19 @@ class FollowState:
         """The last position examined."""
         self._failures = store.changes.failures
         """The value of `store.changes.failures` at the last fetch."""
-        self._page = _FIRST_PAGE
+        self._page_size = _FIRST_PAGE
         self._events: Sequence[RecordedEvent] = ()
-        self._next = 0
+        self._next_index = 0
         store.changes.head.on_read(head)
         self.outage = OutageLogger(store, f"A follower of store {store.store_id!r}")
 
     def take(self) -> RecordedEvent | None:
         """Return the next fetched event, or None if no fetched events remain."""
-        index = self._next
+        index = self._next_index
         if index >= len(self._events):
             self._events = ()  # a follower that waits keeps no events in memory
             return None
-        self._next = index + 1
+        self._next_index = index + 1
         return self._events[index]
 
     def check(self) -> None:
@@ -89,32 +89,32 @@ class FollowState:
         """Return the timeout for one query to a server, given the deadline `end` (monotonic)."""
         if end is None:
             return None
-        return min(self.store.timeout_s, max(_SERVER_WAIT_MIN_S, end - time.monotonic()))
+        return min(self.store.timeout_s, max(_QUERY_TIMEOUT_MIN_S, end - time.monotonic()))
 
     def next_query(self) -> tuple[q.Examine, int]:
         """Return the query for the next range of positions, and the failure count for `put`.
 
         Only `put` advances the position, so a failed query is repeated for the same range.
         """
-        query = q.Examine(self.scanned, self._selector, self._system, self._page, self._hidden)
+        query = q.Examine(self.scanned, self._selector, self._system, self._page_size, self._hidden)
         return query, self.store.changes.failures
 
-    def put(self, part: q.Examined, failures: int) -> None:
+    def put(self, examined: q.Examined, failures: int) -> None:
         """Record a query's result, which may be empty even if more events follow (`is_behind`)."""
-        self.store.changes.head.on_read(part.position)
+        self.store.changes.head.on_read(examined.position)
         self.outage.on_answer()
         # Make no calls below, so that no signal handler can interrupt these assignments.
-        self._events = part.events
-        self._next = 0
-        self.scanned = part.scanned
-        self._page = part.page
+        self._events = examined.events
+        self._next_index = 0
+        self.scanned = examined.scanned
+        self._page_size = examined.page
         self._failures = failures
 
     @property
     def position(self) -> int:
         """The position to resume after. Every selected event up to here has been returned."""
-        if self._next < len(self._events):
-            return self._events[self._next].position - 1
+        if self._next_index < len(self._events):
+            return self._events[self._next_index].position - 1
         return self.scanned
 
     @property
@@ -125,7 +125,7 @@ class FollowState:
     @property
     def caught_up(self) -> bool:
         """True if the follower has returned every event known to this process."""
-        return self._next >= len(self._events) and not self.is_behind
+        return self._next_index >= len(self._events) and not self.is_behind
 
     @property
     def lag(self) -> int:

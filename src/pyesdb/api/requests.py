@@ -48,9 +48,9 @@ def delete_stream(
     stream: object, expected: object, *, tombstone: bool, missing_ok: object = False
 ) -> c.DeleteStream:
     """Build the command for `delete_stream` or `tombstone_stream`."""
-    code, missing = encode_expected(expected), _check_optional_flag(missing_ok, "missing_ok")
+    code, missing_flag = encode_expected(expected), _check_optional_flag(missing_ok, "missing_ok")
     name = check_target(stream)
-    return c.with_digest(c.DeleteStream, uuid7_bytes(), name, code, tombstone, missing)
+    return c.with_digest(c.DeleteStream, uuid7_bytes(), name, code, tombstone, missing_flag)
 
 
 def _check_optional_flag(value: object, name: str) -> bool | UnsetType:
@@ -211,7 +211,7 @@ def read_stream(
     missing_ok: object,
 ) -> q.ReadStream:
     """Build the query for `read`."""
-    until, until_time = (None, None) if as_of is None else _split_as_of(as_of)
+    until_position, until_time = (None, None) if as_of is None else _split_as_of(as_of)
     return q.ReadStream(  # positional, because keyword arguments slow down short reads
         check_stream(stream),
         None if from_version is None else check_int(from_version, "from_version"),
@@ -219,7 +219,7 @@ def read_stream(
         None if limit is None else check_int(limit, "limit"),
         backwards is not False and check_bool(backwards, "backwards"),
         missing_ok is not False and check_bool(missing_ok, "missing_ok"),
-        until,
+        until_position,
         until_time,
     )
 
@@ -236,7 +236,7 @@ def read_all(
     hidden: object = True,
 ) -> q.ReadAll:
     """Build the query for `read_all`."""
-    until, until_time = _split_as_of(as_of)
+    until_position, until_time = _split_as_of(as_of)
     return q.ReadAll(
         check_int(after, "after"),
         check_optional_int(before, "before"),
@@ -244,7 +244,7 @@ def read_all(
         check_optional_int(limit, "limit"),
         check_bool(backwards, "backwards"),
         check_bool(system, "system"),
-        until,
+        until_position,
         until_time,
         check_hidden(hidden),
     )
@@ -427,17 +427,17 @@ class UnparkSteps:
     def __init__(self, name: object, positions: object, *, replay: bool) -> None:
         self._name = check_subscription(name)
         self._replay = replay
-        self._parts = None if positions is None else _split_positions(positions)
+        self._batches = None if positions is None else _split_positions(positions)
         self._after: int | None = 0
         self.count = 0
 
     def next(self) -> c.Unpark | None:
         """Return the next command, or None if all batches are done."""
-        if self._parts is None:
+        if self._batches is None:
             if self._after is None:
                 return None
             return self._build_command(None, self._after)
-        return self._build_command(self._parts.pop(0), 0) if self._parts else None
+        return self._build_command(self._batches.pop(0), 0) if self._batches else None
 
     def _build_command(self, positions: tuple[int, ...] | None, after: int) -> c.Unpark:
         fields = self._name, self._replay, positions, after, CLAIM_EVENTS_MAX

@@ -14,9 +14,9 @@ from pyesdb.runtime.telemetry.log import client_logger as logger
 class OutageLogger:
     """Logs once that a follower's or consumer's server does not answer, and when it recovers."""
 
-    def __init__(self, store: RunningStore, who: str) -> None:
+    def __init__(self, store: RunningStore, description: str) -> None:
         self._store = store
-        self._description = who
+        self._description = description
         self._is_logged = False
 
     def on_error(self, error: BaseException) -> bool:

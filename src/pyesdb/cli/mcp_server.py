@@ -23,7 +23,7 @@ from pyesdb.model.calls.queries import Query
 from pyesdb.model.error_text import to_message
 from pyesdb.model.formats.encoding import is_json
 from pyesdb.model.formats.json_text import escape_separators
-from pyesdb.model.selectors import filter_selector
+from pyesdb.model.selectors import parse_filters
 from pyesdb.model.sql import VIEWS, to_json_rows
 
 T = TypeVar("T")
@@ -169,7 +169,7 @@ class Tools:
         `metadata_cut`. An answer may have no events although `next` is not null.
         """
         filters = {"prefix": [prefix] if prefix else (), "type": types, "tag": tags}
-        selector = filter_selector(filters, pyesdb.RequestError)
+        selector = parse_filters(filters, pyesdb.RequestError)
         query = b.Previews(
             selector,
             after=0 if backwards else after or 0,

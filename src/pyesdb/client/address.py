@@ -77,13 +77,13 @@ def parse(target: str) -> Address:
 
     Everything before the last @ is the token, because a secret may contain any character.
     """
-    secret, _, rest = target.partition("://")[2].rpartition("@")
-    if has_token(rest) or _SECRET_AS_HOST.search(re.split("[/?]", rest)[0]):
+    token_text, _, location = target.partition("://")[2].rpartition("@")
+    if has_token(location) or _SECRET_AS_HOST.search(re.split("[/?]", location)[0]):
         raise InvalidTarget(  # otherwise the token would be sent to DNS and shown in errors
             f"The host is missing after the token: {SCHEME}://TOKEN@HOST"
         )
-    host_list = re.split("[/?#]", rest)[0]  # urlsplit refuses a list that has an IPv6 address
-    parts = urlsplit(f"//{rest.removeprefix(host_list)}")
+    host_list = re.split("[/?#]", location)[0]  # urlsplit refuses a list that has an IPv6 address
+    parts = urlsplit(f"//{location.removeprefix(host_list)}")
     options = dict(parse_qsl(parts.query, keep_blank_values=True))
     for name in options:
         if name not in _OPTIONS:
@@ -98,7 +98,7 @@ def parse(target: str) -> Address:
         raise InvalidTarget(f"spread must be on or off, not {spread!r}.")
     default = unquote(parts.path.strip("/")) or None
     prefix = options.get("path", "").strip("/")
-    token, token_file = _find_token(secret)
+    token, token_file = _find_token(token_text)
     return Address(
         hosts,
         token,
@@ -114,9 +114,9 @@ def parse(target: str) -> Address:
 
 def replace_hosts(target: str, hosts: Iterable[tuple[str, int]]) -> str:
     """Return an address with the token and the options of `target`, and with other hosts."""
-    before, at, rest = target.partition("://")[2].rpartition("@")
-    host_list = re.split("[/?#]", rest)[0]
-    return f"{SCHEME}://{before}{at}{_format_hosts(hosts)}{rest.removeprefix(host_list)}"
+    credentials, at, location = target.partition("://")[2].rpartition("@")
+    host_list = re.split("[/?#]", location)[0]
+    return f"{SCHEME}://{credentials}{at}{_format_hosts(hosts)}{location.removeprefix(host_list)}"
 
 
 def _format_hosts(hosts: Iterable[tuple[str, int]]) -> str:

@@ -67,9 +67,9 @@ def _pipeline(begin: Begin, requests: Iterable[Request[T]]) -> Iterator[T]:
     for request in requests:
         in_flight.append((time.monotonic(), begin(request)))
         while len(in_flight) >= window:
-            began, wait = in_flight.popleft()
+            sent_at, wait = in_flight.popleft()
             answer = wait()
-            window = _WINDOW if time.monotonic() - began < _QUICK_S else 1
+            window = _WINDOW if time.monotonic() - sent_at < _QUICK_S else 1
             yield answer
     for _, wait in in_flight:
         yield wait()

@@ -74,22 +74,20 @@ class BlockingConnection:
         self._socket: socket.socket | None = None
         self._welcome: m.Welcome | None = None
         """The link's `welcome` at the time when this connection was opened."""
-        self._buffer = memoryview(bytearray(16 << 10))
-        """The receive buffer for small answers."""
+        self._receive_buffer = memoryview(bytearray(16 << 10))
         self._unparsed = b""
         """The bytes that were received after the last frame."""
-        self._n = 0
+        self._last_number = 0
         self._eligible_calls = 0
         """How many consecutive calls could have used this connection."""
-        self._used_at = 0.0
-        self._not_before = 0.0
-        self._closed = False
+        self._last_used_at = 0.0
+        self._next_open_at = 0.0
+        self._is_closed = False
         self._deadline = 0.0
         """The deadline of the current call or connection attempt (monotonic seconds)."""
         self._follows = False
         """See `OutgoingCall.follows`."""
-        self._half_sent = False
-        """Whether a frame was only partly sent."""
+        self._is_frame_partial = False
 
     def call(self, sent: OutgoingCall) -> Value | None:
         """Make a call, or return None to use the link. Raises LostError or the server's error."""
@@ -99,7 +97,7 @@ class BlockingConnection:
         try:
             self._link.check()
             now = time.monotonic()
-            if now > self._used_at + _IDLE_S or not self._is_link_unchanged:
+            if now > self._last_used_at + _IDLE_S or not self._is_link_unchanged:
                 self._close_socket()
             if self._socket is None and not self._open(now, sent.timeout_s):
                 return None
@@ -112,10 +110,12 @@ class BlockingConnection:
         return self._link.connected and self._welcome is self._link.welcome
 
     def _ask(self, call: OutgoingCall, end: float) -> Value:
-        self._n += 1
+        self._last_number += 1
         self._deadline, self._follows = end + GRACE_S if call.id else end, call.follows
         assert self._welcome is not None
-        message = call.encode(self._n, self._welcome, call.timeout_s, trace_context(), again=False)
+        message = call.encode(
+            self._last_number, self._welcome, call.timeout_s, trace_context(), again=False
+        )
         try:
             self._send(message)
             answer = self._receive_answer()
@@ -132,11 +132,11 @@ class BlockingConnection:
         except BaseException:  # the caller was interrupted, so cancel its queued command
             self._deadline = 0.0
             with suppress(OSError):
-                if not self._half_sent:
-                    self._send(m.encode(m.Cancel(self._n)))
+                if not self._is_frame_partial:
+                    self._send(m.encode(m.Cancel(self._last_number)))
             self._close_socket()
             raise
-        self._used_at = time.monotonic()
+        self._last_used_at = time.monotonic()
         return answer
 
     def _receive_answer(self) -> Value:
@@ -145,7 +145,7 @@ class BlockingConnection:
         while True:
             for message in m.from_server(self._receive_message()):
                 match message:
-                    case m.Answer() if message.n == self._n:
+                    case m.Answer() if message.n == self._last_number:
                         parts.append(message.value)
                         if not message.more:
                             return Value(b"".join(parts), message.applied)
@@ -154,7 +154,7 @@ class BlockingConnection:
                         is_retryable = type(error) is Unavailable and error.retry_after is not None
                         if is_retryable and not message.n:
                             continue  # the server answers this call before it stops
-                        if is_retryable or message.n != self._n:
+                        if is_retryable or message.n != self._last_number:
                             raise ConnectionError(str(error))
                         raise error
                     # Close in an outage: a load balancer may have moved the link to another node.
@@ -168,9 +168,9 @@ class BlockingConnection:
     def _open(self, now: float, timeout_s: float) -> bool:
         """Connect after `OPEN_AFTER` eligible calls in a row. Return True if connected."""
         self._eligible_calls += 1
-        if self._eligible_calls <= OPEN_AFTER or now < self._not_before or self._closed:
+        if self._eligible_calls <= OPEN_AFTER or now < self._next_open_at or self._is_closed:
             return False
-        self._eligible_calls, self._not_before = 0, now + _RETRY_S
+        self._eligible_calls, self._next_open_at = 0, now + _RETRY_S
         limit = min(_OPEN_S, timeout_s * _OPEN_SHARE)
         self._deadline, self._follows = now + limit, False
         try:
@@ -178,7 +178,7 @@ class BlockingConnection:
             first = cast("WebSocket | None", reconnector.socket)  # only a server's own links differ
             url, token, peer = reconnector.dialer.second_endpoint(first, *reconnector.place)
             self._socket = open_socket(url, token, peer, reconnector.address.context(), limit)
-            self._unparsed, self._half_sent = b"", False
+            self._unparsed, self._is_frame_partial = b"", False
             self._send(m.encode(m.Hello(m.PROTOCOL, m.package_version())))
             (welcome,) = m.from_server(self._receive_message())
             if not isinstance(welcome, m.Welcome) or welcome.outage:
@@ -187,7 +187,7 @@ class BlockingConnection:
             logger.debug("Cannot open the blocking connection: %r", error)
             self._close_socket()
             return False
-        self._not_before = 0.0
+        self._next_open_at = 0.0
         return True
 
     def _close_socket(self) -> None:
@@ -197,7 +197,7 @@ class BlockingConnection:
 
     def close(self) -> None:
         """Close the connection, even while a call waits on it. Any thread may call this."""
-        self._closed = True
+        self._is_closed = True
         sock = self._socket
         if sock is None:
             return
@@ -218,23 +218,23 @@ class BlockingConnection:
 
     def _send_frame(self, frame: bytes | memoryview) -> None:
         while (count := self._send_or_receive("send", frame)) < len(frame):
-            self._half_sent = True
+            self._is_frame_partial = True
             frame = memoryview(frame)[count:]
-        self._half_sent = False
+        self._is_frame_partial = False
 
     def _send_or_receive(self, method: str, data: bytes | memoryview) -> int:
         """Send or receive some bytes. After the deadline, try only once, without waiting."""
         while True:
             if (sock := self._socket) is None:
                 raise ConnectionError("the connection was closed")
-            left = self._deadline - time.monotonic()
-            wait_s = _CHECK_S if left > _CHECK_S else max(left, 0.001)
+            left_s = self._deadline - time.monotonic()
+            wait_s = _CHECK_S if left_s > _CHECK_S else max(left_s, 0.001)
             if wait_s != sock.gettimeout():
                 sock.settimeout(wait_s)
             try:
                 return getattr(sock, method)(data)
             except TimeoutError:
-                if left <= _CHECK_S or not self._is_link_unchanged:
+                if left_s <= _CHECK_S or not self._is_link_unchanged:
                     raise
 
     def _receive_message(self) -> bytes | bytearray:
@@ -250,7 +250,7 @@ class BlockingConnection:
     def _receive_frame(self) -> tuple[int, bytes | bytearray]:
         """Receive the next frame, and return its first byte and its payload."""
         data = self._unparsed or self._receive()
-        while not (start := _header_size(data)):
+        while not (start := _parse_header_size(data)):
             data += self._receive()
         size = data[1] if start == 2 else int.from_bytes(data[2:start])
         if len(data) >= start + size:
@@ -274,7 +274,7 @@ class BlockingConnection:
         return data[0], payload
 
     def _receive(self) -> bytes:
-        return bytes(self._buffer[: self._receive_into(self._buffer)])
+        return bytes(self._receive_buffer[: self._receive_into(self._receive_buffer)])
 
     def _receive_into(self, buffer: memoryview) -> int:
         if not (count := self._send_or_receive("recv_into", buffer)):
@@ -289,9 +289,9 @@ def open_socket(
     end = time.monotonic() + timeout_s
 
     def set_timeout(blocking: socket.socket) -> None:
-        if (left := end - time.monotonic()) <= 0:
+        if (left_s := end - time.monotonic()) <= 0:
             raise TimeoutError("the handshake took too long")
-        blocking.settimeout(left)
+        blocking.settimeout(left_s)
 
     sock = socket.create_connection(peer, timeout_s)
     try:
@@ -319,7 +319,7 @@ def open_socket(
     return sock
 
 
-def _header_size(data: bytes) -> int:
+def _parse_header_size(data: bytes) -> int:
     """Return the size of a frame's header, or 0 if the header is incomplete."""
     size = 2 if len(data) < 2 else {126: 4, 127: 10}.get(data[1], 2)
     return size if len(data) >= size else 0

@@ -26,37 +26,37 @@ _REPORTS_MAX = 1_000
 class AwaitedAnswer:
     """The answer to a call that a thread waits for."""
 
-    __slots__ = ("_error", "_steps", "_value", "_waiter", "over")
+    __slots__ = ("_error", "_progress_reports", "_value", "_waiter", "is_done")
     _value: Value
     _error: PyesdbError | None
 
     def __init__(self) -> None:
         self._waiter = SyncWaiter()
-        self._steps: deque[tuple[int, int]] | None = None
-        self.over = False
+        self._progress_reports: deque[tuple[int, int]] | None = None
+        self.is_done = False
 
     def done(self, value: bytes, applied: int, error: PyesdbError | None) -> None:
         """Record the answer. Called on the link's thread."""
         self._value, self._error = Value(value, applied), error
-        self.over = True
+        self.is_done = True
         self._waiter.wake()
 
     def record_progress(self, done: int, total: int) -> None:
         """Record a progress report. Called on the link's thread."""
-        if self._steps is None:
-            self._steps = deque(maxlen=_REPORTS_MAX)
-        self._steps.append((done, total))
+        if self._progress_reports is None:
+            self._progress_reports = deque(maxlen=_REPORTS_MAX)
+        self._progress_reports.append((done, total))
         self._waiter.wake()
 
     def wait(self, on_progress: OnProgress | None) -> Value:
         """Wait for the answer. The link completes a call at most a second after its deadline."""
-        while not self.over or self._steps:
-            if not self._steps:
+        while not self.is_done or self._progress_reports:
+            if not self._progress_reports:
                 self._waiter.wait(None)
-            while self._steps:
-                step = self._steps.popleft()
+            while self._progress_reports:
+                report = self._progress_reports.popleft()
                 if on_progress is not None:
-                    on_progress(*step)
+                    on_progress(*report)
         if self._error is not None:
             raise self._error.with_traceback(None)
         return self._value
@@ -64,13 +64,13 @@ class AwaitedAnswer:
     def wait_for_end(self) -> None:
         """Wait briefly until a cancelled operation has stopped."""
         end = time.monotonic() + _CANCEL_WAIT_S
-        while not self.over and (left := end - time.monotonic()) > 0:
-            self._waiter.wait(left)
+        while not self.is_done and (left_s := end - time.monotonic()) > 0:
+            self._waiter.wait(left_s)
 
 
 def call(
     connection: RemoteConnection,
-    sent: OutgoingCall,
+    outgoing: OutgoingCall,
     on_progress: OnProgress | None = None,
     ahead: ReadAhead | None = None,
 ) -> Value:
@@ -78,29 +78,29 @@ def call(
     if connection.check_thread is not None:
         connection.check_thread()
     was_sent = False
-    blocking = connection.blocking.get(connection.homes.of(sent.store))
-    if blocking is not None and ahead is None and sent.kind in ("command", "query"):
-        began = time.monotonic()
+    blocking = connection.blocking.get(connection.homes.of(outgoing.store))
+    if blocking is not None and ahead is None and outgoing.kind in ("command", "query"):
+        started_at = time.monotonic()
         try:
-            if (answer := blocking.call(sent)) is not None:
+            if (answer := blocking.call(outgoing)) is not None:
                 return answer
         except LostError:
             was_sent = True
-        if was_sent or (time.monotonic() - began) > _BRIEF_S:  # connecting takes time, too
-            left = began + sent.timeout_s - time.monotonic()
-            if was_sent and left <= 0:
-                raise timeout_error(sent)
-            sent = sent.within(max(left, _BRIEF_S))
+        if was_sent or (time.monotonic() - started_at) > _BRIEF_S:  # connecting takes time, too
+            left_s = started_at + outgoing.timeout_s - time.monotonic()
+            if was_sent and left_s <= 0:
+                raise timeout_error(outgoing)
+            outgoing = outgoing.within(max(left_s, _BRIEF_S))
     reply = AwaitedAnswer()
     report = reply.record_progress if on_progress else None
     if ahead is None:
-        cancel = connection.call(sent, reply.done, report, again=was_sent)
+        cancel = connection.call(outgoing, reply.done, report, again=was_sent)
     else:
-        cancel = ahead.call(sent, reply.done)
+        cancel = ahead.call(outgoing, reply.done)
     try:
         return reply.wait(on_progress)
     except BaseException as error:
-        if not reply.over:
+        if not reply.is_done:
             cancel()
             if isinstance(error, Exception):
                 reply.wait_for_end()
@@ -120,15 +120,15 @@ def _resolve(
 
 async def call_async(
     connection: RemoteConnection,
-    sent: OutgoingCall,
+    outgoing: OutgoingCall,
     on_progress: OnProgress | None = None,
     ahead: ReadAhead | None = None,
 ) -> Value:
     """Make a call and await it. `on_progress` is called on another thread."""
     if on_progress is not None:
-        return await connection.loop.run_long(partial(call, connection, sent), on_progress)
+        return await connection.loop.run_long(partial(call, connection, outgoing), on_progress)
     future: asyncio.Future[Value] = connection.loop.check().create_future()
-    cancel = (ahead or connection).call(sent, partial(_resolve, future))
+    cancel = (ahead or connection).call(outgoing, partial(_resolve, future))
     try:
         return await future
     except asyncio.CancelledError:

@@ -38,7 +38,7 @@ class LinkMover:
         self._calls = calls
         self._is_home = False
         """Whether the link returns to the first host, because that host is some store's home."""
-        self._unreachable = 0
+        self._unreachable_count = 0
         self.outage = ""
         """The last `Welcome.outage` of the current node."""
         self._tasks: set[asyncio.Task[None]] = set()
@@ -62,19 +62,19 @@ class LinkMover:
 
     def record_health(self, welcome: Welcome) -> None:
         """Record the health of the current node, and probe for a better node."""
-        self._unreachable, self.outage = welcome.unheard, welcome.outage
+        self._unreachable_count, self.outage = welcome.unheard, welcome.outage
         if self._reconnector.can_move:
             self._restart_probes()
 
     def _restart_probes(self) -> None:
         self.stop()
-        count = self._unreachable
+        count = self._unreachable_count
         hosts, current = self._reconnector.address.hosts, self._reconnector.place
-        others = [host for host in hosts if host != current]
+        other_hosts = [host for host in hosts if host != current]
         if self.outage:  # the host may be a load balancer, which now leads to another node
-            others.append(current)
-        if count and others:
-            self._start_task(self._find_better_node(count, others))
+            other_hosts.append(current)
+        if count and other_hosts:
+            self._start_task(self._find_better_node(count, other_hosts))
         if self._is_home and current != hosts[0]:
             self._start_task(self._move_home(count, hosts[0]))
 
@@ -95,13 +95,13 @@ class LinkMover:
                 return
             was_healthy = is_healthy
 
-    async def _find_better_node(self, unreachable: int, others: Sequence[HostPort]) -> None:
-        pause = PAUSE_S
+    async def _find_better_node(self, unreachable: int, other_hosts: Sequence[HostPort]) -> None:
+        pause_s = PAUSE_S
         while True:
-            await asyncio.sleep(pause)
-            pause = min(OUTAGE_PAUSE_MAX_S if self.outage else PAUSE_MAX_S, 2 * pause)
-            for host in others:
-                welcome = await self._fetch_welcome(host, pause if self.outage else 0.0)
+            await asyncio.sleep(pause_s)
+            pause_s = min(OUTAGE_PAUSE_MAX_S if self.outage else PAUSE_MAX_S, 2 * pause_s)
+            for host in other_hosts:
+                welcome = await self._fetch_welcome(host, pause_s if self.outage else 0.0)
                 if welcome and welcome.unheard < unreachable and self._move_to(host):
                     return
 

@@ -71,9 +71,8 @@ class Dialer:
         """Why the last read of the token file returned no token."""
         self._stale_token = Secret("")
         """A local token that the server has refused, because a killed server wrote it."""
-        self._refusal: PyesdbError | None = None
-        """The last refusal of a handshake."""
-        self._proxied: WeakSet[WebSocket] = WeakSet()
+        self._last_refusal: PyesdbError | None = None
+        self._proxied_sockets: WeakSet[WebSocket] = WeakSet()
 
     async def connect(self, host: str, port: int, connect_s: float) -> WebSocket:
         """Open a connection and complete the WebSocket handshake."""
@@ -90,7 +89,7 @@ class Dialer:
                     continue
                 if self._file_problem:  # the new token may be written in a moment
                     raise ConnectionLost(f"The token was refused, and {self._file_problem}")
-            self._refusal = result
+            self._last_refusal = result
             raise result
         raise ConnectionLost("The token was replaced during each attempt to connect.")
 
@@ -98,7 +97,7 @@ class Dialer:
         self, first: WebSocket | None, host: str, port: int
     ) -> tuple[str, Secret, HostPort]:
         """Return the URL, token and peer address for a second connection to `first`'s server."""
-        if first is None or first in self._proxied:  # the token must not be sent to a proxy
+        if first is None or first in self._proxied_sockets:  # the token must not be sent to a proxy
             raise ConnectionError("the first connection is lost, or goes through a proxy")
         url, token = self._load_endpoint(host, port)
         return url, token, first.transport.get_extra_info("peername")[:2]
@@ -106,7 +105,7 @@ class Dialer:
     def is_final(self, error: PyesdbError) -> bool:
         """Return True if reconnecting after this error is pointless."""
         if isinstance(error, Unauthenticated) and self._address.token_file is not None:
-            return error is self._refusal  # otherwise the file may contain a new token by now
+            return error is self._last_refusal  # otherwise the file may contain a new token by now
         return isinstance(error, (AccessDenied, RequestError, NewerFormat))
 
     def unreachable_error(self, cause: BaseException | None) -> PyesdbError:
@@ -138,14 +137,14 @@ class Dialer:
         from pyesdb.client.websocket import WebSocket
 
         address = self._address
-        proxied = not address.between_nodes and await uses_proxy(host, port, tls=address.tls)
+        is_proxied = not address.between_nodes and await uses_proxy(host, port, tls=address.tls)
         end = time.monotonic() + connect_s
-        options = {} if proxied else await _try_all_addresses(url, port, end)
+        options = {} if is_proxied else await _try_all_addresses(url, port, end)
         try:
             socket = await connect(
                 url,
                 additional_headers={"Authorization": Secret(f"Bearer {token}")} if token else {},
-                proxy=True if proxied else None,
+                proxy=True if is_proxied else None,
                 compression=None,
                 max_size=m.FRAME_BYTES_MAX,
                 ssl=address.context(),
@@ -165,7 +164,7 @@ class Dialer:
         except (ssl.SSLError, ConnectionResetError, InvalidMessage, EOFError) as error:
             return ConnectionLost(_explain_abort(address, error))
         except (InvalidProxy, ValueError):  # their messages may contain the password
-            if not proxied:
+            if not is_proxied:
                 raise
             return ConnectionLost(
                 "The proxy in the environment (https_proxy, http_proxy or a similar variable) is "
@@ -173,8 +172,8 @@ class Dialer:
                 f"percent-encoded, or add {host} to no_proxy."
             )
         assert isinstance(socket, WebSocket)
-        if proxied:
-            self._proxied.add(socket)
+        if is_proxied:
+            self._proxied_sockets.add(socket)
         return socket
 
 

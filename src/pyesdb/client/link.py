@@ -114,7 +114,7 @@ class PendingCall:
     """An unanswered call. `on_done(value, applied, error)` is called once, on the link's loop."""
 
     __slots__ = (
-        "doubtful", "end", "is_cancelled", "n", "on_done", "on_progress", "parts", "paused", "sent",
+        "end", "in_doubt", "is_cancelled", "n", "on_done", "on_progress", "parts", "paused", "sent",
         "size", "trace",
     )  # fmt: skip
 
@@ -140,7 +140,7 @@ class PendingCall:
         """Whether the server has refused the call temporarily, and asked for a pause."""
         self.is_cancelled = False
         """Whether a `Cancel` was sent, because the deadline passed or the caller cancelled."""
-        self.doubtful = False
+        self.in_doubt = False
         """Whether the call was sent on an earlier connection, and so may already have run."""
 
     @property
@@ -176,8 +176,8 @@ class Link:
         self._on_changed = on_changed
         self._on_connected = on_connected
         self._on_ended = on_ended
-        self._mark = make_fork_mark()
-        self._thread = threading.get_ident()
+        self._fork_mark = make_fork_mark()
+        self._thread_id = threading.get_ident()
         """The id of the event loop's thread."""
         self._mutex = new_lock()
         self._new: deque[PendingCall] = deque()
@@ -188,7 +188,7 @@ class Link:
         self._sent: dict[int, PendingCall] = {}
         self.sent_bytes = 0
         self._last_number = 0
-        self._out: list[bytes] = []
+        self._outgoing_messages: list[bytes] = []
         self._timer: asyncio.TimerHandle | None = None
         self._fires_at = float("inf")
         self.connected = False
@@ -205,12 +205,12 @@ class Link:
     @property
     def is_forked(self) -> bool:
         """Whether this process was forked from the process that owns the connection."""
-        return not self._mark[0]
+        return not self._fork_mark[0]
 
     @property
     def end_error(self) -> PyesdbError | None:
         """The error that ended the link, which all calls raise. None while the link is open."""
-        if not self._mark[0]:
+        if not self._fork_mark[0]:
             return Forked("This database was opened before a fork. Open it in the child process.")
         if self.closed is None and self.loop.is_closed():
             self.closed = DatabaseClosed(
@@ -229,16 +229,16 @@ class Link:
 
     def check(self) -> None:
         """Raise `end_error` if the link can no longer be used."""
-        if (ended := self.end_error) is not None:
-            raise ended.with_traceback(None)
+        if (end_error := self.end_error) is not None:
+            raise end_error.with_traceback(None)
 
     def call(self, call: PendingCall) -> None:
         """Send a call. Any thread may call this."""
-        if (ended := self.end_error) is not None:
+        if (end_error := self.end_error) is not None:
             raise (
-                _unknown_outcome(call.sent, str(ended))
-                if call.doubtful
-                else ended.with_traceback(None)
+                _unknown_outcome(call.sent, str(end_error))
+                if call.in_doubt
+                else end_error.with_traceback(None)
             )
         try:
             with self._mutex:
@@ -248,11 +248,11 @@ class Link:
                 self._started_calls += 1
                 was_waking, self._is_wake_pending = self._is_wake_pending, True
             if not was_waking:
-                if threading.get_ident() == self._thread:  # the loop is awake
+                if threading.get_ident() == self._thread_id:  # the loop is awake
                     self.loop.call_soon(self._dispatch_new_calls)
                 else:
                     self.loop.call_soon_threadsafe(self._dispatch_new_calls)
-            elif len(self._new) >= _BATCH_CALLS and threading.get_ident() == self._thread:  # noqa: SIM102
+            elif len(self._new) >= _BATCH_CALLS and threading.get_ident() == self._thread_id:  # noqa: SIM102
                 # safe in a user's task, which never runs in the middle of the link's own code
                 if asyncio.current_task(self.loop) not in (None, self.reconnector.task):
                     self._dispatch_new_calls()
@@ -266,7 +266,7 @@ class Link:
 
     def run_after_send(self, function: Callable[[], None]) -> None:
         """Run `function` after the new calls are sent, or at once if called outside the loop."""
-        if threading.get_ident() == self._thread and self.closed is None:
+        if threading.get_ident() == self._thread_id and self.closed is None:
             self.loop.call_soon(function)
         else:
             function()
@@ -279,7 +279,7 @@ class Link:
     def _cancel(self, call: PendingCall) -> None:
         if call.n in self._sent:
             call.is_cancelled = True
-            self._out.append(m.encode(m.Cancel(call.n)))
+            self._outgoing_messages.append(m.encode(m.Cancel(call.n)))
             self._send_waiting()
         elif call in self._waiting:
             self._waiting.remove(call)
@@ -288,8 +288,8 @@ class Link:
     def _dispatch_new_calls(self) -> None:
         with self._mutex:
             self._is_wake_pending = False
-            new, self._new = self._new, deque()
-        for call in new:
+            new_calls, self._new = self._new, deque()
+        for call in new_calls:
             if self.closed is not None:
                 self._answered_calls += 1
                 call.on_done(b"", 0, self.closed)
@@ -322,30 +322,30 @@ class Link:
             call = self._waiting[0]
             if call.paused:
                 break  # a timer calls this again
-            too_large = self._sent and self.sent_bytes + call.size > welcome.bytes_max
-            if too_large or len(self._sent) >= welcome.calls_max:
+            is_too_large = self._sent and self.sent_bytes + call.size > welcome.bytes_max
+            if is_too_large or len(self._sent) >= welcome.calls_max:
                 break
             self._waiting.popleft()
             n = self._last_number + 1
             try:
-                message = call.sent.encode(n, welcome, call.end - now, call.trace, call.doubtful)
+                message = call.sent.encode(n, welcome, call.end - now, call.trace, call.in_doubt)
             except HistoryChanged as error:
                 self._complete(call, b"", 0, error)
                 continue
             self._last_number, call.n, call.parts = n, n, ()
             self._sent[n] = call
             self.sent_bytes += call.size
-            self._out.append(message)
-        if self._out:
-            out, self._out = self._out, []
-            socket.send_now(_pack_frames(out))
+            self._outgoing_messages.append(message)
+        if self._outgoing_messages:
+            messages, self._outgoing_messages = self._outgoing_messages, []
+            socket.send_now(_pack_frames(messages))
 
     def _complete(
         self, call: PendingCall, value: bytes, applied: int, error: PyesdbError | None
     ) -> None:
         if self._sent.pop(call.n, None) is not None:
             self.sent_bytes -= call.size
-        if call.doubtful and isinstance(error, (Unavailable, DatabaseClosed)):
+        if call.in_doubt and isinstance(error, (Unavailable, DatabaseClosed)):
             error = _unknown_outcome(call.sent, _LOST)
         if self._is_draining and not self._sent:
             self.reconnector.leave_server()
@@ -372,25 +372,25 @@ class Link:
             if call.sent.follows and socket is not None and socket.is_receiving:
                 call.end = now + GRACE_S
             elif not call.changes:
-                self._out.append(m.encode(m.Cancel(call.n)))
+                self._outgoing_messages.append(m.encode(m.Cancel(call.n)))
                 self._complete(call, b"", 0, timeout_error(call.sent))
             elif call.is_cancelled:
                 self._complete(call, b"", 0, timeout_error(call.sent))
             else:  # the server either cancels the command or answers after its commit
                 call.is_cancelled = True
                 call.end = now + GRACE_S
-                self._out.append(m.encode(m.Cancel(call.n)))
+                self._outgoing_messages.append(m.encode(m.Cancel(call.n)))
         self._send_waiting()
-        ends = [call.end for call in (*self._waiting, *self._sent.values())]
-        if ends:
-            self._arm_timer(min(ends))
+        deadlines = [call.end for call in (*self._waiting, *self._sent.values())]
+        if deadlines:
+            self._arm_timer(min(deadlines))
 
     # -- connections
 
     def attach(self, welcome: m.Welcome) -> None:
         """Start to use a new connection."""
         self.welcome, self.connected = welcome, True
-        self._is_draining, self._out = False, []
+        self._is_draining, self._outgoing_messages = False, []
         self.moving.record_health(welcome)
         self._on_connected(self)
         self._send_waiting()
@@ -407,7 +407,7 @@ class Link:
                 error = ConnectionLost("The connection was lost during the operation. Try again.")
                 self._complete(call, b"", 0, error)
                 continue
-            call.n, call.doubtful = 0, call.changes
+            call.n, call.in_doubt = 0, call.changes
             if call.is_cancelled:  # the call was cancelled, so its command must not be stored later
                 self._complete(call, b"", 0, _not_sent_error(call, self.reconnector))
             else:
@@ -498,7 +498,7 @@ class Link:
             self._new.clear()
         self._waiting.clear()
         for call in calls:
-            is_in_doubt = call.doubtful or (call.n > 0 and call.changes)
+            is_in_doubt = call.in_doubt or (call.n > 0 and call.changes)
             self._complete(
                 call, b"", 0, _unknown_outcome(call.sent, str(error)) if is_in_doubt else error
             )
@@ -513,7 +513,7 @@ def timeout_error(sent: OutgoingCall) -> PyesdbError:
 
 def _not_sent_error(call: PendingCall, reconnector: Reconnector) -> PyesdbError:
     """Build the error for a call that timed out before it was sent on the current connection."""
-    if call.doubtful:
+    if call.in_doubt:
         return _unknown_outcome(call.sent, _LOST)
     if reconnector.socket is None:
         reason = f" ({reconnector.last_error})" if reconnector.last_error else ""

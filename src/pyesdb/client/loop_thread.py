@@ -36,13 +36,13 @@ class LoopThread:
     """Whether the thread is a greenlet."""
 
     def __init__(self) -> None:
-        self._ending = False
+        self._is_ending = False
         ready: Future[None] = Future()
         self._thread = spawn_thread("pyesdb-client", self._run, threading.get_native_id(), ready)
         ready.result()
 
-    def _run(self, creator: int, ready: Future[None]) -> None:
-        self.is_green = threading.get_native_id() == creator
+    def _run(self, creator_id: int, ready: Future[None]) -> None:
+        self.is_green = threading.get_native_id() == creator_id
         try:
             # ignore the application's loop policy, because most calls come from other threads
             self.loop = loop = _GreenLoop() if self.is_green else asyncio.SelectorEventLoop()
@@ -50,7 +50,7 @@ class LoopThread:
             ready.set_exception(error)
             return
         ready.set_result(None)
-        while not self._ending:
+        while not self._is_ending:
             loop.run_forever()
         loop.close()
 
@@ -101,7 +101,7 @@ class LoopThread:
             self._thread.join()
 
     def _end(self) -> None:
-        self._ending = True
+        self._is_ending = True
         self.loop.stop()
 
 
@@ -116,12 +116,12 @@ class _GreenLoop(asyncio.SelectorEventLoop):
     """An event loop that never switches to another greenlet while asyncio sees it as running."""
 
     def __init__(self) -> None:
-        self._outside = _NonBlockingSelector(self.stop)
-        super().__init__(self._outside)
+        self._outside_selector = _NonBlockingSelector(self.stop)
+        super().__init__(self._outside_selector)
 
     def run_forever(self) -> None:
         """Wait until there is work, run it, and return."""
-        self._outside.wait()
+        self._outside_selector.wait()
         while _running_loop() is not None:
             time.sleep(_POLL_S)
         super().run_forever()
@@ -147,13 +147,13 @@ class _NonBlockingSelector(selectors.BaseSelector):
     """A selector that stops its loop instead of blocking. `wait` blocks outside the loop."""
 
     def __init__(self, stop_loop: Callable[[], None]) -> None:
-        self._real = selectors.DefaultSelector()
+        self._selector = selectors.DefaultSelector()
         self._stop_loop = stop_loop
         self._events: _Events = []
         self._timeout_s: float | None = 0
 
     def wait(self) -> None:
-        self._events = self._real.select(self._timeout_s)
+        self._events = self._selector.select(self._timeout_s)
         self._timeout_s = 0
 
     def select(self, timeout: float | None = None) -> _Events:
@@ -166,13 +166,13 @@ class _NonBlockingSelector(selectors.BaseSelector):
     def register(
         self, fileobj: FileDescriptorLike, events: int, data: object = None
     ) -> selectors.SelectorKey:
-        return self._real.register(fileobj, events, data)
+        return self._selector.register(fileobj, events, data)
 
     def unregister(self, fileobj: FileDescriptorLike) -> selectors.SelectorKey:
-        return self._real.unregister(fileobj)
+        return self._selector.unregister(fileobj)
 
     def get_map(self) -> Mapping[FileDescriptorLike, selectors.SelectorKey]:
-        return self._real.get_map()
+        return self._selector.get_map()
 
     def close(self) -> None:
-        self._real.close()
+        self._selector.close()

@@ -58,13 +58,13 @@ class ReadAhead:
         self, connection: RemoteConnection, call_for: Callable[[ReadState], OutgoingCall]
     ) -> None:
         self._connection = connection
-        self._call_for = call_for
-        self._next: _Prefetch | None = None
+        self._build_call = call_for
+        self._prefetch: _Prefetch | None = None
 
     def call(self, sent: OutgoingCall, done: OnDone) -> Callable[[], None]:
         """Request a page, like `RemoteConnection.call`. Use the prefetched page if it matches."""
         self._connection.link.check()
-        prefetch, self._next = self._next, None
+        prefetch, self._prefetch = self._prefetch, None
         deliver = partial(self._deliver, done)
         if prefetch is None or prefetch.body != sent.body:
             return self._connection.call(sent, deliver)
@@ -72,11 +72,11 @@ class ReadAhead:
 
         def on_answer(value: bytes, applied: int, error: PyesdbError | None) -> None:
             nonlocal cancel_call
-            if error is None or (left := end - time.monotonic()) <= 0:
+            if error is None or (left_s := end - time.monotonic()) <= 0:
                 deliver(value, applied, error)
                 return
             try:
-                cancel_call = self._connection.call(sent.within(left), deliver)
+                cancel_call = self._connection.call(sent.within(left_s), deliver)
             except PyesdbError as ended:
                 deliver(b"", 0, ended)
 
@@ -90,7 +90,7 @@ class ReadAhead:
 
     def _deliver(self, done: OnDone, value: bytes, applied: int, error: PyesdbError | None) -> None:
         with suppress(PyesdbError):  # the caller gets the error with this page or the next
-            if error is None and (state := codec.next_read_state(value)) is not None:
-                self._next = _Prefetch(self._connection, self._call_for(state))
+            if error is None and (state := codec.decode_read_state(value)) is not None:
+                self._prefetch = _Prefetch(self._connection, self._build_call(state))
         # send the prefetch before waking the caller, which would otherwise hold the GIL
         self._connection.link.run_after_send(partial(done, value, applied, error))

@@ -90,7 +90,7 @@ class Reconnector:
         self._started: asyncio.Future[None] = calls.loop.create_future()
         self._host_timeout_s = float("inf")
         """Each host's share of the timeout for the first connection."""
-        self._next_host = 0
+        self._next_host_index = 0
         self._is_additional = False
         """Whether this is one of the client's additional links, and not its first link.
 
@@ -98,8 +98,7 @@ class Reconnector:
         received a new token yet.
         """
         self._skips_pause = False
-        self._reported_at = -_WARN_EVERY_S
-        """When a lost connection was last logged."""
+        self._loss_logged_at = -_WARN_EVERY_S
         self._is_loss_logged = False
         """Whether the last logged message says that the connection is lost."""
 
@@ -134,7 +133,7 @@ class Reconnector:
         """
         if self.socket is None:
             return False
-        self._next_host = self.address.hosts.index(place)
+        self._next_host_index = self.address.hosts.index(place)
         self.last_error = cause or self.last_error
         self._skips_pause |= cause is None
         transports.abort(self.socket.transport)
@@ -157,12 +156,12 @@ class Reconnector:
         await socket.send(m.frame([m.encode(hello)]))
         async with asyncio.timeout(connect_s):
             received = await socket.recv(decode=False)
-        first, *later = m.from_server(received)
+        first, *later_messages = m.from_server(received)
         if isinstance(first, m.Failed):
             raise decode_error(first)
         if not isinstance(first, m.Welcome):
             raise ConnectionLost(f"{name} is not a PyESDB server. Check the address.")
-        return next((msg for msg in reversed(later) if isinstance(msg, m.Welcome)), first)
+        return next((msg for msg in reversed(later_messages) if isinstance(msg, m.Welcome)), first)
 
     def _begin(self) -> asyncio.Task[None]:
         self.task = asyncio.create_task(self._run())
@@ -184,7 +183,7 @@ class Reconnector:
                 )
             )
             return
-        self._next_host = self.address.hosts.index(self.place)
+        self._next_host_index = self.address.hosts.index(self.place)
         self._was_cancelled = True
         self._calls.loop.call_later(0 if self._calls.busy else _RETRY_MAX_S, self.resume)
 
@@ -194,8 +193,8 @@ class Reconnector:
         attempt = failures = 0
         max_attempts = len(hosts)  # the limit for the first connection
         while self._calls.closed is None:
-            self.place = hosts[self._next_host]
-            self._next_host = (self._next_host + 1) % len(hosts)
+            self.place = hosts[self._next_host_index]
+            self._next_host_index = (self._next_host_index + 1) % len(hosts)
             is_brief = len(hosts) > 1 and failures < len(hosts)
             attempt += 1
             failures += 1
@@ -288,11 +287,11 @@ class Reconnector:
     def _log_connection_loss(self) -> None:
         """Log a lost connection now, because an idle follower makes no call that would fail."""
         now = self._calls.loop.time()
-        if not self._is_loss_logged and now >= self._reported_at + _WARN_EVERY_S:
-            self._is_loss_logged, self._reported_at = True, now
-            why = str(self.last_error or "the server closed it")
+        if not self._is_loss_logged and now >= self._loss_logged_at + _WARN_EVERY_S:
+            self._is_loss_logged, self._loss_logged_at = True, now
+            reason = str(self.last_error or "the server closed it")
             text = "The connection to %s was lost (%s): calls, followers and consumers wait for it."
-            _log(logging.WARNING, text, self.address, why)
+            _log(logging.WARNING, text, self.address, reason)
 
 
 def _log(level: int, text: str, *values: object) -> None:

@@ -55,23 +55,23 @@ class HomeLinks:
         """The links, in the order of the address's hosts."""
         self._stores_in_use = used
         self._mutex = new_lock()
-        self._by_store: dict[str, _Home] = {}
+        self._homes: dict[str, _Home] = {}
 
     def of(self, store_id: str) -> Link:
         """Return the link that carries a store's calls."""
-        home = self._by_store.get(store_id)
+        home = self._homes.get(store_id)
         return self.links[0] if home is None else home.link
 
     def is_cached(self, store_id: str, incarnation: int | None = None) -> bool:
         """True if the store's home is cached (for `incarnation`), or if there is only one link."""
-        home = self._by_store.get(store_id)
+        home = self._homes.get(store_id)
         if home is None:
             return len(self.links) == 1
         return incarnation is None or incarnation <= home.incarnation
 
     def is_due(self, store_id: str) -> bool:
         """True if the store's home should be looked up again, at most once per `ASK_AGAIN_S`."""
-        home = self._by_store.get(store_id)
+        home = self._homes.get(store_id)
         if home is None or (now := time.monotonic()) < home.due:
             return False
         home.due = now + ASK_AGAIN_S
@@ -80,7 +80,7 @@ class HomeLinks:
     def forget(self, store_id: str) -> None:
         """Drop the cached home of a store without handles, so that a node can choose a new home."""
         with self._mutex:
-            self._by_store.pop(store_id, None)
+            self._homes.pop(store_id, None)
 
     def assign(self, store_id: str, incarnation: int, host: int | None) -> Link:
         """Cache the home that the cluster chose for a store, unless the store already has one.
@@ -92,9 +92,9 @@ class HomeLinks:
             link = self.links[host]
             link.moving.make_home()
         with self._mutex:
-            if len(self._by_store) >= STORES_MAX:
+            if len(self._homes) >= STORES_MAX:
                 used = set(self._stores_in_use())
-                self._by_store = {id_: home for id_, home in self._by_store.items() if id_ in used}
+                self._homes = {id_: home for id_, home in self._homes.items() if id_ in used}
             if not self.is_cached(store_id, incarnation):
-                self._by_store[store_id] = _Home(incarnation, link, time.monotonic() + ASK_AGAIN_S)
+                self._homes[store_id] = _Home(incarnation, link, time.monotonic() + ASK_AGAIN_S)
             return self.of(store_id)

@@ -225,8 +225,8 @@ class _ReadPosition(Generic[R]):
         self._store = store
         self._query_call = query
         self._page: q.Page | None = None
-        self._pages = 0
-        self._ahead: ReadAhead | None = None
+        self._page_count = 0
+        self._read_ahead: ReadAhead | None = None
         self.is_done = query.limit == 0
 
     @property
@@ -246,9 +246,9 @@ class _ReadPosition(Generic[R]):
 
     def _accept_page(self, page: q.Page) -> list[RecordedEvent]:
         self._page, self.is_done = page, page.following is None
-        self._pages += 1
-        if self._pages == AFTER_PAGES:
-            self._ahead = self._store.read_ahead(self._query_call)
+        self._page_count += 1
+        if self._page_count == AFTER_PAGES:
+            self._read_ahead = self._store.read_ahead(self._query_call)
         return page.events
 
 
@@ -264,7 +264,7 @@ class PagedRead(_ReadPosition[SyncRemoteStore]):
         """Return the next page, or an empty list if the read is over."""
         events: list[RecordedEvent] = []
         while not events and not self.is_done:
-            events = self._accept_page(self._store.ask(self._next_query(), ahead=self._ahead))
+            events = self._accept_page(self._store.ask(self._next_query(), ahead=self._read_ahead))
         return events
 
 
@@ -277,7 +277,7 @@ class AsyncPagedRead(_ReadPosition["AsyncRemoteStore"]):
 
     async def next_piece(self) -> list[RecordedEvent]:
         """Return the next page, which may be empty."""
-        return self._accept_page(await self._store.ask(self._next_query(), ahead=self._ahead))
+        return self._accept_page(await self._store.ask(self._next_query(), ahead=self._read_ahead))
 
 
 class AsyncRemoteStore(RemoteStore):

@@ -48,27 +48,27 @@ class WebSocket(ClientConnection):
         self.on_message: Callable[[BytesLike], bool] | None = None
         self._fragments: list[BytesLike] = []
         """The frames received so far, if a proxy has fragmented the current message."""
-        self._incoming = FrameSplitter(masked=False)
+        self._splitter = FrameSplitter(masked=False)
         self._has_received = False
         """Whether something was received since the last tick."""
-        self._last_part = -inf
+        self._last_part_at = -inf
         """When a part of a long message last arrived (monotonic seconds)."""
 
     @property
     def is_receiving(self) -> bool:
         """Whether long messages are arriving."""
-        return time.monotonic() < self._last_part + STALLED_S
+        return time.monotonic() < self._last_part_at + STALLED_S
 
     def data_received(self, data: bytes) -> None:
         """Handle bytes from the server. Called by the event loop."""
         self._has_received = True
-        for whole, part in self._incoming.split(data):
+        for is_whole, part in self._splitter.split(data):
             state = self.protocol.state
             if state is State.CLOSED:  # `on_message` closed a TLS transport, which reports the EOF
                 return
-            if not whole:
+            if not is_whole:
                 if len(part) > CONTROL_BYTES_MAX:
-                    self._last_part = time.monotonic()
+                    self._last_part_at = time.monotonic()
                 super().data_received(part)
             elif state is State.OPEN and (self.on_message is None or not self.on_message(part)):
                 super().process_event(Frame(Opcode.BINARY, part))
@@ -131,18 +131,18 @@ class WebSocket(ClientConnection):
         `is_urgent()` returns True if calls are waiting that another node could answer.
         """
         silent = urgent = 0
-        ahead: int | None = None  # bytes of the calls sent before the first unanswered ping
+        bytes_ahead: int | None = None  # bytes of the calls sent before the first unanswered ping
         for tick in count(1):
             await asyncio.sleep(TICK_S)
             if self._has_received:
-                self._has_received, silent, urgent, ahead = False, 0, 0, None
+                self._has_received, silent, urgent, bytes_ahead = False, 0, 0, None
             else:
                 silent, urgent = silent + 1, urgent + 1 if is_urgent() else 0
             if (urgent == PING_TICKS or tick % KEEPALIVE_TICKS == 0) and self._is_open:
-                ahead = unanswered_bytes() if ahead is None else ahead
+                bytes_ahead = unanswered_bytes() if bytes_ahead is None else bytes_ahead
                 self.protocol.send_ping(b"")
                 self.send_data()
-            extra_ticks = min(ahead or 0, unanswered_bytes()) // TICK_BYTES
+            extra_ticks = min(bytes_ahead or 0, unanswered_bytes()) // TICK_BYTES
             if silent >= DEAD_TICKS + extra_ticks or urgent >= SILENT_TICKS + extra_ticks:
                 break
         transports.abort(self.transport)

@@ -12,7 +12,7 @@ from pyesdb.model.errors import PyesdbError, RequestError
 from pyesdb.model.results import CertificateState
 from pyesdb.platform.files import remove_file
 from pyesdb.runtime.telemetry.log import cluster_logger as logger
-from pyesdb.wire.certificates import ValidCertificate, check_for_nodes, expiry_warning, has_expired
+from pyesdb.wire.certificates import ValidCertificate, check_for_nodes, describe_expiry, has_expired
 
 RETRY_S = 10.0
 """How often to recheck rejected TLS files, because a certificate may not have been valid yet."""
@@ -35,13 +35,13 @@ def check_tls(tls: Tls, host: str, *, is_alone: bool = False) -> ValidCertificat
 
 def describe_if_expired(state: CertificateState | None) -> str:
     """Return the problem message if a node's certificate has expired, or else ""."""
-    return expiry_warning(state.expires) if state and has_expired(state.expires) else ""
+    return describe_expiry(state.expires) if state and has_expired(state.expires) else ""
 
 
 def list_certificate_warnings(states: Mapping[str, CertificateState]) -> Iterator[str]:
     """Yield the certificate warnings for `pyesdb cluster status`. `states` is keyed by node."""
     for node, state in states.items():
-        if not has_expired(state.expires) and (warning := expiry_warning(state.expires)):
+        if not has_expired(state.expires) and (warning := describe_expiry(state.expires)):
             yield f"node {node}: {warning}"
         if state.refused:
             yield (

@@ -6,7 +6,7 @@ from typing import Generic, TypeVar
 from pyesdb.deciders.decider import Decider
 from pyesdb.deciders.snapshots import SnapshotCodec
 from pyesdb.model.errors import RequestError
-from pyesdb.model.events import RecordedEvent, body_or_event
+from pyesdb.model.events import RecordedEvent, to_body_or_event
 from pyesdb.model.formats.encoding import is_array
 from pyesdb.model.results import Snapshot
 from pyesdb.model.states import StreamVersion
@@ -34,8 +34,8 @@ class Fold(Generic[S]):
         """The store's position when the events of a stream were read."""
         self._count = self._position = 0
         """For a selector: the number of loaded events, and the position of the last one."""
-        self._first: int | None = None
-        self._next: int | None = None
+        self._first_version: int | None = None
+        self._next_version: int | None = None
         self._has_gap = False
 
     def start(self, snapshot: Snapshot | None) -> bool:
@@ -67,18 +67,18 @@ class Fold(Generic[S]):
         if codec is None or not candidates:
             return None
         candidates.sort(key=lambda snapshot: snapshot.version, reverse=True)
-        usable = next((s for s in candidates if codec.fits(s)), None)
-        if usable is not None:
-            if usable.source in codec.legacy_sources:
+        substitute = next((s for s in candidates if codec.fits(s)), None)
+        if substitute is not None:
+            if substitute.source in codec.legacy_sources:
                 logger.warning(
                     "A state of %r starts from a snapshot of pyesdb 0.1.0 at version %d, because "
                     "the events before version %d are gone: this snapshot does not record its "
                     "event types and its initial state.",
-                    usable.source,
-                    usable.version,
+                    substitute.source,
+                    substitute.version,
                     first,
                 )
-            return usable.source
+            return substitute.source
         if outdated := next((s for s in candidates if codec.is_namesake(s)), None):
             logger.warning(
                 "A state is computed from its events from version %d on: those before are "
@@ -95,11 +95,11 @@ class Fold(Generic[S]):
         """Fold another event."""
         if self.types is not None:
             self.types.add(event.type)
-        self.state = self._decider.evolve(self.state, body_or_event(event))
+        self.state = self._decider.evolve(self.state, to_body_or_event(event))
 
     def add_selected(self, event: RecordedEvent) -> None:
         """Fold a selector's next event. Skips `types`, which only snapshots need."""
-        self.state = self._decider.evolve(self.state, body_or_event(event))
+        self.state = self._decider.evolve(self.state, to_body_or_event(event))
         self._count += 1
         self._position = event.position
 
@@ -109,31 +109,31 @@ class Fold(Generic[S]):
 
         A version is not enough: a deletion keeps it, and any append moves a selector's head.
         """
-        return self.base, self._first, self._next, self._count, self._position
+        return self.base, self._first_version, self._next_version, self._count, self._position
 
     def add_next(self, event: RecordedEvent) -> None:
         """Fold the next event of a stream."""
-        if self._next is None:
-            self._first = event.version
-        elif self._next != event.version:
+        if self._next_version is None:
+            self._first_version = event.version
+        elif self._next_version != event.version:
             self._has_gap = True
-        self._next = event.version + 1
+        self._next_version = event.version + 1
         if not self._has_gap:
             self.add(event)
 
     def has_gap(self, at: StreamVersion) -> bool:
         """Return True if a scavenge removed events of the stream during the load."""
-        return self._has_gap or (self._next is not None and self._next - 1 != at)
+        return self._has_gap or (self._next_version is not None and self._next_version - 1 != at)
 
     @property
     def loaded_count(self) -> int:
         """How many versions of a stream were loaded after its snapshot."""
-        return (self._next or 0) - (self._first or 0)
+        return (self._next_version or 0) - (self._first_version or 0)
 
     @property
     def has_old_events(self) -> bool:
         """Whether the state contains events from before this call."""
-        return self.base >= 0 or self._next is not None
+        return self.base >= 0 or self._next_version is not None
 
     def add_stored(self, event: RecordedEvent) -> None:
         """Fold an event that this call has stored."""

@@ -34,7 +34,7 @@ def legacy_sources(evolve: Callable[..., object], kinds: Mapping[str, object]) -
 def _source_name(
     evolve: Callable[..., object], kinds: Mapping[str, object], schema_of: _SchemaOf
 ) -> str:
-    function = function_of(evolve)
+    function = unwrap_function(evolve)
     name = f"{getattr(function, '__module__', '')}.{getattr(function, '__qualname__', '')}"
     digest = blake2b(digest_size=8)
     for part in (*_digest_parts(function, kinds, schema_of), *_layer_parts(evolve, function)):
@@ -47,7 +47,7 @@ def _digest_parts(
 ) -> Iterator[bytes]:
     for name, kind in sorted(kinds.items()):
         yield name.encode()
-        yield _schema_text(kind, schema_of).encode()
+        yield _encode_schema(kind, schema_of).encode()
     code = getattr(function, "__code__", None)
     if isinstance(code, CodeType):
         yield from bytecode(code)
@@ -63,7 +63,7 @@ def _layer_parts(evolve: object, function: object) -> Iterator[bytes]:
         if isinstance(layer, partial):
             yield from _encode_values([*layer.args, *sorted(layer.keywords.items())])
             continue
-        call = _underlying_function(layer)
+        call = _unwrap_callable(layer)
         if call is not function:
             yield from _encode_values([call])
         yield from _attribute_parts(
@@ -72,7 +72,7 @@ def _layer_parts(evolve: object, function: object) -> Iterator[bytes]:
         yield from _encode_values(getattr(call, "__defaults__", None) or ())
         keyword_defaults: dict[str, object] = getattr(call, "__kwdefaults__", None) or {}
         yield from _encode_values(sorted(keyword_defaults.items()))
-        cells = _closure_values(call)
+        cells = _read_closure(call)
         yield from _encode_values(cells)
         yield from _dispatch_parts(layer, cells)
 
@@ -82,7 +82,7 @@ def _attribute_parts(owner: object) -> Iterator[bytes]:
     yield from _encode_values(sorted((k, v) for k, v in attributes.items() if k[:2] != "__"))
 
 
-def _closure_values(function: object) -> list[object]:
+def _read_closure(function: object) -> list[object]:
     values: list[object] = []
     for cell in getattr(function, "__closure__", None) or ():
         with suppress(ValueError):  # the cell is empty
@@ -103,9 +103,9 @@ def _dispatch_parts(layer: object, cells: list[object]) -> Iterator[bytes]:
         return
     functions = cast("Mapping[type, object]", registry)
     for cls in sorted(functions, key=name_of):
-        function = function_of(functions[cls])
+        function = unwrap_function(functions[cls])
         yield name_of(cls).encode()
-        yield from _encode_values([function, *_closure_values(function)])
+        yield from _encode_values([function, *_read_closure(function)])
 
 
 def _encode_values(values: Iterable[object]) -> Iterator[bytes]:
@@ -120,7 +120,7 @@ def _encode_values(values: Iterable[object]) -> Iterator[bytes]:
             yield repr(value).encode()
 
 
-def _schema_text(kind: object, schema_of: _SchemaOf) -> str:
+def _encode_schema(kind: object, schema_of: _SchemaOf) -> str:
     schema = getattr(kind, "model_json_schema", None)
     try:
         document = schema() if callable(schema) else schema_of(kind)
@@ -141,13 +141,13 @@ def _unwrap_layers(evolve: object) -> Iterator[object]:
             return
 
 
-def function_of(evolve: object) -> object:
+def unwrap_function(evolve: object) -> object:
     """Return the function inside partials, decorators, a bound method or a callable object."""
     *_, inner = _unwrap_layers(evolve)
-    return _underlying_function(inner)
+    return _unwrap_callable(inner)
 
 
-def _underlying_function(layer: object) -> object:
+def _unwrap_callable(layer: object) -> object:
     layer = getattr(layer, "__func__", layer)
     if not hasattr(layer, "__code__") and not isinstance(layer, type):
         layer = getattr(type(layer), "__call__", layer)  # noqa: B004
@@ -162,7 +162,7 @@ def legacy_schema(kind: Any) -> dict[str, Any]:
     `Annotated`, for an enum with its own metaclass, or for types that msgspec 0.21 wrote
     differently, such as an optional Struct.
     """
-    classes = list(_classes_in(inspect.type_info(kind), set()))
+    classes = list(_iter_classes(inspect.type_info(kind), set()))
     kinds = [kind, *[info.cls for info in classes]]
     (schema, *references), definitions = msgspec.json.schema_components(kinds)
     for info, reference in zip(classes, references, strict=True):
@@ -173,7 +173,7 @@ def legacy_schema(kind: Any) -> dict[str, Any]:
     return schema
 
 
-def _classes_in(part: object, seen: set[int]) -> Iterator[Any]:
+def _iter_classes(part: object, seen: set[int]) -> Iterator[Any]:
     """Yield the type info of each enum and each class with fields in a `msgspec.inspect.Type`."""
     if id(part) in seen:
         return
@@ -186,7 +186,7 @@ def _classes_in(part: object, seen: set[int]) -> Iterator[Any]:
                 cast("tuple[object, ...]", value) if isinstance(value, tuple) else (value,)
             ):
                 if isinstance(inner, (inspect.Type, inspect.Field)):
-                    yield from _classes_in(inner, seen)
+                    yield from _iter_classes(inner, seen)
 
 
 def _downgrade_definition(definition: dict[str, Any], info: Any) -> None:
@@ -200,8 +200,8 @@ def _downgrade_definition(definition: dict[str, Any], info: Any) -> None:
             if field.default_factory is not msgspec.NODEFAULT:
                 definition["properties"][field.encode_name].pop("default", None)
     elif definition["type"] == "array" and "prefixItems" not in definition:
-        later = list(definition)[list(definition).index("minItems") :]
-        definition |= {"prefixItems": []} | {key: definition.pop(key) for key in later}
+        later_keys = list(definition)[list(definition).index("minItems") :]
+        definition |= {"prefixItems": []} | {key: definition.pop(key) for key in later_keys}
 
 
 def _drop_enum_property_names(part: object) -> None:

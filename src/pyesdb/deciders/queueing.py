@@ -20,9 +20,9 @@ class _Event(Protocol):
 
 E = TypeVar("E", bound=_Event)
 
-_tails: dict[Hashable, "QueueTicket[Any]"] = {}
+_last_tickets: dict[Hashable, "QueueTicket[Any]"] = {}
 """The last ticket of each queue. A target without conflicts has no queue."""
-on_fork(after_in_child=_tails.clear)
+on_fork(after_in_child=_last_tickets.clear)
 _current_ticket: ContextVar["QueueTicket[Any] | None"] = ContextVar("joined", default=None)
 """The last ticket with which this thread or task has joined a queue."""
 
@@ -42,26 +42,26 @@ class QueueTicket(Generic[E]):
         A nested call from a queued call's `decide` does not queue, because that could deadlock.
         Returns the event that the preceding call sets when it leaves, or None.
         """
-        previous = _tails.get(self._key) if _tails else None
+        previous = _last_tickets.get(self._key) if _last_tickets else None
         if self._left_event is not None or not (previous or conflicted):
             return None
-        outer = _current_ticket.get()
-        if outer and outer._left_event and not outer._left_event.is_set():
+        outer_ticket = _current_ticket.get()
+        if outer_ticket and outer_ticket._left_event and not outer_ticket._left_event.is_set():
             return None
         _current_ticket.set(self)
         self._left_event, self._number = self._new_event(), previous._number + 1 if previous else 0
-        _tails[self._key] = self
+        _last_tickets[self._key] = self
         return previous._left_event if previous else None
 
     @property
     def followers(self) -> int:
         """How many calls have joined after this one."""
-        last = _tails.get(self._key) if self._left_event is not None else None
-        return max(0, last._number - self._number) if last else 0
+        last_ticket = _last_tickets.get(self._key) if self._left_event is not None else None
+        return max(0, last_ticket._number - self._number) if last_ticket else 0
 
     def leave(self) -> None:
         """Let the next call proceed. Calling it again has no effect."""
         if self._left_event is not None:
-            if _tails.get(self._key) is self:
-                _tails.pop(self._key, None)
+            if _last_tickets.get(self._key) is self:
+                _last_tickets.pop(self._key, None)
             self._left_event.set()

@@ -13,10 +13,10 @@ from typing import Any, Generic, Protocol, TypeVar, Union, get_args, get_origin,
 
 import msgspec
 
-from pyesdb.deciders.legacy import function_of, legacy_sources
+from pyesdb.deciders.legacy import legacy_sources, unwrap_function
 from pyesdb.model.errors import PyesdbError, RequestError
 from pyesdb.model.event_classes import name_of
-from pyesdb.model.fingerprints import describe_value, digest, of_shape
+from pyesdb.model.fingerprints import describe_shape, describe_value, digest
 from pyesdb.model.formats import encoding
 from pyesdb.model.formats.encoding import is_array
 from pyesdb.model.results import Snapshot
@@ -52,16 +52,19 @@ class SnapshotCodec(Generic[S]):
     ) -> None:
         initial_state = initial()
         self._evolve = evolve
-        self._kinds = _state_classes(initial_state, evolve)
+        self._kinds = _find_state_classes(initial_state, evolve)
         self.data(initial_state)
         code = version is None
         self._base_digest = digest(
             describe_value(evolve, code=code),
-            *(f"{name} {of_shape(kind, code=code)}" for name, kind in sorted(self._kinds.items())),
+            *(
+                f"{name} {describe_shape(kind, code=code)}"
+                for name, kind in sorted(self._kinds.items())
+            ),
             self._encode_initial_state(initial_state, initial()),
         )
         self._shapes: Mapping[str, str] = {} if types is None else types.shapes(code=code)
-        function = function_of(evolve)
+        function = unwrap_function(evolve)
         name = f"{getattr(function, '__module__', '')}.{getattr(function, '__qualname__', '')}"
         self._name = name[-_NAME_MAX:] + ("" if version is None else f"@{version}")
         self.source = f"{self._name}/{self._compute_digest(self._shapes)}"
@@ -119,7 +122,7 @@ class SnapshotCodec(Generic[S]):
         data: dict[str, object] = {"kind": kind, "state": state}
         encoded = encoding.encode(data, "the state")
         copy = self._decode_state(encoded)
-        if copy != state and not _encodes_alike(copy, state, encoded):
+        if copy != state and not _has_same_encoding(copy, state, encoded):
             raise RequestError(
                 f"A state of {name_of(type(state))} changes when it is read from a snapshot "
                 f"({copy!r:.200} instead of {state!r:.200}): annotate each field with the type of "
@@ -143,7 +146,7 @@ class SnapshotCodec(Generic[S]):
             raise RequestError(str(error)) from error
 
 
-def _encodes_alike(decoded: object, state: object, encoded: bytes) -> bool:
+def _has_same_encoding(decoded: object, state: object, encoded: bytes) -> bool:
     """Return True if a state without `__eq__` has the same encoding after a round trip."""
     if type(state).__eq__ is not object.__eq__ or type(decoded) is not type(state):
         return False
@@ -151,10 +154,10 @@ def _encodes_alike(decoded: object, state: object, encoded: bytes) -> bool:
     return encoding.encode(data, "the state") == encoded
 
 
-def _state_classes(initial_state: object, evolve: Callable[..., object]) -> dict[str, Any]:
+def _find_state_classes(initial_state: object, evolve: Callable[..., object]) -> dict[str, Any]:
     """Return the classes in evolve's return annotation and the initial state's class, by name."""
     try:
-        hint = get_type_hints(function_of(evolve)).get("return")
+        hint = get_type_hints(unwrap_function(evolve)).get("return")
     except (NameError, TypeError, AttributeError):
         hint = None
     members = get_args(hint) if get_origin(hint) in (Union, UnionType) else (hint,)

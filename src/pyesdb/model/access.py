@@ -21,13 +21,13 @@ Right = Literal["read", "write", "manage", "admin"]
 Need = tuple[Right, str]
 """A right and the store on which it is needed. SYSTEM means the whole database."""
 RIGHTS: tuple[Right, ...] = get_args(Right)
-_INCLUDED: dict[Right, tuple[Right, ...]] = {"manage": RIGHTS[:3], "admin": RIGHTS}
+_IMPLIED_RIGHTS: dict[Right, tuple[Right, ...]] = {"manage": RIGHTS[:3], "admin": RIGHTS}
 """The rights that a right implies. "write" does not imply "read"."""
 
 _PREFIX = "pyesdb_"
 """Tokens start with this prefix so that secret scanners can recognise a leak."""
 _TOKEN = compile_lazily(rf"{_PREFIX}[A-Za-z0-9_-]{{43}}(?![A-Za-z0-9_-])")
-_IN_ADDRESS = compile_lazily(
+_SECRET_IN_ADDRESS = compile_lazily(
     r"((?i:(?:esdb|kurrentdb|kdb)(?:\+discover)?):/+)"
     r"(?!/|(?:USER:PASSWORD|STORE:TOKEN|TOKEN)@[^\s@]*(?!\S))\S*@"
 )
@@ -78,7 +78,7 @@ def has_token(text: str) -> bool:
 
 def mask_secrets(text: str) -> str:
     """Mask the tokens in a text, and the secrets in its addresses."""
-    return _TOKEN.sub("***", _IN_ADDRESS.sub(r"\1***@", text))
+    return _TOKEN.sub("***", _SECRET_IN_ADDRESS.sub(r"\1***@", text))
 
 
 def digest_of(secret: str) -> bytes:
@@ -93,7 +93,7 @@ def matches(store_id: str, patterns: Iterable[str]) -> bool:
 
 def expand_rights(may: Iterable[Right]) -> frozenset[Right]:
     """Return the granted rights and the rights that they imply."""
-    return frozenset(implied for right in may for implied in _INCLUDED.get(right, (right,)))
+    return frozenset(implied for right in may for implied in _IMPLIED_RIGHTS.get(right, (right,)))
 
 
 def check_token_name(name: object) -> str:

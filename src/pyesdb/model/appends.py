@@ -19,7 +19,7 @@ class EventEncoder(Protocol):
     """Converts registered objects into new events."""
 
     def new_events(
-        self, events: object, stream: object, command_id: object, earlier: int = 0
+        self, events: object, stream: object, command_id: object, offset: int = 0
     ) -> list[NewEvent]:
         """Convert a mix of NewEvents and registered objects; raises InvalidEvent."""
         ...
@@ -67,14 +67,14 @@ class Append:
         self.expected = expected
 
     def part(
-        self, types: EventEncoder | None, command_id: object, earlier: int = 0
+        self, types: EventEncoder | None, command_id: object, offset: int = 0
     ) -> c.StreamAppend:
         """Build this part of the command. Raises InvalidEvent for unregistered classes.
 
-        `earlier` counts this stream's events in the earlier parts of the call.
+        `offset` counts this stream's events in the earlier parts of the call.
         """
         if types is not None:
-            events = types.new_events(self.events, self.stream, command_id, earlier)
+            events = types.new_events(self.events, self.stream, command_id, offset)
             return build_part(self.stream, events, self.expected)
         return self._part or build_part(self.stream, self.events, self.expected)
 

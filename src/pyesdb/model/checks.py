@@ -7,7 +7,7 @@ from pyesdb.model.errors import RequestError
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.versions import Cursor
 
-_PLACES = {"after", "before", "as_of", "at_least"}
+_POSITION_ARGUMENTS = {"after", "before", "as_of", "at_least"}
 """Arguments that take a position, for which users may pass a Cursor by mistake."""
 
 
@@ -18,7 +18,7 @@ def check_int(value: object, what: str, *, least: int = 0, most: int | None = No
             f"{what} must be " + AN_INT + f" from {least} to {most:,}, not {value!r:.60}."
         )
     if type(value) is not int or not least <= value < POSITION_MAX:
-        is_cursor = what in _PLACES and isinstance(value, Cursor)
+        is_cursor = what in _POSITION_ARGUMENTS and isinstance(value, Cursor)
         hint = ": pass its .position" if is_cursor else ""
         raise RequestError(
             f"{what} must be " + AN_INT + f" of at least {least}, not {value!r:.60}{hint}"

@@ -37,8 +37,8 @@ class ContextMetadata:
     def add_to(self, command: AppendEvents) -> AppendEvents:
         """Add the keys that each event of a command lacks. Raises LimitExceeded."""
         own = [record[5] for part in command.appends for record in part.events]
-        missing = {metadata: self._find_missing(metadata) for metadata in set(own)}
-        context = [missing[metadata] for metadata in own]
+        missing_keys = {metadata: self._find_missing(metadata) for metadata in set(own)}
+        context = [missing_keys[metadata] for metadata in own]
         size = sum([part.size for part in command.appends]) + sum(map(len, context))
         if size > limits.APPEND_BYTES_MAX:
             raise over_limit("max_append_bytes", limits.APPEND_BYTES_MAX, size)
@@ -48,8 +48,8 @@ class ContextMetadata:
         own = _split(metadata) if metadata else {}
         if own.keys().isdisjoint(self._fields):
             return self._encoded
-        missing = {key: value for key, value in self._fields.items() if key not in own}
-        return msgspec.json.encode(missing) if missing else b""
+        missing_keys = {key: value for key, value in self._fields.items() if key not in own}
+        return msgspec.json.encode(missing_keys) if missing_keys else b""
 
 
 def to_context(metadata: Mapping[str, object] | None) -> ContextMetadata | None:

@@ -14,25 +14,25 @@ _SECTIONS = ("Args:", "Returns:", "Raises:")
 def documented_like(original: object) -> Callable[[T], T]:
     """Return a decorator that expands the docstrings of a function, or a class and its members."""
 
-    def decorate(twin: T) -> T:
-        _expand(twin, original)
-        if isinstance(twin, type):
-            for name, member in vars(twin).items():
+    def decorate(target: T) -> T:
+        _expand(target, original)
+        if isinstance(target, type):
+            for name, member in vars(target).items():
                 if not name.startswith("_") and hasattr(original, name):
                     _expand(member, getattr(original, name))
-        return twin
+        return target
 
     return decorate
 
 
-def _expand(twin: object, original: object) -> None:
+def _expand(target: object, original: object) -> None:
     """Replace a leading "See `...`." with the original's text. Other text precedes "Args:"."""
-    if not (twin.__doc__ or "").startswith("See `"):  # `python -OO` has no docstrings
+    if not (target.__doc__ or "").startswith("See `"):  # `python -OO` has no docstrings
         return
-    note = _dedent(twin.__doc__ or "").partition("`.")[2].strip()
+    note = _dedent(target.__doc__ or "").partition("`.")[2].strip()
     paragraphs = _dedent(original.__doc__ or "").split("\n\n")
     prose = sum(not paragraph.startswith(_SECTIONS) for paragraph in paragraphs)
-    twin.__doc__ = "\n\n".join(filter(None, [*paragraphs[:prose], note, *paragraphs[prose:]]))
+    target.__doc__ = "\n\n".join(filter(None, [*paragraphs[:prose], note, *paragraphs[prose:]]))
 
 
 def _dedent(docstring: str) -> str:

@@ -13,7 +13,7 @@ _DURATION = named("duration", "seconds or a timedelta")
 _US = timedelta(microseconds=1)
 _YEAR_S = 366 * 86_400
 _LONGEST_S = 1e9
-_FIRST = (datetime(1, 1, 1, tzinfo=UTC) - _EPOCH) // _US
+_FIRST_US = (datetime(1, 1, 1, tzinfo=UTC) - _EPOCH) // _US
 LAST_US = (datetime(9999, 12, 31, 23, 59, 59, 999_999, tzinfo=UTC) - _EPOCH) // _US
 
 
@@ -28,7 +28,7 @@ def to_us(moment: object, what: str = "time") -> int:
         example = advice(": datetime.now(UTC), not datetime.now()", "time_zone")
         raise RequestError(f"{what} must have a time zone" + example)
     us = (moment - _EPOCH) // _US
-    if not _FIRST <= us <= LAST_US:
+    if not _FIRST_US <= us <= LAST_US:
         raise RequestError(
             f"{what} must be in the years 1 to 9999 of UTC, not {moment.isoformat()}."
         )

@@ -67,8 +67,8 @@ class Message(str):
 
     def split_advice(self) -> tuple[str, str]:
         """Split the message into the problem and the advice."""
-        what = "".join(part.text for part in self.parts if not part.is_advice)
-        return what, "".join(part.text for part in self.parts if part.is_advice).lstrip(":;,. ")
+        problem = "".join(part.text for part in self.parts if not part.is_advice)
+        return problem, "".join(part.text for part in self.parts if part.is_advice).lstrip(":;,. ")
 
 
 def _to_parts(text: str) -> tuple[Part, ...]:
@@ -107,9 +107,9 @@ def process(pid: int, command: str) -> str:
     return str(pid) + private(f" ({command})")
 
 
-def mark_group(match: re.Match[str], marked: Message) -> Message:
-    """Return the text of a match, with `marked` in place of its first group."""
-    return to_message(match.string[: match.start(1)] + marked + match.string[match.end(1) :])
+def mark_group(match: re.Match[str], replacement: Message) -> Message:
+    """Return the text of a match, with `replacement` in place of its first group."""
+    return to_message(match.string[: match.start(1)] + replacement + match.string[match.end(1) :])
 
 
 RECORDED = "recorded"

@@ -65,11 +65,11 @@ def to_event_list(events: object) -> list[Any]:
     return list(cast("Iterable[Any]", events))
 
 
-def to_events(answer: object, *one: type) -> list[Any]:
-    """Like `to_event_list`, but None yields []. Instances of `one` count as single events."""
-    if answer is None:
+def to_events(decision: object, *singles: type) -> list[Any]:
+    """Like `to_event_list`, but None yields []. Instances of `singles` count as single events."""
+    if decision is None:
         return []
-    return [answer] if isinstance(answer, one) else list(to_event_list(answer))
+    return [decision] if isinstance(decision, singles) else list(to_event_list(decision))
 
 
 def non_event_error(value: object) -> InvalidEvent:

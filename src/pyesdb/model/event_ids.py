@@ -52,7 +52,7 @@ def assign_ids(
             if not isinstance(event, NewEvent) or event._reuse is place:
                 continue
             if id(event) not in assigned_ids:
-                assigned_ids[id(event)] = _next_id(event, place, same=same)
+                assigned_ids[id(event)] = _choose_next_id(event, place, same=same)
             id_ = assigned_ids[id(event)]
             if id_ is not None:
                 if result is records:
@@ -81,7 +81,7 @@ def derive_ids(
     ]
 
 
-def _append_targets(event: NewEvent) -> dict[Place, list[bytes]]:
+def _get_append_targets(event: NewEvent) -> dict[Place, list[bytes]]:
     """Return the streams that an event was appended to, with the ids of failed appends."""
     reuse = event._reuse
     if isinstance(reuse, dict):
@@ -91,11 +91,11 @@ def _append_targets(event: NewEvent) -> dict[Place, list[bytes]]:
     return places
 
 
-def _next_id(event: NewEvent, place: Place, *, same: bool) -> bytes | None:
+def _choose_next_id(event: NewEvent, place: Place, *, same: bool) -> bytes | None:
     """Return the id for an event's next append, or None to use its original id."""
     if isinstance(event._reuse, UUID):
         return None
-    places = _append_targets(event)
+    places = _get_append_targets(event)
     failed_ids = places.get(place)
     if failed_ids is None:
         is_full = len(places) >= _PLACES_MAX
@@ -117,7 +117,7 @@ def is_id_used(event: NewEvent, place: Place) -> bool:
     if reuse is None or isinstance(reuse, UUID):
         return False
     with _lock:
-        places = _append_targets(event)
+        places = _get_append_targets(event)
         failed_ids = places.get(place)
         if failed_ids is None:
             return len(places) >= _PLACES_MAX
@@ -132,4 +132,4 @@ def record_failure(events: Sequence[object], records: list[Record], place: Place
         }
         for event, id_ in attempts.values():
             if isinstance(event, NewEvent) and not isinstance(event._reuse, UUID):
-                _append_targets(event).setdefault(place, []).append(id_)
+                _get_append_targets(event).setdefault(place, []).append(id_)

@@ -96,8 +96,8 @@ class _Describer:
         if isinstance(value, _DISPATCHING_METHOD):
             return self._join(
                 [
-                    self.of(_dispatch_registry(value)),
-                    *map(self._describe_object, _bound_objects(value)),
+                    self.of(_get_dispatch_registry(value)),
+                    *map(self._describe_object, _find_bound_objects(value)),
                 ]
             )
         if hasattr(value, "__wrapped__"):  # an lru_cache wrapper is not a function
@@ -130,8 +130,8 @@ class _Describer:
         if id(function) in self._seen_functions:
             return function.__qualname__
         self._seen_functions.add(id(function))
-        cells = _closure_values(function)
-        if registry := _dispatch_registry(function):
+        cells = _read_closure(function)
+        if registry := _get_dispatch_registry(function):
             owners = [cell for name, cell in cells.items() if name == "obj" and cell is not None]
             return self._join([self.of(registry), *map(self._describe_object, owners)])
         inputs = [self.of(function.__defaults__), self.of(function.__kwdefaults__), self.of(cells)]
@@ -150,7 +150,7 @@ class _Describer:
                 yield f"{name}: {self.of(value)}"
 
 
-def _closure_values(function: FunctionType) -> dict[str, object]:
+def _read_closure(function: FunctionType) -> dict[str, object]:
     values: dict[str, object] = {}
     for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
         with suppress(ValueError):  # the cell is empty
@@ -158,7 +158,7 @@ def _closure_values(function: FunctionType) -> dict[str, object]:
     return values
 
 
-def _dispatch_registry(function: object) -> Mapping[object, object] | None:
+def _get_dispatch_registry(function: object) -> Mapping[object, object] | None:
     """Return a singledispatch's implementations. The rest of its closure changes at run time."""
     method = getattr(getattr(function, "register", None), "__self__", None)
     if isinstance(method, singledispatchmethod):
@@ -167,7 +167,7 @@ def _dispatch_registry(function: object) -> Mapping[object, object] | None:
     return cast("Mapping[object, object]", registry) if isinstance(registry, Mapping) else None
 
 
-def _bound_objects(method: object) -> list[object]:
+def _find_bound_objects(method: object) -> list[object]:
     """Return the instance that a singledispatchmethod is bound to, if any.
 
     The method has no `__self__`. It holds the object together with the object's class.
@@ -207,16 +207,16 @@ def _map_code_to_ast(filename: str, lines: str) -> dict[CodeType, _Node]:
         module = compile(lines, filename, "exec", dont_inherit=True)
     except (SyntaxError, ValueError):  # the file has changed
         return {}
-    starts: dict[tuple[str, int], list[_Node]] = {}
+    nodes_by_start: dict[tuple[str, int], list[_Node]] = {}
     for node in ast.walk(tree):
         if isinstance(node, ast.Lambda):
-            starts.setdefault(("<lambda>", node.lineno), []).append(node)
+            nodes_by_start.setdefault(("<lambda>", node.lineno), []).append(node)
         elif isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)):
             first = min([node.lineno, *(outer.lineno for outer in node.decorator_list)])
-            starts.setdefault((node.name, first), []).append(node)
+            nodes_by_start.setdefault((node.name, first), []).append(node)
     nodes_by_code: dict[CodeType, _Node] = {}
     for code in _walk_code_objects(module):
-        nodes = starts.get((code.co_name, code.co_firstlineno), [])
+        nodes = nodes_by_start.get((code.co_name, code.co_firstlineno), [])
         candidates = nodes if len(nodes) == 1 else [n for n in nodes if _is_code_of(code, n)]
         if candidates:
             nodes_by_code[code] = candidates[-1]  # the innermost
@@ -277,21 +277,21 @@ def bytecode(code: CodeType) -> Iterator[bytes]:
 # --- shapes of classes
 
 
-def of_shape(hint: object, within: tuple[type, ...] = (), *, code: bool = False) -> str:
+def describe_shape(hint: object, within: tuple[type, ...] = (), *, code: bool = False) -> str:
     """Describe a type by the names, types and defaults of the fields in its JSON.
 
     With `code`, also describe the functions that set the values of a new object.
     """
     origin, parts = get_origin(hint), get_args(hint)
     if origin is Annotated:
-        return of_shape(parts[0], within, code=code)
+        return describe_shape(parts[0], within, code=code)
     if origin is Literal:
         return f"Literal{sorted(map(repr, parts))}"
     if origin in (Union, UnionType):
-        return " | ".join(sorted({of_shape(part, within, code=code) for part in parts}))
+        return " | ".join(sorted({describe_shape(part, within, code=code) for part in parts}))
     if origin is not None:
-        inner = ", ".join(of_shape(part, within, code=code) for part in parts)
-        return f"{of_shape(origin, within)}[{inner}]"
+        inner = ", ".join(describe_shape(part, within, code=code) for part in parts)
+        return f"{describe_shape(origin, within)}[{inner}]"
     if not isinstance(hint, type):
         return "None" if hint is None else str(hint)
     cls = cast("type[object]", hint)
@@ -304,7 +304,7 @@ def of_shape(hint: object, within: tuple[type, ...] = (), *, code: bool = False)
         return cls.__qualname__
     hints = _resolve_hints(cls)
     descriptions = [
-        f"{json_name}: {of_shape(hints.get(name, name), (*within, cls), code=code)}{default}"
+        f"{json_name}: {describe_shape(hints.get(name, name), (*within, cls), code=code)}{default}"
         for name, json_name, default in fields
     ]
     if code:
@@ -345,10 +345,10 @@ def _resolve_hints(cls: type) -> dict[str, object]:
     try:
         return get_type_hints(cls)
     except (NameError, TypeError, AttributeError):
-        return _raw_annotations(cls)
+        return _get_raw_annotations(cls)
 
 
-def _raw_annotations(cls: type) -> dict[str, object]:
+def _get_raw_annotations(cls: type) -> dict[str, object]:
     """Return a class's annotations, as strings if one uses a TYPE_CHECKING-only name."""
     try:
         return dict(getattr(cls, "__annotations__", None) or {})
@@ -365,24 +365,24 @@ def _fields(cls: Any) -> list[tuple[str, str, str]] | None:
     match kind_of(cls):
         case "struct":
             config = cls.__struct_config__
-            tag = [("", f"{config.tag_field}", _default_text(config.tag))] if config.tag else []
+            tag = [("", f"{config.tag_field}", _describe_default(config.tag))] if config.tag else []
             fields = msgspec.structs.fields(cls)
-            return tag + [(f.name, f.encode_name, _default_text(f.default)) for f in fields]
+            return tag + [(f.name, f.encode_name, _describe_default(f.default)) for f in fields]
         case "attrs":
-            return [(f.name, f.name, _default_text(f.default)) for f in cls.__attrs_attrs__]
+            return [(f.name, f.name, _describe_default(f.default)) for f in cls.__attrs_attrs__]
         case "dataclass":
             fields = cls.__dataclass_fields__.values()
-            return [(f.name, f.name, _default_text(f.default)) for f in fields]
+            return [(f.name, f.name, _describe_default(f.default)) for f in fields]
         case "pydantic":
             fields = cls.model_fields.items()
-            return [(name, f"{name}/{f.alias}", _default_text(f.default)) for name, f in fields]
+            return [(name, f"{name}/{f.alias}", _describe_default(f.default)) for name, f in fields]
         case None:
-            typed = hasattr(cls, "__total__") or hasattr(cls, "_fields")  # TypedDict, NamedTuple
-            names = _raw_annotations(cls) if typed else None
+            is_typed = hasattr(cls, "__total__") or hasattr(cls, "_fields")  # TypedDict, NamedTuple
+            names = _get_raw_annotations(cls) if is_typed else None
             return [(name, name, "") for name in names] if names else None
 
 
-def _default_text(value: object) -> str:
+def _describe_default(value: object) -> str:
     """Describe a field's default if it is a plain value. Old data may rely on the default."""
     is_plain = value is None or isinstance(value, (*_SCALARS, *_CONTAINERS, Enum))
     return f" = {describe_value(cast('object', value), code=False)}" if is_plain else ""

@@ -62,7 +62,7 @@ def _is_json_object(metadata: bytes) -> bool:
         return False
 
 
-def original_metadata(stored: bytes) -> bytes:
+def to_original_metadata(stored: bytes) -> bytes:
     """Unwrap stored metadata into the bytes that a KurrentDB client wrote."""
     if not stored.startswith(_WRAP_START):
         return stored
@@ -75,6 +75,6 @@ def original_metadata(stored: bytes) -> bytes:
     return stored
 
 
-def original_content_type(stored: str) -> str:
+def to_original_content_type(stored: str) -> str:
     """Return the content type for a KurrentDB client, which supports only two types."""
     return JSON if stored == DECLARED_JSON or encoding.is_json(stored) else OCTETS

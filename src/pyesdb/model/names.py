@@ -22,20 +22,20 @@ EVENTS = "$events"
 SYSTEM = "$system"
 """The built-in store with the catalog."""
 
-_BAD = compile_lazily("[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]")
+_FORBIDDEN = compile_lazily("[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]")
 _STORE_ID = re.compile(r"[a-z][a-z0-9_-]{0,62}\Z")
 _DEVICES = frozenset(
     ["con", "prn", "aux", "nul"] + [f"{port}{n}" for port in ("com", "lpt") for n in range(10)]
 )
 
 
-def _name_problem(name: object, bytes_max: int) -> str | None:
+def _find_name_problem(name: object, bytes_max: int) -> str | None:
     if not isinstance(name, str):
         return f"must be a str, not {type(name).__name__}"
     if not name:
         return "must not be empty"
-    if not name.isprintable() and (bad := _BAD.search(name)):
-        return f"must not contain control characters or surrogates (found {bad.group()!r})"
+    if not name.isprintable() and (match := _FORBIDDEN.search(name)):
+        return f"must not contain control characters or surrogates (found {match.group()!r})"
     if len(name) > bytes_max or len(name.encode()) > bytes_max:
         return f"must be at most {bytes_max} bytes of UTF-8 (it has {len(name.encode())})"
     return None
@@ -44,7 +44,7 @@ def _name_problem(name: object, bytes_max: int) -> str | None:
 @lru_cache(maxsize=65536)
 def check_stream_str(name: str) -> str:
     """Like `check_stream`, for a plain str. Valid names are cached."""
-    if problem := _name_problem(name, limits.STREAM_NAME_BYTES_MAX):
+    if problem := _find_name_problem(name, limits.STREAM_NAME_BYTES_MAX):
         raise InvalidStreamName(f"Stream name {name!r:.80} {problem}")
     return name
 
@@ -70,7 +70,7 @@ def check_target(name: object) -> str:
 
 @lru_cache(maxsize=8192)
 def _check_type(name: str) -> str:
-    if problem := _name_problem(name, limits.TYPE_BYTES_MAX):
+    if problem := _find_name_problem(name, limits.TYPE_BYTES_MAX):
         raise InvalidEvent(f"Event type {name!r:.80} {problem}")
     return str.__str__(name)  # a subclass, such as numpy's, cannot be encoded
 
@@ -89,7 +89,7 @@ def check_type(name: object) -> str:
 
 @lru_cache(maxsize=65536)
 def _check_tag(name: str) -> str:
-    if problem := _name_problem(name, limits.TAG_BYTES_MAX):
+    if problem := _find_name_problem(name, limits.TAG_BYTES_MAX):
         raise InvalidEvent(f"Tag {name!r:.80} {problem}")
     return str.__str__(name)
 
@@ -114,7 +114,7 @@ def check_tags(tags: object) -> tuple[str, ...]:
 
 def check_label(name: object, what: str) -> str:
     """Check a source or other label of 1-512 bytes; raises RequestError."""
-    if problem := _name_problem(name, limits.SOURCE_BYTES_MAX):
+    if problem := _find_name_problem(name, limits.SOURCE_BYTES_MAX):
         raise RequestError(f"{what} {name!r:.80} {problem}")
     return str(name)
 
@@ -129,7 +129,7 @@ def check_store_id(store_id: object) -> str:
         return str.__str__(store_id)
     raise InvalidStoreId(
         f"Store id {store_id!r:.80} must match [a-z][a-z0-9_-]{{0,62}} and must not be a device "
-        f"name; the nearest valid id is {nearest_store_id(store_id)!r}."
+        f"name; the nearest valid id is {suggest_store_id(store_id)!r}."
     )
 
 
@@ -141,7 +141,7 @@ def check_template_name(name: object) -> str:
         raise InvalidConfig(f"Template {name!r:.80}: {error}") from None
 
 
-def nearest_store_id(text: str) -> str:
+def suggest_store_id(text: str) -> str:
     """Return the valid store id that is most similar to `text`."""
     text = re.sub(r"[^a-z0-9_-]+", "-", text[:200].lower()).strip("-_")
     if not text or not text[0].isalpha():

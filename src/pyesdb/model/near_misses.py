@@ -58,7 +58,7 @@ def _decode(text: bytes) -> object:
     return None
 
 
-def _find_alike(document: object, path: str) -> list[tuple[str, object]]:
+def _find_similar(document: object, path: str) -> list[tuple[str, object]]:
     """Return the values that a path may refer to, each with its path in redaction syntax."""
     keys = to_dotted_path(path).split(".")
     spellings = [keys, keys[1:]] if keys[0] == DATA and keys[1:] else [keys]
@@ -88,23 +88,23 @@ class AbsentPaths:
     """Tracks the paths of a redaction that occur in none of its selected events."""
 
     def __init__(self, paths: Iterable[str]) -> None:
-        self._working_forms = {path: "" for path in paths if path != DATA}
+        self._suggestions = {path: "" for path in paths if path != DATA}
 
     def examine(self, event: RecordedEvent) -> None:
         """Search a selected event for the paths, and for other notations of them."""
-        for path, working_form in list(self._working_forms.items()):
+        for path, suggestion in list(self._suggestions.items()):
             part, _, inner = path.partition(".")
             text = event.data if part == DATA else raw_metadata(event)
             if find_values(text, [inner]):
-                del self._working_forms[path]
-            elif not working_form and (alike := _find_alike(_decode(text), inner)):
-                self._working_forms[path] = alike[0][0]
+                del self._suggestions[path]
+            elif not suggestion and (similar := _find_similar(_decode(text), inner)):
+                self._suggestions[path] = similar[0][0]
 
     def warnings(self) -> Iterator[str]:
         """Yield a warning for each path that no examined event has."""
-        for path, working_form in self._working_forms.items():
+        for path, suggestion in self._suggestions.items():
             part, _, inner = path.partition(".")
-            advice = f"Write it as {working_form:.200}." if working_form else "Check its spelling."
+            advice = f"Write it as {suggestion:.200}." if suggestion else "Check its spelling."
             yield f"No selected event has the path {inner:.200} in its {part}. {advice}"
 
 
@@ -126,8 +126,8 @@ class _Comparison:
     ) -> None:
         self._selector, self._search = selector, search
         clauses = selector.clauses
-        starred = {part for clause in clauses for part in _wildcard_clauses(clause)}
-        self._wildcards = {part for part in starred if not _finds(search, part)}
+        wildcard_parts = {part for clause in clauses for part in _iter_wildcard_clauses(clause)}
+        self._wildcards = {part for part in wildcard_parts if not _has_match(search, part)}
         """One clause for each name or value with a * that no event contains literally."""
         self._absent_paths = {path for clause in clauses for path, _ in clause.payload}
         scopes = [self._widen_names(clause) for clause in clauses if clause.payload]
@@ -165,7 +165,7 @@ class _Comparison:
 
     def _widen_names(self, clause: Clause) -> Clause:
         """Drop the payload fields, and the lists of names that have a wildcard."""
-        parts = self._wildcards.intersection(_wildcard_clauses(clause))
+        parts = self._wildcards.intersection(_iter_wildcard_clauses(clause))
         return Clause(
             None if any(part.streams for part in parts) else clause.streams,
             None if any(part.types for part in parts) else clause.types,
@@ -203,11 +203,11 @@ class _Comparison:
         return " ".join(ordered)
 
     def _explain_name(
-        self, kind: str, wanted: tuple[str, ...] | None, names: Sequence[str]
+        self, kind: str, expected: tuple[str, ...] | None, names: Sequence[str]
     ) -> str | None:
-        if wanted is None or any(name in wanted for name in names):
+        if expected is None or any(name in expected for name in names):
             return ""
-        for pattern in wanted:
+        for pattern in expected:
             part = replace(EVERYTHING, **{f"{kind}s": (pattern,)})
             if part in self._wildcards and any(map(glob_to_regex(pattern).match, names)):
                 cause = f"The * in the {kind} {pattern:.200} is not a wildcard."
@@ -222,27 +222,27 @@ class _Comparison:
     def _explain_field(self, path: str, key: str, document: object) -> str | None:
         if path not in self._absent_paths:
             return self._explain_value(path, key, payload_value(document, path))
-        for working_form, value in _find_alike(document, path):
+        for suggestion, value in _find_similar(document, path):
             items = value if is_array(value) else [value]
             for stored in map(payload_key, items):
-                if (cause := self._explain_value(path, key, stored, working_form)) is None:
+                if (cause := self._explain_value(path, key, stored, suggestion)) is None:
                     continue
-                if stored != payload_value(document, working_form):
+                if stored != payload_value(document, suggestion):
                     return (
                         f"The path {path:.200} of a filter has no wildcards, and does not look "
                         f"into arrays. {_BY_POSITION}"
                     )
-                return f"Write the path {path:.200} as {working_form:.200}. {cause}".rstrip()
+                return f"Write the path {path:.200} as {suggestion:.200}. {cause}".rstrip()
         return None
 
     def _explain_value(
-        self, path: str, key: str, stored: str | None, working_form: str = ""
+        self, path: str, key: str, stored: str | None, suggestion: str = ""
     ) -> str | None:
         if stored == key or stored is None:
             return "" if stored else None
-        value, wanted = (key_to_scalar(each) for each in (stored, key))
+        value, expected = (key_to_scalar(each) for each in (stored, key))
         if stored == swap_json_type(key):
-            name, shown = working_form or path, json.dumps(value)
+            name, shown = suggestion or path, json.dumps(value)
             if not isinstance(value, str):
                 return f"The value of {name:.200} is {shown}, not a text. Write it without quotes."
             return (
@@ -250,16 +250,16 @@ class _Comparison:
                 f"shell, write '{name:.200}={shown}'."
             )
         is_wildcard = Clause(payload=((path, key),)) in self._wildcards
-        if is_wildcard and isinstance(value, str) and glob_to_regex(wanted).match(value):
-            return f"The * in the value {wanted:.200} is not a wildcard. {_BY_POSITION}"
+        if is_wildcard and isinstance(value, str) and glob_to_regex(expected).match(value):
+            return f"The * in the value {expected:.200} is not a wildcard. {_BY_POSITION}"
         return None
 
 
-def _finds(search: Search, clause: Clause) -> bool:
+def _has_match(search: Search, clause: Clause) -> bool:
     return any(True for _ in search(Selector((clause,))))
 
 
-def _wildcard_clauses(clause: Clause) -> Iterator[Clause]:
+def _iter_wildcard_clauses(clause: Clause) -> Iterator[Clause]:
     yield from (Clause(streams=(name,)) for name in clause.streams or () if "*" in name)
     yield from (Clause(types=(name,)) for name in clause.types or () if "*" in name)
     yield from (Clause(tags=(tag,)) for tag in clause.tags if "*" in tag)
@@ -271,5 +271,5 @@ def _describe(cause: str, positions: list[int]) -> str:
     if not cause.endswith(_BY_POSITION):
         return text
     rest = len(positions) - _POSITIONS_MAX
-    listed = " ".join(map(str, positions[:_POSITIONS_MAX]))
-    return f"{text} {listed}{f' and {rest:,} more' if rest > 0 else ''}."
+    listing = " ".join(map(str, positions[:_POSITIONS_MAX]))
+    return f"{text} {listing}{f' and {rest:,} more' if rest > 0 else ''}."

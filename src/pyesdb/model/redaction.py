@@ -63,14 +63,14 @@ def redact(data: bytes, metadata: bytes, replacements: Replacements) -> Redacted
     result = _replace(data, metadata, replacements)
     if not result.old_values:
         return None
-    replaced = {path for path, _ in result.old_values}
+    replaced_paths = {path for path, _ in result.old_values}
     # A key inside a replaced value may be personal data, so drop its path from the mark.
-    earlier = [
+    earlier_paths = [
         path
         for path in redacted_paths(metadata)
-        if not any(_is_inside(path, outer) for outer in replaced)
+        if not any(_is_inside(path, outer) for outer in replaced_paths)
     ]
-    mark = sorted(replaced.union(earlier))
+    mark = sorted(replaced_paths.union(earlier_paths))
     return result._replace(metadata=_mark_redacted(result.metadata, mark))
 
 
@@ -106,16 +106,16 @@ def is_original(stored_data: bytes, stored_metadata: bytes, data: bytes, metadat
 
 def _replace(data: bytes, metadata: bytes, replacements: Replacements) -> Redacted:
     is_whole = DATA in replacements
-    in_data = [Span(0, len(data), DATA)] if is_whole else _find_spans(data, DATA, replacements)
+    data_spans = [Span(0, len(data), DATA)] if is_whole else _find_spans(data, DATA, replacements)
     marks = _find_marks(metadata)[-1:]
-    in_metadata = [
+    metadata_spans = [
         span
         for span in _find_spans(metadata, METADATA, replacements)
         if not any(mark.start <= span.start < mark.end for mark in marks)
     ]
     old_values = [
         (path, text[start:end])
-        for text, spans in ((data, in_data), (metadata, in_metadata))
+        for text, spans in ((data, data_spans), (metadata, metadata_spans))
         for start, end, path in spans
         if text[start:end] != replacements[path]
     ]
@@ -123,8 +123,8 @@ def _replace(data: bytes, metadata: bytes, replacements: Replacements) -> Redact
     size += sum(len(replacements[path]) - len(old) for path, old in old_values)
     if size > limits.EVENT_BYTES_MAX:  # checked first, because `*` can multiply a value
         raise over_limit("max_event_bytes", limits.EVENT_BYTES_MAX, size)
-    new_data = _splice(data, in_data, replacements)
-    return Redacted(new_data, _splice(metadata, in_metadata, replacements), old_values)
+    new_data = _splice(data, data_spans, replacements)
+    return Redacted(new_data, _splice(metadata, metadata_spans, replacements), old_values)
 
 
 def _find_spans(text: bytes, part: str, replacements: Replacements) -> list[Span]:

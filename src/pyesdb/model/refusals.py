@@ -48,13 +48,13 @@ _ERASED = (
 )
 
 
-def _limit_text(f: Fields) -> str:
+def _describe_limit(f: Fields) -> str:
     what, remedy = _LIMITS[f["setting"]]
     excess = f": {f['value']:,} is more than {f['setting']} = {f['limit']:,}; "
     return what + excess + remedy + "; nothing was stored."
 
 
-def _mismatch_text(f: Fields) -> str:
+def _describe_mismatch(f: Fields) -> str:
     if "event_id" in f:
         return (
             f"Event {UUID(f['event_id'])} has the id of a stored event, but differs from it in its "
@@ -66,7 +66,7 @@ def _mismatch_text(f: Fields) -> str:
     )
 
 
-def _snapshot_conflict_text(f: Fields) -> str:
+def _describe_snapshot_conflict(f: Fields) -> str:
     snapshot = f"snapshot of {f['stream']!r} by {f['source']!r} at version {f['version']}"
     if not f.get("only"):
         return f"There is another {snapshot}: delete it first"
@@ -77,12 +77,12 @@ def _snapshot_conflict_text(f: Fields) -> str:
     )
 
 
-def _snapshot_missing_text(f: Fields) -> str:
+def _describe_missing_snapshot(f: Fields) -> str:
     at = "" if f["version"] is None else f" at version {f['version']}"
     return f"There is no snapshot of {f['stream']!r} by {f['source']!r}{at}"
 
 
-def _request_error_text(f: Fields) -> str:
+def _describe_request_error(f: Fields) -> str:
     if "last" not in f:
         return "The positions of a claim must increase."
     return (
@@ -91,7 +91,7 @@ def _request_error_text(f: Fields) -> str:
     )
 
 
-def _subscription_exists_text(f: Fields) -> str:
+def _describe_existing_subscription(f: Fields) -> str:
     if "replaced_by" in f:
         return (
             f"Subscription {f['name']!r} was replaced by {f['replaced_by']!r}. Nothing was "
@@ -157,7 +157,7 @@ _TEXTS: dict[str, Callable[[Fields], str]] = {
     ),
     "stream_tombstoned": lambda f: f"Stream {f['stream']!r} was tombstoned: use another name.",
     "stream_not_recoverable": lambda f: _UNRECOVERABLE[f["reason"]],
-    "limit_exceeded": _limit_text,
+    "limit_exceeded": _describe_limit,
     "tracking_conflict": lambda f: (
         f"Source {f['source']!r} is recorded up to {f['recorded']}, so {f['position']} is stored "
         "already: continue after the recorded position."
@@ -166,7 +166,7 @@ _TEXTS: dict[str, Callable[[Fields], str]] = {
         f"An event at position {f['position']} matches the condition: read the events and decide "
         "again."
     ),
-    "command_mismatch": _mismatch_text,
+    "command_mismatch": _describe_mismatch,
     "deadline_exceeded": lambda _: (
         "The command arrived more than 120 s after it was created: nothing was stored; try again."
     ),
@@ -175,12 +175,12 @@ _TEXTS: dict[str, Callable[[Fields], str]] = {
         "The store is frozen"
         + advice(": it is read-only until you call thaw_store().", "thaw_store")
     ),
-    "request_error": _request_error_text,
-    "snapshot_conflict": _snapshot_conflict_text,
-    "snapshot_not_found": _snapshot_missing_text,
+    "request_error": _describe_request_error,
+    "snapshot_conflict": _describe_snapshot_conflict,
+    "snapshot_not_found": _describe_missing_snapshot,
     "subscription_not_found": lambda f: f"There is no subscription {f['name']!r}.",
     "subscription_removed": lambda _: "The subscription was removed.",
-    "subscription_already_exists": _subscription_exists_text,
+    "subscription_already_exists": _describe_existing_subscription,
     "invalid_config": lambda _: (
         'on_poison="park_stream" needs order="stream": without an order, later events cannot wait '
         "for a parked one."

@@ -146,12 +146,12 @@ class DeliveredEvent(RecordedEvent, frozen=True, gc=False, eq=False):
         )
 
 
-_make: Any = DeliveredEvent
+_delivered_class: Any = DeliveredEvent
 
 
 def to_delivered(event: RecordedEvent, attempt: int, reason: str, lease: Lease) -> DeliveredEvent:
     """Convert an event into a delivered one."""
-    return _make(*astuple(event), attempt, reason, lease)
+    return _delivered_class(*astuple(event), attempt, reason, lease)
 
 
 def _check_window(value: object) -> int:

@@ -39,25 +39,25 @@ def check_expiry(expires: object) -> datetime | float:
     return float(lifetime)
 
 
-def expiry_time(expires: object, now: datetime) -> datetime:
+def compute_expiry(expires: object, now: datetime) -> datetime:
     """Return the expiry of a token that is issued now. Raises RequestError for a past time."""
-    checked = check_expiry(expires)
-    if not isinstance(checked, datetime):
-        return next_second(now + timedelta(seconds=checked))
-    if checked <= now:
+    expiry = check_expiry(expires)
+    if not isinstance(expiry, datetime):
+        return next_second(now + timedelta(seconds=expiry))
+    if expiry <= now:
         raise RequestError(
-            f"The expiry {format_time(checked)} has passed: it is now {format_time(now)}. Nothing "
+            f"The expiry {format_time(expiry)} has passed: it is now {format_time(now)}. Nothing "
             "was changed. Specify a later time."
         )
-    return checked
+    return expiry
 
 
 def add_expiry(request: a.AddToken | a.RotateToken, expires: Expiry | None) -> a.Request[None]:
     """Return the request that also sets an expiry, if one is needed. Raises RequestError."""
-    checked = None if expires is None or expires == "never" else check_expiry(expires)
+    expiry = None if expires is None or expires == "never" else check_expiry(expires)
     if isinstance(request, a.RotateToken):
-        return request if expires is None else a.RenewToken(request.name, request.digest, checked)
-    return request if checked is None else a.AddExpiringToken(request, checked)
+        return request if expires is None else a.RenewToken(request.name, request.digest, expiry)
+    return request if expiry is None else a.AddExpiringToken(request, expiry)
 
 
 def has_expired(expires: datetime | None, now: datetime) -> bool:
@@ -76,15 +76,15 @@ def next_to_expire(tokens: Iterable[AccessToken], now: datetime) -> tuple[str, d
     return min(valid, key=lambda pair: pair[1], default=None)
 
 
-def expiry_warnings(tokens: Iterable[AccessToken], now: datetime) -> list[str]:
+def describe_token_expiry(tokens: Iterable[AccessToken], now: datetime) -> list[str]:
     """Return a sentence about the expired tokens, and one about the tokens that expire soon."""
     expiries = sorted((token.expires, token.name) for token in tokens if token.expires)
     expired = [(time, name) for time, name in expiries if has_expired(time, now)]
-    soon = [(time, name) for time, name in expiries if expires_soon(time, now)]
+    expiring = [(time, name) for time, name in expiries if expires_soon(time, now)]
     days = plural(TOKEN_WARNING_S // 86_400, "day")
     sentences = (
         _describe(expired, "expired", "have expired"),
-        _describe(soon, "expires", f"expire within {days}"),
+        _describe(expiring, "expires", f"expire within {days}"),
     )
     return [sentence for sentence in sentences if sentence]
 

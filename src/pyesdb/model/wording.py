@@ -17,9 +17,9 @@ def printable(words: str) -> str:
     return _HARMFUL.sub(lambda match: f"\\u{ord(match[0]):04x}", words)
 
 
-def plural(number: int, thing: str) -> str:
+def plural(number: int, noun: str) -> str:
     """Format a number of things: "1 event", "2,000 events"."""
-    return f"{number:,} {thing}{'' if number == 1 else 's'}"
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"
 
 
 def describe_recovery(result: RecoveryResult) -> str:
@@ -63,7 +63,7 @@ def describe_redaction(result: RedactionResult, *, dry_run: bool) -> str:
     return text
 
 
-def preview_lines(result: RedactionResult) -> Iterator[str]:
+def format_preview(result: RedactionResult) -> Iterator[str]:
     """Yield the lines that show the first events after the redaction."""
     for event in result.preview:
         yield f"Position {event.position:,}"

@@ -164,7 +164,7 @@ def check_expiries(listed: list[AccessToken]) -> Iterator[Finding]:
     if listed and all(token_expiry.has_expired(token.expires, now) for token in listed):
         yield Finding("access", "problem", _ALL_EXPIRED, _ALL_EXPIRED_ADVICE)
         return
-    for warning in token_expiry.expiry_warnings(listed, now):
+    for warning in token_expiry.describe_token_expiry(listed, now):
         yield Finding("access", "hint", warning, _RENEW_ADVICE)
     if upcoming := token_expiry.next_to_expire(listed, now):
         name, time = upcoming[0], token_expiry.format_time(upcoming[1])

@@ -18,7 +18,7 @@ import msgspec
 from pyesdb.api.handler_outage import KnownOutage
 from pyesdb.model.errors import InvalidConfig
 from pyesdb.model.events import RecordedEvent, raw_metadata, to_exact_cloudevent
-from pyesdb.model.formats.traceparents import get_trace_context, trace_headers
+from pyesdb.model.formats.traceparents import get_trace_context, to_trace_headers
 from pyesdb.operations.webhook_connection import ERRORS, HttpConnection, Response
 from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.telemetry.clock import now_us
@@ -132,7 +132,7 @@ class Endpoint:
         headers = build_signature_headers(self._keys, message_id, now_us() // 1_000_000, body)
         headers |= {"content-type": "application/cloudevents+json", "user-agent": "pyesdb"}
         headers |= {"host": self._host, "accept-encoding": "identity"}
-        headers |= trace_headers(trace_context() or get_trace_context(raw_metadata(event)))
+        headers |= to_trace_headers(trace_context() or get_trace_context(raw_metadata(event)))
         backoffs = self._backoffs  # so that simultaneous requests double the pause only once
         try:
             response = self._send(headers, body, deadline)

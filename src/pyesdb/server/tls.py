@@ -7,7 +7,7 @@ from typing import Any
 from pyesdb.model.errors import RequestError
 from pyesdb.model.results import CertificateState
 from pyesdb.runtime.telemetry.log import server_logger as logger
-from pyesdb.wire.certificates import ValidCertificate, expiry_warning
+from pyesdb.wire.certificates import ValidCertificate, describe_expiry
 
 
 class _SwitchingContext(ssl.SSLContext):
@@ -65,5 +65,5 @@ class Certificate:
         """Log each reason why clients refuse the certificate now, or will refuse it soon."""
         for warning in self._certificate.warnings:
             logger.warning("%s", warning)
-        if warning := expiry_warning(self._certificate.expires):
+        if warning := describe_expiry(self._certificate.expires):
             logger.warning("This server: %s", warning)

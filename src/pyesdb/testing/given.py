@@ -17,7 +17,7 @@ from typing import Any, Generic, Never, TypeVar
 from pyesdb import Append, Decider, EventTypes, NewEvent, RecordedEvent, StreamState
 from pyesdb.model.durations import to_us
 from pyesdb.model.event_classes import to_events
-from pyesdb.model.events import Origin, bind_types, body_or_event, to_recorded
+from pyesdb.model.events import Origin, bind_types, to_body_or_event, to_recorded
 from pyesdb.model.formats.encoding import is_json
 from pyesdb.testing.clock import START
 from pyesdb.types.registry import resolve
@@ -47,7 +47,7 @@ def given(decider: Decider[S], *events: object, types: EventTypes | None = None)
         elif isinstance(event, RecordedEvent) and resolved is not None:
             event = bind_types(event, resolved)
         state = decider.evolve(
-            state, body_or_event(event) if isinstance(event, RecordedEvent) else event
+            state, to_body_or_event(event) if isinstance(event, RecordedEvent) else event
         )
     return Given(state)
 

@@ -12,7 +12,7 @@ import msgspec
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.event_classes import kind_of, name_of
 from pyesdb.model.events import NewEvent, Origin, RecordedEvent, raw_metadata, to_recorded
-from pyesdb.model.fingerprints import describe_value, digest, of_shape
+from pyesdb.model.fingerprints import describe_shape, describe_value, digest
 from pyesdb.model.formats import encoding
 from pyesdb.model.formats.pydantic_models import build_decoder, supports_by_name
 from pyesdb.types.comparing import find_difference
@@ -29,7 +29,7 @@ class _Metadata(msgspec.Struct):
     schema_version: int | msgspec.UnsetType = msgspec.UNSET
 
 
-_UNSTORED = Origin("", 0)
+_NO_ORIGIN = Origin("", 0)
 _metadata_decoder = msgspec.json.Decoder(_Metadata)
 
 
@@ -67,7 +67,7 @@ class Codec:
     def shape(self, *, code: bool) -> str:
         """Return a digest of the version, the class and the upcasters."""
         chain = (describe_value(upcaster, code=code) for upcaster in self._chain)
-        return digest(str(self.version), of_shape(self.cls, code=code), *chain)
+        return digest(str(self.version), describe_shape(self.cls, code=code), *chain)
 
     def body(self, event: RecordedEvent) -> object:
         """Decode the event as an object of the class. Raises InvalidEvent with the reason."""
@@ -92,7 +92,7 @@ class Codec:
         """
         if original.__class__ is not self.cls:  # plain data, maybe of an older version
             try:
-                return self.body(to_recorded(event, _UNSTORED, "", 0, 0, 0))
+                return self.body(to_recorded(event, _NO_ORIGIN, "", 0, 0, 0))
             except InvalidEvent as error:
                 raise self._mismatch_error(event, error.__cause__ or error) from error.__cause__
         try:

@@ -59,7 +59,7 @@ def _has_same_encoding(new: object, old: object) -> bool:
         if _kind(cls) == "pydantic":  # a field that its serializers omit is omitted on purpose
             if not is_discriminated(cls) or dump_with_subclasses(new) != dump_with_subclasses(old):
                 return False
-            return not has_dataclasses(cls) or _class_counts(new) == _class_counts(old)
+            return not has_dataclasses(cls) or _count_classes(new) == _count_classes(old)
         # unlike JSON, msgpack distinguishes bytes from text
         left = _packer.encode(fill_omitted_fields(new))
         right = _packer.encode(fill_omitted_fields(old))
@@ -68,13 +68,13 @@ def _has_same_encoding(new: object, old: object) -> bool:
     return left == right or _unpacker.decode(left) == _unpacker.decode(right)
 
 
-def _class_counts(value: object) -> Counter[type]:
+def _count_classes(value: object) -> Counter[type]:
     """Count nested dataclasses by class, because pydantic encodes them as their annotated class."""
     cls = type(value)
     counts = Counter[type]([cls] if _kind(cls) == "dataclass" else [])
     if _kind(cls) or isinstance(value, _CONTAINERS):
         for part in (_get_members(value, unordered=False) or {}).values():
-            counts.update(_class_counts(part))
+            counts.update(_count_classes(part))
     return counts
 
 
@@ -205,9 +205,9 @@ def _compared_fields(cls: Any) -> tuple[str, ...]:
     if kind_of(cls) == "pydantic":  # private attributes are not fields
         return tuple(name for name, field in cls.model_fields.items() if not field.exclude)
     fields: Mapping[str, Any] = getattr(cls, "__dataclass_fields__", {})
-    excluded = {name for name, field in fields.items() if not field.compare}
-    excluded |= {field.name for field in getattr(cls, "__attrs_attrs__", ()) if not field.eq}
-    return tuple(name for name in fields_of(cls)[0] if name not in excluded)
+    excluded_fields = {name for name, field in fields.items() if not field.compare}
+    excluded_fields |= {field.name for field in getattr(cls, "__attrs_attrs__", ()) if not field.eq}
+    return tuple(name for name in fields_of(cls)[0] if name not in excluded_fields)
 
 
 def _json_key(key: object) -> str:

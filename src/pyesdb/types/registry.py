@@ -22,7 +22,7 @@ from pyesdb.types.upcasting import (
     Name,
     Upcaster,
     complete_chain,
-    function_name,
+    get_function_name,
     warn_of_skipped_names,
 )
 
@@ -246,7 +246,7 @@ class _Resolver:
 
         chains: dict[str, dict[int, Upcaster]] = {name: {} for name in versions}
         for name, start, function in self._types._upcasters:  # pyright: ignore[reportPrivateUsage]
-            label = f"upcaster {function_name(function)} of {name!r} from version {start}"
+            label = f"upcaster {get_function_name(function)} of {name!r} from version {start}"
             if name not in versions:
                 matches = get_close_matches(name, versions, 1)
                 hint = f" (did you mean {matches[0]!r}?)" if matches else ""
@@ -258,7 +258,7 @@ class _Resolver:
                 )
             elif start in chains[name]:
                 self._problems.append(
-                    f"{label}: {function_name(chains[name][start])} converts the same version: "
+                    f"{label}: {get_function_name(chains[name][start])} converts the same version: "
                     "keep only one of the two upcasters"
                 )
             else:

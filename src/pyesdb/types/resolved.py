@@ -41,12 +41,12 @@ class ResolvedTypes:
         for codec in codecs:  # a class is appended under its first name
             self._by_class.setdefault(codec.cls, codec)
             self._names.setdefault(codec.cls, []).append(codec.name)
-        self._renamed = {cls: names for cls, names in self._names.items() if len(names) > 1}
+        self._renamed_classes = {cls: names for cls, names in self._names.items() if len(names) > 1}
         """The classes with several names, until `select` has warned about them."""
         self._taggers: dict[type, list[Tagger]] = {}
         for cls, tagger in taggers:
             self._taggers.setdefault(cls, []).append(tagger)
-        self._carried = carried
+        self._build_carried = carried
         self._reduced: object = None
         self._shapes: dict[bool, dict[str, str]] = {}
 
@@ -87,14 +87,14 @@ class ResolvedTypes:
         """Replace a selector's classes by their names. Warn once if it omits a class's name."""
         if isinstance(selector, ClassSelector):
             selector = selector.resolve(self.names_of)
-        for cls, names in list(self._renamed.items()):
-            omitted = [name for name in names if not _is_named(selector, name)]
-            if 0 < len(omitted) < len(names) and self._renamed.pop(cls, None):
+        for cls, names in list(self._renamed_classes.items()):
+            omitted_names = [name for name in names if not _is_named(selector, name)]
+            if 0 < len(omitted_names) < len(names) and self._renamed_classes.pop(cls, None):
                 logger.warning(
                     "Event type %s is selected, but not %s, although they are names of one class. "
                     "Events of the omitted names are skipped. Select the class %s instead.",
-                    ", ".join(repr(name) for name in names if name not in omitted),
-                    ", ".join(map(repr, omitted)),
+                    ", ".join(repr(name) for name in names if name not in omitted_names),
+                    ", ".join(map(repr, omitted_names)),
                     name_of(cls),
                 )
         return selector
@@ -102,17 +102,17 @@ class ResolvedTypes:
     # -- appending
 
     def new_events(
-        self, events: object, stream: object, command_id: object, earlier: int = 0
+        self, events: object, stream: object, command_id: object, offset: int = 0
     ) -> list[NewEvent]:
         """Convert one item or an iterable of NewEvents and registered objects to NewEvents.
 
         Raises InvalidEvent if anything would be lost or changed when the event is read. With a
         command id, ids of objects are derived from it, so that a repeated call has equal content.
-        `earlier` counts the call's earlier events for the same stream.
+        `offset` counts the call's earlier events for the same stream.
         """
         items = [events] if isinstance(events, NewEvent) else to_event_list(events)
         return [
-            self._new_event(item, stream, command_id, n) for n, item in enumerate(items, earlier)
+            self._new_event(item, stream, command_id, n) for n, item in enumerate(items, offset)
         ]
 
     def _new_event(self, item: object, stream: object, command_id: object, number: int) -> NewEvent:
@@ -201,7 +201,7 @@ class ResolvedTypes:
     def __reduce__(self) -> Any:
         """Pickle the types of an event by reference: see `types.registry.Carried`."""
         if self._reduced is None:
-            self._reduced = self._carried().__reduce__()
+            self._reduced = self._build_carried().__reduce__()
         return self._reduced
 
     def __copy__(self) -> "ResolvedTypes":

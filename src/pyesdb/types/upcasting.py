@@ -25,11 +25,11 @@ def upcast_data(data: bytes, chain: tuple[Upcaster, ...], stored_version: int) -
         document = upcaster(document)
         if not is_object(document):
             kind = type(document).__name__
-            raise TypeError(f"upcaster {function_name(upcaster)} returned a {kind}, not a dict")
+            raise TypeError(f"upcaster {get_function_name(upcaster)} returned a {kind}, not a dict")
     return numbers.encode(document, "the result of the upcasters")
 
 
-def function_name(function: object) -> str:
+def get_function_name(function: object) -> str:
     """Return the name of a function, for messages."""
     return str(getattr(function, "__qualname__", repr(function)))
 
@@ -91,12 +91,12 @@ class Name(NamedTuple):
 def complete_chain(name: Name, names: list[Name]) -> dict[int, Upcaster]:
     """Return a name's upcasters, completed by the upcasters of its class's other `names`."""
     chain = dict(name.upcasters)
-    first_own = min(chain, default=name.version)
+    first_own_version = min(chain, default=name.version)
     for other in (other for other in names if other.version == name.version):
         for start, upcaster in other.upcasters.items():
             if name is not names[0]:
                 chain.setdefault(start, upcaster)
-            elif start < first_own:
+            elif start < first_own_version:
                 # Refuse such an event: the new name may have started again at version 1.
                 chain.setdefault(start, partial(_refuse, name.name, other.name, start))
     return chain
@@ -112,12 +112,12 @@ def _refuse(name: str, earlier_name: str, start: int, _: dict[str, object]) -> d
 def warn_of_skipped_names(names: list[Name]) -> None:
     """Log a warning for each name whose events are read without an upcaster of a newer name."""
     for index, old in enumerate(names):
-        applied = complete_chain(old, names).values()
+        applied_upcasters = complete_chain(old, names).values()
         skipped = [
             (new, start)
             for new in names[:index]
             for start, upcaster in sorted(new.upcasters.items())
-            if upcaster not in applied
+            if upcaster not in applied_upcasters
         ]
         if not skipped:
             continue
@@ -132,7 +132,7 @@ def warn_of_skipped_names(names: list[Name]) -> None:
             "Events of type %r are read without the upcaster %s of %r from version %d, although "
             "both are names of one class. Their values may be wrong. To convert them, %s.",
             old.name,
-            function_name(new.upcasters[start]),
+            get_function_name(new.upcasters[start]),
             new.name,
             start,
             advice,

@@ -66,8 +66,8 @@ class ValidCertificate(NamedTuple):
 def check_for_clients(cert: Path, key: Path) -> ValidCertificate:
     """Check the certificate of a single server. Raises RequestError if no client accepts it."""
     with _report_read_errors(cert, key):
-        server, chain = _server_context(cert, key), _read_chain(cert)
-        lenient, strict = _client_context(cert), _client_context(cert)
+        server, chain = _build_server_context(cert, key), _read_chain(cert)
+        lenient, strict = _build_client_context(cert), _build_client_context(cert)
     _check_dates(cert, chain[0])
     for client in (lenient, strict):  # the authority is unknown, so the file itself is trusted
         client.check_hostname = False
@@ -78,11 +78,11 @@ def check_for_clients(cert: Path, key: Path) -> ValidCertificate:
         # other errors are only warnings, because a client may build another chain
         if getattr(error, "verify_code", _INVALID_PURPOSE) == _INVALID_PURPOSE:
             raise RequestError(
-                f"Clients would refuse the certificate {cert}: {_reason(error)}. It must be "
+                f"Clients would refuse the certificate {cert}: {_explain(error)}. It must be "
                 f"allowed for servers, and have one of these keys: {', '.join(COMMON_KEYS)}"
             )
-        warnings.append(f"Some clients will refuse the certificate {cert}: {_reason(error)}")
-    elif reason := _reason(_handshake(server, strict)) or _key_id_problem(chain[0]):
+        warnings.append(f"Some clients will refuse the certificate {cert}: {_explain(error)}")
+    elif reason := _explain(_handshake(server, strict)) or _key_id_problem(chain[0]):
         warnings.append(
             f"Clients on Python 3.13 or later will refuse the certificate {cert}: {reason}"
         )
@@ -105,16 +105,18 @@ def check_for_nodes(
     `is_alone`: the cluster has one node, so only clients see the certificate.
     """
     with _report_read_errors(cert, key, ca):
-        server, client = _server_context(cert, key), _client_context(ca)
+        server, client = _build_server_context(cert, key), _build_client_context(ca)
         _load_authorities(server, ca)
         client.load_cert_chain(cert, key, password=lambda: "")
-        context, chain = _server_context(cert, key), _read_chain(cert, ca)
+        context, chain = _build_server_context(cert, key), _read_chain(cert, ca)
     _check_dates(cert, chain[0])
     server.verify_mode = ssl.CERT_REQUIRED
     client.hostname_checks_common_name = is_alone  # nats-server ignores it
-    reason = ("" if is_alone else _nats_problem(chain)) or _reason(_handshake(server, client, host))
+    reason = ("" if is_alone else _nats_problem(chain)) or _explain(
+        _handshake(server, client, host)
+    )
     client.verify_flags |= ssl.VERIFY_X509_STRICT
-    strict_reason = _reason(_handshake(server, client, host))
+    strict_reason = _explain(_handshake(server, client, host))
     if reason := reason or (strict_reason if IS_STRICT and not is_alone else ""):
         authority = "the authorities of this system" if ca is None else ca
         raise RequestError(
@@ -136,7 +138,7 @@ def has_expired(expires: datetime) -> bool:
     return to_datetime(now_us()) > expires
 
 
-def expiry_warning(expires: datetime) -> str:
+def describe_expiry(expires: datetime) -> str:
     """Return a warning if a certificate expires soon or has expired, otherwise ""."""
     if expires - to_datetime(now_us()) > WARN_BEFORE:
         return ""
@@ -160,14 +162,14 @@ def _report_read_errors(*files: Path | None) -> Generator[None]:
         ) from None
 
 
-def _server_context(cert: Path, key: Path) -> ssl.SSLContext:
+def _build_server_context(cert: Path, key: Path) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.load_cert_chain(cert, key, password=lambda: "")  # OpenSSL must not ask at the terminal
     return context
 
 
-def _client_context(ca: Path | None) -> ssl.SSLContext:
+def _build_client_context(ca: Path | None) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     _load_authorities(context, ca)
     return context
@@ -219,10 +221,10 @@ def _handshake(
     server: ssl.SSLContext, client: ssl.SSLContext, host: str | None = None
 ) -> ssl.SSLError | None:
     """Run a TLS handshake in memory, and return the error if that fails."""
-    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     pending = [
-        client.wrap_bio(down, up, server_hostname=host),
-        server.wrap_bio(up, down, server_side=True),
+        client.wrap_bio(to_client, to_server, server_hostname=host),
+        server.wrap_bio(to_server, to_client, server_side=True),
     ]
     while pending:
         for side in list(pending):
@@ -236,7 +238,7 @@ def _handshake(
     return None
 
 
-def _reason(error: ssl.SSLError | None) -> str:
+def _explain(error: ssl.SSLError | None) -> str:
     if error is None:
         return ""
     return str(getattr(error, "verify_message", "") or error.reason or error).strip(".")
@@ -284,8 +286,8 @@ def build_chain(leaf: X509, others: Sequence[X509]) -> list[X509]:
 
 
 def _parse_certificate(der: bytes) -> X509:
-    signed = _parse_values(_parse_values(der)[0])[0]
-    fields = [(tag, value) for tag, value in _iter_der(signed) if tag != _VERSION]
+    signed_part = _parse_values(_parse_values(der)[0])[0]
+    fields = [(tag, value) for tag, value in _iter_der(signed_part) if tag != _VERSION]
     serial, _, issuer, validity, subject, public_key = [value for _, value in fields[:6]]
     not_before, not_after = [_parse_time(tag, value) for tag, value in _iter_der(validity)]
     oids = [value for tag, value in _iter_der(_parse_values(public_key)[0]) if tag == _OID]
@@ -318,13 +320,13 @@ def _parse_values(der: bytes) -> list[bytes]:
 
 
 def _iter_der(der: bytes) -> Iterator[tuple[int, bytes]]:
-    at = 0
-    while at < len(der):
-        tag, length = der[at], der[at + 1]
-        at += 2
+    offset = 0
+    while offset < len(der):
+        tag, length = der[offset], der[offset + 1]
+        offset += 2
         if length & 0x80:  # the other bits are the size of the length field
             size = length & 0x7F
-            length = int.from_bytes(der[at : at + size])
-            at += size
-        yield tag, der[at : at + length]
-        at += length
+            length = int.from_bytes(der[offset : offset + size])
+            offset += size
+        yield tag, der[offset : offset + length]
+        offset += length

@@ -11,7 +11,7 @@ from struct import Struct
 
 from websockets.frames import apply_mask  # pyright: ignore[reportPrivateImportUsage]
 
-_BINARY, _END = 0x82, 0x80
+_BINARY, _FIN = 0x82, 0x80
 """The first byte of an unfragmented binary message, and the FIN bit."""
 _MASKED = 0x80
 CONTROL_BYTES_MAX = 131
@@ -60,28 +60,28 @@ class FrameSplitter:
             return
         if self._partial_header:
             data, self._partial_header = self._partial_header + data, b""
-        at, end = 0, len(data)
+        offset, end = 0, len(data)
         if self._missing_bytes:
-            at = min(self._missing_bytes, end)
-            self._missing_bytes -= at
-            yield False, data[:at]
-        while at < end:
-            start, size = self._locate_payload(data, at)
+            offset = min(self._missing_bytes, end)
+            self._missing_bytes -= offset
+            yield False, data[:offset]
+        while offset < end:
+            start, size = self._locate_payload(data, offset)
             if not start:
-                self._partial_header = data[at:]
+                self._partial_header = data[offset:]
                 return
             frame_end = start + size
-            if data[at] & _END == 0 or data[at + 1] & _MASKED != self._bit:
+            if data[offset] & _FIN == 0 or data[offset + 1] & _MASKED != self._bit:
                 self._use_fast_path = False
-                yield False, data[at:]
+                yield False, data[offset:]
                 return
-            if data[at] == _BINARY and frame_end <= end:
+            if data[offset] == _BINARY and frame_end <= end:
                 message = data[start:frame_end]
                 yield True, apply_mask(message, data[start - 4 : start]) if self._bit else message
             else:
                 self._missing_bytes = max(0, frame_end - end)
-                yield False, data[at:frame_end]
-            at = frame_end
+                yield False, data[offset:frame_end]
+            offset = frame_end
 
     def _scan_handshake(self, data: bytes) -> None:
         """Search for the empty line that ends the handshake; frames begin with the next data."""
@@ -95,15 +95,15 @@ class FrameSplitter:
             self._partial_header = b""
             self._use_fast_path = index == len(buffer) - 4
 
-    def _locate_payload(self, data: bytes, at: int) -> tuple[int, int]:
+    def _locate_payload(self, data: bytes, offset: int) -> tuple[int, int]:
         """Return a frame's payload offset and size, or (0, 0) if its header is incomplete."""
-        if len(data) < at + 2:
+        if len(data) < offset + 2:
             return 0, 0
-        size = data[at + 1] & 0x7F
-        start = at + 2 + self._mask_size
+        size = data[offset + 1] & 0x7F
+        start = offset + 2 + self._mask_size
         if size < 126:
             return (start, size) if len(data) >= start else (0, 0)
         start += 2 if size == 126 else 8
         if len(data) < start:
             return 0, 0
-        return start, int.from_bytes(data[at + 2 : start - self._mask_size])
+        return start, int.from_bytes(data[offset + 2 : start - self._mask_size])

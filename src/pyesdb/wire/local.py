@@ -13,7 +13,7 @@ from pathlib import Path
 from pyesdb.model.access import Secret, new_secret
 from pyesdb.platform.files import CREATE_NEW, find_state_directory, remove_file, replace_file
 
-_NAMES = {"localhost": ("127.0.0.1", "::1")}
+_HOST_ALIASES = {"localhost": ("127.0.0.1", "::1")}
 
 
 def is_loopback(host: str) -> bool:
@@ -49,7 +49,7 @@ def local_token(host: str, port: int) -> Generator[Secret]:
 
 def find_local_token(host: str, port: int) -> tuple[str, Secret]:
     """Return an address of `host` that has a local token, and that token; or `host` and ""."""
-    for address in _NAMES.get(host, (host,)):
+    for address in _HOST_ALIASES.get(host, (host,)):
         try:
             if secret := _read_token(_token_path(address, port)):
                 return address, secret

@@ -12,7 +12,7 @@ from functools import partial
 from math import inf
 from typing import cast
 
-from pyesdb.api.sync.consumer import retry_after_s, settle_after_handler
+from pyesdb.api.sync.consumer import compute_retry_delay_s, settle_after_handler
 from pyesdb.model.calls import queries as q
 from pyesdb.model.durations import time_us, to_datetime, to_us
 from pyesdb.model.errors import DeadlineExceeded, PyesdbError, RequestError
@@ -289,7 +289,7 @@ class ConsumerTurns:
                 "or handle the event when its last_reason is 'deferred'.",
                 *(job.plan.name, event.position, event.store),
             )
-        return Defer(timedelta(seconds=retry_after_s(count - PAST_DEFERS_MAX)))
+        return Defer(timedelta(seconds=compute_retry_delay_s(count - PAST_DEFERS_MAX)))
 
     def _hold_back(self, turn: ActiveTurn, source: Source, event: DeliveredEvent) -> bool:
         """If an event must not reach the handler yet, defer or postpone it and return True.
@@ -339,7 +339,7 @@ class ConsumerTurns:
         text = "Consumer %r failed to handle event %d of store %r: %s"
         extra = {"store": event.store, "position": event.position}
         logger.warning(text, job.plan.name, event.position, event.store, error, extra=extra)
-        source.nack(event, "retry", reason, retry_after_s(event.attempt))
+        source.nack(event, "retry", reason, compute_retry_delay_s(event.attempt))
 
     def _postpone(self, source: Source, event: DeliveredEvent, blocker: ActiveTurn) -> None:
         """Return an event to the subscription, because an earlier call has exceeded its lease."""

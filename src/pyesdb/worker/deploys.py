@@ -10,7 +10,7 @@ from pyesdb.model.calls.outcomes import Done
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import SubscriptionAlreadyExists, SubscriptionNotFound
 from pyesdb.model.formats.encoding import key_to_scalar
-from pyesdb.model.selectors import ClassSelector, Clause, Selector, added_types, select
+from pyesdb.model.selectors import ClassSelector, Clause, Selector, find_added_types, select
 from pyesdb.model.subscriptions import SubscriptionInfo, check_settings
 from pyesdb.projections import ProjectionSuperseded
 from pyesdb.runtime.concurrency.blocking import result_of
@@ -112,7 +112,7 @@ def find_gained_names(plan: ConsumerPlan, store: EitherStore, info: Subscription
     types = store_types(store)
     if not isinstance(plan.declared, ClassSelector) or types is None:
         return set()
-    unknown = added_types(plan.select.clauses, info.select.clauses)
+    unknown = find_added_types(plan.select.clauses, info.select.clauses)
     if unknown and not any(map(types.has_name, unknown)):
         raise SubscriptionAlreadyExists(
             f"Subscription {plan.name!r} of store {store.id!r} also selects {_quote(unknown)}, "
@@ -121,7 +121,7 @@ def find_gained_names(plan: ConsumerPlan, store: EitherStore, info: Subscription
             f"replaces={plan.name!r}.",
             replaced_by=plan.name,
         )
-    new_names = added_types(info.select.clauses, plan.select.clauses)
+    new_names = find_added_types(info.select.clauses, plan.select.clauses)
     if new_names and _has_same_classes(plan.declared, types, info.select):
         return new_names
     return set()

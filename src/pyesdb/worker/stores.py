@@ -15,7 +15,7 @@ from pyesdb.api.for_workers import (
 from pyesdb.model.calls import queries as q
 from pyesdb.model.commands import AppendEvents
 from pyesdb.model.context_metadata import ContextMetadata, to_context
-from pyesdb.model.events import cause_metadata
+from pyesdb.model.events import build_cause_metadata
 from pyesdb.projections.checkpoint import History
 from pyesdb.projections.origin import Origin
 from pyesdb.runtime.concurrency.blocking import result_of
@@ -70,7 +70,7 @@ class TenantStores:
         store = tenant.store or self.handle(tenant)
         if not self._records_cause:
             return store
-        return handle_with(store, to_context(cause_metadata(event)))
+        return handle_with(store, to_context(build_cause_metadata(event)))
 
     def handle_for_batch(self, tenant: Tenant, consumer: str) -> EitherStore:
         """Return the handle for the handler of a list of events."""

@@ -161,7 +161,8 @@ def test_an_endpoint_that_is_down_parks_nothing(
 ) -> None:
     attempts: list[int] = []
     monkeypatch.setattr(
-        "pyesdb.api.sync.consumer.retry_after_s", lambda attempt: attempts.append(attempt) or 0.001
+        "pyesdb.api.sync.consumer.compute_retry_delay_s",
+        lambda attempt: attempts.append(attempt) or 0.001,
     )
     with socket.socket() as deaf, pyesdb.open(":memory:") as db:
         deaf.bind(("127.0.0.1", 0))
@@ -182,7 +183,7 @@ def test_an_endpoint_that_is_down_parks_nothing(
 def test_an_event_is_parked_if_the_endpoint_is_unavailable_only_for_that_event(
     receiver: Receiver, endpoint: Endpoint, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("pyesdb.api.sync.consumer.retry_after_s", lambda _: 0.0)
+    monkeypatch.setattr("pyesdb.api.sync.consumer.compute_retry_delay_s", lambda _: 0.0)
     monkeypatch.setattr("pyesdb.api.sync.consumer._NO_SUCCESS_S", 3600)
     receiver.answer = lambda request: request.reply(502 if b"Bad" in request.body else 200)
     with pyesdb.open(":memory:") as db:

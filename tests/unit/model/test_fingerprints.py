@@ -18,7 +18,7 @@ from pyesdb import Decider
 from pyesdb.deciders import legacy
 from pyesdb.deciders.decider import get_codec
 from pyesdb.deciders.legacy import legacy_schema
-from pyesdb.model.fingerprints import describe_value, digest, of_shape
+from pyesdb.model.fingerprints import describe_shape, describe_value, digest
 from tests.support.model import accounts, states
 
 DESCRIBED: dict[str, tuple[Any, str]] = {
@@ -160,10 +160,10 @@ class Wider(accounts.Account):
 
 
 def test_the_shape_of_a_class_lists_its_fields_and_defaults() -> None:
-    assert of_shape(Wider) == (
+    assert describe_shape(Wider) == (
         "Wider{balance: int = int 0, notes: list[str], limit: float = float 0.5}"
     )
-    assert of_shape(Struct) == (
+    assert describe_shape(Struct) == (
         "Struct{type:  = str 's', ofWhat: NoneType | int = int 3, inside: list[Struct]}"
     )
 
@@ -177,6 +177,6 @@ def test_a_changed_converter_changes_the_fingerprint() -> None:
         return State
 
     one, two = converting(1), converting(2)
-    assert of_shape(one, code=True) == of_shape(converting(1), code=True)
-    assert of_shape(one, code=True) != of_shape(two, code=True)
-    assert of_shape(one) == of_shape(two)
+    assert describe_shape(one, code=True) == describe_shape(converting(1), code=True)
+    assert describe_shape(one, code=True) != describe_shape(two, code=True)
+    assert describe_shape(one) == describe_shape(two)

@@ -66,4 +66,4 @@ def test_a_client_of_kurrentdb_still_reads_its_binary_metadata() -> None:
     event = kurrent_events.new_event(uuid4(), "E", b'{"a":1}', b"\xff", is_json=True)
     result = redact(event.data, raw_metadata(event), {"data.a": b"0"})
     assert result is not None
-    assert kurrent_events.original_metadata(result.metadata) == b"\xff"
+    assert kurrent_events.to_original_metadata(result.metadata) == b"\xff"

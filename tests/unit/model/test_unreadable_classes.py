@@ -9,7 +9,7 @@ import pytest
 
 import pyesdb
 from pyesdb import EventTypes
-from pyesdb.model.fingerprints import of_shape
+from pyesdb.model.fingerprints import describe_shape
 from pyesdb.model.formats.encoding import decode_as
 from pyesdb.projections import Projection
 from pyesdb.types.registry import resolve
@@ -62,8 +62,8 @@ def test_an_annotation_that_only_type_checkers_know_is_reported() -> None:
     with pytest.raises(pyesdb.InvalidEvent, match="'Decimal' is not defined"):
         decode_as(b"{}", Paid, "the data")
     assert pyesdb.NewEvent("Paid", Paid(1)).data == b'{"amount":1}'  # pyright: ignore[reportArgumentType]
-    assert of_shape(Paid).endswith("Paid{amount: Decimal}")
-    assert of_shape(Line).endswith("Line{amount: Decimal}")
+    assert describe_shape(Paid).endswith("Paid{amount: Decimal}")
+    assert describe_shape(Line).endswith("Line{amount: Decimal}")
 
 
 @lazy_annotations

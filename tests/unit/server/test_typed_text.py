@@ -9,7 +9,7 @@ import pytest
 import pyesdb
 from pyesdb.cluster import members
 from pyesdb.model.events import raw_metadata
-from pyesdb.model.kurrent_events import original_metadata
+from pyesdb.model.kurrent_events import to_original_metadata
 from pyesdb.server.access.rights import Identity
 from pyesdb.transfer import import_events
 from tests.support.cli.fixtures import run_here
@@ -36,7 +36,7 @@ def test_kurrentdbs_metadata_may_be_any_json(tmp_path: Path, metadata: str) -> N
     line = {"streamId": "a", "eventType": "E", "eventNumber": 0, "data": {}, "metaData": metadata}
     with pyesdb.open(tmp_path / "data", durability="os") as db:
         import_events(db.store(), io.BytesIO(json.dumps(line).encode()))
-        assert original_metadata(raw_metadata(next(db.store().read("a")))) == metadata.encode()
+        assert to_original_metadata(raw_metadata(next(db.store().read("a")))) == metadata.encode()
 
 
 @pytest.mark.parametrize("line", ["port = 1", 'host = "a"', "insecure = true"])

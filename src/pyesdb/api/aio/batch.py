@@ -25,9 +25,9 @@ from pyesdb.runtime.telemetry.clock import now_us
 
 BATCH_BYTES = 3 << 20
 """A batch ends once the data and metadata of its events reach this size."""
-_READ_EVENTS = 16
+_REDELIVERY_PAGE = 16
 """How many redeliveries are read between two checks of the size."""
-_SHORT_S = 1.0
+_EAGER_BELOW_S = 1.0
 """A shorter wait may end before a delayed write of the cursor, so the write is not delayed."""
 
 
@@ -55,14 +55,14 @@ async def claim_batch(
         return steps
 
     async with AsyncConsumer(start, BoundLoop()) as consumer:
-        first = await consumer.get(wait_s)
-        if first is None:
+        first_event = await consumer.get(wait_s)
+        if first_event is None:
             return None
-        events = steps.take_batch(first)
+        events = steps.take_batch(first_event)
         await consumer.flush()
-        left = timedelta(seconds=steps.in_flight.next_lease_end - time.monotonic())
+        remaining = timedelta(seconds=steps.in_flight.next_lease_end - time.monotonic())
         steps.detach()
-        return Batch(events, steps.number, steps.in_flight.lease, to_datetime(now_us()) + left)
+        return Batch(events, steps.number, steps.in_flight.lease, to_datetime(now_us()) + remaining)
 
 
 def _total_bytes(events: Sequence[DeliveredEvent]) -> int:
@@ -77,7 +77,7 @@ class _BatchSteps(ConsumerSteps):
     ) -> None:
         super().__init__(store, name, row, limit, has_task_ended, lambda: None)
         self.page.events = limit
-        self._eager = wait_s < _SHORT_S
+        self._eager = wait_s < _EAGER_BELOW_S
 
     def _try_poll(self, end: float, grace_s: float | None = None) -> Steps[float]:
         """Raise every error, such as StoreFrozen. The client decides when to try again."""
@@ -95,16 +95,16 @@ class _BatchSteps(ConsumerSteps):
         events: list[DeliveredEvent] = []
         size = 0
         while redeliveries and size < BATCH_BYTES:
-            page = yield from super()._read_redeliveries(redeliveries[:_READ_EVENTS], lease)
+            page = yield from super()._read_redeliveries(redeliveries[:_REDELIVERY_PAGE], lease)
             events += page
             size += _total_bytes(page)
-            redeliveries = redeliveries[_READ_EVENTS:]
+            redeliveries = redeliveries[_REDELIVERY_PAGE:]
         self.in_flight.return_unread([position for position, _, _ in redeliveries])
         return events
 
-    def take_batch(self, first: DeliveredEvent) -> list[DeliveredEvent]:
+    def take_batch(self, first_event: DeliveredEvent) -> list[DeliveredEvent]:
         """Take the claimed events that fit, and return the others to the subscription."""
-        events, size = [first], _total_bytes([first])
+        events, size = [first_event], _total_bytes([first_event])
         while size < BATCH_BYTES and (event := self.take(asyncio.current_task())) is not None:
             events.append(event)
             size += _total_bytes([event])

@@ -65,11 +65,11 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
         loop: BoundLoop,
         share: int | None = None,
     ) -> None:
-        self._begin = start
-        self._share = share
+        self._create_steps = start
+        self._window = share
         self._loop = loop
         self._steps: ConsumerSteps | None = None
-        self._stopped = False
+        self._is_stopped = False
 
     def __repr__(self) -> str:
         steps = self._steps
@@ -86,16 +86,16 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
         if self._steps is not None:
             return self._steps
         self._loop.check()
-        steps = await self._begin()
+        steps = await self._create_steps()
         if self._steps is None:  # if two tasks started the consumer, the first one wins
             self._steps = steps
-            steps.set_window(self._share)  # the window may have changed during startup
-            if self._stopped:
+            steps.set_window(self._window)  # the window may have changed during startup
+            if self._is_stopped:
                 steps.stop()
         return self._steps
 
     async def _next_event(self, timeout_s: float | None) -> DeliveredEvent | None:
-        if self._stopped:
+        if self._is_stopped:
             return None
         steps = self._steps or await self._start()
         owner = asyncio.current_task()
@@ -128,9 +128,9 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
 
     def set_window(self, window: int | None) -> None:
         """See `Consumer.set_window`."""
-        self._share = check_share(window)
+        self._window = check_share(window)
         if self._steps is not None:
-            self._steps.set_window(self._share)
+            self._steps.set_window(self._window)
 
     def ack_until(self, event: DeliveredEvent) -> None:
         """See `Consumer.ack_until`. Events that another task holds are not acknowledged."""
@@ -192,12 +192,12 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
 
     def stop(self) -> None:
         """See `Consumer.stop`."""
-        self._stopped = True
+        self._is_stopped = True
         if self._steps is not None:
             self._steps.stop()
 
     async def _close(self, cause: BaseException | None) -> None:
-        self._stopped = True
+        self._is_stopped = True
         if self._steps is not None:
             waiter = AsyncWaiter(self._loop.check())
             await run_steps(self._steps.close(waiter, cause), self._steps.store, waiter)

@@ -24,16 +24,16 @@ class AsyncEvents(AsyncIterator[RecordedEvent]):
         self, begin: "Callable[[], Awaitable[tuple[AsyncRead, list[RecordedEvent]]]]"
     ) -> None:
         """`begin` starts the backend's read, and returns it with its first page."""
-        self._begin = begin
+        self._begin_read = begin
         self._read: AsyncRead | None = None
         self._page: list[RecordedEvent] = []
-        self._next = 0
-        self._closed = False
+        self._next_index = 0
+        self._is_closed = False
         self._pending_fetch: asyncio.Future[list[RecordedEvent]] | None = None
 
     async def _start(self) -> None:
-        if self._read is None and not self._closed:
-            self._read, self._page = await self._begin()
+        if self._read is None and not self._is_closed:
+            self._read, self._page = await self._begin_read()
 
     def _require_read(self) -> "AsyncRead":
         if self._read is None:
@@ -54,7 +54,7 @@ class AsyncEvents(AsyncIterator[RecordedEvent]):
 
     async def to_list(self) -> list[RecordedEvent]:
         """Return the remaining events as a list."""
-        events = self._page[self._next :]
+        events = self._page[self._next_index :]
         while await self._fetch_next_page():
             events += self._page
         return events
@@ -67,19 +67,19 @@ class AsyncEvents(AsyncIterator[RecordedEvent]):
 
     async def close(self) -> None:
         """End the read."""
-        self._closed = True
-        self._page, self._next = [], 0
+        self._is_closed = True
+        self._page, self._next_index = [], 0
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> RecordedEvent:
-        index = self._next
+        index = self._next_index
         if index >= len(self._page):
             if not await self._fetch_next_page():
                 raise StopAsyncIteration
             index = 0
-        self._next = index + 1
+        self._next_index = index + 1
         return self._page[index]
 
     async def _fetch_next_page(self) -> bool:
@@ -88,9 +88,9 @@ class AsyncEvents(AsyncIterator[RecordedEvent]):
             await self._start()
         else:
             self._page = []
-        self._next = 0
+        self._next_index = 0
         read = self._read
-        while not (self._page or self._closed) and read is not None and self._has_more(read):
+        while not (self._page or self._is_closed) and read is not None and self._has_more(read):
             self._page = await self._fetch_page(read)
         return bool(self._page)
 

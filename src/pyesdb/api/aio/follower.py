@@ -36,12 +36,12 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
         loop: BoundLoop,
         check_open: Callable[[], None],
     ) -> None:
-        self._begin = start
+        self._create_state = start
         self._loop = loop
         self._check_open = check_open
         self._started: tuple[AsyncStoreBackend, FollowState, AsyncWaiter] | None = None
         self._pending_fetch: asyncio.Future[Part] | None = None
-        self._stopped = False
+        self._is_stopped = False
 
     @property
     def _follow(self) -> FollowState:
@@ -82,18 +82,18 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
 
     async def get(self, timeout: Duration | None = None) -> RecordedEvent | None:
         """See `Follower.get`. If the call is cancelled, the next call returns the event."""
-        limit = wait_s(timeout)
-        return await self._get(None if limit is None else self._loop.check().time() + limit)
+        limit_s = wait_s(timeout)
+        return await self._get(None if limit_s is None else self._loop.check().time() + limit_s)
 
     async def _get(self, end: float | None) -> RecordedEvent | None:
-        if self._stopped:
+        if self._is_stopped:
             return None
         store, follow, waiter = self._started or await self._start()
         return follow.take() or await self._wait_for_event(store, follow, waiter, end)
 
     async def _start(self) -> tuple[AsyncStoreBackend, FollowState, AsyncWaiter]:
         loop = self._loop.check()
-        store, follow = await self._begin()
+        store, follow = await self._create_state()
         if self._started is None:  # if two tasks started the follower, the first one wins
             self._started = store, follow, AsyncWaiter(loop)
         return self._started
@@ -103,7 +103,7 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
     ) -> RecordedEvent | None:
         loop = self._loop.check()
         head_at_deadline: int | None = None
-        while not self._stopped:
+        while not self._is_stopped:
             self._check_open()
             follow.check()
             if follow.is_behind or self._pending_fetch is not None:
@@ -133,14 +133,14 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
         if fetch is None:
             fetch = self._pending_fetch = asyncio.ensure_future(_fetch(store, follow, end))
         try:
-            part = await shield(fetch)
+            result = await shield(fetch)
         except BaseException:
-            failed = fetch.done() and (fetch.cancelled() or fetch.exception() is not None)
-            if failed and self._pending_fetch is fetch:
+            has_failed = fetch.done() and (fetch.cancelled() or fetch.exception() is not None)
+            if has_failed and self._pending_fetch is fetch:
                 self._pending_fetch = None
             raise
         if self._pending_fetch is fetch:  # of several waiting tasks, only one stores the result
-            follow.put(*part)
+            follow.put(*result)
             self._pending_fetch = None
 
     async def _wait(
@@ -153,14 +153,14 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
         head = store.changes.head
         try:
             head.add(waiter)
-            if not (self._stopped or follow.is_behind or store.end_error is not None):
+            if not (self._is_stopped or follow.is_behind or store.end_error is not None):
                 await waiter.wait(timeout_s)
         finally:
             head.discard(waiter)
 
     def stop(self) -> None:
         """See `Follower.stop`."""
-        self._stopped = True
+        self._is_stopped = True
         if self._started is not None:
             self._started[2].wake()
 

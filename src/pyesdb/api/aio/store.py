@@ -595,18 +595,18 @@ class AsyncStore:
         from pyesdb.api.aio.handle import AsyncRunner
         from pyesdb.api.decisions import check_handle
 
-        order = check_handle(
+        call = check_handle(
             decider, target, self._types, decide, retries, snapshot_every, command_id, expected
         )
-        return await AsyncRunner(self, order, await self._timeout_s(timeout)).handle()
+        return await AsyncRunner(self, call, await self._timeout_s(timeout)).handle()
 
     async def state(self, decider: "Decider[S]", target: str | Selector) -> "CurrentState[S]":
         """See `Store.state`."""
         from pyesdb.api.aio.handle import AsyncRunner
         from pyesdb.api.decisions import check_handle
 
-        order = check_handle(decider, target, self._types)
-        return await AsyncRunner(self, order, await self._timeout_s(None)).state()
+        call = check_handle(decider, target, self._types)
+        return await AsyncRunner(self, call, await self._timeout_s(None)).state()
 
     def follow(
         self,

@@ -54,11 +54,11 @@ class BackgroundSender:
         """When the timer fires next (monotonic seconds)."""
         self._posted: tuple[Command, Settlements | None] | None = None
         """The command in flight and its batch. The `Gone` command has no batch."""
-        self._not_before = 0.0
+        self._retry_at = 0.0
         self._backoff = Backoff(RETRY_S, RETRY_MAX_S)
-        self._error: type[BaseException] | None = None
+        self._last_error_type: type[BaseException] | None = None
         """The type of the last attempt's error, so that a repeated error is logged only once."""
-        self._abandoned: deque[Settlements] = deque()
+        self._abandoned_batches: deque[Settlements] = deque()
         """Batches in flight whose senders have stopped waiting for the answer."""
         self.stopped = False
         self._left_at: float | None = None
@@ -71,26 +71,26 @@ class BackgroundSender:
     @property
     def _next_time(self) -> float:
         if self._left_at is None:
-            return 0.0 if self._abandoned else self._in_flight.next_time
-        return inf if self._posted else self._not_before
+            return 0.0 if self._abandoned_batches else self._in_flight.next_time
+        return inf if self._posted else self._retry_at
 
     def arm(self) -> None:
         """Schedule the timer for the next send or lease check, unless it already fires earlier."""
-        when = self._next_time
-        if when >= self._fires_at or self.stopped:
+        fire_at = self._next_time
+        if fire_at >= self._fires_at or self.stopped:
             return
-        when = min(when, time.monotonic() + TIMER_MAX_S)
-        if when >= self._fires_at:
+        fire_at = min(fire_at, time.monotonic() + TIMER_MAX_S)
+        if fire_at >= self._fires_at:
             return
         with self._mutex:
-            if when >= self._fires_at:
+            if fire_at >= self._fires_at:
                 return
-            self._fires_at = when
-        armed = False
+            self._fires_at = fire_at
+        is_armed = False
         try:
-            armed = timer().at(when, self._on_timer)
+            is_armed = timer().at(fire_at, self._on_timer)
         finally:
-            if not armed:  # the next ack or nack tries again
+            if not is_armed:  # the next ack or nack tries again
                 self._fires_at = inf
 
     def requeue(self, batch: Settlements) -> None:
@@ -98,7 +98,7 @@ class BackgroundSender:
 
         Like `leave`, this neither blocks nor takes the lock of `InFlight`.
         """
-        self._abandoned.append(batch)
+        self._abandoned_batches.append(batch)
         self.arm()
 
     def leave(self) -> None:
@@ -111,7 +111,7 @@ class BackgroundSender:
         if self.stopped:
             return
         self.leave_attempted.clear()
-        self._not_before = 0.0
+        self._retry_at = 0.0
         self._left_at, self._must_resend_all = time.monotonic(), True
         self.arm()
 
@@ -147,24 +147,24 @@ class BackgroundSender:
             self._must_resend_all = False
             in_flight.close()
             in_flight.requeue_all()
-        while self._abandoned:
-            in_flight.requeue(self._abandoned.popleft())
+        while self._abandoned_batches:
+            in_flight.requeue(self._abandoned_batches.popleft())
         in_flight.check_leases()
         has_left = self._left_at is not None
-        is_due = has_left or now >= in_flight.since + in_flight.send_after_s
-        if in_flight.unsent_count and is_due and now >= self._not_before:
+        is_due = has_left or now >= in_flight.unsent_since + in_flight.send_after_s
+        if in_flight.unsent_count and is_due and now >= self._retry_at:
             self._post(lambda: in_flight.send(self._prepare_settle))
-        elif has_left and now >= self._not_before:
+        elif has_left and now >= self._retry_at:
             self._post(self._prepare_gone)
-        when = max(self._next_time, self._not_before)
-        if when == inf:
+        fire_at = max(self._next_time, self._retry_at)
+        if fire_at == inf:
             return None
-        when = max(min(when, now + TIMER_MAX_S), now + in_flight.send_after_s / 4)
+        fire_at = max(min(fire_at, now + TIMER_MAX_S), now + in_flight.send_after_s / 4)
         with self._mutex:
-            if when >= self._fires_at:
+            if fire_at >= self._fires_at:
                 return None
-            self._fires_at = when
-        return when
+            self._fires_at = fire_at
+        return fire_at
 
     def _prepare_settle(self, batch: Settlements) -> bool:
         if not batch:
@@ -207,22 +207,22 @@ class BackgroundSender:
         if isinstance(outcome, Refused):
             error = error_of(outcome)
         if error is not None or not isinstance(outcome, Done):
-            self._not_before = time.monotonic() + self._backoff.take()
+            self._retry_at = time.monotonic() + self._backoff.take()
             if batch is not None:
                 self._in_flight.requeue(batch)
         elif batch is not None:
             self._backoff.reset()
-            self._error = None
+            self._last_error_type = None
             self._in_flight.mark_stored(batch, outcome.value)
         else:
             self.stop()
         if error is not None:
             if self._left_at is not None:
                 self.leave_attempted.set()
-            if type(error) is not self._error:
-                self._error = type(error)
+            if type(error) is not self._last_error_type:
+                self._last_error_type = type(error)
                 logger.warning("Acknowledgements are not stored yet: %s", error)
-        if self._left_at is not None and self._not_before > self._left_at + self._in_flight.lease_s:
+        if self._left_at is not None and self._retry_at > self._left_at + self._in_flight.lease_s:
             logger.warning(
                 "The last acknowledgements of a consumer could not be stored: the events that it "
                 "held are delivered again."

@@ -88,12 +88,12 @@ class ClaimSizer:
     The size matters because a claimed event uses up its lease while it waits for delivery.
     """
 
-    _FIRST = 32
+    _FIRST_SIZE = 32
     _QUICK_S, _SLOW_S = 0.25, 1.0
     _BYTES = 4 << 20
 
     def __init__(self) -> None:
-        self.events = self._FIRST
+        self.events = self._FIRST_SIZE
         self._unit = 1
         self._last_claim: tuple[int, int, float] | None = None
         """The last claim's number of events, their size in bytes, and its time (monotonic)."""
@@ -180,7 +180,7 @@ class ClaimSender:
         self.unknown: list[SentCommand] = []
         """Commands whose outcome is not known."""
         self._mutex = new_lock()
-        self._awaited: set[bytes] = set()
+        self._awaited_ids: set[bytes] = set()
         """Ids of the `unknown` commands that a call is waiting for. No other call resends them."""
         self.flushing: list[Waiter] = []
 
@@ -206,7 +206,7 @@ class ClaimSender:
             command = build(batch)
             if command is not None:
                 sent.append(SentCommand(command, batch, events, time.monotonic()))
-                self._awaited.add(command.id)
+                self._awaited_ids.add(command.id)
                 self.unknown.append(sent[0])
             return command is not None
 
@@ -221,7 +221,7 @@ class ClaimSender:
 
     def _stop_awaiting(self, sent: SentCommand) -> None:
         """Record that no call is waiting for this command any more, and wake flushing callers."""
-        self._awaited.discard(sent.command.id)
+        self._awaited_ids.discard(sent.command.id)
         for waiter in list(self.flushing):
             waiter.wake()
 
@@ -251,17 +251,17 @@ class ClaimSender:
 
     def _on_claimed(self, sent: SentCommand, answer: Any) -> Steps[ClaimResult]:
         """Put the events of a committed claim into `InFlight`."""
-        epoch, cursor, counted, redeliveries, taken, waiting, alone = answer
+        epoch, cursor, settled_count, redeliveries, taken, waiting_positions, alone = answer
         if epoch != self.in_flight.lease.epoch:
             self.in_flight.mark_stored(sent.batch, len(sent.batch))
             return ClaimResult()  # the subscription was reset meanwhile; the next poll detects that
-        self.in_flight.mark_stored(sent.batch, counted)
-        blocked = set(waiting)
+        self.in_flight.mark_stored(sent.batch, settled_count)
+        blocked_positions = set(waiting_positions)
         lease = self.in_flight.lease
         deliveries = [
             to_delivered(event, 1, "", lease)
             for event in sent.events[:taken]
-            if event.position not in blocked
+            if event.position not in blocked_positions
         ]
         if redeliveries:
             deliveries += yield from self._read_redeliveries(redeliveries, lease)
@@ -311,9 +311,9 @@ class ClaimSender:
         has_resent = False
         for sent in list(self.unknown):
             with self._mutex:
-                if sent not in self.unknown or sent.command.id in self._awaited:
+                if sent not in self.unknown or sent.command.id in self._awaited_ids:
                     continue
-                self._awaited.add(sent.command.id)
+                self._awaited_ids.add(sent.command.id)
             try:
                 yield from self._submit(sent, timeout_s, again=True)
             finally:

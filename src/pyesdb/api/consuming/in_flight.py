@@ -72,7 +72,7 @@ class InFlight:
         self._has_ended = ended
         self.ready: deque[DeliveredEvent] = deque()
         self.held: dict[int, LeasedEvent] = {}
-        self._deliveries = 0
+        self._delivery_count = 0
         self._late: dict[int, LeasedEvent] = {}
         """Events whose lease expired before they were settled. They can still be settled."""
         self._previous: dict[int, LeasedEvent] = {}
@@ -82,20 +82,20 @@ class InFlight:
 
         The ack is postponed until that owner finishes, so later events of the stream keep waiting.
         """
-        self.slow_s = 0.0
+        self.overdue_handler_s = 0.0
         """The longest duration of a handler that outlasted its lease."""
-        self._streams: dict[str, list[Owner]] = {}
+        self._owners: dict[str, list[Owner]] = {}
         """Maps each stream to its current owners, with one list entry per held event."""
         self._acks: list[int] = []
         self._nacks: list[Nack] = []
-        self._sent: dict[int, Settlements] = {}
+        self._sent_batches: dict[int, Settlements] = {}
         """Batches with an unknown outcome, by number. Their senders are waiting for the outcome."""
         self._number = 0
-        self._given_up: dict[str, int] = {}
+        self._nacked_in: dict[str, int] = {}
         """Maps each stream with a retried or returned event to the first batch with the nack."""
         self.closed = False
         """Whether claiming has stopped permanently."""
-        self.since = inf
+        self.unsent_since = inf
         """When the oldest unsent ack or nack was queued (monotonic seconds)."""
         self.stale_at = inf
         """When undelivered `ready` events go back to the subscription (monotonic seconds)."""
@@ -113,10 +113,10 @@ class InFlight:
         if kept.epoch != self.lease.epoch:
             with self._mutex:
                 self.lease = Lease(self.lease.consumer, kept.epoch)
-                for events in (self.ready, self.held, self._late, self._streams, self._previous):
+                for events in (self.ready, self.held, self._late, self._owners, self._previous):
                     events.clear()
                 self._postponed_acks.clear()
-                self._acks, self._nacks, self.since = [], [], inf
+                self._acks, self._nacks, self.unsent_since = [], [], inf
 
     @property
     def send_after_s(self) -> float:
@@ -125,16 +125,16 @@ class InFlight:
 
     # -- delivering
 
-    def receive(self, events: Iterable[DeliveredEvent], claimed: float, number: int) -> None:
-        """Add the events of a committed claim, which was created at `claimed` (monotonic).
+    def receive(self, events: Iterable[DeliveredEvent], claimed_at: float, number: int) -> None:
+        """Add the events of a committed claim, which was created at `claimed_at` (monotonic).
 
         `number` identifies the claim's batch. If another thread has since nacked an earlier event
         of the same stream, the event is returned to the subscription.
         """
         deliveries = sorted(events, key=lambda event: event.position)
         with self._mutex:
-            if self._given_up:
-                self._given_up = late = {s: n for s, n in self._given_up.items() if n > number}
+            if self._nacked_in:
+                self._nacked_in = late = {s: n for s, n in self._nacked_in.items() if n > number}
                 self._return_events([event for event in deliveries if event.stream in late])
                 deliveries = [event for event in deliveries if event.stream not in late]
             if not deliveries:
@@ -144,12 +144,12 @@ class InFlight:
                 self._release(event.position)
                 if previous is not None:
                     self._previous[event.position] = previous
-            stale_at = claimed + self.lease_s / 4
+            stale_at = claimed_at + self.lease_s / 4
             stale_us = now_us() + round((stale_at - time.monotonic()) * 1_000_000)
             if self.ready:
                 stale_at, stale_us = min(self.stale_at, stale_at), min(self._stale_us, stale_us)
             self.stale_at, self._stale_us = stale_at, stale_us
-            self._lease_end = claimed + self.lease_s
+            self._lease_end = claimed_at + self.lease_s
             self.ready.extend(deliveries)
 
     def take(self, owner: Owner) -> DeliveredEvent | None:
@@ -182,17 +182,17 @@ class InFlight:
             return events
 
     def _hold(self, owner: Owner, event: DeliveredEvent) -> None:
-        self._deliveries += 1
+        self._delivery_count += 1
         self.held[event.position] = LeasedEvent(
-            owner, event.stream, self._lease_end, self._deliveries, event.attempt
+            owner, event.stream, self._lease_end, self._delivery_count, event.attempt
         )
         if self._in_order:
-            self._streams.setdefault(event.stream, []).append(owner)
+            self._owners.setdefault(event.stream, []).append(owner)
 
     def _may_deliver(self, owner: Owner, stream: str) -> bool:
         if not self._in_order:
             return True
-        owners = self._streams.get(stream)
+        owners = self._owners.get(stream)
         return owners is None or all(o == owner or self._has_ended(o) for o in owners)
 
     def is_all_held_by(self, owners: Collection[Owner]) -> bool:
@@ -246,7 +246,7 @@ class InFlight:
     def _record_duration(self, held: LeasedEvent | None) -> None:
         overdue_s = 0 if held is None else time.monotonic() - held.until
         if overdue_s > 0:
-            self.slow_s = max(self.slow_s, overdue_s + self.lease_s)
+            self.overdue_handler_s = max(self.overdue_handler_s, overdue_s + self.lease_s)
 
     def ack_until(self, event: object) -> None:
         """Acknowledge this event and the events that were delivered before it.
@@ -255,13 +255,13 @@ class InFlight:
         includes events with an expired lease, because their acks may still be accepted. If the
         given event is no longer held, only that event is acknowledged.
         """
-        last = self.check_delivered(event)
+        last_event = self.check_delivered(event)
         with self._mutex:
-            if not self._is_current(last):
+            if not self._is_current(last_event):
                 return
-            held = self.held.get(last.position) or self._late.get(last.position)
+            held = self.held.get(last_event.position) or self._late.get(last_event.position)
             if held is None:
-                positions = [last.position] if self._settle(last) else list[int]()
+                positions = [last_event.position] if self._settle(last_event) else list[int]()
             else:
                 positions = [
                     position
@@ -295,7 +295,7 @@ class InFlight:
             self._nacks.append(nack)
             blocks = action in ("retry", "return") or (action == "park" and self._parks_streams)
             if self._in_order and blocks:
-                self._given_up[delivery.stream] = self._number
+                self._nacked_in[delivery.stream] = self._number
                 later_events = [e for e in self.ready if e.stream == delivery.stream]
                 if later_events:
                     self.ready = deque(e for e in self.ready if e.stream != delivery.stream)
@@ -361,19 +361,19 @@ class InFlight:
         return False
 
     def _drop_owner(self, held: LeasedEvent) -> None:
-        owners = self._streams.get(held.stream)
+        owners = self._owners.get(held.stream)
         if owners is None:
             return
         if len(owners) == 1:
-            del self._streams[held.stream]
+            del self._owners[held.stream]
         else:
             owners.remove(held.owner)
 
     # -- storing the acks and nacks
 
     def _mark_unsent(self) -> None:
-        if self.since == inf and (self._acks or self._nacks):
-            self.since = time.monotonic()
+        if self.unsent_since == inf and (self._acks or self._nacks):
+            self.unsent_since = time.monotonic()
 
     @property
     def unsent_count(self) -> int:
@@ -383,7 +383,7 @@ class InFlight:
     @property
     def has_sent_nacks(self) -> bool:
         """Whether a batch in flight has a nack. Use it only under the mutex, as `send` does."""
-        return any(batch.nacks for batch in self._sent.values())
+        return any(batch.nacks for batch in self._sent_batches.values())
 
     def omits_nacks(self, batch: Settlements) -> bool:
         """Whether some queued nacks did not fit into the batch. Use it only under the mutex."""
@@ -392,7 +392,7 @@ class InFlight:
     def pending_acks(self) -> tuple[int, frozenset[int]]:
         """Return `unsent_count` and the numbers of the batches in flight, read atomically."""
         with self._mutex:
-            return self.unsent_count, frozenset(self._sent)
+            return self.unsent_count, frozenset(self._sent_batches)
 
     def send(self, take: Callable[[Settlements], bool]) -> None:
         """Pass the next batch to `take`, which returns True if it sends the batch.
@@ -401,7 +401,7 @@ class InFlight:
         method, the batch may be sent twice, but the batch is never lost.
         """
         with self._mutex:
-            acks, nacks, since = self._acks, self._nacks, self.since
+            acks, nacks, since = self._acks, self._nacks, self.unsent_since
             max_acks, max_nacks = CLAIM_EVENTS_MAX, _count_fitting(nacks)
             batch = Settlements(
                 tuple(acks[:max_acks]), tuple(nacks[:max_nacks]), self.lease.epoch, self._number
@@ -410,26 +410,26 @@ class InFlight:
             try:
                 if take(batch):
                     if batch:
-                        self._sent[batch.number] = batch
+                        self._sent_batches[batch.number] = batch
                     self._acks, self._nacks = acks[max_acks:], nacks[max_nacks:]
                     if not self.unsent_count:
-                        self.since = inf
+                        self.unsent_since = inf
             except BaseException:
-                self._acks, self._nacks, self.since = acks, nacks, since
+                self._acks, self._nacks, self.unsent_since = acks, nacks, since
                 raise
 
     def requeue(self, batch: Settlements) -> None:
         """Requeue a batch that was not stored."""
         with self._mutex:
-            if self._sent.pop(batch.number, None) is not None:
+            if self._sent_batches.pop(batch.number, None) is not None:
                 self._requeue(batch)
 
     def requeue_all(self) -> None:
         """Requeue all batches in flight, because no caller waits for their outcomes any more."""
         with self._mutex:
-            for batch in self._sent.values():
+            for batch in self._sent_batches.values():
                 self._requeue(batch)
-            self._sent.clear()
+            self._sent_batches.clear()
 
     def _requeue(self, batch: Settlements) -> None:
         if batch.epoch == self.lease.epoch:
@@ -437,11 +437,11 @@ class InFlight:
             self._nacks[:0] = batch.nacks
             self._mark_unsent()
 
-    def mark_stored(self, batch: Settlements, counted: int) -> None:
+    def mark_stored(self, batch: Settlements, settled_count: int) -> None:
         """Mark a batch as stored. If any of its leases had expired, release the `ready` events."""
         with self._mutex:
-            self._sent.pop(batch.number, None)
-            if counted != len(batch):
+            self._sent_batches.pop(batch.number, None)
+            if settled_count != len(batch):
                 self._return_ready()
 
     def close(self) -> None:
@@ -485,7 +485,7 @@ class InFlight:
 
     def _return_ready(self) -> None:
         if self._in_order:
-            self._given_up |= {event.stream: self._number for event in self.ready}
+            self._nacked_in |= {event.stream: self._number for event in self.ready}
         self._return_events(self.ready)
         self.ready.clear()
         self.stale_at = inf
@@ -502,7 +502,7 @@ class InFlight:
     @property
     def next_time(self) -> float:
         """When the background sender next has work to do (monotonic seconds)."""
-        return min(self.since + self.send_after_s, self.stale_at if self.ready else inf)
+        return min(self.unsent_since + self.send_after_s, self.stale_at if self.ready else inf)
 
 
 def _count_fitting(nacks: list[Nack]) -> int:

@@ -128,7 +128,7 @@ def has_thread_ended(owner: Owner) -> bool:
 _RETRY_FIRST_S, _RETRY_MAX_S = 0.1, 30.0
 
 
-def retry_after_s(attempt: int) -> float:
+def compute_retry_delay_s(attempt: int) -> float:
     """Return the delay before a failed event is redelivered.
 
     The delay doubles after each attempt, so that an outage of a few minutes does not use up the
@@ -212,10 +212,10 @@ def settle_after_handler(
         exc_info=error,
         extra={"store": event.store, "position": event.position},
     )
-    delay, reason = retry_after_s(attempt), f"{type(error).__name__}: {error}"
-    no_recent_success = time.monotonic() - steps.handled_at > _NO_SUCCESS_S
+    delay, reason = compute_retry_delay_s(attempt), f"{type(error).__name__}: {error}"
+    is_always_failing = time.monotonic() - steps.handled_at > _NO_SUCCESS_S
     would_park_early = is_known and event.attempt > steps.settings.max_retries
-    if (no_recent_success and is_outage(error)) if attempt >= _OUTAGE_ATTEMPT else would_park_early:
+    if (is_always_failing and is_outage(error)) if attempt >= _OUTAGE_ATTEMPT else would_park_early:
         steps.retry_uncounted(event, reason, delay)
     else:
         steps.nack(event, "retry", reason, delay)

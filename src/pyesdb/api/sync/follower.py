@@ -38,7 +38,7 @@ class Follower(Iterator[RecordedEvent]):
         self._owner = owner
         self._take = follow.take
         self._waiter = SyncWaiter()
-        self._stopped = False
+        self._is_stopped = False
 
     def __repr__(self) -> str:
         return f"<Follower of {self._store.store_id!r} at {self.position}>"
@@ -67,7 +67,7 @@ class Follower(Iterator[RecordedEvent]):
         return self
 
     def __next__(self) -> RecordedEvent:
-        event = None if self._stopped else self._take() or self._wait_for_event(None)
+        event = None if self._is_stopped else self._take() or self._wait_for_event(None)
         if event is None:
             raise StopIteration
         return event
@@ -82,17 +82,17 @@ class Follower(Iterator[RecordedEvent]):
         Returns:
             The event, or None after the timeout or after `stop`.
         """
-        limit = wait_s(timeout)
-        if self._stopped:
+        limit_s = wait_s(timeout)
+        if self._is_stopped:
             return None
         return self._take() or self._wait_for_event(
-            None if limit is None else time.monotonic() + limit
+            None if limit_s is None else time.monotonic() + limit_s
         )
 
     def _wait_for_event(self, end: float | None) -> RecordedEvent | None:
         follow = self._follow
         head_at_deadline: int | None = None
-        while not self._stopped:
+        while not self._is_stopped:
             self._check_open()
             follow.check()
             if follow.is_behind:
@@ -116,20 +116,20 @@ class Follower(Iterator[RecordedEvent]):
         """Fetch more events. Return False if the server is unreachable and time remains."""
         query, failures = self._follow.next_query()
         try:
-            part = self._store.ask(query, self._follow.query_timeout_s(end))
+            examined = self._store.ask(query, self._follow.query_timeout_s(end))
         except PyesdbError as error:
             is_overdue = end is not None and time.monotonic() >= end
             if not self._follow.outage.on_error(error) or is_overdue:
                 raise
             return False
-        self._follow.put(part, failures)
+        self._follow.put(examined, failures)
         return True
 
     def _wait(self, end: float | None) -> None:
         head = self._store.changes.head
         try:
             head.add(self._waiter)
-            if self._stopped or self._follow.is_behind or self._store.end_error is not None:
+            if self._is_stopped or self._follow.is_behind or self._store.end_error is not None:
                 return
             self._waiter.wait(None if end is None else end - time.monotonic())
         finally:
@@ -140,7 +140,7 @@ class Follower(Iterator[RecordedEvent]):
 
         Events that were not returned yet are not lost: resume at `cursor`.
         """
-        self._stopped = True
+        self._is_stopped = True
         self._waiter.wake()
 
     def __enter__(self) -> Self:

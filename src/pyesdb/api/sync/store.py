@@ -1022,10 +1022,10 @@ class Store:
         from pyesdb.api.decisions import check_handle
         from pyesdb.api.handling import BlockingRunner
 
-        order = check_handle(
+        call = check_handle(
             decider, target, self._types, decide, retries, snapshot_every, command_id, expected
         )
-        return finish(BlockingRunner(self, order, self._timeout_s(timeout)).handle())
+        return finish(BlockingRunner(self, call, self._timeout_s(timeout)).handle())
 
     def state(self, decider: "Decider[S]", target: str | Selector) -> "CurrentState[S]":
         """Load a decider's state and its version, as `handle` does, but decide and store nothing.
@@ -1043,8 +1043,8 @@ class Store:
         from pyesdb.api.decisions import check_handle
         from pyesdb.api.handling import BlockingRunner
 
-        order = check_handle(decider, target, self._types)
-        return finish(BlockingRunner(self, order, self._timeout_s(None)).state())
+        call = check_handle(decider, target, self._types)
+        return finish(BlockingRunner(self, call, self._timeout_s(None)).state())
 
     # -- following
 

@@ -15,7 +15,7 @@ from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Redacted
 from pyesdb.cli.output.progress import progress
 from pyesdb.model.formats.encoding import json_problem
-from pyesdb.model.wording import describe_redaction, preview_lines
+from pyesdb.model.wording import describe_redaction, format_preview
 
 
 @click.command(cls=show.JsonCommand, prints=Redacted)
@@ -110,5 +110,5 @@ def _print_result(store_id: str, result: pyesdb.RedactionResult, *, dry_run: boo
         show.line(Redacted.of(result, store=store_id, dry_run=dry_run))
         return
     if dry_run:
-        show.say(*preview_lines(result))
+        show.say(*format_preview(result))
     show.say(describe_redaction(result, dry_run=dry_run))

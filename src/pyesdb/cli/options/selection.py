@@ -6,7 +6,7 @@ import click
 
 import pyesdb
 from pyesdb.cli.options.settings import F
-from pyesdb.model.selectors import filter_selector
+from pyesdb.model.selectors import parse_filters
 
 _META_KEY = "pyesdb.selection"
 
@@ -52,4 +52,4 @@ def read_filter_options() -> dict[str, Sequence[str]]:
 def build_selector() -> pyesdb.Selector | None:
     """Build a selector that requires all given filters to match; None if there are no filters."""
     filters = click.get_current_context().meta.get(_META_KEY, {})
-    return filter_selector(filters, lambda why: click.UsageError(f"--{why}"))
+    return parse_filters(filters, lambda why: click.UsageError(f"--{why}"))

@@ -21,7 +21,7 @@ from pyesdb.model import commands as c
 from pyesdb.model.calls.outcomes import Done, Refused
 from pyesdb.model.error_text import UPGRADE
 from pyesdb.model.errors import NewerFormat
-from pyesdb.model.selectors import added_types
+from pyesdb.model.selectors import find_added_types
 from pyesdb.model.subscriptions import Rules
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -112,7 +112,7 @@ def widen(tx: Tx, command: c.WidenSubscription) -> Done | Refused:
     subscription = find_by_name(tx, command.name)
     if isinstance(subscription, Refused):
         return subscription
-    added = added_types(decode_clauses(subscription.clauses), command.clauses)
+    added = find_added_types(decode_clauses(subscription.clauses), command.clauses)
     if added is None:
         return refuse("subscription_already_exists", name=command.name)
     if added:

@@ -213,21 +213,21 @@ def _check_json_object(encoded: bytes, what: str) -> None:
 
 
 def _check_clauses(clauses: tuple[Clause, ...], *, payload: bool) -> None:
-    names = 0
+    name_count = 0
     for clause in clauses:
         for stream in clause.streams or ():
             check_stream(stream)
         for kind in clause.types or ():
             check_type(kind)
         check_tags(clause.tags)
-        names += len(clause.streams or ()) + len(clause.types or ()) + len(clause.tags)
+        name_count += len(clause.streams or ()) + len(clause.types or ()) + len(clause.tags)
         filters = (clause.payload, clause.stream_patterns, clause.type_patterns)
         if any(filters) and not payload:
             raise RequestError("A condition can select only by types, tags and streams.")
         patterns = (*clause.stream_patterns, *clause.type_patterns)
         if any(not 0 < len(text) <= limits.STREAM_NAME_BYTES_MAX for text in patterns):
             raise RequestError(f"A pattern must have 1-{limits.STREAM_NAME_BYTES_MAX} characters.")
-    if len(clauses) > limits.CLAUSES_MAX or names > limits.SELECTOR_NAMES_MAX:
+    if len(clauses) > limits.CLAUSES_MAX or name_count > limits.SELECTOR_NAMES_MAX:
         raise RequestError("The selector has too many alternatives or names: split it.")
     size = c.encoded_size(clauses)
     if size > limits.SELECTOR_BYTES_MAX:

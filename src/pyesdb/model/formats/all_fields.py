@@ -49,12 +49,12 @@ def _fill_omitted_fields(value: Any) -> Any:
         if _PLAIN.issuperset(map(type, value.values())):
             return value
         converted = {key: _fill_omitted_fields(part) for key, part in value.items()}
-        return converted if _any_replaced(converted.values(), value.values()) else value
+        return converted if _is_any_replaced(converted.values(), value.values()) else value
     if cls in _CONTAINERS:
         if _PLAIN.issuperset(map(type, value)):
             return value
         parts = [_fill_omitted_fields(part) for part in value]
-        return parts if _any_replaced(parts, value) else value
+        return parts if _is_any_replaced(parts, value) else value
     names, omitted = fields_of(cls)
     if not names:
         return value
@@ -63,7 +63,7 @@ def _fill_omitted_fields(value: Any) -> Any:
         if not is_encodable(attributes[name], inside=name.startswith("_")):
             del attributes[name]
     converted = {name: _fill_omitted_fields(part) for name, part in attributes.items()}
-    if not omitted and not _any_replaced(converted.values(), attributes.values()):
+    if not omitted and not _is_any_replaced(converted.values(), attributes.values()):
         return value
     if not isinstance(value, msgspec.Struct):
         return converted
@@ -86,7 +86,7 @@ def is_encodable(value: Any, *, inside: bool = True) -> bool:
     )
 
 
-def _any_replaced(new_parts: Iterable[object], old_parts: Iterable[object]) -> bool:
+def _is_any_replaced(new_parts: Iterable[object], old_parts: Iterable[object]) -> bool:
     return any(new is not old for new, old in zip(new_parts, old_parts, strict=True))
 
 
@@ -102,9 +102,9 @@ def fields_of(cls: Any) -> tuple[tuple[str, ...], frozenset[str]]:
         case "dataclass":
             from dataclasses import fields  # the class's module has already imported it
 
-            declared = fields(cls)
-            omitted = frozenset(field.name for field in declared if not field.init)
-            return tuple(field.name for field in declared), omitted
+            declared_fields = fields(cls)
+            omitted = frozenset(field.name for field in declared_fields if not field.init)
+            return tuple(field.name for field in declared_fields), omitted
         case _:
             return (), frozenset()
 

@@ -7,7 +7,7 @@ created or extended, the metadata key "cloudevent" holds the remaining attribute
     id, source, subject, dataschema, extensions    unchanged
     time                the text, if we would format it differently
     datacontenttype     null, if there was none
-    data                which member had the data, if it differs from `_default_form`
+    data                which member had the data, if it differs from `_choose_form`
     pyesdbmetadata      the event's own metadata under the key "cloudevent"
 """
 
@@ -57,7 +57,7 @@ def parse(source: Mapping[str, Json] | bytes) -> JsonDict:
         if not isinstance(event.get(name), str) or not event[name]:
             raise InvalidEvent(f"The CloudEvent lacks the required attribute {name!r}.")
     data, content_type, form = _extract_data(event, raw_data)
-    metadata = _json_extension(event, _METADATA, {})
+    metadata = _parse_json_extension(event, _METADATA, {})
     own_id = _parse_uuid(event["id"])
     time = _parse_time(event.get("time"))
     extra = {k: v for k, v in event.items() if k not in _MAPPED_ATTRIBUTES and v is not None}
@@ -66,7 +66,7 @@ def parse(source: Mapping[str, Json] | bytes) -> JsonDict:
             extra["time"] = event["time"]
         if event.get("datacontenttype") is None:
             extra["datacontenttype"] = None
-        if form != _default_form(data, content_type):
+        if form != _choose_form(data, content_type):
             extra["data"] = form
         if METADATA_KEY in metadata:
             extra[_METADATA] = metadata[METADATA_KEY]
@@ -76,7 +76,7 @@ def parse(source: Mapping[str, Json] | bytes) -> JsonDict:
         "data": data,
         "content_type": content_type,
         "metadata": metadata,
-        "tags": _json_extension(event, _TAGS, []),
+        "tags": _parse_json_extension(event, _TAGS, []),
         "id": own_id or _derive_id(event["source"], event["id"]),
         "time": time,
     }
@@ -120,7 +120,7 @@ def render(
         del event["datacontenttype"]
     form = event.pop("data", None)
     if not _fits_form(form, data):  # `form` comes from untrusted metadata
-        form = _default_form(data, content_type)
+        form = _choose_form(data, content_type)
     if form == "json" and not exact:
         event["data"] = encoding.decode_json(data, "data")
     elif form != "none":
@@ -132,9 +132,9 @@ def render(
     return event
 
 
-def data_member(data: bytes, content_type: str | None) -> JsonDict:
+def to_data_member(data: bytes, content_type: str | None) -> JsonDict:
     """Return a CloudEvent's `data` or `data_base64` member. JSON data becomes `msgspec.Raw`."""
-    return _to_data_member(data, _default_form(data, content_type or encoding.JSON))
+    return _to_data_member(data, _choose_form(data, content_type or encoding.JSON))
 
 
 def normalize_data(data: bytes, content_type: str) -> bytes:
@@ -182,10 +182,10 @@ class _RawData(msgspec.Struct):
 
 def _extract_data(event: JsonDict, raw_data: bytes) -> tuple[bytes, str, Form]:
     """Return the data, its content type and its form. `raw_data` is the JSON text, if known."""
-    declared = event.get("datacontenttype")
-    if declared is not None and not isinstance(declared, str):
+    declared_type = event.get("datacontenttype")
+    if declared_type is not None and not isinstance(declared_type, str):
         raise InvalidEvent("datacontenttype must be a string.")
-    content_type = declared or encoding.JSON  # the CloudEvents default
+    content_type = declared_type or encoding.JSON  # the CloudEvents default
     if event.get("data_base64") is not None:
         if event.get("data") is not None:
             raise InvalidEvent("A CloudEvent has data or data_base64, not both.")
@@ -193,7 +193,7 @@ def _extract_data(event: JsonDict, raw_data: bytes) -> tuple[bytes, str, Form]:
             data = b64decode(event["data_base64"], validate=True)
         except (TypeError, ValueError) as error:
             raise InvalidEvent(f"data_base64 is not base64: {error}") from error
-        if declared is None and not _is_json(data):
+        if declared_type is None and not _is_json(data):
             content_type = encoding.OCTETS
         return data, content_type, "base64"
     if "data" not in event:
@@ -211,7 +211,7 @@ def _to_utf8(text: str, name: str) -> bytes:
         raise InvalidEvent(f"{name} contains a lone surrogate, which is not valid text.") from None
 
 
-def _default_form(data: bytes, content_type: str) -> Form:
+def _choose_form(data: bytes, content_type: str) -> Form:
     if encoding.is_json(content_type):
         return "json" if _is_json(data) else "base64"  # declared as JSON, but it is not
     if content_type.startswith("text/") or content_type.endswith(("/xml", "+xml")):
@@ -227,7 +227,7 @@ def _fits_form(form: object, data: bytes) -> bool:
     if form == "json":
         return _is_json(data)
     return form in ("none", "base64") or (
-        form == "text" and _default_form(data, "text/plain") == "text"
+        form == "text" and _choose_form(data, "text/plain") == "text"
     )
 
 
@@ -239,7 +239,7 @@ def _is_json(data: bytes) -> bool:
     return True
 
 
-def _json_extension(event: JsonDict, name: str, default: Json) -> Json:
+def _parse_json_extension(event: JsonDict, name: str, default: Json) -> Json:
     text = event.get(name)
     if text is None:
         return default

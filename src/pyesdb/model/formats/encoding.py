@@ -23,7 +23,7 @@ from pyesdb.model.formats.pydantic_models import (
     build_decoder,
     dump,
     dump_json,
-    field_values,
+    get_field_values,
     is_model,
 )
 from pyesdb.model.refusals import over_limit
@@ -148,13 +148,13 @@ def _has_masked_secret(data: object, encoded: bytes) -> bool:
         return True
 
 
-_skip = msgspec.json.Decoder(msgspec.Raw).decode
+_validate_json = msgspec.json.Decoder(msgspec.Raw).decode
 
 
 def json_problem(data: bytes) -> str | None:
     """Return why the bytes are not valid JSON (RFC 8259), or None if they are valid."""
     try:
-        _skip(data.decode())
+        _validate_json(data.decode())
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         return explain_malformed(data, error)
     return None
@@ -243,7 +243,7 @@ def decode_exactly(data: bytes, what: str) -> Json:
         raise InvalidEvent(f"{what} is not JSON: {error}" + _SEE_BYTES) from error
 
 
-def original_if_lossy(data: bytes, decoded: object) -> bytes:
+def keep_if_lossy(data: bytes, decoded: object) -> bytes:
     """Return `data` if encoding `decoded` would change it (1.10 to 1.1), else b""."""
     return b"" if not data or _encoder.encode(decoded) == data else data
 
@@ -362,7 +362,7 @@ def _members(value: object) -> object:
         return dict(cast("Mapping[object, object]", value))
     if isinstance(value, deque):  # pydantic encodes it, msgspec does not
         return list(cast("deque[object]", value))
-    return field_values(value) if is_model(value.__class__) else None
+    return get_field_values(value) if is_model(value.__class__) else None
 
 
 def _unmerged_hook(value: object) -> object:

@@ -68,14 +68,14 @@ class _Matcher:
             return
         by_wildcard = (bits & self._bits_by_key.get("*", 0)) << 1
         for key, start, end in _iter_members(text, offset):
-            matched = bits
+            matched_bits = bits
             for part in key.split("."):
-                matched = (matched & self._bits_by_key.get(part, 0)) << 1
-            matched |= by_wildcard
-            if ends := matched & self._ends:
+                matched_bits = (matched_bits & self._bits_by_key.get(part, 0)) << 1
+            matched_bits |= by_wildcard
+            if ends := matched_bits & self._ends:
                 yield Span(start, end, self._path_by_end[ends & -ends])  # the lowest bit
             else:
-                yield from self.find(text, start, matched)
+                yield from self.find(text, start, matched_bits)
 
 
 def _iter_members(text: bytes, offset: int) -> Iterator[tuple[str, int, int]]:
@@ -85,18 +85,18 @@ def _iter_members(text: bytes, offset: int) -> Iterator[tuple[str, int, int]]:
     has_more, index = not text.startswith((b"}", b"]"), offset), 0
     while has_more:
         if is_object:
-            quoted = _require_match(_KEY, text, offset)
-            key, offset = quoted[1].decode(), quoted.end()
+            key_match = _require_match(_KEY, text, offset)
+            key, offset = key_match[1].decode(), key_match.end()
             key = json.loads(key) if "\\" in key else key[1:-1]
         else:
             key, index = str(index), index + 1
-        end = _end_of_value(text, offset)
+        end = _find_value_end(text, offset)
         yield key, offset, end
         separator = _require_match(_SEPARATOR, text, end)
         has_more, offset = separator[1] == b",", separator.end()
 
 
-def _end_of_value(text: bytes, offset: int) -> int:
+def _find_value_end(text: bytes, offset: int) -> int:
     if not text.startswith((b"{", b"["), offset):
         return _require_match(_SCALAR, text, offset).end()
     depth, offset = 1, offset + 1

@@ -12,7 +12,7 @@ _SURROGATE_PAIR = compile_lazily(rb"\\ud[89ab]..\\ud[c-f]..", re.IGNORECASE)
 _SURROGATE = compile_lazily(rb"\\ud[89a-f][0-9a-f]{2}", re.IGNORECASE)
 _SEARCHED_BYTES = 1 << 20
 """Search at most this many bytes for a surrogate, because the search blocks other threads."""
-_BEGINNINGS = {
+_BAD_PREFIXES = {
     (codecs.BOM_UTF8,): "it begins with a byte order mark (BOM)",
     (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE): "it is encoded in UTF-32 instead of UTF-8",
     (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE): "it is encoded in UTF-16 instead of UTF-8",
@@ -42,7 +42,7 @@ def escape_separators(text: bytes) -> bytes:
 
 def explain_malformed(text: bytes, error: Exception) -> str:
     """Return why msgspec has refused `text`. Usually msgspec only says "invalid character"."""
-    if cause := _encoding_problem(text):
+    if cause := _find_encoding_problem(text):
         return cause
     if offset := _OFFSET.search(str(error)):
         at = int(offset[1])
@@ -60,8 +60,8 @@ def explain_malformed(text: bytes, error: Exception) -> str:
     return str(error)
 
 
-def _encoding_problem(text: bytes) -> str | None:
-    for beginnings, cause in _BEGINNINGS.items():
+def _find_encoding_problem(text: bytes) -> str | None:
+    for beginnings, cause in _BAD_PREFIXES.items():
         if text.startswith(beginnings):
             return cause
     if b"\0" in text[:2]:

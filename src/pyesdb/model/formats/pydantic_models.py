@@ -25,7 +25,7 @@ def dump(model: Any) -> object:
     If a field contains an object of a subclass, only the fields of the annotated class are stored.
     This keeps out a field, such as a password, that only the subclass has.
     """
-    return model.model_dump(**_dump_options(model.__class__))
+    return model.model_dump(**_choose_dump_options(model.__class__))
 
 
 def dump_json(model: Any) -> str:
@@ -33,7 +33,7 @@ def dump_json(model: Any) -> str:
     return model.model_dump_json() if hasattr(model, "model_dump_json") else "null"
 
 
-def field_values(model: object) -> list[object]:
+def get_field_values(model: object) -> list[object]:
     """The values of a model's fields and its extra fields, without running its serializers."""
     return [*getattr(model, "__dict__", {}).values(), getattr(model, "model_extra", None)]
 
@@ -41,11 +41,11 @@ def field_values(model: object) -> list[object]:
 def dump_with_subclasses(model: Any) -> Any:
     """Like `dump`, but nested objects include the fields of their subclasses."""
     cls = model.__class__
-    return model.model_dump(**_dump_options(cls), **_subclass_options(cls))
+    return model.model_dump(**_choose_dump_options(cls), **_choose_subclass_options(cls))
 
 
 @lru_cache(maxsize=1024)
-def _subclass_options(cls: Any) -> dict[str, object]:
+def _choose_subclass_options(cls: Any) -> dict[str, object]:
     name = "polymorphic_serialization"
     is_supported = name in inspect.signature(cls.model_dump).parameters
     return {name if is_supported else "serialize_as_any": True}  # the name in older versions
@@ -62,7 +62,7 @@ def build_decoder(cls: Any) -> Callable[[bytes], Any]:
     validate = cls.model_validate_json
     if not supports_by_name(cls):
         return validate
-    names, aliases, has_clash = _names_and_aliases(cls)
+    names, aliases, has_clash = _collect_names(cls)
     if not has_clash:
         return lambda data: validate(data, by_alias=True, by_name=True)
     alias_patterns = [re.escape(alias) for alias in sorted(aliases - names)]
@@ -74,16 +74,16 @@ def build_decoder(cls: Any) -> Callable[[bytes], Any]:
 
 
 @lru_cache(maxsize=1024)
-def _dump_options(cls: Any) -> dict[str, object]:
+def _choose_dump_options(cls: Any) -> dict[str, object]:
     """Choose a model's dump options. Use field names if pydantic cannot read its aliases back."""
     options: dict[str, object] = {"mode": "json"}
     parameters = inspect.signature(cls.model_dump).parameters
-    if "by_alias" in parameters and (_names_and_aliases(cls)[2] or any(_write_only_aliases(cls))):
+    if "by_alias" in parameters and (_collect_names(cls)[2] or any(_find_write_only_aliases(cls))):
         options["by_alias"] = False
     return options
 
 
-def _names_and_aliases(cls: object) -> tuple[set[str], set[str], bool]:
+def _collect_names(cls: object) -> tuple[set[str], set[str], bool]:
     """Return the names and aliases of all fields, also of nested models, and whether any clash."""
     names: set[str] = set()
     aliases: set[str] = set()
@@ -91,21 +91,21 @@ def _names_and_aliases(cls: object) -> tuple[set[str], set[str], bool]:
     for fields in _iter_fields(cls):
         names |= set(fields)
         for name, field in fields.items():
-            field_aliases = _validation_keys(field)
+            field_aliases = _get_validation_keys(field)
             aliases |= field_aliases
             has_clash = has_clash or bool((field_aliases - {name}) & set(fields))
     return names, aliases, has_clash
 
 
-def _write_only_aliases(cls: object) -> Iterator[str]:
+def _find_write_only_aliases(cls: object) -> Iterator[str]:
     for fields in _iter_fields(cls):
         for name, field in fields.items():
             alias = field.get("serialization_alias")
-            if alias and alias not in {name, *_validation_keys(field)}:
+            if alias and alias not in {name, *_get_validation_keys(field)}:
                 yield alias
 
 
-def _validation_keys(field: Mapping[str, Any]) -> set[str]:
+def _get_validation_keys(field: Mapping[str, Any]) -> set[str]:
     """The top-level keys of a field's validation alias, which is a key, a path or several paths."""
     alias: Any = field.get("validation_alias")
     if isinstance(alias, str):

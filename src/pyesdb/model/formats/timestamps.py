@@ -20,7 +20,7 @@ _OFFSET_MAX = timedelta(hours=16)
 _WESTERN_MAX = timedelta(hours=12)
 """Only local mean times of the 19th century were further behind UTC, and they have seconds."""
 
-_USUAL = compile_lazily(
+_RFC_3339 = compile_lazily(
     r"\d{4}-\d\d-\d\d[T ](?:[01]\d|2[0-3]):\d\d:[0-5]\d(?:\.\d+)?(?:Z|[-+]0\d(?::[0-5]\d)?)",
     re.ASCII,
 )
@@ -63,7 +63,7 @@ def parse_timestamp(text: str, zone: tzinfo | None = None, now: datetime | None 
     of day needs no date, and means today. Raises a ValueError that explains the problem.
     """
     try:
-        if _USUAL.fullmatch(text):
+        if _RFC_3339.fullmatch(text):
             return datetime.fromisoformat(text)
     except ValueError:
         pass  # the code below finds the cause
@@ -118,9 +118,9 @@ def _split_clock_after_date(rest: str) -> tuple[timedelta, str]:
 
 def _split_clock(words: str) -> tuple[timedelta, str]:
     """Return the time since midnight at the start of a text, and the rest."""
-    if unclear := _UNCLEAR_CLOCK.match(words):
+    if ambiguous := _UNCLEAR_CLOCK.match(words):
         raise ValueError(
-            f"The time of day {unclear[0]:.20} is ambiguous. Separate hours, minutes and seconds "
+            f"The time of day {ambiguous[0]:.20} is ambiguous. Separate hours, minutes and seconds "
             "with colons: 14:30 or 14:30:15."
         )
     match = next(filter(None, (form.match(words) for form in _CLOCKS)), None)

@@ -54,7 +54,7 @@ def is_trace_context(text: str) -> bool:
     return is_traceparent(parent) and text == join_trace_context(parent, state)
 
 
-def trace_headers(context: str) -> dict[str, str]:
+def to_trace_headers(context: str) -> dict[str, str]:
     """Return the HTTP headers of a trace context."""
     parent, _, state = context.partition(" ")
     pairs = ("traceparent", parent), ("tracestate", state)

@@ -9,7 +9,7 @@ from msgspec import Meta, defstruct, field
 from pyesdb.model import limits
 from pyesdb.model.errors import InvalidSelector
 from pyesdb.model.formats.encoding import key_to_scalar
-from pyesdb.model.selectors import Query, QueryItem, Selector, any_stream, filter_selector, select
+from pyesdb.model.selectors import Query, QueryItem, Selector, any_stream, parse_filters, select
 from pyesdb.server.http.fields import Parameters, StreamName, Strict, Tag, TypeName, doc, rule
 
 P = TypeVar("P", bound=Parameters)
@@ -104,4 +104,4 @@ def add_filter_fields(query: type[P]) -> type[P]:
 def parse_filter(query: Parameters) -> Selector | None:
     """Build a selector from the `add_filter_fields` fields, if any. May raise InvalidSelector."""
     parameters = {name: getattr(query, name) for name in _FILTER}
-    return filter_selector(parameters, lambda reason: InvalidSelector(f"The parameter {reason}."))
+    return parse_filters(parameters, lambda reason: InvalidSelector(f"The parameter {reason}."))

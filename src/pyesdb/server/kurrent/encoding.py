@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from pyesdb.model.errors import InvalidStreamName, StreamDeleted, StreamNotFound, StreamTombstoned
 from pyesdb.model.events import Origin, RecordedEvent
 from pyesdb.model.formats.encoding import JSON, OCTETS
-from pyesdb.model.kurrent_events import LINK, original_content_type, original_metadata
+from pyesdb.model.kurrent_events import LINK, to_original_content_type, to_original_metadata
 
 if TYPE_CHECKING:
     from pyesdb.api.aio.store import AsyncStore
@@ -52,7 +52,7 @@ def _to_stream_field(stream: str) -> bytes:
 
 @lru_cache(4096)
 def _to_type_fields(type_: str, content_type: str | None) -> bytes:
-    declared = original_content_type(content_type or JSON).encode()
+    declared = to_original_content_type(content_type or JSON).encode()
     return _to_system_field(b"type", type_.encode()) + _to_system_field(b"content-type", declared)
 
 
@@ -147,7 +147,7 @@ class ResponseEncoder:
 
     def _encode_event(self, event: RecordedEvent) -> bytes:
         position, data = _to_varint(event.position), event.data
-        metadata = event._metadata and original_metadata(event._metadata)
+        metadata = event._metadata and to_original_metadata(event._metadata)
         ticks = b"%d" % (10 * (event._created if event._time is None else event._time))
         return b"%b%b\x18%b\x20%b\x28%b%b%b%b\x3a%b%b\x42%b%b" % (
             self._id_field(event._id),

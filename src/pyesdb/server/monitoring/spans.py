@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pyesdb.model.formats.traceparents import trace_headers
+from pyesdb.model.formats.traceparents import to_trace_headers
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.spans import current_tracer
 from pyesdb.runtime.telemetry.tracing import ignoring_errors
@@ -33,7 +33,7 @@ def record(
     with ignoring_errors:
         span = tracer.start_span(
             f"{operation} {store_id}".rstrip(),
-            context=TraceContextTextMapPropagator().extract(trace_headers(trace_context)),
+            context=TraceContextTextMapPropagator().extract(to_trace_headers(trace_context)),
             kind=SpanKind.SERVER,
             attributes={
                 "db.system.name": "pyesdb",

@@ -12,7 +12,7 @@ from pyesdb.model.calls import administration as a
 from pyesdb.model.catalog_summary import TokenDigest
 from pyesdb.model.durations import to_datetime, to_us
 from pyesdb.model.errors import ConflictError, NewerFormat, NotFound, RequestError
-from pyesdb.model.token_expiry import EXPIRY_SINCE, expiry_time, format_time, has_expired
+from pyesdb.model.token_expiry import EXPIRY_SINCE, compute_expiry, format_time, has_expired
 from pyesdb.runtime.telemetry.clock import now_us
 
 _DIGEST_BYTES = 32
@@ -56,7 +56,7 @@ def build_expiry_data(node: Node, expires: datetime) -> dict[str, object]:
 
 
 def _resolve_expiry(node: Node, expires: datetime | float) -> dict[str, object]:
-    return build_expiry_data(node, expiry_time(expires, to_datetime(now_us())))
+    return build_expiry_data(node, compute_expiry(expires, to_datetime(now_us())))
 
 
 def rotate_token(node: Node, request: a.RotateToken | a.RenewToken) -> None:

@@ -36,7 +36,7 @@ from pyesdb.model.calls import queries as q
 from pyesdb.model.calls.outcomes import Appended, Refused, decode_outcome
 from pyesdb.model.durations import to_datetime, to_us
 from pyesdb.model.errors import NewerFormat, SnapshotNotFound, StreamNotFound
-from pyesdb.model.formats.encoding import decode_json, original_if_lossy
+from pyesdb.model.formats.encoding import decode_json, keep_if_lossy
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.results import Snapshot, StoreStats, StreamInfo, build_snapshot
 from pyesdb.model.states import StreamVersion
@@ -100,7 +100,7 @@ def stream_info(reader: Reader, stream: str) -> StreamInfo:
     custom = rows[0][8]
     decoded: dict[str, object] = decode_json(custom, "custom") if custom else {}
     fields = stream_fields(stream, rows[0])
-    stored = original_if_lossy(custom, decoded)
+    stored = keep_if_lossy(custom, decoded)
     return StreamInfo(**fields, custom=decoded, _custom=stored, revision=revision)
 
 

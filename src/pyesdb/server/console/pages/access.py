@@ -51,7 +51,7 @@ async def show_access(visit: Visit) -> View:
         counts={name: len(items) for name, items in lists.items()},
         rows=[row for _, row in rows[:PAGE_ROWS]],
         following=rows[PAGE_ROWS - 1][0] if rows[PAGE_ROWS:] else None,
-        warnings=token_expiry.expiry_warnings(tokens, formats.now()),
+        warnings=token_expiry.describe_token_expiry(tokens, formats.now()),
         connected=Counter(client.name for client in clients),
         spell=setting_fields.format_value,
     )
@@ -67,7 +67,7 @@ async def _issue_token(
     text = form.trimmed("expires")
     expires = parse_expiry(text, form.zone) if text else None
     if expires not in (None, "never"):  # so that the result shows exactly the stored time
-        expires = token_expiry.expiry_time(expires, formats.now())
+        expires = token_expiry.compute_expiry(expires, formats.now())
     await visit.handle.administer(token_expiry.add_expiry(change, expires))
     return expires if isinstance(expires, datetime) else None if expires else previous
 

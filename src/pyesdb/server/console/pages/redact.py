@@ -8,7 +8,7 @@ import msgspec
 
 from pyesdb.model.errors import RequestError
 from pyesdb.model.formats.json_text import explain_malformed
-from pyesdb.model.wording import describe_redaction, preview_lines
+from pyesdb.model.wording import describe_redaction, format_preview
 from pyesdb.server.console import filter_line
 from pyesdb.server.console.pages.progress import report_progress
 from pyesdb.server.console.panel import read_event_at
@@ -39,7 +39,7 @@ async def redact(visit: Visit) -> ActionForm:
             if not preview.events:
                 raise RequestError(f"Nothing was changed. {consequence}")
             inputs = [form.text(field.name) for field in fields]
-            form.confirm(consequence, "\n".join(preview_lines(preview)), inputs)
+            form.confirm(consequence, "\n".join(format_preview(preview)), inputs)
             return ActionResult(describe_redaction(await run(), dry_run=False), event_url)
 
     fields = [

@@ -342,7 +342,7 @@ def _to_structured(request: Request, body: bytes) -> bytes:
     if content_type is not None:
         attributes["datacontenttype"] = content_type
     if body:
-        attributes |= cloudevents.data_member(body, content_type)
+        attributes |= cloudevents.to_data_member(body, content_type)
     return msgspec.json.encode(attributes)
 
 
