@@ -15,7 +15,7 @@ from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.upkeep import heartbeats
 from pyesdb.cluster.upkeep.heartbeats import MISSED_MAX, Heartbeats
 from pyesdb.cluster.upkeep.leadership import LeadershipTransfer
-from pyesdb.model.health import NodeHealth
+from pyesdb.model.members import NodeHealth
 from tests.support.cluster.nodes import start_log_servers
 from tests.support.waiting import until
 

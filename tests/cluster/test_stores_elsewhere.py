@@ -13,7 +13,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.model.health import NodeHealth
+from pyesdb.model.members import NodeHealth
 from pyesdb.server.calls import forwarding
 from pyesdb.server.calls.forwarding import CallRouter
 from tests.support.cluster.served import Served

@@ -433,13 +433,12 @@ class UnparkSteps:
 
     def next(self) -> c.Unpark | None:
         """Return the next command, or None if all batches are done."""
-        if self._batches is None:
-            if self._after is None:
-                return None
-            return self._build_command(None, self._after)
-        return self._build_command(self._batches.pop(0), 0) if self._batches else None
-
-    def _build_command(self, positions: tuple[int, ...] | None, after: int) -> c.Unpark:
+        if self._batches:
+            positions, after = self._batches.pop(0), 0
+        elif self._batches is None and self._after is not None:
+            positions, after = None, self._after
+        else:
+            return None
         fields = self._name, self._replay, positions, after, CLAIM_EVENTS_MAX
         return c.with_digest(c.Unpark, uuid7_bytes(), *fields)
 

@@ -100,7 +100,6 @@ class Reconnector:
         self._skips_pause = False
         self._loss_logged_at = -_WARN_EVERY_S
         self._is_loss_logged = False
-        """Whether the last logged message says that the connection is lost."""
 
     async def start(self, timeout_s: float | None = None) -> None:
         """Make the first connection, or raise its error. Later connections are made as needed."""

@@ -20,12 +20,8 @@ def kind_of(cls: object) -> Kind | None:
     """Classify an event class. Returns None for unsupported classes and PyESDB's own."""
     if not isinstance(cls, type) or cls.__module__.startswith("pyesdb."):
         return None
-    if issubclass(cls, msgspec.Struct):
+    if msgspec.Struct in cls.__mro__:
         return "struct"
-    return _kind_by_attributes(cast("type[object]", cls))
-
-
-def _kind_by_attributes(cls: type) -> Kind | None:
     if hasattr(cls, "__attrs_attrs__"):
         return "attrs"
     if hasattr(cls, "__dataclass_fields__"):

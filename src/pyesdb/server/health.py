@@ -15,7 +15,7 @@ from contextlib import asynccontextmanager, suppress
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.store.reading import answers
 from pyesdb.model.errors import LeaderUnavailable, PyesdbError
-from pyesdb.model.health import NodeHealth
+from pyesdb.model.members import NodeHealth
 from pyesdb.model.names import SYSTEM
 from pyesdb.runtime.telemetry.log import server_logger as logger
 

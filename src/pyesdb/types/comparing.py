@@ -118,7 +118,7 @@ def _compare_parts(
 
 def _describe_change(decoded: object, original: object, path: Path) -> Difference:
     field = _format_path(path)
-    reason = f"{field} would be {_format_value(decoded)} instead of {_format_value(original)}"
+    reason = f"{field} would be {decoded!r:.80} instead of {original!r:.80}"
     new, old = type(decoded).__name__, type(original).__name__
     if isinstance(original, datetime) and (original.utcoffset() or _MINUTE) % _MINUTE:
         advice = f"give {field} in UTC, because JSON has time zones of whole minutes only"
@@ -215,7 +215,3 @@ def _json_key(key: object) -> str:
         return str(msgspec.to_builtins(key))
     except (TypeError, ValueError):
         return str(key)
-
-
-def _format_value(value: object) -> str:
-    return f"{value!r:.80}"

@@ -156,7 +156,9 @@ class ResolvedTypes:
         cls = None if source is None else source.__class__
         if cls is codec.cls:
             if stated is None:
-                return replace_metadata(event, _add_version(metadata, codec))
+                fields = encoding.decode_exactly(metadata or b"{}", "metadata")
+                fields["schema_version"] = codec.version
+                return replace_metadata(event, encoding.encode(fields, "metadata"))
             if stated == codec.version:
                 return event
             raise InvalidEvent(
@@ -225,10 +227,3 @@ def _subclass_error(cls: type, base: type) -> InvalidEvent:
         f"{name_of(cls)} is not registered, only its base {name_of(base)} is: the fields of the "
         "subclass would be lost when the event is read. Register the subclass too."
     )
-
-
-def _add_version(metadata: bytes, codec: Codec) -> bytes:
-    if not metadata:
-        return codec.stamp
-    fields = encoding.decode_exactly(metadata, "metadata")
-    return encoding.encode({**fields, "schema_version": codec.version}, "metadata")

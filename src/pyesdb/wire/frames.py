@@ -46,7 +46,6 @@ class FrameSplitter:
         self._partial_header: bytes | None = None
         """An incomplete header, or None before the end of the handshake."""
         self._handshake_tail = b""
-        """The last handshake bytes received so far."""
         self._missing_bytes = 0
         """The bytes still missing from a frame whose beginning was passed to `websockets`."""
         self._use_fast_path = True

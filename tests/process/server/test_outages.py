@@ -14,7 +14,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.client import blocking, failover, reconnecting
-from pyesdb.model.health import NodeHealth
+from pyesdb.model.members import NodeHealth
 from pyesdb.server import health, running
 from pyesdb.server.app import app
 from pyesdb.server.listening import listen

@@ -16,7 +16,7 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.client import blocking, failover, reconnecting, websocket
 from pyesdb.client.handshake import Dialer
-from pyesdb.model.health import NodeHealth
+from pyesdb.model.members import NodeHealth
 from pyesdb.server.calls.queries import ClientQueries
 from tests.support.server.proxy import Proxy, through_proxy
 from tests.support.server.reading import SOON_S, numbers

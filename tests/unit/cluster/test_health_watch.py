@@ -19,7 +19,7 @@ from pyesdb.cluster.members import cluster_of
 from pyesdb.cluster.upkeep import health_watch, heartbeats
 from pyesdb.cluster.upkeep.health_watch import CUT_OFF_BEATS, SLOW_BEATS, STALLED_BEATS, HealthWatch
 from pyesdb.cluster.upkeep.heartbeats import MISSED_MAX
-from pyesdb.model.health import NodeHealth
+from pyesdb.model.members import NodeHealth
 from tests.support.cluster.fixtures import SECRET, three
 
 LONG = 3 * STALLED_BEATS

@@ -12,7 +12,7 @@ import pytest
 from pyesdb.cluster.members import cluster_of
 from pyesdb.cluster.upkeep import heartbeats
 from pyesdb.cluster.upkeep.heartbeats import MISSED_MAX, Heartbeats
-from pyesdb.model.health import NodeHealth
+from pyesdb.model.members import NodeHealth
 from tests.support.cluster.fixtures import SECRET, three
 
 

@@ -82,7 +82,7 @@ class _BatchSteps(ConsumerSteps):
     def _try_poll(self, end: float, grace_s: float | None = None) -> Steps[float]:
         """Raise every error, such as StoreFrozen. The client decides when to try again."""
         try:
-            return (yield from self._poll(self.timeout_s))
+            return (yield from self._poll(self.store.timeout_s))
         except Ended as error:
             self._end(error)
             self.check()

@@ -26,12 +26,6 @@ def has_task_ended(owner: Owner) -> bool:
     return not isinstance(owner, asyncio.Task) or owner.done()
 
 
-def is_cancelling() -> bool:
-    """Return True if the current task was cancelled, rather than a task that it awaits."""
-    task = asyncio.current_task()
-    return task is None or task.cancelling() > 0
-
-
 class AsyncHandling:
     """See `Handling`. If the task is cancelled inside the block, the event stays unsettled."""
 
@@ -178,8 +172,8 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
                     if isawaitable(result):
                         await result
                 except asyncio.CancelledError as error:
-                    if is_cancelling():
-                        raise
+                    if (task := asyncio.current_task()) is None or task.cancelling():
+                        raise  # this task was cancelled, rather than a task that it awaits
                     raise stray_cancellation_error() from error
 
     async def _run_workers(self, handler: Handler, count: int) -> None:

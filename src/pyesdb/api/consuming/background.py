@@ -64,7 +64,6 @@ class BackgroundSender:
         self._left_at: float | None = None
         """When `leave` was called (monotonic seconds)."""
         self._must_resend_all = False
-        """Whether all batches in flight must be resent."""
         self.leave_attempted = threading.Event()
         """Set when everything is stored, or when an attempt after `leave` has failed."""
 

@@ -146,7 +146,6 @@ class ClaimResult(NamedTuple):
     """The outcome of a claim."""
 
     has_events: bool = False
-    """Whether the claim returned events to deliver."""
     taken: int = 0
     """How many of the selected events the claim accepted, including blocked events."""
     alone: bool = False
@@ -183,11 +182,6 @@ class ClaimSender:
         self._awaited_ids: set[bytes] = set()
         """Ids of the `unknown` commands that a call is waiting for. No other call resends them."""
         self.flushing: list[Waiter] = []
-
-    @property
-    def timeout_s(self) -> float:
-        """The timeout of a command, in seconds."""
-        return self.store.timeout_s
 
     def _send(
         self,
@@ -294,8 +288,8 @@ class ClaimSender:
             if position in events
         ]
 
-    def _settle(self, timeout_s: float) -> Steps[None]:
-        yield from self._send(self._build_settle, [], timeout_s)
+    def _settle(self, timeout_s: float) -> Steps[ClaimResult | None]:
+        return self._send(self._build_settle, [], timeout_s)
 
     def _build_settle(self, batch: Settlements) -> c.Command | None:
         if not batch:

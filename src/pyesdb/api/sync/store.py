@@ -156,7 +156,7 @@ class Store:
             return after
         query = requests.position_at(after)
         self._wait("linearizable", None, None)  # a lagging replica may lack earlier events
-        return (self._ask(query))[0]
+        return self._ask(query)[0]
 
     def save_subscription(
         self,

@@ -17,7 +17,7 @@ from pyesdb.cluster.upkeep.replica_comparison import ReplicaComparison
 from pyesdb.engine.node.node import Node
 from pyesdb.model.calls.administration import ListCopies
 from pyesdb.model.errors import PyesdbError
-from pyesdb.model.health import NodeHealth
+from pyesdb.model.members import NodeHealth
 from pyesdb.platform.files import OVERWRITE, write_synced
 from pyesdb.runtime.concurrency.periodic import PeriodicTasks
 

@@ -16,7 +16,7 @@ from nats.aio.msg import Msg
 from pyesdb.cluster.members import Cluster
 from pyesdb.cluster.nats.connection import API_S, NatsConnection
 from pyesdb.model.errors import Unavailable
-from pyesdb.model.health import NodeHealth
+from pyesdb.model.members import NodeHealth
 
 _SUBJECT = "pyesdb.heartbeat"
 _HEARS_ALL = "pyesdb.heartbeat.all"

@@ -45,7 +45,7 @@ def admit(command: c.Command) -> None:  # noqa: C901, PLR0912 (one closed match)
             _check_append(command)
         case c.DeleteStream():
             check_target(command.stream)
-            _check_expected(command.expected)
+            _check_int(command.expected, "expected", least=EXISTS)
         case c.TruncateStream():
             check_retention_target(command.stream)
             _check_int(command.before, "before")
@@ -111,10 +111,6 @@ def _check_int(value: int, what: str, *, least: int = 0, most: int = limits.POSI
         raise RequestError(f"{what} must be from {least} to {most}, not {value}.")
 
 
-def _check_expected(expected: int) -> None:
-    _check_int(expected, "expected", least=EXISTS)
-
-
 # -- appends
 
 
@@ -177,7 +173,7 @@ def _check_first_versions(parts: tuple[c.StreamAppend, ...], begins: tuple[str, 
 
 
 def _check_part(part: c.StreamAppend) -> None:
-    _check_expected(part.expected)
+    _check_int(part.expected, "expected", least=EXISTS)
     if part.stream != EVENTS:
         check_target(part.stream)
     elif part.expected != ANY:

@@ -17,7 +17,7 @@ from pyesdb.model.errors import (
     Unauthenticated,
     Unavailable,
 )
-from pyesdb.model.health import NodeHealth
+from pyesdb.model.members import NodeHealth
 from pyesdb.runtime.concurrency.signals import AsyncWaiter
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import server_logger as logger
