@@ -276,9 +276,7 @@ def test_damage_that_no_call_touches_is_found_and_repaired(
         for database in nodes.databases:
             ReplicaScrubber(node_of(database), Placement("abc", "a", 3)).scrub()
     assert f"{path} is damaged" in caplog.text
-    assert not any(
-        node_of(other).runtime("shop").health.is_damaged for other in nodes.databases[:2]
-    )
+    assert not any(node_of(other).runtime("shop").health.damaged for other in nodes.databases[:2])
     until(lambda: damaged.end_error is not None and are_equal(nodes, "shop"))
     assert [event.json() for event in nodes.databases[2].store("shop").read("old")] == ["Ada" * 300]
 

@@ -230,7 +230,7 @@ def test_scrubbing_replaces_a_damaged_replica(keyed: Nodes) -> None:
     until(runtime.files.close_if_idle)
     damage(runtime.path)
     ReplicaScrubber(node, keyed.replications[2].placement).scrub()
-    assert runtime.health.is_damaged
+    assert runtime.health.damaged
     until(lambda: node.running("shop") not in (None, runtime))
     wait_for_data(keyed, data)
     assert len(key_checks(keyed, "shop")) == 1

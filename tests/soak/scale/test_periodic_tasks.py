@@ -105,7 +105,7 @@ def test_an_unclosed_database_warns_although_it_has_periodic_tasks(data_dir: Pat
 def test_a_task_added_while_the_thread_waits_is_not_missed() -> None:
     duties, done = PeriodicTasks(), threading.Event()
     duties.add("seldom", lambda: None, 1000.0)
-    until(lambda: duties._awaited_tasks)
+    until(lambda: duties._awaited)
     duties.add("soon", done.set, 0.001)
     assert done.wait(30)
     duties.stop()

@@ -231,11 +231,8 @@ class PeriodCloser:
         for incarnation, period in periods.items():
             runtime = self._find_runtime(incarnation)
             # read first, so that a `Close` does not count as a write
-            entry = (
-                runtime.applier.newest_entry
-                if runtime
-                else self._replication.last_entry(incarnation)
-            )
+            applier = runtime.applier if runtime else None
+            entry = applier.newest_entry if applier else self._replication.last_entry(incarnation)
             if runtime is not None and log_of(runtime).end.entry > period.after:
                 if self._is_my_turn(step := ("record", incarnation, period.after)):
                     rank = self._replication.placement.get_own_rank(incarnation)

@@ -138,7 +138,7 @@ def append_one(tx: Tx, command: AppendEvents, records: RecordMap) -> tuple[Appen
 
 def append(tx: Tx, command: AppendEvents) -> Appended | Refused:
     """Check and write an append to one or more streams, all or nothing."""
-    parts, new_streams = command.appends, set(command.begins or ())
+    parts, begins = command.appends, set(command.begins or ())
     has_context = bool(command.context)
     command = apply_context(command)  # `parts` lack the context, to recognise duplicates
     refusal = _check_limits(tx, command)
@@ -146,18 +146,18 @@ def append(tx: Tx, command: AppendEvents) -> Appended | Refused:
         return refusal
     if command.many and (refusal := _check_tombstones(tx, command)):
         return refusal
-    earlier_results: list[Result] = []
+    originals: list[Result] = []
     refusals: list[Refused] = []
     has_new_events = has_duplicate = False
     joined = _join_by_stream(parts) if command.many else parts
     for part in joined:
-        check = _check_first_version if part.stream in new_streams else _check_expected
+        check = _check_first_version if part.stream in begins else _check_expected
         outcome = check(tx, part, tx.streams.get(part.stream), has_context=has_context)
         if isinstance(outcome, Refused):
             return outcome
         if outcome:
             has_duplicate = True
-            earlier_results.append(outcome[0])
+            originals.append(outcome[0])
             if part.expected >= NO_STREAM:
                 refusals.append(
                     wrong_version(part.stream, part.expected, _last_version(tx, part.stream))
@@ -165,20 +165,16 @@ def append(tx: Tx, command: AppendEvents) -> Appended | Refused:
         elif part.events:
             has_new_events = True
         else:
-            earlier_results.append(_write_events(tx, part))  # no events: only return the result
+            originals.append(_write_events(tx, part))  # no events: only return the result
     if has_duplicate and not has_new_events:
-        results = (
-            earlier_results
-            if joined is parts
-            else _split_results(tx, parts, joined, earlier_results)
-        )
+        results = originals if joined is parts else _split_results(tx, parts, joined, originals)
         return Appended(tuple(results), command.many, duplicate=True)
     if refusals:
         return refusals[0]
-    refusal = None if joined is parts else _check_later_parts(tx, parts, new_streams)
+    refusal = None if joined is parts else _check_later_parts(tx, parts, begins)
     if refusal := refusal or _check_conflicts(tx, command):
         return refusal
-    _set_first_versions(tx, joined, new_streams)
+    _set_first_versions(tx, joined, begins)
     if command.tracking:
         tx.run("set_tracked", *command.tracking)
     command = _add_trace(tx, command, command.trace) if command.trace else command
@@ -318,10 +314,10 @@ def _check_first_version(
     return _check_expected(tx, part, stream, has_context=has_context)
 
 
-def _set_first_versions(tx: Tx, parts: tuple[StreamAppend, ...], new_streams: set[str]) -> None:
+def _set_first_versions(tx: Tx, parts: tuple[StreamAppend, ...], begins: set[str]) -> None:
     """Start new streams after `expected`, as if a scavenge had removed the earlier events."""
     for part in parts:
-        if part.stream in new_streams:
+        if part.stream in begins:
             stream = tx.stream(part.stream) or tx.add_stream(part.stream)
             if stream.last < part.expected:
                 stream.last = part.expected
@@ -329,9 +325,7 @@ def _set_first_versions(tx: Tx, parts: tuple[StreamAppend, ...], new_streams: se
                 tx.touch(part.stream, stream)
 
 
-def _check_later_parts(
-    tx: Tx, parts: tuple[StreamAppend, ...], new_streams: set[str]
-) -> Refused | None:
+def _check_later_parts(tx: Tx, parts: tuple[StreamAppend, ...], begins: set[str]) -> Refused | None:
     """Check each part against the version that its stream has after the earlier parts."""
     last_versions: dict[str, int] = {}
     for part in parts:
@@ -339,7 +333,7 @@ def _check_later_parts(
         if last is not None:
             if part.expected not in (ANY, EXISTS, last):
                 return wrong_version(name, part.expected, last)
-        elif name in new_streams:
+        elif name in begins:
             last = part.expected
         else:
             outcome = _check_expected(tx, replace(part, events=[]), tx.stream(name))
@@ -393,9 +387,8 @@ def _is_stored_as(tx: Tx, event: Record, stored: _Content) -> bool:
         with_state = _with_trace(event, f"{trace} {get_tracestate(stored.metadata)}")
         if _has_content(tx, with_state, stored):
             return True
-    return tx.meta["machine"] >= TRACES_SINCE and _has_content(
-        tx, _with_trace(event, trace), stored
-    )
+    has_traces = tx.meta["machine"] >= TRACES_SINCE
+    return has_traces and _has_content(tx, _with_trace(event, trace), stored)
 
 
 def _has_content(tx: Tx, event: Record, stored: _Content) -> bool:
@@ -445,11 +438,10 @@ def _check_quotas(tx: Tx, command: AppendEvents) -> Refused | None:
         if total > settings.max_bytes:
             return over_limit("max_bytes", settings.max_bytes, total)
     if settings.max_streams is not None:
-        new_count = len(
-            {p.stream for p in command.appends if p.events and tx.stream(p.stream) is None}
-        )
-        if new_count and state.streams + new_count > settings.max_streams:
-            return over_limit("max_streams", settings.max_streams, state.streams + new_count)
+        new_names = {p.stream for p in command.appends if p.events and p.stream not in tx.streams}
+        total = state.streams + len(new_names)
+        if new_names and total > settings.max_streams:
+            return over_limit("max_streams", settings.max_streams, total)
     return None
 
 
@@ -504,13 +496,9 @@ def _record_revival(tx: Tx, stream: Stream, position: int) -> None:
 
 
 def _to_empty_result(stream: Stream) -> Result:
-    is_visible = stream.state == ACTIVE
-    return (
-        stream.id,
-        0,
-        stream.last if is_visible else -1,
-        stream.last_position if is_visible else -1,
-    )
+    if stream.state != ACTIVE:
+        return stream.id, 0, -1, -1
+    return stream.id, 0, stream.last, stream.last_position
 
 
 def _update_visibility(tx: Tx, name: str, stream: Stream, max_count: int | None) -> None:

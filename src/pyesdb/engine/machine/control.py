@@ -79,10 +79,7 @@ def adopt(tx: Tx, command: Adopt) -> Done:
 
     The source store may have been sealed. Revisions restart. The command is idempotent.
     """
-    if get_store_key(tx.meta) == (
-        command.identity.get("database"),
-        command.identity["incarnation"],
-    ):
+    if to_store_key(tx.meta) == to_store_key(command.identity):
         return Done()
     tx.set_meta(PREVIOUS, _format_previous(tx.meta, command.identity))
     _set_meta_rows(tx, {**command.identity, "sealed": 0, SEALING: 0})
@@ -90,7 +87,7 @@ def adopt(tx: Tx, command: Adopt) -> Done:
     return Done()
 
 
-def get_store_key(meta: Mapping[str, SqlValue]) -> tuple[object, object]:
+def to_store_key(meta: Mapping[str, SqlValue]) -> tuple[object, object]:
     """Return the database id and the incarnation from a file's `meta` table."""
     return meta.get("database"), meta.get("incarnation")
 

@@ -224,7 +224,7 @@ class ClaimHandler(Deliveries):
             if self.holders.setdefault(stream, consumer) != consumer:
                 self.holders[stream] = _SEVERAL_CONSUMERS
         self.redeliveries: list[list[int | str]] = []
-        self.needs_single_delivery = False
+        self.alone = False
         """Whether the next due event must be delivered alone, but the consumer holds events."""
 
     def may_receive(self, stream: int) -> bool:
@@ -239,7 +239,7 @@ class ClaimHandler(Deliveries):
         lost = [row for row in rows if row[4] != NO_CONSUMER]
         if lost and not self.command.together:
             if any(consumer == self.consumer for _, consumer, _ in self.in_flight.values()):
-                self.needs_single_delivery = True
+                self.alone = True
             else:
                 self._redeliver([min(lost)])
             return False
@@ -355,25 +355,15 @@ def claim(tx: Tx, command: c.Claim) -> Done | Refused:
         run_pending_tasks(tx)
         return Done([epoch, subscription.cursor, handler.settled_count, [], 0, [], False])
     queue_due_events(subscription)
-    accepted_count, waiting = 0, list[int]()
+    accepted, waiting = 0, list[int]()
     cursor = subscription.cursor
     if handler.deliver_due() and command.cursor == cursor:
-        accepted_count, waiting = handler.deliver_new()
-        cursor = handler.cursor(accepted_count)
+        accepted, waiting = handler.deliver_new()
+        cursor = handler.cursor(accepted)
         if cursor != subscription.cursor:
             tx.run("set_cursor", cursor, subscription.id)
-    redeliveries = sorted(handler.redeliveries)
-    return Done(
-        [
-            epoch,
-            cursor,
-            handler.settled_count,
-            redeliveries,
-            accepted_count,
-            waiting,
-            handler.needs_single_delivery,
-        ]
-    )
+    settled, redeliveries = handler.settled_count, sorted(handler.redeliveries)
+    return Done([epoch, cursor, settled, redeliveries, accepted, waiting, handler.alone])
 
 
 def _check_claim_size(positions: tuple[int, ...]) -> Refused | None:

@@ -133,7 +133,7 @@ def _find_by_request(
     tx: Tx, command: AppendEvents, request: bytes, parts: Sequence[Sequence[_Event]]
 ) -> None:
     """Find the events that the same request stored without keys, before machine version 4."""
-    records = deduplication.load_outcomes(tx, [request], recent=tx.may_embed_records([request]))
+    records = deduplication.load_outcomes(tx, [request], recent=tx.may_embed([request]))
     for _, encoded in records.get(request, ()):
         if isinstance(outcome := decode_outcome(encoded), Appended):
             for part, events, result in zip(command.appends, parts, outcome.results, strict=False):

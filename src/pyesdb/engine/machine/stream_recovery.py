@@ -36,13 +36,8 @@ def recover(tx: Tx, command: RecoverStream) -> Done | Refused:
     tx.run("drop_hiding", stream.id)
     increment_revision(tx, stream)
     snapshots = hiding.snapshots if hiding.deleted else _drop_snapshots(tx, name, first, hiding)
-    counts = (
-        hiding.until - first,
-        first,
-        first_intact - hiding.first,
-        first - first_intact,
-        snapshots,
-    )
+    scavenged, expired = first_intact - hiding.first, first - first_intact
+    counts = hiding.until - first, first, scavenged, expired, snapshots
     return Done([stream.last_position, *counts, bool(hiding.deadlines)])
 
 

@@ -40,9 +40,7 @@ class FileSnapshot:
         self._is_unlocked = read_only and files.is_unwritten(path)
         """Whether the file is read without a lock, so that a checkpoint may replace its pages."""
         self.key, self.connection = cipher.open_with_key(
-            path,
-            keys,
-            lambda key: (key, files.open_reader_with_key(path, key, read_only=read_only)),
+            path, keys, lambda key: (key, files.open_keyed(path, key, read_only=read_only))
         )
         """Every copy of the snapshot is encrypted with `key`, too."""
         with map_errors(path):
@@ -131,10 +129,7 @@ def enable_wal(path: Path, keys: cipher.Keys | None = None) -> None:
 
 def erase_removed_data(path: Path, key: Key | None) -> None:
     """Rewrite a copy, so that it holds no traces of removed data."""
-    with (
-        map_errors(path),
-        closing(files.open_reader_with_key(path, key, read_only=False)) as connection,
-    ):
+    with map_errors(path), closing(files.open_keyed(path, key, read_only=False)) as connection:
         connection.execute("PRAGMA query_only=0").fetchall()
         compact(connection, path, encrypted=key is not None)
 
@@ -145,21 +140,18 @@ def compact(connection: files.Connection, path: Path, *, encrypted: bool) -> Non
     VACUUM writes pages before the header that enables checksums, so a second copy adds the
     checksums. An encrypted file has no checksums and keeps its key.
     """
-    vacuumed_path = Path(f"{path}{_DENSE}")
-    os.close(os.open(vacuumed_path, CREATE_NEW, 0o600))
-    connection.vacuum_into(vacuumed_path)
+    vacuumed = Path(f"{path}{_DENSE}")
+    os.close(os.open(vacuumed, CREATE_NEW, 0o600))
+    connection.vacuum_into(vacuumed)
     connection.close()
     for suffix in _SUFFIXES[:-1]:
         remove_file(f"{path}{suffix}", missing_ok=True)
     if encrypted:
-        rename(vacuumed_path, path)
+        rename(vacuumed, path)
         return
-    with (
-        closing(files.open_raw(vacuumed_path)) as source,
-        closing(_create_target(path, None)) as target,
-    ):
+    with closing(files.open_raw(vacuumed)) as source, closing(_create_target(path, None)) as target:
         run_steps(target.copy_from(source, STEP_PAGES), None)
-    delete_copy(vacuumed_path)
+    delete_copy(vacuumed)
 
 
 def delete_copy(path: Path) -> None:

@@ -37,7 +37,7 @@ class Compactor:
     def __init__(self, path: Path, keys: cipher.Keys | None) -> None:
         self.path = path
         self._key, self.connection = cipher.open_with_key(
-            path, keys, lambda key: (key, files.open_reader_with_key(path, key, read_only=False))
+            path, keys, lambda key: (key, files.open_keyed(path, key, read_only=False))
         )
         with map_errors(path):
             for pragma in (
@@ -79,9 +79,8 @@ class Compactor:
             try:
                 os.close(os.open(copy_path, CREATE_NEW, 0o600))
                 connection.execute(f"PRAGMA auto_vacuum={_INCREMENTAL}").fetchall()
-                connection.vacuum_into(
-                    copy_path, cipher.to_uri(copy_path, self._key) if self._key else ""
-                )
+                uri = cipher.to_uri(copy_path, self._key) if self._key else ""
+                connection.vacuum_into(copy_path, uri)
                 with (
                     closing(self._open_copy(copy_path)) as source,
                     in_sqlite(),  # a child forked between two steps could not open the file

@@ -169,9 +169,7 @@ def open_reader(
 
     An encrypted file is opened with one of `keys`. Raises AccessDenied if no key matches.
     """
-    return cipher.open_with_key(
-        path, keys, lambda key: open_reader_with_key(path, key, read_only=read_only)
-    )
+    return cipher.open_with_key(path, keys, lambda key: open_keyed(path, key, read_only=read_only))
 
 
 def is_unwritten(path: Path) -> bool:
@@ -183,7 +181,7 @@ def is_unwritten(path: Path) -> bool:
     return not Path(f"{path}-shm").exists()
 
 
-def open_reader_with_key(path: Path, key: Key | None, *, read_only: bool) -> Connection:
+def open_keyed(path: Path, key: Key | None, *, read_only: bool) -> Connection:
     """Open a read connection with the file's key, which is None for an unencrypted file."""
     if not read_only:
         return _connect_reader(path, key, _WRITE)

@@ -171,7 +171,7 @@ def _restrict_to_select(connection: apsw.Connection) -> list[str]:
 def _read(path: Path, request: Request, columns: tuple[str, ...]) -> SqlResult:
     key = None if request.key is None else Key(request.key)
     is_unlocked = files.is_unwritten(path)
-    connection = files.open_reader_with_key(path, key, read_only=True)
+    connection = files.open_keyed(path, key, read_only=True)
     try:
         connection.use_caller_lock()
         connection.execute("PRAGMA query_only=0")  # for temporary tables; the file stays read-only

@@ -210,15 +210,13 @@ def _is_damaged(path: Path, end: int) -> bool:
 
 def _has_later_commit(wal: _Wal, end: int) -> bool:
     """Whether a bad frame is followed by a COMMIT, and that COMMIT by another write."""
-    checksum, bad_number = wal.frame(end - 1)[16:24] if end else wal.checksum, end
-    while wal.follows(frame := wal.frame(bad_number), checksum):
+    checksum, gap = wal.frame(end - 1)[16:24] if end else wal.checksum, end
+    while wal.follows(frame := wal.frame(gap), checksum):
         if any(frame[4:8]):
             return False  # SQLite ignores this valid COMMIT, so the WAL is restarting
-        checksum, bad_number = frame[16:24], bad_number + 1
-    nearby = ((n, wal.frame(n)) for n in range(bad_number, bad_number + _MAX_GAP_FRAMES))
-    number, frame = next(
-        ((n, data) for n, data in nearby if wal.is_current(data)), (bad_number, b"")
-    )
+        checksum, gap = frame[16:24], gap + 1
+    nearby = ((n, wal.frame(n)) for n in range(gap, gap + _MAX_GAP_FRAMES))
+    number, frame = next(((n, data) for n, data in nearby if wal.is_current(data)), (gap, b""))
     while wal.is_current(frame):
         number += 1
         next_frame = wal.frame(number)

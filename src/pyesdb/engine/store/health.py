@@ -29,15 +29,7 @@ FILE_ERRORS = Corrupt, NewerFormat, StoreFailed
 class Health:
     """Tracks the errors of one store. `follower` is None for a store without a shared log."""
 
-    __slots__ = (
-        "_changes",
-        "_follower",
-        "_path",
-        "_readers",
-        "failure",
-        "is_damaged",
-        "on_failure",
-    )
+    __slots__ = ("_changes", "_follower", "_path", "_readers", "damaged", "failure", "on_failure")
 
     def __init__(
         self, path: Path, readers: ReaderPool, changes: StoreSignals, follower: LogFollower | None
@@ -45,7 +37,7 @@ class Health:
         self._path, self._readers, self._changes, self._follower = path, readers, changes, follower
         self.failure = ""
         """The last error of the file. See `current_failure` for whether it still applies."""
-        self.is_damaged = False
+        self.damaged = False
         """Whether the failure means that the file is damaged."""
         self.on_failure: Callable[[], None] = lambda: None
         """Called on any thread after an error in the store's file or log."""
@@ -57,7 +49,7 @@ class Health:
             if self._follower is not None:  # later events may be visible only on another node
                 self._changes.notify_all()
             if isinstance(error, Corrupt):
-                self.is_damaged = True
+                self.damaged = True
                 logger.error("%s", self.failure)
                 if not self._readers.read_only:
                     damage.record(self._path, str(error))
@@ -69,7 +61,7 @@ class Health:
 
     def clear_failure(self) -> None:
         """Clear the recorded failure after the file has passed verification."""
-        self.failure, self.is_damaged = "", False
+        self.failure, self.damaged = "", False
         if not self._readers.read_only:
             damage.clear(self._path)
 
@@ -79,7 +71,7 @@ class Health:
 
         A replicated store retries by itself, so only damage is reported after its cause is gone.
         """
-        if self.is_damaged or self._follower is None:
+        if self.damaged or self._follower is None:
             return self.failure
         problem = self.problem
         return to_message(problem) if isinstance(problem, FILE_ERRORS) else ""
@@ -112,9 +104,7 @@ class Health:
     def needs_copy(self) -> bool:
         """Whether this replica must be replaced, because it is damaged or too old for its log."""
         return self._follower is not None and (
-            self.is_damaged
-            or isinstance(self.stop_error, Corrupt)
-            or self.log_state is State.BEHIND
+            self.damaged or isinstance(self.stop_error, Corrupt) or self.log_state is State.BEHIND
         )
 
     @property
@@ -123,4 +113,4 @@ class Health:
         if (follower := self._follower) is None:
             return False
         state, _, log_error = follower.log.status
-        return bool(self.is_damaged or follower.state.error or log_error) or state is State.BEHIND
+        return bool(self.damaged or follower.state.error or log_error) or state is State.BEHIND

@@ -61,13 +61,13 @@ class PeriodicTasks:
         self._thread_name = thread_name
         self._may_overlap = may_overlap
         self._tasks: dict[str, _Task] = {}
-        self._awaited_tasks: set[_Task] = set()
+        self._awaited: set[_Task] = set()
         """The tasks for which a thread is waiting."""
         self._mutex = new_lock()
         self._changed = threading.Condition(self._mutex)
         self._finished = threading.Condition(self._mutex)
         self._thread_count = 0
-        self._started_threads: set[threading.Thread] = set()
+        self._joinable: set[threading.Thread] = set()
         """The threads that `stop` joins."""
         self._is_stopped = False
 
@@ -125,7 +125,7 @@ class PeriodicTasks:
             self._changed.notify_all()
         if not sys.is_finalizing():  # daemon threads cannot run during interpreter shutdown
             deadline = time.monotonic() + 5.0
-            for thread in self._started_threads.copy() - {threading.current_thread()}:
+            for thread in self._joinable.copy() - {threading.current_thread()}:
                 thread.join(max(0.0, deadline - time.monotonic()))
 
     def _wait_for(self, task: _Task) -> None:
@@ -136,12 +136,10 @@ class PeriodicTasks:
             self._finished.wait_for(lambda: task.thread in idle, STOP_S)
 
     def _start(self) -> None:
-        self._started_threads -= {
-            thread for thread in self._started_threads.copy() if not thread.is_alive()
-        }
+        self._joinable -= {thread for thread in self._joinable.copy() if not thread.is_alive()}
         try:
             thread = spawn_thread(self._thread_name, self._work)
-            self._started_threads.add(thread)
+            self._joinable.add(thread)
         except RuntimeError as error:  # the next `add` or run tries again
             logger.warning(
                 "Periodic tasks are delayed, because no thread could be started: %s", error
@@ -165,30 +163,26 @@ class PeriodicTasks:
     def _wait_for_due_task(self) -> _Task | None:
         """Wait for a task that is due. Returns None if this thread is not needed."""
         with self._mutex:
-            while len(self._awaited_tasks) < _WAITING_MAX and (task := self._next_unclaimed_task()):
+            while len(self._awaited) < _WAITING_MAX and (task := self._next_unclaimed_task()):
                 remaining_s = task.due - time.monotonic()
                 if remaining_s <= 0:
                     task.thread = threading.get_ident()
                     return task
-                self._awaited_tasks.add(task)
+                self._awaited.add(task)
                 self._changed.wait(remaining_s)
-                self._awaited_tasks.remove(task)
+                self._awaited.remove(task)
             self._thread_count -= 1
             self._changed.notify_all()  # this thread's last task may now be the next one due
             return None
 
     def _next_unclaimed_task(self) -> _Task | None:
-        free = [
-            task
-            for task in self._tasks.values()
-            if not (task.thread or task in self._awaited_tasks)
-        ]
+        free = [task for task in self._tasks.values() if not (task.thread or task in self._awaited)]
         return min(free, key=lambda task: task.due) if free and not self._is_stopped else None
 
     def _needs_another_thread(self) -> bool:
         """Whether another thread is needed, because no waiting thread wakes for the next task."""
         task = self._next_unclaimed_task() if self._may_overlap else None
-        return task is not None and all(task.due < other.due for other in self._awaited_tasks)
+        return task is not None and all(task.due < other.due for other in self._awaited)
 
 
 def run_periodic(

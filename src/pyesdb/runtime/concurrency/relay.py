@@ -146,10 +146,8 @@ class Relay:
 
     def _add_thread(self) -> None:
         """Pass the turn to the spare thread, or to a new thread."""
-        self._turn_holder, self._spare_thread = (
-            self._spare_thread or spawn_thread(self._name, self._work).ident,
-            None,
-        )
+        self._turn_holder = self._spare_thread or spawn_thread(self._name, self._work).ident
+        self._spare_thread = None
         self._spare_needed.notify()
         self._worker_count += 1
         self._last_progress_at = time.monotonic()
@@ -234,9 +232,8 @@ class Relay:
         """Return whether the jobs have been slow since the last check."""
         (began, cpu_before), cpu = self._last_check, time.process_time()
         finished_count, self._finished_jobs, self._last_check = self._finished_jobs, 0, (now, cpu)
-        return finished_count < SLOW_PER_S * (now - began) or cpu - cpu_before < SLOW_CPU * (
-            now - began
-        )
+        elapsed_s = now - began
+        return finished_count < SLOW_PER_S * elapsed_s or cpu - cpu_before < SLOW_CPU * elapsed_s
 
     def _grow_if_stalled(self, step: int) -> int:
         """Add up to `step` threads if jobs are delayed. Return the number of added threads."""

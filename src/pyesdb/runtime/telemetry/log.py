@@ -78,10 +78,8 @@ class Summary:
 
     def flush_if_due(self, *, expects_more: bool = False) -> None:
         """Write the line unless the previous one is recent. `expects_more` delays it further."""
-        if (
-            monotonic() - (self._pending_since if expects_more else self._logged_at)
-            >= SUMMARY_EVERY_S
-        ):
+        since = self._pending_since if expects_more else self._logged_at
+        if monotonic() - since >= SUMMARY_EVERY_S:
             self.flush()
 
     def flush(self) -> None:

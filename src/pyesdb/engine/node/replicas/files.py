@@ -526,7 +526,7 @@ def _unreadable_state(store_id: str, incarnation: int, error: PyesdbError) -> Co
 
 def _classify_failure(runtime: StoreRuntime) -> str:
     """The kind of a replica's current failure."""
-    if runtime.health.is_damaged:
+    if runtime.health.damaged:
         return Corrupt.code
     if runtime.health.log_state is State.SHORT:
         return CopyState.AHEAD

@@ -262,7 +262,7 @@ class Reconciler:
         """Apply a replica's saved periods. If that is impossible, replace the replica."""
         node, entry = self._node, runtime.applier.newest_entry
         periods = node.saved_periods.of(record.incarnation)
-        if not runtime.health.is_damaged and any(old.after <= entry < old.last for old in periods):
+        if not runtime.health.damaged and any(old.after <= entry < old.last for old in periods):
             self._close(record)
             if stuck.apply_saved(node, record):
                 return

@@ -121,14 +121,12 @@ class EventCheck:
         pruned = {row[0]: row[1:] for row in self._query("verify_pruned_of", first, last)}
         payloads: list[tuple[str, str, int]] = []
         self.paths = indexed_paths(dict(self._query("meta")))
-        previous, is_partial = first, self._follows_damage
+        previous, partial = first, self._follows_damage
         for group in _group_by_append(rows):
-            scavenged = self._check_append(
-                group, pruned.get(group[-1][POSITION]), partial=is_partial
-            )
-            if not is_partial:
+            scavenged = self._check_append(group, pruned.get(group[-1][POSITION]), partial=partial)
+            if not partial:
                 self._check_gap(previous, group[0][POSITION], scavenged)
-            previous, is_partial = group[-1][POSITION], False
+            previous, partial = group[-1][POSITION], False
             for row in group:
                 if row[ENTRY] is not None or row[CREATED] != self._last_created:
                     self._check_order(row)

@@ -64,9 +64,7 @@ def try_repair(path: Path, *, read_only: bool = False) -> PageVerdict:
                 return cached[1]
             result = _repair(path, read_only=read_only)
             stamp_after = _file_stamp(path)
-            if (
-                result is PageVerdict.REPAIRED or stamp_after == stamp_before
-            ):  # else the result is outdated
+            if result is PageVerdict.REPAIRED or stamp_after == stamp_before:  # else it is outdated
                 _outcomes[path] = stamp_after, result
         except FileNotFoundError:
             return PageVerdict.DAMAGED
@@ -158,9 +156,8 @@ def _verify_mismatches(path: Path, mismatches: dict[int, Mismatch]) -> tuple[str
             if message != "ok":
                 return str(message), 0
         reader = Reader(path, read_only=False, connection=connection)
-        verifier = _PageVerifier(
-            path, reader, mismatches, wal_tail.find_pages_in_wal(connection, path)
-        )
+        wal_pages = wal_tail.find_pages_in_wal(connection, path)
+        verifier = _PageVerifier(path, reader, mismatches, wal_pages)
         if evidence := verifier.find_foreign_page(other_programs.find_foreign_roots(connection)):
             return "", evidence
         return verifier.problem(), verifier.evidence
@@ -188,28 +185,24 @@ class _PageVerifier:
         self._pages_in_wal = wal_pages
         self._findings = Findings(path)
         self._owners, self._leaves = self._find_owners()
-        provable_pages = (number for number, owner in self._owners.items() if owner in _PROVABLE)
-        self.evidence = next(
-            (n for n in provable_pages if not mismatches[n].is_single_byte_error()), 0
-        )
+        provable = (number for number, owner in self._owners.items() if owner in _PROVABLE)
+        self.evidence = next((n for n in provable if not mismatches[n].is_single_byte_error()), 0)
 
-    def find_foreign_page(self, foreign_roots: dict[str, int]) -> int:
+    def find_foreign_page(self, roots: dict[str, int]) -> int:
         """Return a page that another program wrote, or 0 if the store's data may have changed.
 
         The caller has checked the schema, and the pages without an owner, such as the free list.
         """
         path, owners = self._path, self._owners
-        foreign_pages = [number for number, owner in owners.items() if owner in foreign_roots]
+        foreign_pages = [number for number, owner in owners.items() if owner in roots]
         if 1 not in self._mismatches:  # a change of the schema would have changed the header
             return foreign_pages[0] if foreign_pages and len(foreign_pages) == len(owners) else 0
         # a dropped table leaves a trace only in the header
         if not (foreign_pages or other_programs.has_header_of_other_sqlite(path)):
             return 0
         for number, owner in owners.items():
-            is_ours = owner not in foreign_roots and owner != "sqlite_schema"
-            if is_ours and not other_programs.has_only_new_pointers(
-                path, number, foreign_roots.values()
-            ):
+            is_ours = owner not in roots and owner != "sqlite_schema"
+            if is_ours and not other_programs.has_only_new_pointers(path, number, roots.values()):
                 return 0
         return 1
 

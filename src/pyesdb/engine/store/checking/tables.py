@@ -262,22 +262,20 @@ class TableCheck:
 
     def check_commands(self) -> int:
         """Check that recorded outcomes can be decoded. Return the highest position in them."""
-        last_position = 0
+        head = 0
 
         def check(row: Row) -> None:
-            nonlocal last_position
+            nonlocal head
             try:
                 outcome = decode_outcome(row[3])
                 if isinstance(outcome, Appended):
-                    last_position = max(
-                        last_position, *(result[3] for result in outcome.results), 0
-                    )
+                    head = max(head, *(result[3] for result in outcome.results), 0)
             except msgspec.MsgspecError as error:
                 message = f"its recorded outcome cannot be read: {error}"
                 self.findings.add("command", f"command {row[0].hex()}", message, RESTORE)
 
         self._check_rows("verify_commands", (b"", b""), (), check)
-        return last_position
+        return head
 
 
 def _matches_payload(paths: tuple[str, ...], row: Row) -> bool:

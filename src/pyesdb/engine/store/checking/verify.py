@@ -155,9 +155,7 @@ def _checkpoint(reader: Reader) -> None:
         reader.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
     except FAILURES as error:
         store_error = translate(error, "the write-ahead log")
-        if isinstance(
-            store_error, DiskFull
-        ):  # the file is incomplete now, but the WAL has the rest
+        if isinstance(store_error, DiskFull):  # the file is incomplete, but the WAL has the rest
             raise store_error from error
         # a read-only handle cannot run a checkpoint
         logger.info("Verification could not run a checkpoint: %s", error)

@@ -129,17 +129,17 @@ def last_touched(reader: Reader) -> int:
 
 def recorded_outcome(reader: Reader, command_id: bytes) -> q.Recorded:
     """Read the recorded outcome of a command id, and the names of the streams that it wrote."""
-    last_entry = last_applied(reader)
+    entry = last_applied(reader)
     outcomes = [decode_outcome(row[0]) for row in reader.all("outcome", command_id)]
     outcome = next(
         (o for o in outcomes if not isinstance(o, Refused)), outcomes[0] if outcomes else None
     )
     if not isinstance(outcome, Appended):
-        return q.Recorded(outcome, [], last_entry)
+        return q.Recorded(outcome, [], entry)
     names = {row[0]: row[1] for row in reader.find("stream_names", [r[0] for r in outcome.results])}
     result_names = (names.get(result[0], "") for result in outcome.results)
     return q.Recorded(
-        outcome, ["" if name.startswith(MARK) else name for name in result_names], last_entry
+        outcome, ["" if name.startswith(MARK) else name for name in result_names], entry
     )
 
 
@@ -191,11 +191,9 @@ def snapshot_to_load(
     return None
 
 
-def newest_snapshot(
-    reader: Reader, source: str, stream: str, max_version: int | None
-) -> Snapshot | None:
+def newest_snapshot(reader: Reader, source: str, stream: str, until: int | None) -> Snapshot | None:
     """Return the newest snapshot at or below a version. None means any version."""
-    limit = POSITION_MAX if max_version is None else max_version
+    limit = POSITION_MAX if until is None else until
     rows = reader.all("newest_snapshot", stream, source, limit)
     return _to_snapshot(rows[0]) if rows else None
 

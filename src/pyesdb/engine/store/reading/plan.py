@@ -135,9 +135,8 @@ class SelectorPlan:
         other_tags: list[int] = []
         walks: list[tuple[str, tuple[SqlValue, ...]]] = []
         if tags:
-            (rarest_tag, *other_tags), few = _sort_by_rarity(
-                reader, [t for t in tags if t is not None]
-            )
+            tag_ids = [tag for tag in tags if tag is not None]
+            (rarest_tag, *other_tags), few = _sort_by_rarity(reader, tag_ids)
             walks = [("pick_tag", (rarest_tag,))]
         elif payload:
             walks = [("pick_payload", payload.pop(0))]

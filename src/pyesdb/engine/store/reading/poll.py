@@ -44,12 +44,8 @@ def poll(reader: Reader, source: Source, clock: LogClock, query: q.Poll) -> q.Po
         next_due, next_late = reader.all("next_times", row_id, now)[0]
         rows = reader.all("due_deliveries", row_id, now, len(in_flight) + 1)
         next_deferred = reader.all("next_deferred", row_id)[0][0] if free_slots > 0 else None
-        is_deferred_due = (
-            next_deferred is not None and next_deferred <= now
-        )  # the claim will queue the event
-        has_due_events = is_deferred_due or (
-            free_slots > 0 and _can_claim_any(rows, query, rules, in_flight)
-        )
+        is_deferred_due = next_deferred is not None and next_deferred <= now  # a claim queues it
+        can_claim = free_slots > 0 and _can_claim_any(rows, query, rules, in_flight)
         scanned = max(cursor, query.scanned) if cursor == query.cursor else cursor
         events: list[RecordedEvent] = []
         has_more = False
@@ -78,7 +74,7 @@ def poll(reader: Reader, source: Source, clock: LogClock, query: q.Poll) -> q.Po
         scanned=scanned,
         events=events,
         more=has_more,
-        due=has_due_events,
+        due=is_deferred_due or can_claim,
         late=next_late is not None and next_late <= now,
         full=free_slots <= 0,
         idle=not (rows or events or has_more or is_deferred_due) and free_slots > 0,

@@ -235,14 +235,8 @@ class Read:
         if self.is_done:
             return None
         version = -1 if self.version is StreamState.NO_STREAM else self.version
-        fields = (
-            self._low,
-            self._high,
-            self._head,
-            self._remaining,
-            self._last_position,
-            self._page_rows,
-        )
+        bounds = self._low, self._high, self._head
+        fields = *bounds, self._remaining, self._last_position, self._page_rows
         return q.ReadState(*fields, int(version), self._stream_id, self._hides_system)  # pyright: ignore[reportArgumentType]
 
     def _resume(self, reader: Reader, state: q.ReadState) -> None:

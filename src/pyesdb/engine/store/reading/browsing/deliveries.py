@@ -99,13 +99,11 @@ def list_deliveries(reader: Reader, query: b.DeliveriesOf) -> list[b.Delivery]:
 
 def _to_delivery(reader: Reader, row: Row) -> b.Delivery:
     position, name, state, attempts, reason, due, number, stream, settings = row
-    blocked_count = 0
+    blocked = 0
     if state == PARKED and decode_rules(settings).parks_streams:
-        blocked_count = reader.all("count_blocked", number, stream, position, b.BLOCKED_MAX)[0][0]
+        blocked = reader.all("count_blocked", number, stream, position, b.BLOCKED_MAX)[0][0]
     parked_at = to_datetime(due) if state == PARKED else None
-    return b.Delivery(
-        position, name, _STATES[int(state)], attempts, reason, parked_at, blocked_count
-    )
+    return b.Delivery(position, name, _STATES[int(state)], attempts, reason, parked_at, blocked)
 
 
 # -- parked events
