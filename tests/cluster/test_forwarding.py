@@ -261,7 +261,7 @@ def test_other_nodes_wake_a_store_while_the_catalog_of_one_cannot_be_written(
         assert second.read("s", consistency="linearizable").first().json() == 2
 
         served.halt(1, "second")  # node 0 must send its forwarded call back
-        monkeypatch.setattr(forwarding.PeerTracker, "nodes", by_port_of(served, 0))
+        monkeypatch.setattr(forwarding.PeerTracker, "order_nodes", by_port_of(served, 0))
         with pyesdb.open(served.url(1), timeout=LONGEST_S) as other:
             assert other.store("second").append("s", NewEvent("E", 3)).version == 1
 
@@ -317,8 +317,8 @@ def test_a_node_with_a_halted_catalog_answers_for_a_store_that_only_it_hosts(
 
 
 def by_port_of(served: Served, first: int) -> Any:
-    """`PeerTracker.nodes`, with one node before all others."""
-    real, port = forwarding.PeerTracker.nodes, served.ways[first].port
+    """`PeerTracker.order_nodes`, with one node before all others."""
+    real, port = forwarding.PeerTracker.order_nodes, served.ways[first].port
     return lambda *given: sorted(real(*given), key=lambda one: one.hosts[0][1] != port)
 
 

@@ -161,10 +161,10 @@ def test_the_error_code_constants_match_a_real_nats_server(
         five = {"name": "five", "num_replicas": 5}
         assert code_of(connection, "STREAM.CREATE.five", five) == NO_SERVERS
 
-    usual = data.configuration
+    usual = data.render_configuration
     monkeypatch.setattr(
         data,
-        "configuration",
+        "render_configuration",
         lambda *given: usual(*given).replace(f"max_file: {given[1].max_file}", "max_file: 1MB"),
     )
     server = make(one())
@@ -206,11 +206,11 @@ SMALL_LIMIT = """
 import sys
 from pyesdb.cli import main
 from pyesdb.cluster.nats import data
-usual = data.configuration
+usual = data.render_configuration
 def small(cluster, kept, *places):
     kept.max_file = 1 << 20
     return usual(cluster, kept, *places)
-data.configuration = small
+data.render_configuration = small
 del sys.argv[1:4]
 sys.exit(main())
 """

@@ -11,10 +11,9 @@ from contextlib import contextmanager
 from typing import Any
 from weakref import WeakSet
 
-from pyesdb.engine.store.is_open_files import OpenFiles
-
 from pyesdb.engine.node.upkeep.open_stores import OpenStores
 from pyesdb.engine.store.cache_sizes import SMALL
+from pyesdb.engine.store.open_files import OpenFiles
 from pyesdb.engine.store.writing.applier import Applier, WriteConnection
 from tests.support.crash.power import vfs
 
