@@ -55,9 +55,10 @@ def tail(name: str | None, lines: int | None, after: int | None, limit: int | No
             start, stored = newest.head, newest.to_list()[::-1]
         if name is not None and not settings.json:
             _warn_if_no_stream(store, name)
+        stop = None if limit is None else min(limit, sys.maxsize)  # the maximum for islice
         # Ctrl-C is the normal way to stop.
         with store.follow(selector, after=start) as follower, suppress(KeyboardInterrupt):
-            show.print_events(islice(chain(stored, follower), limit and min(limit, sys.maxsize)))
+            show.print_events(islice(chain(stored, follower), stop))
 
 
 def _warn_if_no_stream(store: pyesdb.Store, name: str) -> None:

@@ -248,7 +248,8 @@ def _rebuild(
         )
         missing_stores = run_in_loop(call)
     has_count = outdated or not count  # a wrong prefix or database must not look like a rebuild
-    click.echo(f"rebuilt {name}" + f" for {text.plural(count, 'store')}" * has_count)
+    stores = text.plural(count, "store")
+    click.echo(f"rebuilt {name} for {stores}" if has_count else f"rebuilt {name}")
     if missing_stores:
         click.echo(
             f"These stores are gone, but still have a checkpoint: {', '.join(missing_stores)}. "
