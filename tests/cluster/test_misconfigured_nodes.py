@@ -14,7 +14,7 @@ import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.cluster.join import join
 from pyesdb.cluster.members import Member, cluster_of
-from pyesdb.cluster.nats.configuration import configuration
+from pyesdb.cluster.nats.configuration import render_configuration
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.upkeep.checks import PeerChecks, is_clock_outvoted, is_log_port_open
@@ -173,9 +173,10 @@ def test_a_log_server_that_does_not_sync_is_refused_also_at_a_later_start(
         pass
 
     def careless(*given: Any) -> str:
-        return configuration(*given).replace("sync_interval: always", 'sync_interval: "2m"')
+        text = render_configuration(*given)
+        return text.replace("sync_interval: always", 'sync_interval: "2m"')
 
-    monkeypatch.setattr("pyesdb.cluster.nats.data.configuration", careless)
+    monkeypatch.setattr("pyesdb.cluster.nats.data.render_configuration", careless)
     with pytest.raises(InvalidConfig, match="before they are on the disk"), join(alone, data_dir):
         pass
 

@@ -328,7 +328,7 @@ def test_a_disk_that_fills_up_fails_the_copy_only(
 
     with pyesdb.open(data_dir, durability="os") as db:
         with monkeypatch.context() as patch:
-            patch.setattr("pyesdb.engine.node.reconcile.adopt", full)
+            patch.setattr("pyesdb.engine.store.offline.commit.adopt", full)
             with pytest.raises(pyesdb.DiskFull):
                 db.copy_store("kept", "x")
         assert sorted(db.list_stores()) == ["default", "kept"]
