@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from pyesdb.api.backend import DatabaseBackend
+from pyesdb.api.backend import DatabaseBackend, OnProgress
 from pyesdb.api.sync.database import Database, backend_of
 from pyesdb.cluster.admin.drain import count_stores_left, drain
 from pyesdb.cluster.admin.upgrade import upgrade
@@ -53,6 +53,7 @@ from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import (
     CertificateState,
     ClusterState,
+    ClusterUpgrade,
     CopyState,
     NodeState,
     ReplicatedStore,
@@ -117,9 +118,7 @@ class ClusterAdmin:
         return (
             Handler(DescribeCluster, lambda _, request: self.describe(request.stores)),
             Handler(DrainNode, lambda _, request: self.drain(request)),
-            Handler(
-                UpgradeCluster, lambda _, __: upgrade(self._cluster, self._peers, self._database)
-            ),
+            Handler(UpgradeCluster, lambda _, __: self.upgrade()),
             Handler(VerifyCopy, self._verify_copy),
         )
 
@@ -128,6 +127,10 @@ class ClusterAdmin:
         self._check_node_name(request.node)
         node, placement = node_of(self._database), self._replication.placement
         drain(node, self._cluster, placement, request.node, drained=request.drained)
+
+    def upgrade(self) -> ClusterUpgrade:
+        """Move the cluster to the newest machine version that all nodes support."""
+        return upgrade(self._cluster, self._peers, self._database)
 
     def collect_statistics(
         self, own: list[StoreFigures], visible: Callable[[str], bool]
@@ -167,10 +170,14 @@ class ClusterAdmin:
         return {self._cluster.node: own} | {peer.name: answers.get(peer.name) for peer in others}
 
     def _verify_copy(self, context: RequestContext, request: VerifyCopy) -> VerifyResult:
-        backend = self._get_backend(request.node)
-        if request.store_id == SYSTEM:
-            return backend.administer(VerifyCatalog(), context.on_progress)
-        return backend.find(request.store_id, None, None).run(Verify(), context.on_progress)
+        return self.verify(request.node, request.store_id, context.on_progress)
+
+    def verify(self, node: str, store_id: str, on_progress: OnProgress | None) -> VerifyResult:
+        """Verify the file of a store on a node."""
+        backend = self._get_backend(node)
+        if store_id == SYSTEM:
+            return backend.administer(VerifyCatalog(), on_progress)
+        return backend.find(store_id, None, None).run(Verify(), on_progress)
 
     def _get_backend(self, node: str) -> DatabaseBackend:
         for member in self._cluster.others:
