@@ -52,7 +52,7 @@ def listed_in(folder: Path) -> str:
 # -- add
 
 
-def test_adding_nodes_creates_their_folders_and_updates_the_list_in_the_others(
+def test_adding_nodes_creates_their_folders_and_updates_the_existing_member_lists(
     cluster: ScriptedCluster, shop: Path
 ) -> None:
     shutil.rmtree(shop / "c")  # the operator has moved it to its machine

@@ -97,7 +97,7 @@ def test_a_low_descriptor_limit_allows_fewer_threads(
     monkeypatch: pytest.MonkeyPatch, limit: int, threads: int
 ) -> None:
     monkeypatch.setattr(pool, "get_descriptor_limit", lambda: limit)
-    assert pool.slow_thread_count() == threads
+    assert pool.compute_slow_disk_thread_limit() == threads
 
 
 @pytest.mark.slow

@@ -216,7 +216,7 @@ def test_a_frozen_store_refuses_changes_until_it_is_thawed(lab: Lab) -> None:
     assert stored(lab.append("s"))[1] == 2
 
 
-def test_a_log_duplicate_of_a_refused_call_stays_refused_and_a_retry_is_decided_again(
+def test_a_refused_command_is_decided_again_on_retry_but_not_on_redelivery(
     lab: Lab,
 ) -> None:
     """A copy has the same expiry. The caller was told that nothing is stored."""

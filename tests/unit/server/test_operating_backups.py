@@ -43,7 +43,7 @@ def test_a_store_is_due_for_a_backup_when_its_last_one_is_old_enough(
         assert len(backups_in(tmp_path / "b", "a")) == 2
 
 
-def test_backups_of_a_previous_store_do_not_count(clock: Clock, tmp_path: Path) -> None:
+def test_a_recreated_store_is_due_for_backup_at_once(clock: Clock, tmp_path: Path) -> None:
     with pyesdb.open(tmp_path / "data") as db:
         db.create_store("a")
         assert "a" in schedule(db, tmp_path / "b").back_up_due()

@@ -45,7 +45,7 @@ class BackgroundSender:
         on_answer: Callable[[PyesdbError | None], None],
     ) -> None:
         self._store = store
-        self._number = number
+        self._subscription_number = number
         self._in_flight = in_flight
         self._on_answer = on_answer
         # reentrant, because garbage collection of a task can call `leave` at any point
@@ -169,13 +169,16 @@ class BackgroundSender:
         if not batch:
             return False
         consumer = self._in_flight.lease.consumer
-        fields = self._number, batch.epoch, consumer, batch.acks, batch.nacks
+        fields = self._subscription_number, batch.epoch, consumer, batch.acks, batch.nacks
         self._posted = with_digest(Settle, uuid7_bytes(), *fields), batch
         return True
 
     def _prepare_gone(self) -> None:
         consumer = self._in_flight.lease.consumer
-        self._posted = with_digest(Gone, uuid7_bytes(), self._number, consumer, well=True), None
+        self._posted = (
+            with_digest(Gone, uuid7_bytes(), self._subscription_number, consumer, well=True),
+            None,
+        )
 
     def _post(self, prepare: Callable[[], None]) -> None:
         with self._mutex:

@@ -108,7 +108,9 @@ def recover(name: str) -> None:
     metavar="N",
     help="Fail unless the metadata is at this revision.",
 )
-@click.option("--missing-ok", is_flag=True, help="STREAM may be deleted, or may not exist yet.")
+@click.option(
+    "--missing-ok", is_flag=True, help="Set it even if STREAM was deleted or does not exist yet."
+)
 @common_options
 def metadata(
     name: str, max_age: str | None, max_count: str | None, custom: str | None, **guards: Any

@@ -177,7 +177,7 @@ class _CommitSweep:
         wake_all(answered)
 
 
-def slow_thread_count() -> int:
+def compute_slow_disk_thread_limit() -> int:
     """Return as many threads as an eighth of the descriptor limit allows, but at least two."""
     return max(2, min(SLOW_THREADS_MAX, get_descriptor_limit() // 8 // THREAD_DESCRIPTORS))
 
@@ -190,7 +190,7 @@ class SlowDiskThreads:
     """
 
     def __init__(self) -> None:
-        self._threads = ShrinkingPool(slow_thread_count(), "pyesdb-slow-disk")
+        self._threads = ShrinkingPool(compute_slow_disk_thread_limit(), "pyesdb-slow-disk")
         self._slow_s = 0.0
         """The duration of the latest consecutive slow syncs. A lost update does no harm."""
 
