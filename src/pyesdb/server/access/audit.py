@@ -12,7 +12,6 @@ import time
 from collections import Counter
 from dataclasses import dataclass, field
 from datetime import datetime
-from functools import partial
 
 from pyesdb.engine.node.catalog.actor import on_behalf_of
 from pyesdb.engine.node.catalog.catalog import append_to_catalog
@@ -73,7 +72,10 @@ class RefusalRecorder:
             if now > refusals.due_at + LONGEST_S:
                 refusals.backoff.reset()
             delay = max(0.0, refusals.due_at - now)
-        record = partial(self._pool.submit, self._record, name)
+
+        def record() -> None:
+            self._pool.submit(self._record, name)
+
         loop.call_soon_threadsafe(lambda: loop.call_later(delay, record))
 
     def _record(self, name: str) -> None:
