@@ -148,7 +148,7 @@ def test_a_node_cut_off_from_the_catalog_log_serves_clients_until_a_token_is_rem
         remove_token(nodes.databases[0], "app")
         until(lambda: not follows_after_a_check())
         watched.check_refuses()
-        patch.setattr(watched.watch, "_others", tuple)  # they fall silent
+        patch.setattr(watched.watch._peers, "others", tuple)  # they fall silent
         assert not any(follows_after_a_check() for _ in range(2))
     log._connection.call_soon(log._dispatch)
     until(follows_after_a_check)
