@@ -36,8 +36,7 @@ class Worker(BaseWorker):
         types: The event classes, by default the `types` of the database.
         concurrency: The maximum number of handlers that run at once.
         record_cause: If True, each event that a handler appends through its store gets a
-        `causation_id` and a
-            `correlation_id`, as `NewEvent.caused_by` does.
+            `causation_id` and a `correlation_id`, as `NewEvent.caused_by` does.
         name: The worker's name in the server's console, by default the program's name.
         release: The version of your application, for the console.
     """
