@@ -71,7 +71,7 @@ def test_an_awaited_database_may_be_entered(data_dir: Path) -> None:
 
 
 PLAIN = {"Database": ["store"], "Store": ["read", "read_all", "streams", "follow"]}
-PLAIN["Store"] += ["consume", "resolve", "plain"]
+PLAIN["Store"] += ["consume", "parked", "resolve", "plain"]
 PLAIN["Database"].append("audit")
 
 

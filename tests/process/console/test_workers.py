@@ -262,6 +262,7 @@ def test_a_failure_is_still_shown_after_the_worker_reconnects(
         monkeypatch.setattr(reporting.Reporter, "take", report_nothing)  # all but the first report
         hub = node_of(site.db).feeds
         with hub.mutex:
+            hub.feeds[0].mark_changed("t-2", 0)  # the worker notices the end at its next `Pull`
             hub.end(hub.feeds[0], 0)
         site.wait_for("failing")
 
