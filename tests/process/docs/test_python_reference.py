@@ -119,7 +119,7 @@ def test_each_function_describes_exactly_its_parameters(reference: Reference) ->
 
 
 def test_text_before_a_colon_is_not_shown_as_a_type(reference: Reference) -> None:
-    assert "In a restore of all stores: the" in reference.entry(
+    assert "In a restore of all stores: True if" in reference.entry(
         "pyesdb.StoreAlreadyExists.left_out"
     )
     assert "The columns and rows: at most" in reference.entry("pyesdb.Store.sql")
