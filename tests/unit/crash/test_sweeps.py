@@ -3,6 +3,7 @@
 import asyncio
 import threading
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any
@@ -171,8 +172,11 @@ def test_a_store_that_is_slow_after_its_commit_does_not_delay_the_others(
     try:
         tenants.post("slow-after")
         assert stalled.wait(WAIT_S)
-        idle = threading.Barrier(pool.COMMITTERS)  # a late committing thread would help anyway
-        list(tenants.pool._committers.map(idle.wait, [WAIT_S] * pool.COMMITTERS))
+        threads = pool.SWEEP_MAX
+        idle = threading.Barrier(threads + 1)  # a late committing thread would help anyway
+        for _ in range(threads):
+            assert tenants.pool._committers.run(partial(idle.wait, WAIT_S), threads)
+        idle.wait(WAIT_S)
         assert tenants.pool._sweep is not None
         tenants.pool._sweep.unblock()  # as the other leader does after PATIENCE_S
         others = tenants.answered(4)

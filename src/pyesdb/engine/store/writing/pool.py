@@ -16,12 +16,12 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable
-from concurrent.futures import Executor, ThreadPoolExecutor
-from contextlib import suppress
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import NamedTuple, TypeVar
 
 from pyesdb.engine.sqlite.forking import in_sqlite
+from pyesdb.engine.store.writing.commit_threads import CommitThreads
 from pyesdb.engine.store.writing.pending import AsyncCall, PendingCall, RemoteCall, Wake, wake_all
 from pyesdb.platform.mutexes import new_lock
 from pyesdb.platform.resources import get_descriptor_limit
@@ -78,7 +78,7 @@ class StoreTurn(NamedTuple):
 class _CommitSweep:
     """Stores that are committed together."""
 
-    def __init__(self, committers: Executor, threads_max: int) -> None:
+    def __init__(self, committers: CommitThreads, threads_max: int) -> None:
         self.ended = threading.Event()
         self.is_preparing = True
         self.steps = 0
@@ -130,11 +130,8 @@ class _CommitSweep:
 
     def _start_threads(self, count: int) -> bool:
         """Start up to `count` committers. Return False if no more threads can be started."""
-        with suppress(RuntimeError):
-            for _ in range(min(count, self._threads_max)):
-                self._committers.submit(self._commit_prepared)
-            return True
-        return False
+        run, limit = self._committers.run, self._threads_max
+        return all(run(self._commit_prepared, limit) for _ in range(min(count, limit)))
 
     def _commit_prepared(self) -> None:
         """Run COMMITs until none is left. After `unblock`, also finish their stores at once."""
@@ -224,8 +221,7 @@ class WritePool:
 
     def __init__(self) -> None:
         self._leaders = ThreadPoolExecutor(LEADERS, thread_name_prefix="pyesdb-write")
-        self._committers = ThreadPoolExecutor(COMMITTERS, thread_name_prefix="pyesdb-commit")
-        self._slow_committers = ShrinkingPool(SWEEP_MAX, "pyesdb-slow-commit")
+        self._committers = CommitThreads()
         self.slow_disk = SlowDiskThreads()
         self._mutex = new_lock()
         self._waiting_turns: deque[StoreTurn] = deque()
@@ -275,10 +271,8 @@ class WritePool:
                 return None
             if len(self._waiting_turns) < SWEEP_MIN or not self._waiting_turns[0].is_small():
                 return self._waiting_turns.popleft().lead
-            if self.slow_disk.is_slow:
-                self._sweep = _CommitSweep(self._slow_committers, SWEEP_MAX)
-            else:
-                self._sweep = _CommitSweep(self._committers, COMMITTERS)
+            threads = SWEEP_MAX if self.slow_disk.is_slow else COMMITTERS
+            self._sweep = _CommitSweep(self._committers, threads)
             return partial(self._run_sweep, self._sweep)
 
     def _offload_unsweepable(self, keep: int) -> None:
@@ -322,8 +316,7 @@ class WritePool:
         """Wait until the threads have ended."""
         self._leaders.shutdown(wait=True)
         self.slow_disk.shutdown()
-        self._committers.shutdown(wait=True)
-        self._slow_committers.shutdown()
+        self._committers.shutdown()
 
 
 def _run_logged(work: Work) -> None:
