@@ -40,8 +40,31 @@ def test_sqlite_stays_within_the_budget(database: Any) -> None:
     assert opened.budget.evictions["memory"] > 0
 
 
-def test_the_counted_descriptors_match_the_open_descriptors(database: Any, data_dir: Path) -> None:
+def test_a_quiet_store_keeps_its_lock_file_open_only_while_descriptors_are_spare(
+    database: Any, data_dir: Path
+) -> None:
     opened = node_of(database).open_stores
+    stores = written_stores(database, 5)
+
+    def descriptors_after_appends() -> int:
+        opened.resize()
+        for store in stores:
+            store.append("s", NewEvent("E"))
+        opened.resize()
+        assert len(store_files(data_dir)) == opened.budget.used.descriptors
+        return opened.budget.used.descriptors
+
+    assert descriptors_after_appends() == 5 * 6
+    opened.budget.descriptors = 5 * 6
+    assert descriptors_after_appends() == 5 * 5
+    assert opened.budget.evictions["descriptors"] == 0
+
+
+def test_the_counted_descriptors_match_the_open_descriptors(
+    database: Any, data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    opened = node_of(database).open_stores
+    monkeypatch.setattr(opened.budget, "has_spare_descriptors", lambda: False)
     stores = written_stores(database, 5)
 
     def descriptors() -> int:

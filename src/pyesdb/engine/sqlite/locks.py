@@ -13,6 +13,7 @@ import errno
 import os
 import threading
 import time
+from collections.abc import Callable
 from pathlib import Path
 from weakref import WeakSet
 
@@ -35,6 +36,8 @@ class LockFile:
     def __init__(self, path: Path, *, writable: bool = True) -> None:
         self.path = path
         self.writable = writable
+        self.may_stay_open: Callable[[], bool] = lambda: False
+        """Whether a quiet store keeps the descriptor between two commits."""
         self._fd = -1
         self._is_closed = False
         self._owner: object = None

@@ -51,6 +51,13 @@ class ResourceBudget:
         """The maximum number of stores with large caches, within half of the memory budget."""
         return min(LARGE_MAX, self.memory // 2 // LARGE_BYTES)
 
+    def has_spare_descriptors(self) -> bool:
+        """Whether each quiet store may keep its lock file open, as a sixth descriptor.
+
+        The number of stores is checked too, because their descriptors are counted with a delay.
+        """
+        return max(self.used.descriptors, 6 * self.used.stores) < 0.95 * self.descriptors
+
     def replace(self, old: Usage, new: Usage) -> None:
         """Update the totals after a store's usage has changed from `old` to `new`."""
         self.used = Usage(*[total - a + b for total, a, b in zip(self.used, old, new, strict=True)])
