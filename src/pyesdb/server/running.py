@@ -155,8 +155,11 @@ class _Uvicorn(uvicorn.Server):
         if self._certificate is not None:
             self.config.ssl = self._certificate.context
             self._warn(self._certificate)
+        loop = cast(ServerLoop, asyncio.get_running_loop())
+        node = self._application.service.shared.database.node
+        loop.pause_before_turns(node.write_pool.wait_for_preparation)
         if self._kurrent is not None:
-            cast(ServerLoop, asyncio.get_running_loop()).first_protocol = self._kurrent.protocol
+            loop.first_protocol = self._kurrent.protocol
         await super().startup(sockets)
         if self.started:
             self._main_queue.put(self._on_ready)

@@ -144,16 +144,34 @@ def test_a_sweep_is_unblocked_if_it_stalls_or_takes_too_long(
 
 
 @pytest.mark.usefixtures("patient")
-def test_the_pool_reports_whether_a_sweep_is_preparing(
-    tenants: Tenants, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(("statement", "waits"), [("BEGIN IMMEDIATE", 1), ("COMMIT", 0)])
+def test_other_threads_wait_only_for_the_preparation_of_a_sweep(
+    tenants: Tenants, monkeypatch: pytest.MonkeyPatch, statement: str, waits: int
 ) -> None:
-    seen: list[bool] = []
-    for statement in "BEGIN IMMEDIATE", "COMMIT":
-        runtime_of(tenants.stores[ODD]).applier.close()
-        trouble(monkeypatch, tenants, statement, lambda: seen.append(tenants.pool.is_preparing()))
-        tenants.post("preparing")
-        tenants.answered(5)
-    assert seen == [True, False]
+    wait = Mock()
+
+    def ask() -> None:
+        assert tenants.pool._sweep is not None
+        monkeypatch.setattr(tenants.pool._sweep.preparation_ended, "wait", wait)
+        tenants.pool.wait_for_preparation()
+        asked.set()
+
+    asked = threading.Event()
+    trouble(monkeypatch, tenants, statement, ask)
+    tenants.post(f"preparing-{waits}")
+    tenants.answered(5)
+    assert (asked.is_set(), wait.call_count) == (True, waits)
+
+
+def test_other_threads_do_not_wait_for_a_stalled_sweep() -> None:
+    stalled = pool.WritePool()
+    stalled._sweep = sweep = pool._CommitSweep(Mock(), 1)
+    waiting = threading.Thread(target=stalled.wait_for_preparation)
+    waiting.start()
+    waiting.join(WAIT_S)
+    has_returned = not waiting.is_alive()
+    sweep.preparation_ended.set()
+    assert has_returned
 
 
 @pytest.mark.usefixtures("patient")

@@ -148,7 +148,7 @@ def answered_in_turns(monkeypatch: pytest.MonkeyPatch, tokens: str) -> list[str]
         now[0] += 0.4 * queries.TURN_S  # not slow by itself
         return 0
 
-    runtime, quick = Mock(ask_nowait=ask_at_once), queries.QuickQueries(bool)
+    runtime, quick = Mock(ask_nowait=ask_at_once), queries.QuickQueries()
     clients = {token: Mock(share=Mock(must_yield=bool)) for token in tokens}
     monkeypatch.setattr(queries, "perf_counter", lambda: now[0])
 
@@ -177,28 +177,6 @@ def test_each_event_loop_iteration_answers_a_limited_number_of_queries(
 
 def test_tokens_take_turns_in_the_queue(monkeypatch: pytest.MonkeyPatch) -> None:
     assert answered_in_turns(monkeypatch, "aaaaaaabb") == ["aaa", "aba", "baa"]
-
-
-@pytest.mark.parametrize(("preparing_checks", "expected_checks"), [(0, 1), (2, 3), (inf, 4)])
-def test_a_query_waits_a_limited_time_for_a_commit_of_many_stores(
-    monkeypatch: pytest.MonkeyPatch, preparing_checks: float, expected_checks: int
-) -> None:
-    checks: list[None] = []
-
-    def is_preparing() -> bool:
-        checks.append(None)
-        return len(checks) <= min(preparing_checks, 50)
-
-    async def run() -> int:
-        answered = asyncio.get_running_loop().create_future()
-        call = Mock(client=Mock(share=Mock(must_yield=bool)))
-        call.attempt = lambda *_: answered.set_result(len(checks))
-        quick.submit(queries.QuickQuery(call, Mock(), q.Head(), Mock()))
-        return await answered
-
-    monkeypatch.setattr(queries, "perf_counter", lambda: 0.3 * queries.SWEEP_WAIT_S * len(checks))
-    quick = queries.QuickQueries(is_preparing)
-    assert asyncio.run(run()) == expected_checks
 
 
 def test_many_queries_of_one_client_need_no_thread(

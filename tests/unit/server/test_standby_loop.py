@@ -6,11 +6,17 @@ import asyncio
 import threading
 from collections.abc import Awaitable, Callable
 from functools import partial
+from pathlib import Path
 
 import pytest
 
+import pyesdb
+from pyesdb.engine.store.writing.pool import WritePool
+from pyesdb.server import running
+from pyesdb.server.app import app
 from pyesdb.server.calls import loop as standby
 from pyesdb.server.calls.loop import StandbyLoop
+from pyesdb.server.listening import listen
 from tests.support.waiting import until
 
 LONGEST_S = 20.0
@@ -110,3 +116,35 @@ def test_callbacks_keep_their_order_however_often_the_thread_changes(
         assert seen == list(range(2 * count))
 
     run(main)
+
+
+def test_the_loop_pauses_before_each_turn() -> None:
+    steps: list[str] = []
+
+    async def main(loop: StandbyLoop) -> None:
+        loop.pause_before_turns(partial(steps.append, "pause"))
+        for _ in range(2):
+            await asyncio.sleep(0)
+            steps.append("turn")
+
+    run(main)
+    assert steps[:4] == ["pause", "turn", "pause", "turn"]
+
+
+def test_the_loop_of_a_server_waits_for_the_preparation_of_sweeps(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    asked = threading.Event()
+    monkeypatch.setattr(WritePool, "wait_for_preparation", lambda _: asked.set())
+    with pyesdb.open(tmp_path / "data") as database, listen("127.0.0.1", 0) as listener:
+        application = app(database)
+        config = running.build_uvicorn_config(application, listener)
+        server = running._Uvicorn(config, application, lambda: None, None, None)
+        serving = threading.Thread(target=server.run, args=([listener],))
+        serving.start()
+        try:
+            assert asked.wait(LONGEST_S)
+        finally:
+            server.should_exit = True
+            serving.join()
+            application.close()

@@ -11,6 +11,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
+import selectors
 import threading
 import time
 from collections.abc import Callable
@@ -23,11 +24,25 @@ AWAY_S = 0.01
 """How long the loop may stay stopped; also the standby thread's poll interval during work."""
 
 
+class _PausingSelector(selectors.DefaultSelector):
+    """Calls `pause` at the start of each turn of its loop."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.pause: Callable[[], None] = lambda: None
+
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        ready = super().select(timeout)
+        self.pause()
+        return ready
+
+
 class StandbyLoop(asyncio.SelectorEventLoop):
     """An event loop that a standby thread takes over if work in `run_outside` takes too long."""
 
     def __init__(self) -> None:
-        super().__init__()
+        self._pausing_selector = _PausingSelector()
+        super().__init__(self._pausing_selector)
         self._work: Callable[[], None] | None = None
         """The work that is about to run, or is running."""
         self._must_return = False
@@ -43,6 +58,10 @@ class StandbyLoop(asyncio.SelectorEventLoop):
         self._is_recalled = False
         self._failure: BaseException | None = None
         """An exception that escaped from the loop while the standby thread ran the loop."""
+
+    def pause_before_turns(self, pause: Callable[[], None]) -> None:
+        """Call `pause` before each turn. It may block briefly, so that another thread can work."""
+        self._pausing_selector.pause = pause
 
     def can_run_outside(self) -> bool:
         """On the loop: return True if `run_outside` may be called now."""

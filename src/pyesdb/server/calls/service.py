@@ -48,8 +48,7 @@ class Service:
         self.callers: set[Caller] = set()
         self._authenticate = options.authenticate
         forwarding = options.nodes and PeerTracker(options.nodes)
-        quick = QuickQueries(database.node.write_pool.is_preparing)
-        self._handlers = CommonHandlers(quick, RequestRunner(database), forwarding)
+        self._handlers = CommonHandlers(QuickQueries(), RequestRunner(database), forwarding)
         self._watch_task: asyncio.Task[None] | None = None
         self._refresh_waiter: AsyncWaiter | None = None
         """Stays registered with the catalog's signal as long as the cached tokens are current."""

@@ -80,7 +80,8 @@ class _CommitSweep:
 
     def __init__(self, committers: CommitThreads, threads_max: int) -> None:
         self.ended = threading.Event()
-        self.is_preparing = True
+        self.preparation_ended = threading.Event()
+        self.preparation_deadline = time.monotonic() + PATIENCE_S
         self.steps = 0
         """Changes whenever a store has been prepared, committed or finished."""
         self._committers, self._threads_max = committers, threads_max
@@ -101,7 +102,6 @@ class _CommitSweep:
         Only this method waits for other threads while `in_sqlite`. That is safe, because a fork
         that cannot proceed unblocks all threads and tries again.
         """
-        end = time.monotonic() + PATIENCE_S
         with in_sqlite():  # no fork may happen between BEGIN and COMMIT
             try:
                 for _ in range(SWEEP_MAX):
@@ -110,10 +110,10 @@ class _CommitSweep:
                     if (prepared := turn.prepare(self._hold_answers)) is not None:
                         self._add_to_open_count(1)
                         self._prepared.append(prepared)
-                    if time.monotonic() >= end:
+                    if time.monotonic() >= self.preparation_deadline:
                         break
             finally:
-                self.is_preparing = False
+                self.preparation_ended.set()
                 self._add_to_open_count(-1)
                 self._start_threads(len(self._prepared) - 1)
                 self._commit_prepared()
@@ -230,9 +230,10 @@ class WritePool:
         self._sweep: _CommitSweep | None = None
         """The sweep that the other leader waits for."""
 
-    def is_preparing(self) -> bool:
-        """Whether a sweep runs statements. Other threads' statements would slow it down."""
-        return (sweep := self._sweep) is not None and sweep.is_preparing
+    def wait_for_preparation(self) -> None:
+        """Leave the GIL to a sweep that runs statements, until PATIENCE_S after its start."""
+        if (sweep := self._sweep) is not None and not sweep.preparation_ended.is_set():
+            sweep.preparation_ended.wait(sweep.preparation_deadline - time.monotonic())
 
     def run(self, work: Work) -> bool:
         """Run a function on another thread; returns False if no thread is available."""
