@@ -8,11 +8,11 @@ from datetime import datetime, timedelta
 from functools import partial
 from pathlib import PurePath
 from types import UnionType
-from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, cast, overload
+from typing import TYPE_CHECKING, Any, Literal, Protocol, Self, TypeVar, Unpack, cast, overload
 
 import pyesdb
 from pyesdb.api import requests
-from pyesdb.api.for_workers import EitherDatabase, get_event_types
+from pyesdb.api.for_workers import EitherDatabase, EitherStore, get_event_types
 from pyesdb.api.sync.consumer import check_run, is_handler_kind
 from pyesdb.api.typed import resolve_selector, resolve_types
 from pyesdb.model.checks import check_bool
@@ -44,6 +44,7 @@ class Defer:
     """A datetime with a time zone, or a timedelta from now."""
 
 
+_Status = ProjectionStatus | Awaitable[ProjectionStatus]
 Result = Defer | Awaitable[Defer | None] | None
 H = TypeVar("H", bound=Callable[[Any, TypedEvent[Any]], Result])
 TypedDecorator = Callable[
@@ -97,6 +98,13 @@ class ConsumerPlan:
         return (self.batch or 1) * self.parallel
 
 
+class _EitherProjection(Protocol):
+    """A sync or async projection, for a caller whose store belongs to the same API."""
+
+    def status(self, store: EitherStore, to: Target) -> _Status: ...
+    def rebuild(self, store: EitherStore, to: Target) -> _Status: ...
+
+
 @dataclass(frozen=True)
 class ProjectionPlan:
     """A sync or async projection, and a function that returns the read model of a store."""
@@ -107,14 +115,17 @@ class ProjectionPlan:
     group: Hashable
     """Identifies the `into` argument. Projections with the same `into` share a thread limit."""
 
-    async def status(self, store: Any) -> ProjectionStatus:
+    async def status(self, store: EitherStore) -> ProjectionStatus:
         """Return a store's progress. The store must belong to the same API as the projection."""
-        return await result_of(self.projection.status(store, self.into(store.id)))
+        projection = cast("_EitherProjection", self.projection)
+        return await result_of(projection.status(store, self.into(store.id)))
 
-    async def rebuild(self, store: Any, target: Target, *, is_set_up: bool) -> ProjectionStatus:
+    async def rebuild(
+        self, store: EitherStore, target: Target, *, is_set_up: bool
+    ) -> ProjectionStatus:
         """Rebuild a store, which must belong to the same API as the projection."""
         projection = self.projection.resuming() if is_set_up else self.projection
-        return await result_of(projection.rebuild(store, target))
+        return await result_of(cast("_EitherProjection", projection).rebuild(store, target))
 
 
 Plan = ConsumerPlan | ProjectionPlan
