@@ -60,6 +60,21 @@ def test_a_quiet_store_keeps_its_lock_file_open_only_while_descriptors_are_spare
     assert opened.budget.evictions["descriptors"] == 0
 
 
+def test_kept_lock_files_are_closed_before_a_store_is_evicted(
+    database: Any, data_dir: Path
+) -> None:
+    opened = node_of(database).open_stores
+    stores = written_stores(database, 5)
+    opened.resize()
+    for store in stores:
+        store.append("s", NewEvent("E"))
+    opened.resize()
+    assert len(store_files(data_dir)) == 5 * 6
+    opened.budget.descriptors = 5 * 5
+    opened.trim()
+    assert (len(store_files(data_dir)), opened.budget.evictions["descriptors"]) == (5 * 5, 0)
+
+
 def test_the_counted_descriptors_match_the_open_descriptors(
     database: Any, data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -118,6 +118,11 @@ class OpenFiles:
             and self._readers.close_if_idle()
         )
 
+    def close_kept_lock_file(self) -> None:
+        """Close the unused lock file of a small store. The next commit opens it again."""
+        if self._lock is not None and self.sizes is SMALL:
+            self._lock.close_if_unused()
+
     def close_if_idle(self) -> bool:
         """Close unused files until the next call; return True if all are closed."""
         self._queue.run_if_idle(self.close)

@@ -1,7 +1,7 @@
 """An event loop whose thread can pause the loop briefly to run blocking work.
 
 A lone call then needs no thread switch. If the work is slow, a standby thread runs the
-loop until the work has ended, so a stalled disk delays other clients by `AWAY_S` at most.
+loop until the work has ended, so the work delays other clients by `AWAY_S` at most.
 
 Invariants:
 - At most one thread runs the loop at a time, but it is not always the same thread.

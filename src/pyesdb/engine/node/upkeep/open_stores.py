@@ -95,6 +95,8 @@ class OpenStores:
         self.on_closed: Callable[[StoreRuntime], None] = lambda _: None
         """Called after the files of a store were closed."""
         self._visits: dict[str, _Visit] = {}
+        self._keeps_lock_files = False
+        """Whether quiet stores may have kept their lock files open."""
         self._crowded_until = 0.0
         """Until then, only busy stores get large caches. The number of open stores is no
         criterion, because shrinking closes stores that are still active."""
@@ -164,10 +166,26 @@ class OpenStores:
         if (account := self._open.pop(runtime, None)) is not None:
             self.budget.replace(account.usage, _NOTHING)
 
+    def may_keep_lock_file(self) -> bool:
+        """Whether a quiet store may keep its lock file open. `trim` closes it before it evicts."""
+        if has_spare := self.budget.has_spare_descriptors():
+            self._keeps_lock_files = True
+        return has_spare
+
+    def _close_kept_lock_files(self) -> None:
+        self._keeps_lock_files = False
+        for runtime in self.all():
+            runtime.files.close_kept_lock_file()
+            with self._mutex:
+                self._update_usage(runtime)
+
     def trim(self, but: StoreRuntime | None = None) -> None:
         """Evict idle stores, except `but`, until the limits are met."""
         is_sorted = False
         while (limit := self.budget.find_exceeded_limit()) is not None:
+            if limit == "descriptors" and self._keeps_lock_files:
+                self._close_kept_lock_files()
+                continue
             try:
                 runtime, last_active = self._candidates.popitem()
             except KeyError:
