@@ -21,6 +21,9 @@ def test_a_console_session_works_on_every_node_and_without_a_majority(cluster: C
     with browser(ports[0], token) as user:
         # Like a load balancer, send each request to another node with the same host name.
         user.client.headers["host"] = user.origin.removeprefix("http://")
+        # A node that loses its majority closes idle connections. A browser repeats a request that
+        # it has just sent on such a connection, but httpx does not.
+        user.client.headers["connection"] = "close"
 
         def on(port: int, path: str) -> Page:
             return Page(user.client.get(f"http://127.0.0.1:{port}{path}"))
