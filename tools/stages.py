@@ -42,6 +42,10 @@ class Table:
         """The words of one of the run's variables."""
         return _expand(str(self._variables.get(variable, "")), self._variables).split()
 
+    def list_stages(self) -> list[str]:
+        """The names of the run's stages."""
+        return [INSTALL, *self.words("waiting"), *self.words("stages"), *self.words("alone")]
+
     def commands(self, name: str) -> list[str]:
         """The shell commands of a stage."""
         if name == INSTALL:
@@ -189,7 +193,10 @@ def run_all(run: str, names: list[str], only: list[str], *, resume: bool, slots:
     print(f"The logs are in {folder}.", flush=True)
     run_stages(table, folder, [INSTALL], 1)
     # After a failed installation, two stages could install into the same environment at once.
-    run_stages(table, folder, selected, slots if has_passed(INSTALL) else 1)
+    slots = slots if has_passed(INSTALL) else 1
+    alone = table.words("alone")
+    run_stages(table, folder, [name for name in selected if name not in alone], slots)
+    run_stages(table, folder, [name for name in selected if name in alone], 1)
     print_table(folder, names)
     passed, minutes = sum(map(has_passed, names)), (time.monotonic() - start) / 60
     print(f"{passed} of {len(names)} stages have passed. This run took {minutes:.1f} minutes.")
@@ -220,7 +227,7 @@ def main() -> int:
         return 0
     is_run = options.name in table.runs
     table = Table(options.name if is_run else options.run)
-    names = [INSTALL, *table.words("waiting"), *table.words("stages")] if is_run else [options.name]
+    names = table.list_stages() if is_run else [options.name]
     only = options.only if is_run else []
     if unknown := [name for name in only if name not in names]:
         parser.error(f"No such stage: {' '.join(unknown)}. The stages are: {' '.join(names)}")

@@ -24,7 +24,7 @@ from pyesdb.cluster.nats.process import find_server_pid
 from tests.support.chaos.history import Write, check_events
 from tests.support.chaos.load import as_event
 from tests.support.cluster.network import Network, network_of
-from tests.support.cluster.stalls import Span, foreign_cpu_s, watching_stalls, without_stalls
+from tests.support.cluster.stalls import Span, watching_stalls, without_stalls
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.release, pytest.mark.usefixtures("program"), pytest.mark.timeout(1200)]
@@ -32,8 +32,6 @@ pytestmark = [pytest.mark.release, pytest.mark.usefixtures("program"), pytest.ma
 ADMINISTRATOR = "z"
 STORES = [f"shop-{number}" for number in range(8)]
 APPEND_MAX_S = 2.0
-BUSY = 0.25
-"""If other programs use more than this share of the processors, a slow append proves nothing."""
 WAIT_MAX_S = 120.0
 """The timeout of an append, which may wait while one node grows to three."""
 
@@ -200,9 +198,9 @@ class Phases:
             self.too_slow.append(report)
 
 
+@pytest.mark.timed
 def test_a_cluster_grows_shrinks_and_replaces_a_dead_node(tmp_path: Path) -> None:
     with network_of(f"abcdef{ADMINISTRATOR}", tmp_path) as network:
-        began, foreign_before = time.monotonic(), foreign_cpu_s()
         operator = Operator(network, tmp_path)
         operator.init("a")
         writers = Writers(operator, "abcdef")
@@ -223,10 +221,4 @@ def test_a_cluster_grows_shrinks_and_replaces_a_dead_node(tmp_path: Path) -> Non
                 for store in STORES:
                     events = db.store(store).read_all(consistency="linearizable")
                     check_events(store, writers.writes, list(map(as_event, events)))
-    share = (foreign_cpu_s() - foreign_before) / (time.monotonic() - began) / (os.cpu_count() or 1)
-    if phases.too_slow and share > BUSY:
-        pytest.skip(
-            f"Only the time limit failed, while other programs used {share:.0%} of the processors. "
-            f"Run this test alone. {phases.too_slow}"
-        )
     assert not phases.too_slow

@@ -40,7 +40,8 @@ def list_files(command: list[str]) -> list[Path]:
 
 
 @pytest.mark.parametrize(
-    ("run", "marks"), [("check", "not stress and not release"), ("release-check", "not stress")]
+    ("run", "marks"),
+    [("check", "not stress and not release"), ("release-check", "not stress and not timed")],
 )
 def test_each_test_file_runs_in_exactly_one_unfiltered_stage(run: str, marks: str) -> None:
     runs: Counter[Path] = Counter()
@@ -49,6 +50,13 @@ def test_each_test_file_runs_in_exactly_one_unfiltered_stage(run: str, marks: st
         if marks in command and not is_filtered:
             runs.update(list_files(command))
     assert {file: runs[file] for file in FILES if runs[file] != 1} == {}
+
+
+def test_each_timed_test_is_in_the_stage_that_runs_alone() -> None:
+    mark = re.compile(r"mark\.timed\b")
+    timed = {file for file in FILES if mark.search((ROOT / file).read_text("utf-8"))}
+    assert timed
+    assert timed <= set(list_files(shlex.split(list_commands("timed")[-1])))
 
 
 @pytest.mark.parametrize("name", ["test", "ci", "check", "release-check", "lowest"])

@@ -16,11 +16,13 @@ TABLE = """
 install = ["echo install >>ran"]
 stages = "{LIST}"
 waiting = "{WAITING}"
+alone = "{ALONE}"
 limit_s = "{LIMIT_S}"
 WORD = "run"
 
 [variables]
 WAITING = ""
+ALONE = ""
 LIMIT_S = 100
 WORD = "default"
 
@@ -83,6 +85,11 @@ def test_only_named_stages_run() -> None:
 def test_the_stages_that_mostly_wait_run_one_after_another() -> None:
     run("check", 0, LIST="good", WAITING="first second")
     assert ran() == ["install", "good", "first", "second"]
+
+
+def test_a_stage_that_runs_alone_begins_after_the_others_have_ended() -> None:
+    output = run("check", 1, LIST="endless", ALONE="good", LIMIT_S="1")
+    assert re.findall(r"^=== (\w+)", output, re.MULTILINE) == ["install", "endless", "good"]
 
 
 def test_a_stage_that_hangs_is_stopped() -> None:

@@ -1,4 +1,4 @@
-"""Measures the machine's stalls and other work, so that a test does not blame the product."""
+"""Measures the machine's stalls, so that a test does not blame the product."""
 
 from __future__ import annotations
 
@@ -40,12 +40,6 @@ def watching_stalls(folder: Path) -> Generator[list[Span]]:
     finally:
         stopped.set()
         thread.join()
-
-
-def foreign_cpu_s() -> float:
-    """The processor time of all processes but this one and its ended children. Only on Linux."""
-    user, nice, system = map(int, Path("/proc/stat").read_text().split()[1:4])
-    return (user + nice + system) / os.sysconf("SC_CLK_TCK") - sum(os.times()[:4])
 
 
 def without_stalls(begin: float, end: float, stalls: Iterable[Span]) -> float:
