@@ -12,6 +12,8 @@ WITH_ZONE = {
     "2024-01-31t14:30z": MEANT,
     "2024-01-31 15:30:00+01": MEANT,
     "2024-01-31T20:00:00+05:30": MEANT,
+    "2024-02-01T10:21:00+19:51": MEANT,
+    "2024-01-30t14:31:00.0-23:59": MEANT,
     "2024-01-31 09:30 \N{MINUS SIGN}0500": MEANT,
     "2024-01-31 14:30 UTC": MEANT,
     "2024-01-31 15:30 UTC+1": MEANT,
@@ -59,6 +61,7 @@ REFUSED = {
     "2024-01-31 14:30 PM Z": "hour from 1 to 12",
     "2024-01-31 14:30 CST": "not a known time zone",
     "2024-01-31 14:30-17:00": "No time zone has the offset",
+    "2024-01-31T14:30:00+24:00": "No time zone has the offset",
     "2024-01-31 14:30-15:00": "No time zone has the offset",
 }
 """With a part of the cause."""

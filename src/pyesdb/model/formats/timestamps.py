@@ -25,6 +25,10 @@ _RFC_3339 = compile_lazily(
     re.ASCII,
 )
 """The format that programs write. `fromisoformat` parses it correctly, and speeds up imports."""
+_STANDARD_OFFSET = compile_lazily(
+    r"\d{4}-\d\d-\d\dt\d\d:\d\d:\d\d(?:\.\d+)?[-+](?:[01]\d|2[0-3]):[0-5]\d", re.ASCII
+)
+"""RFC 3339 allows every offset below a day, and its exact format has no second meaning."""
 _WEEKDAY = r"(?:(?:mon|tue|wed|thu|fri|sat|sun)[a-z]*,? )?"
 _DATES = [
     compile_lazily(form + r"(?!\d)", re.ASCII)
@@ -70,7 +74,7 @@ def parse_timestamp(text: str, zone: tzinfo | None = None, now: datetime | None 
     words = " ".join(text.lower().replace("\N{MINUS SIGN}", "-").split())
     day, rest = _split_date(words)
     clock, zone_name = _split_clock(rest) if day is None else _split_clock_after_date(rest)
-    own_zone = _parse_offset(zone_name)
+    own_zone = _parse_offset(zone_name, is_standard=bool(_STANDARD_OFFSET.fullmatch(words)))
     if day is None:
         if now is None:
             raise ValueError(f"It has no date. {_ADVICE}")
@@ -140,7 +144,7 @@ def _split_clock(words: str) -> tuple[timedelta, str]:
     return clock, words[match.end() :].strip()
 
 
-def _parse_offset(word: str) -> tzinfo | None:
+def _parse_offset(word: str, *, is_standard: bool) -> tzinfo | None:
     """Parse "z", "utc" or an offset. Return None for any other word."""
     if word in ("z", "utc", "gmt"):
         return UTC
@@ -149,7 +153,7 @@ def _parse_offset(word: str) -> tzinfo | None:
     hours, minutes, seconds = (int(digits or 0) for digits in match.groups()[1:])
     offset = timedelta(hours=hours, minutes=minutes, seconds=seconds)
     is_range = match[1] == "-" and offset > _WESTERN_MAX and not seconds  # as in 14:30-15:00
-    if offset >= _OFFSET_MAX or is_range:
+    if not is_standard and (offset >= _OFFSET_MAX or is_range):
         raise ValueError(f"No time zone has the offset {word}.")
     return timezone(-offset if match[1] == "-" else offset)
 
