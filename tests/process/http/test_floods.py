@@ -173,6 +173,7 @@ def test_stalled_claims_are_answered_or_throttled(first_flood: Flood) -> None:
         pytest.param(
             450, "/stores/noisy-large/event/data?position=1", id="data", marks=pytest.mark.release
         ),
+        pytest.param(450, "/stores/noisy-large?event=1", id="list", marks=pytest.mark.release),
         pytest.param(
             READERS,
             "/stores/noisy/sql?sql=SELECT+data+FROM+events",

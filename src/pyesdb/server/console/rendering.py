@@ -74,7 +74,9 @@ async def render(visit: Visit, view: View, status: int = 200, **more: object) ->
 
 
 def _render(visit: Visit, view: View, extra: dict[str, object]) -> str:
-    shared: dict[str, object] = {
+    env = environment()
+    common: dict[str, object] = {
+        **env.globals,
         "BLOCKED_MAX": BLOCKED_MAX,
         "visit": visit,
         "url": visit.url,
@@ -87,5 +89,12 @@ def _render(visit: Visit, view: View, extra: dict[str, object]) -> str:
         "titles": partial(formats.titles, zone=visit.zone),
         "local": partial(formats.to_zone, zone=visit.zone),
     }
-    parts = environment().get_template("parts.html").make_module(shared)
-    return environment().get_template(view.template).render(shared | extra | view.values, ui=parts)
+    values = common | extra | view.values
+    try:
+        values["ui"] = env.get_template("parts.html").make_module(common, shared=True)
+        return str(env.get_template(view.template).make_module(values, shared=True))
+    finally:
+        # Jinja's macros refer to these dicts from reference cycles. A large result would stay in
+        # memory until the next garbage collection, and count in no token's budget.
+        common.clear()
+        values.clear()
