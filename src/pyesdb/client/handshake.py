@@ -13,6 +13,7 @@ import ssl
 import threading
 import time
 import urllib.request
+from contextlib import suppress
 from http import HTTPStatus
 from ipaddress import IPv6Address, ip_address
 from socket import SOCK_STREAM
@@ -179,11 +180,14 @@ class Dialer:
 
 async def _try_all_addresses(url: str, port: int, end: float) -> dict[str, Any]:
     """Return `connect` options that try a host's other IP addresses if one does not answer."""
-    loop = asyncio.get_running_loop()
+    host, loop = urlsplit(url).hostname or "", asyncio.get_running_loop()
+    with suppress(ValueError):
+        ip_address(host)
+        return {}  # it needs no race, in which a cancellation could leave a socket unclosed
     if _has_happy_eyeballs(loop):
         return {"happy_eyeballs_delay": NEXT_ADDRESS_S}
     async with asyncio.timeout(end - time.monotonic()):
-        addresses = await loop.getaddrinfo(urlsplit(url).hostname, port, type=SOCK_STREAM)
+        addresses = await loop.getaddrinfo(host, port, type=SOCK_STREAM)
     if len(addresses) == 1:
         return {}
     cancelled = threading.Event()

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import socket
 import sys
 import time
+import warnings
 from collections.abc import Generator
 from contextlib import ExitStack, closing, contextmanager
 from typing import Any
@@ -79,3 +81,23 @@ def test_without_a_working_address_the_cause_is_raised(monkeypatch: pytest.Monke
                 connect_to_any(addresses(port, SILENT, REFUSING), time.monotonic() + 0.1)
             with pytest.raises(TimeoutError):
                 connect_to_any(addresses(port, SILENT), float("inf"), lambda: True)
+
+
+def test_a_cancelled_connection_to_an_ip_address_leaves_no_socket_open() -> None:
+    async def cancel_after(steps: int, port: int) -> None:
+        dialer = handshake.Dialer(parse(f"pyesdb://{WORKING}:{port}"))
+        attempt = asyncio.create_task(dialer.connect(WORKING, port, PATIENCE_S))
+        for _ in range(steps):
+            await asyncio.sleep(0)
+        attempt.cancel()
+        await asyncio.wait([attempt])
+
+    gc.collect()
+    with (
+        socket.create_server((WORKING, 0)) as listener,
+        warnings.catch_warnings(record=True, action="always") as warned,
+    ):
+        for steps in range(20):
+            asyncio.run(cancel_after(steps, listener.getsockname()[1]))
+        gc.collect()
+    assert [str(warning.message) for warning in warned] == []
