@@ -10,6 +10,7 @@ from typing import Any
 from uuid import uuid4
 
 import jinja2
+from jinja2.runtime import Context
 from starlette.responses import HTMLResponse
 
 from pyesdb.model import wording
@@ -33,6 +34,14 @@ def static_files() -> tuple[str, dict[str, bytes]]:
     return sha256(repr(sorted(contents.items())).encode()).hexdigest()[:12], contents
 
 
+class _ListedContext(Context):
+    """Adds itself to the page's variable `contexts`, so that `_render` can empty it."""
+
+    def __init__(self, *args: Any, **options: Any) -> None:
+        super().__init__(*args, **options)
+        self.parent.get("contexts", []).append(self)
+
+
 @cache
 def environment() -> jinja2.Environment:
     """Return the environment of all templates."""
@@ -45,6 +54,7 @@ def environment() -> jinja2.Environment:
         lstrip_blocks=True,
         auto_reload=False,
     )
+    env.context_class = _ListedContext
     filters = (
         formats.bdi, formats.verbatim, formats.sentence, formats.number, formats.size,
         formats.duration, formats.ago, formats.age_s, formats.colour, formats.period,
@@ -74,9 +84,9 @@ async def render(visit: Visit, view: View, status: int = 200, **more: object) ->
 
 
 def _render(visit: Visit, view: View, extra: dict[str, object]) -> str:
-    env = environment()
-    common: dict[str, object] = {
-        **env.globals,
+    contexts: list[Context] = []
+    shared: dict[str, object] = {
+        "contexts": contexts,
         "BLOCKED_MAX": BLOCKED_MAX,
         "visit": visit,
         "url": visit.url,
@@ -89,12 +99,12 @@ def _render(visit: Visit, view: View, extra: dict[str, object]) -> str:
         "titles": partial(formats.titles, zone=visit.zone),
         "local": partial(formats.to_zone, zone=visit.zone),
     }
-    values = common | extra | view.values
+    load = environment().get_template
     try:
-        values["ui"] = env.get_template("parts.html").make_module(common, shared=True)
-        return str(env.get_template(view.template).make_module(values, shared=True))
+        parts = load("parts.html").make_module(shared)
+        return load(view.template).render(shared | extra | view.values, ui=parts)
     finally:
-        # Jinja's macros refer to these dicts from reference cycles. A large result would stay in
+        # A macro and its context refer to each other. So a large event or result would stay in
         # memory until the next garbage collection, and count in no token's budget.
-        common.clear()
-        values.clear()
+        for context in contexts:
+            context.parent, context.vars = {}, {}
