@@ -26,7 +26,7 @@ _RFC_3339 = compile_lazily(
 )
 """The format that programs write. `fromisoformat` parses it correctly, and speeds up imports."""
 _STANDARD_OFFSET = compile_lazily(
-    r"\d{4}-\d\d-\d\dt\d\d:\d\d:\d\d(?:\.\d+)?[-+](?:[01]\d|2[0-3]):[0-5]\d", re.ASCII
+    r"\d{4}-\d\d-\d\d[t ]\d\d:\d\d:\d\d(?:\.\d+)?[-+](?:[01]\d|2[0-3]):[0-5]\d", re.ASCII
 )
 """RFC 3339 allows every offset below a day, and its exact format has no second meaning."""
 _WEEKDAY = r"(?:(?:mon|tue|wed|thu|fri|sat|sun)[a-z]*,? )?"
