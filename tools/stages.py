@@ -1,4 +1,4 @@
-"""Runs one stage of tools/stages.toml, or all stages of a run, two at a time.
+"""Runs one stage of tools/stages.toml, or all stages of a run, up to two at a time.
 
 In a run, a failure does not stop the other stages. build/<run> keeps the log and the result of each
 stage. The Makefile calls this program from the repository's root.

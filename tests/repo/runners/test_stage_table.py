@@ -56,7 +56,9 @@ def test_each_timed_test_is_in_the_stage_that_runs_alone() -> None:
     mark = re.compile(r"mark\.timed\b")
     timed = {file for file in FILES if mark.search((ROOT / file).read_text("utf-8"))}
     assert timed
-    assert timed <= set(list_files(shlex.split(list_commands("timed")[-1])))
+    last = shlex.split(list_commands("release-check")[-1])
+    assert "timed" in last
+    assert timed <= set(list_files(last))
 
 
 @pytest.mark.parametrize("name", ["test", "ci", "check", "release-check", "lowest"])
