@@ -43,6 +43,8 @@ TESTS = {
     "test_damage_is_logged_once_and_reported_to_other_processes": OTHER_PROCESSES,
     "test_a_missing_file_is_logged_once_and_reported_to_other_processes": OTHER_PROCESSES,
     "test_another_process_notices_the_replacement": OTHER_PROCESSES,
+    "test_a_database_that_another_process_is_creating_can_be_opened": OTHER_PROCESSES,
+    "test_a_default_store_with_an_interrupted_key_change_counts_as_used": OTHER_PROCESSES,
     "test_only_one_of_two_processes_recovers_a_store": OTHER_PROCESSES,
     "test_a_process_that_kept_the_store_open_continues_after_the_recovery": OTHER_PROCESSES,
     "test_another_process_finishes_an_interrupted_recovery": OTHER_PROCESSES,
