@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from tests.mutants import leftovers
 from tests.mutants.mutant import SRC, Mutant, MutantError
 
 ROOT = SRC.parent
@@ -110,6 +111,7 @@ def run_tests(tests: list[str], src: Path, *options: str, grace_s: float = GRACE
             if not ready:
                 process.kill()
             process.join()
+        leftovers.kill_processes(output.name)
         if failure or not ready:
             return Result(failure or Verdict.TIMEOUT, output.read())
         return Result(Verdict.ERROR if process.exitcode else Verdict.SURVIVED, output.read())
@@ -125,6 +127,7 @@ def _run(arguments: list[str], src: str, output: str, progress: Progress) -> Non
         "PYTHONPATH": f"{src}{os.pathsep}{ROOT}",
         "PYTHONDONTWRITEBYTECODE": "1",
         "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",  # their import takes as long as a short test
+        leftovers.VARIABLE: output,
     }
     sys.dont_write_bytecode = True
     sys.path[:0] = [src, str(ROOT)]

@@ -1,11 +1,15 @@
 """A mutant is caught by a failing test, and by a timeout only if it declares that it hangs."""
 
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
+from pyesdb.platform.processes import read_command_line
+from tests.mutants.leftovers import VARIABLE
 from tests.mutants.mutant import Change, Mutant
-from tests.mutants.trial import GRACE_S, ROOT, Verdict, judge
+from tests.mutants.trial import GRACE_S, ROOT, Result, Verdict, judge
 
 pytestmark = pytest.mark.slow
 
@@ -13,7 +17,8 @@ HARMLESS = Change("StreamState.EXISTS", '"exists"', '"exi" + "sts"')
 HARMFUL = Change("StreamState.EXISTS", '"exists"', '"broken"')
 
 TESTS = """
-import signal, time, pytest
+import signal, subprocess, time, pytest
+from pathlib import Path
 from pyesdb import StreamState
 
 def test_value():
@@ -43,7 +48,22 @@ def test_failure_before_a_hang(request):
 
 def test_import():
     import pyesdb.no_such_module
+
+def test_server_left_running():
+    server = subprocess.Popen(["sleep", "600"], start_new_session=True)
+    Path(__file__).with_name("pid").write_text(str(server.pid))
+    test_value()
 """
+
+
+def judge_sample(
+    folder: Path, test: str, change: Change, *, hangs: bool = False, grace_s: float = GRACE_S
+) -> Result:
+    file = folder / "test_sample.py"
+    file.write_text(TESTS)
+    mutant = Mutant("sample", "why", [f"{file}::{test}"], [change], None, hangs)
+    options = "-c", str(ROOT / "pyproject.toml"), f"--confcutdir={folder}"
+    return judge(mutant, *options, grace_s=grace_s)
 
 
 @pytest.mark.parametrize(
@@ -64,10 +84,19 @@ def test_import():
 def test_each_outcome_of_a_mutant_gets_its_verdict(
     tmp_path: Path, test: str, change: Change, *, hangs: bool, verdict: Verdict
 ) -> None:
-    file = tmp_path / "test_sample.py"
-    file.write_text(TESTS)
-    mutant = Mutant("sample", "why", [f"{file}::{test}"], [change], None, hangs)
-    options = "-c", str(ROOT / "pyproject.toml"), f"--confcutdir={tmp_path}"
     never_exits = test in {"test_hang_in_clean_up", "test_failure_before_a_hang"}
-    result = judge(mutant, *options, grace_s=0.5 if never_exits else GRACE_S)
+    grace_s = 0.5 if never_exits else GRACE_S
+    result = judge_sample(tmp_path, test, change, hangs=hangs, grace_s=grace_s)
     assert result.verdict is verdict, result.output
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+def test_a_trial_kills_its_own_leftover_processes_and_no_others(tmp_path: Path) -> None:
+    with subprocess.Popen(["sleep", "600"], env={VARIABLE: "another trial"}) as other:
+        try:
+            result = judge_sample(tmp_path, "test_server_left_running", HARMFUL)
+            assert result.verdict is Verdict.CAUGHT, result.output
+            assert b"sleep" not in read_command_line(int((tmp_path / "pid").read_text()))
+            assert other.poll() is None
+        finally:
+            other.kill()
