@@ -231,7 +231,10 @@ def test_engines_with_a_custom_begin_leave_no_transaction(plain: Kit, way: str) 
     plain.append("a", 0, type="Broken")
     with pytest.raises(HandlerFailed):
         plain.catch_up(failing)
-    plain.change("UPDATE totals SET n = 10")
+    plain.change("UPDATE totals SET n = 5")
+    with pytest.raises(HandlerFailed):
+        plain.rebuild(failing)  # it ends with a rollback, but `catch_up` commits its failure
+    plain.change("UPDATE totals SET n = n + 5")
     assert plain.catch_up(plain.projection()).position == 3
     plain.change("UPDATE totals SET c = c + 10")
     assert plain.totals() == {"a": (12, 12)}
