@@ -62,13 +62,15 @@ def test_the_blocks_of_a_page_print_the_documented_output(
         [sys.executable, "-W", "error", str(FORKED), str(door)], env=environ, stdout=subprocess.PIPE
     )
     with server:
-        assert server.stdout is not None
-        assert server.stdout.readline() == b"ready\n"
-        done = subprocess.run(
-            ["sh", "-c", program], cwd=tmp_path, capture_output=True, text=True, timeout=100,
-            check=False, env=environ,
-        )  # fmt: skip
-        server.kill()
+        try:
+            assert server.stdout is not None
+            assert server.stdout.readline() == b"ready\n"
+            done = subprocess.run(
+                ["sh", "-c", program], cwd=tmp_path, capture_output=True, text=True, timeout=100,
+                check=False, env=environ,
+            )  # fmt: skip
+        finally:
+            server.kill()
     assert (done.returncode, done.stderr) == (0, ""), done
     for (block, expected), printed in zip(pairs, done.stdout.split("<<end>>\n"), strict=True):
         assert re.fullmatch(pattern(expected), printed, re.DOTALL), f"{block}\nprinted:\n{printed}"

@@ -1,7 +1,7 @@
 """`pyesdb` for a page of a hundred commands: each a process of its own, forked where the package is
 imported already. Starting Python and importing it is nine tenths of a short command.
 
-    forked.py SOCKET                 serve: tell "ready", then fork for every call until stdin ends
+    forked.py SOCKET                 serve: tell "ready", then fork for every call until killed
     forked.py SOCKET --call WORDS    hand words, variables, directory and streams over; exit as told
 """
 
@@ -25,7 +25,9 @@ def call(path: str, words: list[str]) -> int:
 def serve(path: str) -> None:
     """Fork for every call: nothing of the package has run yet in this process."""
     from pyesdb.cli import main
+    from pyesdb.cli.preloading import preload
 
+    preload("cli.commands")
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as listening:
         listening.bind(path)
