@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 import time
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from collections.abc import Callable, Generator, Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any, cast
 from urllib.parse import urlsplit
@@ -18,6 +19,7 @@ from pyesdb import NewEvent
 from pyesdb.cluster.logs.stream_log import StreamLog
 from pyesdb.embedded.database import node_of
 from pyesdb.projections import Projection
+from pyesdb.projections.origin import Origin
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.calls import quotas
 from tests.support.cluster.nodes import Nodes
@@ -200,8 +202,34 @@ def test_a_client_reads_monotonically_after_it_switches_nodes(urls: list[str]) -
             assert len(list(read.read("s"))) == number + 1
 
 
+@contextmanager
+def stalled_until_head(nodes: Nodes, number: int, head: int) -> Generator[None]:
+    """The node applies nothing until a projection has been told that its store ends at `head`."""
+    stalled, was_read = nodes.replications[number]._connection, threading.Event()
+    deliver, read_head = StreamLog._run_delivery, Origin.head
+
+    def deliver_later(self: StreamLog, *args: Any) -> None:
+        if self._connection is stalled:
+            was_read.wait()
+        deliver(self, *args)
+
+    async def note_head(self: Origin) -> int:
+        if (found := await read_head(self)) == head:
+            was_read.set()
+        return found
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(StreamLog, "_run_delivery", deliver_later)
+        patch.setattr(Origin, "head", note_head)
+        try:
+            yield
+            assert was_read.is_set()
+        finally:
+            was_read.set()
+
+
 def test_a_lagging_node_is_not_mistaken_for_another_history(
-    urls: list[str], tmp_path: Path
+    urls: list[str], nodes: Nodes, tmp_path: Path
 ) -> None:
     projection = Projection("p")
     projection.on()(lambda tx, event: None)
@@ -220,9 +248,11 @@ def test_a_lagging_node_is_not_mistaken_for_another_history(
             return pyesdb.Cursor(result.token.incarnation, result.position)
 
         assert late.follow(after=append()).get(0) is None
-        append()
-        projection.catch_up(written, tmp_path / "model.db")
-        assert projection.status(late, tmp_path / "model.db").lag == 0
+        until(lambda: late.stats().position == 5)
+        with stalled_until_head(nodes, 2, head=5):
+            append()
+            projection.catch_up(written, tmp_path / "model.db")
+            assert projection.status(late, tmp_path / "model.db").lag == 0
         append()
         store = moving.store()
         store.append("s", NewEvent("E"))
