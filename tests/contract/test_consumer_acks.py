@@ -396,6 +396,19 @@ def test_closing_the_consumer_of_a_removed_subscription_logs_no_warning(
     assert caplog.text == ""
 
 
+def test_an_ack_for_a_removed_subscription_ends_the_consumer_without_a_warning(
+    sub: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    with sub.consume("sub") as consumer:
+        event = consumer.get(0)
+        sub.remove_subscription("sub")
+        consumer.ack(event)
+        until(lambda: consumer._steps.background.stopped)
+        with pytest.raises(pyesdb.SubscriptionRemoved):
+            consumer.get(0)
+    assert caplog.text == ""
+
+
 @pytest.mark.usefixtures("sync_only")
 def test_closing_during_a_claim_of_another_thread_leaves_nothing_in_flight(
     sub: Any, monkeypatch: pytest.MonkeyPatch

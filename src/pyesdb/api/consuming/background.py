@@ -18,7 +18,7 @@ from pyesdb.api.backend import RunningStore
 from pyesdb.api.consuming.in_flight import InFlight, Settlements
 from pyesdb.model.calls.outcomes import Done, Outcome, Refused, error_of
 from pyesdb.model.commands import Command, Gone, Settle, with_digest
-from pyesdb.model.errors import PyesdbError
+from pyesdb.model.errors import PyesdbError, SubscriptionRemoved
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.platform.mutexes import new_rlock
 from pyesdb.runtime.concurrency.backoff import Backoff
@@ -218,6 +218,14 @@ class BackgroundSender:
             self._in_flight.mark_stored(batch, outcome.value)
         else:
             self.stop()
+        if not isinstance(error, SubscriptionRemoved):  # then nothing is left to store or deliver
+            self._report_failure(error)
+        self._on_answer(error if isinstance(error, PyesdbError) else None)
+        self._posted = None  # cleared last, so that a second call recovers from an exception
+        self.arm()
+
+    def _report_failure(self, error: BaseException | None) -> None:
+        """Log a new kind of error. After `leave`, give up once the leases have expired."""
         if error is not None:
             if self._left_at is not None:
                 self.leave_attempted.set()
@@ -230,6 +238,3 @@ class BackgroundSender:
                 "held are delivered again."
             )
             self.stop()
-        self._on_answer(error if isinstance(error, PyesdbError) else None)
-        self._posted = None  # cleared last, so that a second call recovers from an exception
-        self.arm()
