@@ -1,7 +1,8 @@
 """Kills the processes that a trial has left behind. Only Linux can list them.
 
 A mutant may break a clean-up, and a killed test has none. A node's log server also leaves the
-process group, so the processes are recognized by a variable that they inherit.
+process group, so programs are recognized by a variable that they inherit. A fork of the trial's own
+process is not found, because Linux shows the variables that a program was started with.
 """
 
 import os
