@@ -68,6 +68,7 @@ REFUSED = {
 """With a part of the cause."""
 REFUSED_FROM_NOW = {
     "14.30": "14.30 is ambiguous",
+    "2024-01-31 09:00:00-17:00": "No time zone has the offset",  # a JSON import accepts it
     "3m ago": "minutes or months",
     "10 ago": "a number and a unit",
     "1 month ago": "a number and a unit",

@@ -26,9 +26,9 @@ _RFC_3339 = compile_lazily(
 )
 """The format that programs write. `fromisoformat` parses it correctly, and speeds up imports."""
 _STANDARD_OFFSET = compile_lazily(
-    r"\d{4}-\d\d-\d\d[t ]\d\d:\d\d:\d\d(?:\.\d+)?[-+](?:[01]\d|2[0-3]):[0-5]\d", re.ASCII
+    r"\d{4}-\d\d-\d\d(?:t| (?!.*-))\d\d:\d\d:\d\d(?:\.\d+)?[-+](?:[01]\d|2[0-3]):[0-5]\d", re.ASCII
 )
-"""RFC 3339 allows every offset below a day, and its exact format has no second meaning."""
+"""RFC 3339 allows every offset below a day. But after a space, "09:00:00-17:00" may be a range."""
 _WEEKDAY = r"(?:(?:mon|tue|wed|thu|fri|sat|sun)[a-z]*,? )?"
 _DATES = [
     compile_lazily(form + r"(?!\d)", re.ASCII)
