@@ -7,8 +7,12 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 import pyesdb
 from pyesdb import NewEvent
+from pyesdb.engine.machine import Tx
+from pyesdb.engine.store.writing import applier
 from tests.support.stress.tools import contents
 
 DEPTHS = range(1, 90)
@@ -47,4 +51,25 @@ def test_a_recursion_error_at_any_point_of_an_append_corrupts_nothing(data_dir: 
         stored = {row[3]: row[0] for row in contents(store)}
         assert [(name, stored.get(name)) for name, _ in acknowledged] == acknowledged
         assert len(stored) == store.version("s") + 1
+        assert store.verify().ok
+
+
+def test_a_failed_append_leaves_no_gap_if_its_clean_up_fails_too(data_dir: Path) -> None:
+    """Which steps run out of stack together depends on the Python version, so this chooses them."""
+    apply = applier.apply
+
+    def run_out(*_: object) -> None:
+        raise RecursionError
+
+    with pyesdb.open(data_dir, durability="os") as db:
+        store = db.store()
+        store.append("s", NewEvent("E"))
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(applier, "apply", lambda *arguments: run_out(apply(*arguments)))
+            patch.setattr(Tx, "reload", run_out)
+            patch.setattr(applier.KnownState, "unload", run_out)
+            with pytest.raises(pyesdb.Internal):
+                store.append("s", NewEvent("E"))
+        result = store.append("s", NewEvent("E"))
+        assert (result.version, result.position) == (1, 2)
         assert store.verify().ok
