@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import pyesdb
-from benchmarks import ours, prepared, served
+from benchmarks import following, ours, prepared, served
 from benchmarks.callers import Appending, Tasks, Threads
 from benchmarks.sides import Missing, Opener, Reader
 from benchmarks.work import EVENTS_PER_STREAM, Body, picks, stream_name
@@ -105,6 +105,26 @@ def _scans(side: Reader) -> Round:
     return measure
 
 
+def _events_in(seconds: float) -> int:
+    return max(10, int(seconds / following.LONG_PAUSE_S))
+
+
+def _to_follower(side: Any) -> Round:
+    return lambda seconds: side.runner.run(
+        following.latencies_async(side.store, _events_in(seconds))
+    )[0]
+
+
+def _to_consumer(side: Any) -> Round:
+    return lambda seconds: following.latencies(
+        side, side.consume, _events_in(seconds), following.LONG_PAUSE_S
+    )[0]
+
+
+def _delay(title: str, opener: Opener, prepare: Callable[[Any], Round]) -> Comparison:
+    return Comparison(f"median delay, {title}", "us", opener, prepare, 1.1, at_most=True)
+
+
 def _latency(title: str, opener: Opener) -> Comparison:
     return Comparison(f"99th percentile, {title}", "us", opener, _percentile, at_most=True)
 
@@ -117,6 +137,7 @@ COMPARISONS = {
     "single": Comparison("embedded, one caller", "events/s", ours.embedded, _rate(1)),
     "batches": Comparison("embedded, batches of 1000", "events/s", ours.embedded, _rate(1000)),
     "tasks": _concurrent("embedded, 64 tasks", ours.embedded_async, Tasks),
+    "threads": _concurrent("embedded, 64 threads", ours.embedded, Threads),
     "server-batches": Comparison(
         "server, batches of 100", "events/s", served.client, _rate(100), 0.9
     ),
@@ -128,6 +149,8 @@ COMPARISONS = {
     ),
     "read-all": Comparison("embedded, read all", "events/s", ours.embedded, _scans, 0.9),
     "server-read-all": Comparison("server, read all", "events/s", served.client, _scans, 0.9),
+    "follower": _delay("async follower", ours.embedded_async, _to_follower),
+    "consumer": _delay("consumer", following.open_following, _to_consumer),
     "p99": _latency("embedded, one caller", ours.embedded),
     "p99-tasks": _latency("embedded, 64 tasks", ours.embedded_async),
     "server-p99": _latency("server, one caller", served.client),

@@ -103,7 +103,7 @@ def _percentiles(times: Sequence[float]) -> Times:
     return median(ordered) * 1e6, ordered[int(len(ordered) * 0.99)] * 1e6
 
 
-def _latencies(
+def latencies(
     side: Any, feed: Callable[[int], Iterator[bytes]], count: int, pause_s: float = PAUSE_S
 ) -> Times:
     """Appends of one thread, received by another one."""
@@ -136,7 +136,7 @@ def _latencies(
     return _percentiles(times)
 
 
-async def _latencies_async(store: Any, count: int) -> Times:
+async def latencies_async(store: Any, count: int) -> Times:
     """The same, by two tasks of one loop."""
     began: list[float] = []
     times: list[float] = []
@@ -206,7 +206,8 @@ def _rate(feed: Callable[[int], Iterator[bytes]], events: int) -> float:
 
 
 @contextmanager
-def _following(folder: Path) -> Iterator[Following]:
+def open_following(folder: Path) -> Iterator[Following]:
+    """An embedded store."""
     with pyesdb.open(folder / "data") as database:
         yield Following(database.store())
 
@@ -218,7 +219,7 @@ def _uma(folder: Path) -> Iterator[UmaFollowing]:
         yield cast("UmaFollowing", side)
 
 
-OPENERS: dict[str, Opener] = {"pyesdb": _following, "umadb": _uma}
+OPENERS: dict[str, Opener] = {"pyesdb": open_following, "umadb": _uma}
 
 
 def run(plan: Plan) -> list[Case]:
@@ -233,18 +234,18 @@ def _soon(plan: Plan) -> list[Case]:
         opened, absent = open_all(stack, OPENERS | tasks, plan.folder / "soon")
         sides = cast("dict[str, Any]", opened)
         measures: dict[str, Callable[[], Times]] = {
-            who: lambda side=side: _latencies(side, side.feed, count)
+            who: lambda side=side: latencies(side, side.feed, count)
             for who, side in sides.items()
             if who != "pyesdb tasks"
         }
         mine, loop = sides["pyesdb"], sides["pyesdb tasks"]
         measures[COMMIT] = lambda: _commits(mine, count)
-        measures["pyesdb tasks"] = lambda: loop.runner.run(_latencies_async(loop.store, count))
+        measures["pyesdb tasks"] = lambda: loop.runner.run(latencies_async(loop.store, count))
         seen = Case(SOON, "us", absent=dict(absent)), Case(LATE, "us")
         given = Case(GIVEN, "us"), Case(GIVEN_LATE, "us")
-        consumed = {"pyesdb": lambda: _latencies(mine, mine.consume, count, LONG_PAUSE_S)}
+        consumed = {"pyesdb": lambda: latencies(mine, mine.consume, count, LONG_PAUSE_S)}
         handled = Case(HANDLED, "us"), Case(HANDLED_LATE, "us")
-        acked = {"pyesdb": lambda: _latencies(mine, mine.handled, count, LONG_PAUSE_S)}
+        acked = {"pyesdb": lambda: latencies(mine, mine.handled, count, LONG_PAUSE_S)}
         return [
             *_both(seen, measures, plan.rounds),
             *_both(given, consumed, plan.rounds),
