@@ -21,6 +21,7 @@ from pyesdb.engine.sqlite import backup_format
 from pyesdb.engine.store.offline import commit
 from pyesdb.model.commands import Seal, catalog_command
 from tests.support.contract.tools import everything, new_events, positions, versions
+from tests.support.waiting import until
 
 TRAILER = Struct(">8sIQ32s")
 
@@ -250,15 +251,23 @@ def test_a_backup_taken_under_full_write_load_restores(
         while not halt.is_set():
             store.append(name, [NewEvent("W", {"x": "x" * 2000}) for _ in range(5)])
 
+    heads: list[int] = []
+
+    def wait_for_an_append(*_: int) -> None:
+        """The copy takes milliseconds, in which no writer may get its turn."""
+        heads.append(store.stats().position)
+        until(lambda: store.stats().position > heads[0])
+
     threads = [threading.Thread(target=write, args=(f"s{n}",)) for n in range(4)]
     store.append("s0", [NewEvent("W", b"x" * 200_000) for _ in range(20)])
     for thread in threads:
         thread.start()
-    heads: list[int] = []
-    db.backup_store("busy", target, on_progress=lambda *_: heads.append(store.stats().position))
-    halt.set()
-    for thread in threads:
-        thread.join()
+    try:
+        db.backup_store("busy", target, on_progress=wait_for_an_append)
+    finally:
+        halt.set()
+        for thread in threads:
+            thread.join()
     restored = db.restore_backup(target, as_="prefix")
     assert restored.verify().ok
     written, kept = everything(store), everything(restored)
