@@ -8,6 +8,7 @@ import os
 import sys
 import time
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from itertools import cycle
 from pathlib import Path
@@ -16,6 +17,8 @@ from typing import Any
 import pyesdb
 from benchmarks import following, ours, prepared, served
 from benchmarks.callers import Appending, Tasks, Threads
+from benchmarks.conditions import deciding_callers
+from benchmarks.plan import SMALL
 from benchmarks.sides import Missing, Opener, Reader
 from benchmarks.work import EVENTS_PER_STREAM, Body, picks, stream_name
 
@@ -133,11 +136,26 @@ def _concurrent(title: str, opener: Opener, callers: type[Tasks | Threads]) -> C
     return Comparison(title, "appends/s", opener, lambda side: callers(side, 64).rate, 0.9)
 
 
+def _conditional(title: str, opener: Opener, callers: int) -> Comparison:
+    def prepare(side: Any) -> Round:
+        return deciding_callers(side, SMALL, callers).rate
+
+    def filled(folder: Path) -> AbstractContextManager[Any]:
+        with prepared.full(ours.embedded_tagged(folder), SMALL):
+            pass
+        return opener(folder)
+
+    return Comparison(f"with a condition, {title}", "appends/s", filled, prepare, 0.9)
+
+
 COMPARISONS = {
     "single": Comparison("embedded, one caller", "events/s", ours.embedded, _rate(1)),
     "batches": Comparison("embedded, batches of 1000", "events/s", ours.embedded, _rate(1000)),
     "tasks": _concurrent("embedded, 64 tasks", ours.embedded_async, Tasks),
     "threads": _concurrent("embedded, 64 threads", ours.embedded, Threads),
+    "condition": _conditional("one caller", ours.embedded_tagged, 1),
+    "condition-tasks": _conditional("64 tasks", ours.embedded_async_tagged, 64),
+    "condition-threads": _conditional("64 threads", ours.embedded_tagged, 64),
     "server-batches": Comparison(
         "server, batches of 100", "events/s", served.client, _rate(100), 0.9
     ),

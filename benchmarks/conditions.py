@@ -82,7 +82,8 @@ class DecidingAsync(Deciding):
         )
 
 
-def _group(side: Any, events: int, writers: int) -> Threads | Tasks:
+def deciding_callers(side: Any, events: int, writers: int) -> Threads | Tasks:
+    """Callers that append with conditions to a store of so many events."""
     if isinstance(side, ours.OursAsync):
         return Tasks(cast("ours.OursAsync", DecidingAsync(side, events, writers)), writers)
     return Threads(cast("Writer", Deciding(side, events, writers)), writers)
@@ -134,7 +135,7 @@ def case_of(
         for who, side in (opened | shared).items():
             size = SMALL if who.endswith(" 10k") else plan.events
             try:
-                groups[who] = _group(side, size, writers)
+                groups[who] = deciding_callers(side, size, writers)
             except Exception as error:  # noqa: BLE001  (whatever it is, it belongs in the report)
                 absent[who] = f"failed: {type(error).__name__}: {error}"
         seconds = min(plan.seconds, SECONDS)
