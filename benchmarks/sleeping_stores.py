@@ -39,6 +39,9 @@ WRITERS = 4
 WAKES_PER_S = 5
 SETTLE_S = 12.0
 """How long the nodes get to finish their work."""
+IDLE_S, IDLE_PER_STORE_S = 30.0, 0.025
+"""How long the idle nodes are measured, at least. A node samples its stores in bursts that
+average 2 % of a core. With 10,000 stores, they come up to 250 s apart."""
 
 
 def run(plan: Plan) -> list[Case]:
@@ -56,7 +59,7 @@ def run(plan: Plan) -> list[Case]:
         with nodes(plan.folder) as cluster:
             _fill(cluster, names, record)
             time.sleep(SETTLE_S * plan.seconds)
-            measure_idle(cluster, 30 * plan.seconds, record)
+            measure_idle(cluster, max(IDLE_S, IDLE_PER_STORE_S * count) * plan.seconds, record)
             woken = min(max(1, count // 8), 10 * plan.rounds)
             _wake(cluster, names[:woken], partial(record, WAKE))
             _restart_each(cluster, record)
