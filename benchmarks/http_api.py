@@ -1,13 +1,15 @@
 """What the HTTP API costs a server: CPU time for an append, and memory while it is idle.
 
-One caller appends single events to the same server, with the Python client and over HTTP. The
-memory is that of a new server, before and after the first request has loaded the web libraries.
+One caller appends single events to the same server, with the Python client and over HTTP. A
+server imports the web libraries at its start. So the memory is that of two new servers: one has
+answered an HTTP request, and the other cannot import these libraries.
 """
 
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial
 from itertools import count
+from pathlib import Path
 
 import pyesdb
 from benchmarks.http_client import HttpClient
@@ -22,6 +24,7 @@ TITLE = "The HTTP API"
 APPEND, IDLE, ADDED = "server CPU for an append", "memory of an idle server", "added memory"
 NATIVE, HTTP = "pyesdb native", "pyesdb http"
 _MIB = 1e6 / (1 << 20)
+_WEB_LIBRARIES = "starlette", "jinja2"
 
 
 def _with_token(url: str, db: pyesdb.Database) -> str:
@@ -53,18 +56,26 @@ def _appends(plan: Plan) -> Case:
             return alternate(Case(APPEND, "us"), dict(measures), plan.rounds)
 
 
+def _memory_without_http(folder: Path) -> float:
+    with server_process(folder, without=_WEB_LIBRARIES) as (url, pid), pyesdb.open(url) as db:
+        db.store().append("s", NewEvent("E"))
+        _with_token(url, db)
+        return memory(pid) * _MIB
+
+
+def _memory_with_http(folder: Path) -> float:
+    with server_process(folder) as (url, pid), pyesdb.open(url) as db:
+        db.store().append("s", NewEvent("E"))
+        with closing(HttpClient(_with_token(url, db), "default")) as client:
+            client.append("s", [{"type": "E"}])
+            return memory(pid) * _MIB
+
+
 def _memory(plan: Plan) -> list[Case]:
-    before: list[float] = []
-    after: list[float] = []
-    for number in range(plan.rounds):
-        with server_process(plan.folder / f"idle-{number}") as (url, pid), pyesdb.open(url) as db:
-            db.store().append("s", NewEvent("E"))
-            with closing(HttpClient(_with_token(url, db), "default")) as client:
-                before.append(memory(pid) * _MIB)
-                client.append("s", [{"type": "E"}])
-                after.append(memory(pid) * _MIB)
-    added = [new - old for old, new in zip(before, after, strict=True)]
-    return [Case(IDLE, "MiB", {NATIVE: before, HTTP: after}), Case(ADDED, "MiB", {HTTP: added})]
+    native = [_memory_without_http(plan.folder / f"native-{n}") for n in range(plan.rounds)]
+    http = [_memory_with_http(plan.folder / f"http-{n}") for n in range(plan.rounds)]
+    added = [more - less for less, more in zip(native, http, strict=True)]
+    return [Case(IDLE, "MiB", {NATIVE: native, HTTP: http}), Case(ADDED, "MiB", {HTTP: added})]
 
 
 def run(plan: Plan) -> list[Case]:

@@ -11,7 +11,12 @@ import pyesdb
 from benchmarks.ours import Ours, OursAsync, OursTenants, opened_async, opened_tenants
 from benchmarks.sides import Missing
 
-_SERVE = "import sys, pyesdb.cli; sys.exit(pyesdb.cli.main())"
+_SERVE = """
+import sys
+sys.modules.update(dict.fromkeys({without!r}))
+import pyesdb.cli
+sys.exit(pyesdb.cli.main())
+"""
 
 
 @contextmanager
@@ -23,11 +28,14 @@ def serving(folder: Path) -> Iterator[str]:
 
 @contextmanager
 def server_process(
-    folder: Path, *options: str, prefix: Sequence[str] = ()
+    folder: Path, *options: str, prefix: Sequence[str] = (), without: Sequence[str] = ()
 ) -> Iterator[tuple[str, int]]:
-    """As serving; the address and the process id. `prefix`: a command that runs the server."""
-    data = str(folder / "data")
-    command = [sys.executable, "-c", _SERVE, "serve", "--data", data, "--port", "0", "--json"]
+    """As serving; the address and the process id.
+
+    `prefix`: a command that runs the server. `without`: packages that the server cannot import.
+    """
+    data, program = str(folder / "data"), _SERVE.format(without=without)
+    command = [sys.executable, "-c", program, "serve", "--data", data, "--port", "0", "--json"]
     child = subprocess.Popen(
         [*prefix, *command, *options],
         stdout=subprocess.PIPE,
