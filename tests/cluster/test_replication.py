@@ -118,7 +118,8 @@ def test_the_next_comparison_is_due_at_once_unless_all_logs_have_answered(
 def test_the_first_entry_of_a_log_is_not_taken_from_an_empty_replica() -> None:
     empty = {"config": {"num_replicas": 3}, "state": {"last_seq": 0}, "cluster": {"leader": "a"}}
     answers: Any = Answers(empty, empty)
-    answers.ask_all = AsyncMock(side_effect=[[], [b'{"state": {"first_seq": 2, "last_seq": 2}}']])
+    leader = b'{"state": {"first_seq": 2, "last_seq": 2}}'
+    answers.wait_for_leader = AsyncMock(side_effect=[None, leader])
     logs = Replication(answers, PLACED, answers)
     with pytest.raises(LeaderUnavailable):
         logs.first_entry(0)

@@ -34,6 +34,9 @@ class Server:
     async def ask_all(self, *_: Any) -> list[bytes]:
         return []
 
+    async def wait_for_leader(self, *_: Any) -> bytes | None:
+        return None
+
     async def read(self, _: str, first: int, **__: float) -> list[StreamMessage]:
         return self.stored[first - 1 :]
 

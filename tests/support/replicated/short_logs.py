@@ -149,6 +149,9 @@ class Connection:
     async def ask_all(self, *_: Any) -> list[bytes]:
         return []
 
+    async def wait_for_leader(self, *_: Any) -> bytes | None:
+        return None
+
     async def read(self, _: str, first: int, **__: float) -> list[StreamMessage]:
         await asyncio.sleep(0.001)
         return [each for each in self._stream().messages if each.number >= first and self.is_up]

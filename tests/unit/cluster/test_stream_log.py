@@ -318,8 +318,8 @@ def test_a_failed_replica_that_always_answers_first_does_not_stop_the_log() -> N
         async def ask(self, _: str) -> dict[str, Any]:
             return failed
 
-        async def ask_all(self, *args: Any) -> list[bytes]:
-            return list(filter(args[-1], map(msgspec.json.encode, [failed, {"error": 1}, leader])))
+        async def wait_for_leader(self, *args: Any) -> bytes:
+            return next(filter(args[-1], map(msgspec.json.encode, [failed, {"error": 1}, leader])))
 
     async def test() -> None:
         store = Store(Racing(10, 20, 30))

@@ -15,7 +15,6 @@ from nats.aio.msg import Msg
 from pyesdb.cluster.nats.configuration import to_node_name
 from pyesdb.cluster.nats.connection import (
     API_S,
-    LEADER_S,
     NO_STREAM,
     NatsConnection,
     StreamError,
@@ -427,8 +426,8 @@ async def ask_leader(connection: NatsConnection, name: str) -> StreamInfo:
     first = to_reply(await connection.ask(f"STREAM.INFO.{name}"), StreamInfo)
     if get_leader_term(first) is not None:
         return first
-    answers = await connection.ask_all(f"$JS.API.STREAM.INFO.{name}", 1, LEADER_S, is_from_leader)
-    return to_reply(msgspec.json.decode(answers[0]), StreamInfo) if answers else first
+    answer = await connection.wait_for_leader(f"STREAM.INFO.{name}", b"", is_from_leader)
+    return first if answer is None else to_reply(msgspec.json.decode(answer), StreamInfo)
 
 
 def has_first_leader(stream: StreamInfo) -> bool:

@@ -11,6 +11,7 @@ import threading
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from concurrent.futures import CancelledError, Future
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import wraps
 from typing import Any, NamedTuple, ParamSpec, TypeVar, TypeVarTuple
@@ -30,8 +31,8 @@ P = ParamSpec("P")
 Ts = TypeVarTuple("Ts")
 API_S = 5.0
 """Timeout for a request to the JetStream API."""
-LEADER_S = 1.0
-"""How long a read waits for the leader's answer after another server has refused the read."""
+_LEADER_WAITS_S = 0.1, 0.3, 0.6
+"""How long each request waits for the leader's answer after another server has answered first."""
 
 # error codes of JetStream
 NO_MESSAGE = 10037
@@ -236,12 +237,7 @@ class NatsConnection:
 
     @_cancellable
     async def ask_all(
-        self,
-        subject: str,
-        count: int,
-        timeout_s: float,
-        is_wanted: Callable[[bytes], bool] = bool,
-        body: bytes = b"",
+        self, subject: str, count: int, timeout_s: float, is_wanted: Callable[[bytes], bool] = bool
     ) -> list[bytes]:
         """Send a request to all subscribers of a subject.
 
@@ -251,7 +247,7 @@ class NatsConnection:
         answers = await self._client.subscribe(inbox)
         bodies: list[bytes] = []
         try:
-            await self._client.publish(subject, body, reply=inbox)
+            await self._client.publish(subject, b"", reply=inbox)
             while len(bodies) < count:
                 answer = (await answers.next_msg(timeout=timeout_s)).data
                 if is_wanted(answer):
@@ -261,6 +257,31 @@ class NatsConnection:
         finally:
             await answers.unsubscribe()
         return bodies
+
+    @_cancellable
+    async def wait_for_leader(
+        self, endpoint: str, body: bytes, is_from_leader: Callable[[bytes], bool]
+    ) -> bytes | None:
+        """Call the JetStream API until a stream's leader answers; None if none does in time.
+
+        The request is repeated, because it can go unanswered right after an election. The answer
+        to any of the requests counts, so a slow leader is heard too.
+        """
+        inbox = self._client.new_inbox()
+        answers = await self._client.subscribe(inbox)
+        try:
+            for wait_s in _LEADER_WAITS_S:
+                await self._client.publish(f"$JS.API.{endpoint}", body, reply=inbox)
+                with suppress(nats.errors.TimeoutError):
+                    while True:
+                        answer = (await answers.next_msg(timeout=wait_s)).data
+                        if is_from_leader(answer):
+                            return answer
+        except (nats.errors.Error, TimeoutError, OSError):
+            pass
+        finally:
+            await answers.unsubscribe()
+        return None
 
     @_cancellable
     async def subscribe(self, subject: str, on_message: Callable[[Msg], Awaitable[None]]) -> None:
@@ -306,11 +327,10 @@ class NatsConnection:
         except StreamError as error:
             if error.number in (NO_MESSAGE, NO_STREAM):
                 raise
-            data = msgspec.json.encode(body)
-            answers = await self.ask_all(f"$JS.API.{endpoint}", 1, LEADER_S, _is_from_leader, data)
-            if not answers:
+            data = await self.wait_for_leader(endpoint, msgspec.json.encode(body), _is_from_leader)
+            if data is None:
                 raise
-            answer = _decode_answer(answers[0])
+            answer = _decode_answer(data)
         message = to_reply(answer["message"], StoredMessage)
         return StreamMessage(number, to_epoch_us(message.time), message.data)
 
