@@ -68,7 +68,7 @@ REFUSED = {
 """With a part of the cause."""
 REFUSED_FROM_NOW = {
     "14.30": "14.30 is ambiguous",
-    "2024-01-31 09:00:00-17:00": "No time zone has the offset",  # a JSON import accepts it
+    "2024-01-31 09:00:00-17:00": "No time zone has the offset",
     "3m ago": "minutes or months",
     "10 ago": "a number and a unit",
     "1 month ago": "a number and a unit",
@@ -78,6 +78,8 @@ TYPED: dict[str, datetime | str] = (
     {**WITH_ZONE, **WITHOUT_ZONE, **FROM_NOW} | REFUSED | REFUSED_FROM_NOW
 )
 """What an option or a form in UTC must make of each text at `NOW`: the time, or the cause."""
+SENT = TYPED | {"2024-01-31 09:00:00-17:00": MIDNIGHT + timedelta(hours=26)}
+"""The same for a text that a program sends. If it is valid RFC 3339, it cannot be a range."""
 
 
 def agrees(result: datetime | str, right: datetime | str) -> bool:

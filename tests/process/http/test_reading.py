@@ -277,7 +277,7 @@ def test_json_is_returned_as_written(shop: Shop) -> None:
 def test_a_time_is_parsed_correctly_or_refused(shop: Shop) -> None:
     """The API takes only RFC 3339."""
     accepted = 0
-    for text, right in spelled_times.TYPED.items():
+    for text, right in spelled_times.SENT.items():
         answer = shop.send(
             "POST", "/stream/events", {"events": [{"type": "T", "time": text}]}, stream="a"
         )
