@@ -22,6 +22,7 @@ m = messages()
 READ, APPEND, BATCH = (STREAMS + method for method in ("Read", "Append", "BatchAppend"))
 V2 = "/kurrentdb.protocol.v2.streams.StreamsService/"
 INVALID, DEADLINE, EXHAUSTED, ABORTED, UNIMPLEMENTED, INTERNAL = 3, 4, 8, 10, 12, 13
+UNAUTHENTICATED = 16
 PROTOCOL_ERROR, FRAME_SIZE_ERROR = 1, 6
 MEMORY_BYTES_MAX = 400 << 20
 CPU_MAX_S = 10.0
@@ -304,9 +305,13 @@ def test_calls_that_need_no_token_cannot_fill_the_memory(connect: Connect) -> No
 
 
 def test_a_client_without_a_token_cannot_send_more_than_the_first_window(connect: Connect) -> None:
-    raw = connect("")
+    """Once its call is refused, its data is dropped unread, and the flood limit ends it."""
+    admitted, raw = connect(), connect("")
+    assert admitted.call(READ, read_of(all={})).status[0] == 0
+    assert raw.call(BATCH).status[0] == UNAUTHENTICATED
+    assert raw.window == 65_535 < admitted.window
     stream, head = raw.head(BATCH)
-    raw.write(head + frame(h2.DATA, 0, stream, bytes(16_000)) * 5)
+    raw.write(head + frame(h2.DATA, 0, stream, bytes(16_000)) * 120)
     raw.wait_until_refused()
 
 

@@ -153,6 +153,11 @@ class RawClient:
             self.read()
         return self.responses[stream]
 
+    @property
+    def window(self) -> int:
+        """How many more bytes the server allows on this connection."""
+        return self._windows[0]
+
     def open_windows(self, *streams: int) -> None:
         for stream in (0, *streams):
             self.write(frame(WINDOW_UPDATE, 0, stream, (1 << 28).to_bytes(4)))
