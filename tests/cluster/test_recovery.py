@@ -77,6 +77,18 @@ def test_the_history_of_two_stopped_replicas_wins_over_a_running_replica(
     assert (choice.node, choice.differing) == ("b", ("a",) if "X" in third else ())
 
 
+@pytest.mark.parametrize(
+    ("clock", "node", "differing"), [(40, "a", ("c",)), (50, "c", ()), (60, "c", ()), (0, "c", ())]
+)
+def test_a_shorter_history_with_later_entries_does_not_count_as_lagging(
+    clock: int, node: str, differing: tuple[str, ...]
+) -> None:
+    short = replace(copy("abc"), clock=50)
+    long = CopyState("shop", 3, 90, "X", marks={90: b"X"}, clock=clock)
+    choice = choose_history("shop", 3, {"a": short, "b": short, "c": long})
+    assert (choice.node, choice.differing) == (node, differing)
+
+
 def test_a_failing_replica_is_chosen_only_if_there_is_no_other() -> None:
     damaged = copy("abcde", "a page is damaged")
     found = choose_history("shop", 3, {"a": damaged, "b": copy("abc")})

@@ -615,6 +615,7 @@ def test_the_remedy_repairs_a_node_with_another_catalog(cluster: Cluster, tmp_pa
         shutil.rmtree(folder / name)
         (folder / f"{name}-old").rename(folder / name)
     restart(shop, "ab")
+    shop.raise_catalog_term()
     shop.append("a", "later")
     shop.start("c")
     assert shop.nodes["c"].process.wait() not in (0, -15)
@@ -638,6 +639,41 @@ def follow_new_logs(shop: Shop) -> None:
         (shop.cluster.folder / name / "log").rename(shop.cluster.folder / f"log-of-{name}")
     restart(shop, "abc")
     assert recover(shop.cluster.url("a"), "--yes")[0] == 0
+
+
+@pytest.mark.release
+@pytest.mark.timeout(280)
+def test_restored_nodes_stop_if_the_longer_catalog_of_another_node_leads(cluster: Cluster) -> None:
+    """The catalogs of nodes a and b get fewer entries than node c has, but later ones."""
+    shop, folder = Shop(cluster), cluster.folder
+    stop(shop, "abc")
+    for name in "ab":
+        shutil.copytree(folder / name, folder / f"{name}-old")
+    restart(shop, "abc")
+    shop.raise_catalog_term()
+    with pyesdb.open(cluster.url("c"), timeout=60) as db:
+        for number in range(20):
+            db.create_store(f"only-on-c-{number}")
+    stop(shop, "abc")
+    for name in "ab":
+        shutil.rmtree(folder / name)
+        (folder / f"{name}-old").rename(folder / name)
+    restart(shop, "ab")
+    with pyesdb.open(cluster.url("a"), timeout=60) as db:
+        db.create_store("later")
+    stop(shop, "ab")
+    shop.start("c")
+    for name in "ab":  # one at a time, so that only node c can win the election
+        shop.start(name)
+        assert shop.nodes[name].process.wait() not in (0, -15)
+        assert "another history" in shop.nodes[name].said
+
+    follow_new_logs(shop)  # node c sets its catalog aside, and copies the other one at its start
+    assert shop.nodes["c"].process.wait() not in (0, -15)
+    restart(shop, "c")
+    shop.check([*range(5)])
+    with pyesdb.open(cluster.url("c"), timeout=60) as db:
+        assert sorted(db.list_stores()) == ["default", "later", "shop"]
 
 
 @pytest.mark.release

@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Collection
+from contextlib import closing
 from signal import SIGCONT, SIGKILL, SIGSTOP
 from typing import Any
 from uuid import uuid4
@@ -15,9 +16,11 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
+from pyesdb.cluster.nats.configuration import USER
+from pyesdb.cluster.nats.connection import NatsConnection
 from pyesdb.cluster.nats.process import find_server_pid
 from pyesdb.cluster.nats.supervisor import stop_orphaned_server
-from tests.support.cluster.monitoring import monitor_of
+from tests.support.cluster.monitoring import monitor_of, settings_of
 from tests.support.cluster.serving import Cluster, Node
 from tests.support.waiting import until
 
@@ -68,6 +71,22 @@ class Shop:
     def start(self, names: str) -> None:
         for name in names:
             self.nodes[name] = self.cluster.begin(name)
+
+    def raise_catalog_term(self) -> None:
+        """Hold more elections than restarts cause, so that this Raft history wins over another."""
+        settings = settings_of(self.cluster.folder / "a")
+        with closing(NatsConnection(settings.url, USER, settings.password)) as connection:
+            connection.open(60)
+
+            def step_down() -> bool:
+                try:
+                    connection.call(connection.ask("STREAM.LEADER.STEPDOWN.pyesdb-0"), 60)
+                except pyesdb.Unavailable:
+                    return False
+                return True
+
+            for _ in range(8):
+                until(step_down)
 
     def group(self) -> dict[str, Any]:
         """The group of all log servers, as that of node a sees it."""

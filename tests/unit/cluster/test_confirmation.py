@@ -38,6 +38,16 @@ TIMES = {3: 30, 4: 40, 5: 35, 6: 60}
         ({"a": (6, 50), "b": (6, 60)}, Verdict.DIVERGED),
         ({"a": (6, 65), "b": (6, 60)}, Verdict.DIVERGED),
         ({"a": (9, 50), "b": (6, 60)}, Verdict.DIVERGED),
+        # fewer entries than the log, but later ones
+        ({"a": (4, 70), "b": (4, 70), "c": (6, 60)}, Verdict.DIVERGED),
+        ({"a": (6, 60), "b": (4, 70), "c": (4, 70)}, Verdict.TOO_FEW),
+        ({"a": (6, 70, 6), "b": (6, 70, 6), "c": (6, 60, 6)}, Verdict.DIVERGED),
+        # the clock comes from an earlier entry, which may be before the stream
+        ({"a": (5, 40), "b": (6, 60)}, Verdict.CONFIRMED),
+        ({"a": (4, 70), "b": (6, 70)}, Verdict.CONFIRMED),
+        # a replica that contradicts the log is no evidence against the others
+        ({"a": (4, 70), "b": (4, 70), "c": (6, 50)}, Verdict.CONFIRMED),
+        ({"a": (4, 70), "b": (4, 70), "c": (7, 65)}, Verdict.CONFIRMED),
     ],
 )
 def test_each_state_of_the_replicas_gets_its_verdict(

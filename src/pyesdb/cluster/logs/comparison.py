@@ -224,6 +224,9 @@ def _may_be_prefix(replica: CopyState, other: CopyState) -> bool:
     needs_proof = (replica.cause == CopyState.MISFIT) != (other.cause == CopyState.MISFIT)
     if needs_proof and replica.entry and replica.entry not in other.marks:
         return False
+    # A clock never decreases within one history. It decides if `other` lacks the mark to compare.
+    if replica.entry not in other.marks and 0 < other.clock < replica.clock:
+        return False
     return replica.entry <= other.entry and have_same_history(replica, other) is not False
 
 

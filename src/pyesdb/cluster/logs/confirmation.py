@@ -71,6 +71,10 @@ async def _contains(extent: Extent, replica: Progress, replicas: Collection[Prog
         return True
     if time > replica.clock:
         return False
+    for other in replicas:  # a clock never decreases within one history
+        conflicts = replica.entry <= other.entry <= extent.last and 0 < other.clock < replica.clock
+        if conflicts and await extent.time_of(other.entry) == other.clock:
+            return False
     # An older entry comes from a leader whose clock is behind, or from a former leader that never
     # committed the entry. In the first case only, an earlier entry has the replica's timestamp.
     earlier = [

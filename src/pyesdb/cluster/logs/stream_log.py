@@ -666,6 +666,6 @@ def build_diverged_error(stream: str, applied: int) -> StoreFailed:
     """Return the error for a replica that contradicts its log."""
     return StoreFailed(
         f"The log {stream} has a different entry {applied} than the one that this node applied: "
-        "the log was lost and created again. This node keeps its copy, which may contain events "
-        "that no other node has."
+        "the log was created again, or nodes were restored from snapshots. This node keeps its "
+        "copy, which may contain events that no other node has."
     )

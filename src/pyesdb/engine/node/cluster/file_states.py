@@ -35,6 +35,7 @@ class FileState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     entry: int
     chain: bytes
     is_clean: bool
+    clock: int = 0
 
     @property
     def exists(self) -> bool:
@@ -51,7 +52,13 @@ class FileState(msgspec.Struct, frozen=True, array_like=True, gc=False):
         entry, chain = self.entry, self.chain
         marks = {entry: chain}
         return CopyState(
-            store_id, incarnation, entry, chain.hex(), marks=marks, is_clean=self.is_clean
+            store_id,
+            incarnation,
+            entry,
+            chain.hex(),
+            marks=marks,
+            is_clean=self.is_clean,
+            clock=self.clock,
         )
 
 

@@ -407,7 +407,8 @@ def _load_state(node: Context, record: c.Record, path: Path, *, durable: bool) -
         return cached.of(record.store_id, record.incarnation)
     replica = _read_file_state(node, record, path, durable=durable) if path.exists() else None
     if replica is not None and content_stamp(path) == stamp:
-        state = FileState(stamp, replica.entry, replica.marks[replica.entry], replica.is_clean)
+        chain = replica.marks[replica.entry]
+        state = FileState(stamp, replica.entry, chain, replica.is_clean, replica.clock)
         node.file_states.put(record.incarnation, state)
     return replica
 
@@ -417,11 +418,12 @@ def cache_state(node: Context, runtime: StoreRuntime) -> None:
     applier, stamp = runtime.applier, content_stamp(runtime.path)
     entry = applier.newest_entry
     is_clean = applier.known.cleaned_count == local_cleaned_count(runtime.path)
-    chain = applier.known.get_chain_at(entry)
+    chain, clock = applier.known.get_chain_at(entry), applier.known.get_clock_at(entry)
     # another store's file, or a newly fetched replica, may have replaced this file
     is_same_file = applier.file.is_in_place() and runtime.end_error is None
     if chain and is_same_file and not (runtime.files.is_open or runtime.health.is_halted):
-        node.file_states.put(runtime.incarnation, FileState(stamp, entry, chain, is_clean))
+        state = FileState(stamp, entry, chain, is_clean, clock)
+        node.file_states.put(runtime.incarnation, state)
 
 
 @contextmanager
@@ -439,14 +441,15 @@ def _read_file_state(
         meta = files.read_identity(reader.connection)
         if meta.get("incarnation") != record.incarnation:
             return None
-        marks = progress.read_marks(reader)
+        state, marks = progress.read_last_state(reader), progress.read_marks(reader)
         if durable:
             with suppress(FileNotFoundError):
                 files.sync(Path(f"{path}-wal"))
     last = max(marks)
+    clock = state.clock if state.seq == last else 0  # the store may have woken between the reads
     names = record.store_id, record.incarnation
     is_clean = meta.get(CLEAN, 0) == local_cleaned_count(path)
-    return CopyState(*names, last, marks[last].hex(), marks=marks, is_clean=is_clean)
+    return CopyState(*names, last, marks[last].hex(), marks=marks, is_clean=is_clean, clock=clock)
 
 
 def _flag_chain_mismatch(node: Context, copy: CopyState) -> CopyState:
@@ -512,7 +515,9 @@ def read_live_state(node: Context, runtime: StoreRuntime, request: ListCopies) -
     problem, _ = to_message(runtime.health.current_failure).split_advice()
     cause = _classify_failure(runtime) if problem else ""
     closed = runtime.applier.known.last_close.entry if runtime is node.system else 0
-    return CopyState(*names, state.seq, state.chain.hex(), problem, marks, kept, cause, closed)
+    return CopyState(
+        *names, state.seq, state.chain.hex(), problem, marks, kept, cause, closed, clock=state.clock
+    )
 
 
 def _describe_problem(error: PyesdbError) -> str:
