@@ -304,6 +304,17 @@ def test_calls_that_need_no_token_cannot_fill_the_memory(connect: Connect) -> No
     assert raw.call(GOSSIP).status[0] == ABORTED
 
 
+def test_one_byte_past_the_first_window_ends_the_connection(connect: Connect) -> None:
+    """The server answers a request that is not gRPC without a reset, so its data still counts."""
+    raw = connect("")
+    stream = raw.start(BATCH, headers={"content-type": "text/plain"}, end=False)
+    raw.write(frame(h2.DATA, 0, stream, bytes(65_535 // 5)) * 5)
+    assert raw.call(BATCH).status[0] == UNAUTHENTICATED
+    raw.write(frame(h2.DATA, 0, stream, b"x"))
+    raw.wait_until_refused()
+    assert raw.goaway == PROTOCOL_ERROR
+
+
 def test_a_client_without_a_token_cannot_send_more_than_the_first_window(connect: Connect) -> None:
     """Once its call is refused, its data is dropped unread, and the flood limit ends it."""
     admitted, raw = connect(), connect("")
