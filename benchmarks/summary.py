@@ -326,6 +326,11 @@ def machine(used: dict[str, Result]) -> str:
         f"Python {distinct('python')}. One `fdatasync` took {syncs[0]:.0f} to {syncs[-1]:.0f} us. "
         "Clients, servers and nodes all share these cores and one disk."
     )
+    rows_by_cpu: dict[object, list[str]] = {}
+    for result in used.values():
+        rows_by_cpu.setdefault(result.machine["cpu"], []).append(f'"{result.title}"')
+    for cpu, titles in sorted(rows_by_cpu.items(), key=lambda item: -len(item[1]))[1:]:
+        text += f"\nOnly {' and '.join(titles)} ran on the {cpu}."
     if quick := [f"`{row}`" for row, result in used.items() if result.size == results.QUICK]:
         text += (
             "\nThese benchmarks have only quick runs, which are shorter and use smaller stores: "

@@ -190,3 +190,14 @@ def test_the_chart_sorts_bars_ascending_where_lower_is_better() -> None:
         "start (ms, less is better)", "PyESDB", "2", "bare apsw (limit)", "4", "UmaDB",
         "not <here>",
     ]  # fmt: skip
+
+
+def test_the_pages_name_the_benchmarks_that_ran_on_another_processor() -> None:
+    machine = results.shown(results.KEPT)[ROW].machine
+    used = {
+        title: replace(result(size="full"), title=title, machine=machine | {"cpu": cpu})
+        for title, cpu in {"A": "slow CPU", "B": "fast CPU", "C": "fast CPU"}.items()
+    }
+    assert summary.machine(used).splitlines()[1:] == ['Only "A" ran on the slow CPU.']
+    del used["A"]
+    assert "Only" not in summary.machine(used)
