@@ -20,6 +20,7 @@ from benchmarks.rounds import Case
 from benchmarks.sides import Missing
 from benchmarks.work import BODIES
 from pyesdb.cluster.dev import LocalCluster
+from pyesdb.operations.cluster import describe
 
 TITLE = "Sleeping stores on three nodes"
 WHO = "pyesdb"
@@ -37,6 +38,8 @@ UNITS = {
 QUICK_STORES = 400
 WRITERS = 4
 WAKES_PER_S = 5
+RETIRING_S = 600.0
+"""The time limit for retiring one shared stream."""
 SETTLE_S = 12.0
 """How long the nodes get to finish their work."""
 IDLE_S, IDLE_PER_STORE_S = 30.0, 0.025
@@ -58,6 +61,7 @@ def run(plan: Plan) -> list[Case]:
             raise Missing("it reads /proc, which only Linux has")
         with nodes(plan.folder) as cluster:
             _fill(cluster, names, record)
+            _retire_streams(cluster)
             time.sleep(SETTLE_S * plan.seconds)
             measure_idle(cluster, max(IDLE_S, IDLE_PER_STORE_S * count) * plan.seconds, record)
             woken = min(max(1, count // 8), 10 * plan.rounds)
@@ -92,8 +96,21 @@ def _fill(cluster: LocalCluster, names: list[str], record: Record) -> None:
             start = time.perf_counter()
             list(writers.map(partial(_append, db, version=0), part))
             record(WRITE, len(part) / (time.perf_counter() - start))
-        if not db.store(names[0]).scavenge().erased:  # all stores of its stream fall asleep
-            raise ValueError("the first stream was not retired")
+
+
+def _retire_streams(cluster: LocalCluster) -> None:
+    """Put the stores of all shared streams to sleep, by scavenging one store of each stream.
+
+    Otherwise the streams would reach their maximum age during the later measurements.
+    """
+    with pyesdb.open(cluster.url, timeout=RETIRING_S) as db:
+        stores = describe(db).stores
+        by_stream = {store.shared_stream: store.store for store in stores if store.shared_stream}
+        for stream, name in sorted(by_stream.items()):
+            deadline = time.monotonic() + RETIRING_S
+            while not db.store(name).scavenge().erased:  # another stream may be retiring, too
+                if time.monotonic() > deadline:
+                    raise TimeoutError(f"the shared stream {stream} was not deleted")
 
 
 def _restart_each(cluster: LocalCluster, record: Record) -> None:
