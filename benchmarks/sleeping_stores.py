@@ -103,7 +103,7 @@ def _retire_streams(cluster: LocalCluster) -> None:
 
     Otherwise the streams would reach their maximum age during the later measurements.
     """
-    with pyesdb.open(cluster.url, timeout=RETIRING_S) as db:
+    with pyesdb.open(cluster.url, timeout=PATIENCE_S) as db:
         stores = describe(db).stores
         by_stream = {store.shared_stream: store.store for store in stores if store.shared_stream}
         for stream, name in sorted(by_stream.items()):
