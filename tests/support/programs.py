@@ -10,6 +10,12 @@ from tests.support.options import absent
 
 NODE_MODULES = Path(sys.prefix, "node", "node_modules")
 
+FEW_PLUGINS = {
+    "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+    "PYTEST_ADDOPTS": "-p pytest_timeout -p xdist",
+}
+"""The variables for a run of pytest inside a test. All installed plugins take seconds to load."""
+
 
 def program(*names: str) -> str:
     """Return the path of the first of these programs that is installed."""

@@ -15,7 +15,7 @@ from tests.support.docs.examples import ROOT
 from tests.support.surface.spec import TWINS, load_errors, load_surface
 
 pytest.importorskip("sphinx", reason="installed by requirements/check.txt: see `make docs`")
-pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("python-reference")]
+pytestmark = pytest.mark.slow
 
 MODULES = ["pyesdb"] + [
     f"pyesdb.{name}"

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+
+from tests.support.programs import FEW_PLUGINS
 
 CRASHES = """
 import os, pytest
@@ -26,6 +29,7 @@ def test_a_run_ends_though_workers_crash_near_its_end(tmp_path: Path) -> None:
     done = subprocess.run(
         [sys.executable, "-m", "pytest", *options.split(), "--rootdir", str(tmp_path), str(file)],
         cwd=Path(__file__).parents[3],
+        env=os.environ | FEW_PLUGINS,
         capture_output=True,
         text=True,
         timeout=100,

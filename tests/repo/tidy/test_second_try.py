@@ -12,6 +12,7 @@ import pytest
 
 import pyesdb
 from tests.support.chaos.history import Broken
+from tests.support.programs import FEW_PLUGINS
 from tests.support.second_try import MOST_TESTS, is_timeout
 
 ROOT = Path(__file__).parents[3]
@@ -123,7 +124,7 @@ def run_pytest(folder: Path, *options: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
         [sys.executable, "-m", "pytest", "-p", "tests.support.second_try", *options],
         cwd=folder,
-        env={**os.environ, "PYTHONPATH": str(ROOT), "PYTEST_ADDOPTS": ""},
+        env={**os.environ, "PYTHONPATH": str(ROOT), **FEW_PLUGINS},
         capture_output=True,
         text=True,
         check=False,
