@@ -161,7 +161,7 @@ class Running:
             return any(words in store.problem for store in describe(db, store_id).stores)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(280)
 @pytest.mark.usefixtures("raft_group")
 def test_a_store_that_two_nodes_have_created_gets_its_third_replica(cluster: Cluster) -> None:

@@ -383,7 +383,7 @@ def test_the_cluster_recovers_from_lost_logs_and_one_divergent_node(cluster: Clu
     assert (aside / "store.db").exists()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(280)
 @pytest.mark.usefixtures("raft_group")
 def test_a_node_with_an_outdated_catalog_exits_and_copies_the_catalog_after_a_restart(
@@ -412,7 +412,7 @@ def test_a_node_with_an_outdated_catalog_exits_and_copies_the_catalog_after_a_re
     shop.check([*range(5)])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(280)
 def test_recovery_turns_one_node_into_three(cluster: Cluster) -> None:
     members = cluster.members

@@ -562,7 +562,7 @@ def restart(shop: Shop, names: str) -> None:
         shop.nodes[name].wait_until_ready()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(280)
 def test_starting_or_restarting_a_node_as_advised_resolves_its_problem(cluster: Cluster) -> None:
     """Node c answers while its log server hangs, so no other node may be stopped."""
@@ -738,7 +738,7 @@ def replace_copies(shop: Shop, names: str, source: Path) -> None:
         shutil.copytree(source, shop.cluster.folder / name / "stores" / "shop")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(280)
 def test_the_history_of_two_replicas_wins_over_the_log_and_the_third_replica(
     cluster: Cluster, tmp_path: Path

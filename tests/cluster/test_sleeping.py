@@ -527,6 +527,7 @@ def asleep(url: str) -> dict[str, bool]:
         return {one.store_id: one.asleep for one in describe(db, "[a-z]*").stores}
 
 
+@pytest.mark.release
 @pytest.mark.timeout(280)
 def test_stores_sleep_and_wake_although_one_node_has_been_down_from_the_start(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch

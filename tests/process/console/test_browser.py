@@ -369,17 +369,10 @@ def test_every_page_shows_markup_as_text(user: Tab, addresses: list[str]) -> Non
     assert showing > len(addresses) / 2
 
 
-@pytest.mark.slow
+@pytest.mark.release  # the visits above apply the same checks to the main pages
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize(
-    ("viewport", "scheme"),
-    [
-        pytest.param(DESKTOP, "light", id="desktop-light", marks=pytest.mark.release),
-        pytest.param(PHONE, "dark", id="phone-dark"),
-        pytest.param(DESKTOP, "dark", id="desktop-dark", marks=pytest.mark.release),
-        pytest.param(PHONE, "light", id="phone-light", marks=pytest.mark.release),
-    ],
-)
+@pytest.mark.parametrize("scheme", ["light", "dark"])
+@pytest.mark.parametrize("viewport", [DESKTOP, PHONE], ids=["desktop", "phone"])
 def test_every_page_is_accessible_and_fits_the_window(
     user: Tab, addresses: list[str], scheme: Any, viewport: Any
 ) -> None:

@@ -180,7 +180,12 @@ def test_stalled_claims_are_answered_or_throttled(first_flood: Flood) -> None:
             id="sql",
             marks=pytest.mark.release,
         ),
-        pytest.param(READERS, "/stores/noisy/sql/download?sql=SELECT+data+FROM+events", id="csv"),
+        pytest.param(
+            READERS,
+            "/stores/noisy/sql/download?sql=SELECT+data+FROM+events",
+            id="csv",
+            marks=pytest.mark.release,
+        ),
         pytest.param(READERS, f"{STORE}/backup", id="backup"),
     ],
 )

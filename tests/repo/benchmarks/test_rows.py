@@ -101,6 +101,8 @@ LONG_ROWS = {
     "failover",
     "tenants_cluster",
     "sleeping_stores",
+    "start",
+    "recovery",
 }
 """Each takes ten seconds or more, even with a tiny plan."""
 

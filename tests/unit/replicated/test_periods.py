@@ -125,7 +125,9 @@ def check(cluster: SimulatedCluster, appends: list[Call]) -> None:
 @pytest.mark.parametrize(
     "part", [0, *(pytest.param(part, marks=pytest.mark.release) for part in range(1, 10))]
 )
-@pytest.mark.parametrize("waiting", [0, 200], ids=["majority", "all"])
+@pytest.mark.parametrize(
+    "waiting", [pytest.param(0, marks=pytest.mark.release), 200], ids=["majority", "all"]
+)
 @pytest.mark.timeout(600)
 def test_no_entry_is_lost_or_diverges_in_random_schedules(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, waiting: int, part: int

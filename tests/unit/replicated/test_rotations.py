@@ -149,7 +149,9 @@ def check(cluster: SharingCluster, appends: list[tuple[int, Call]]) -> None:
 @pytest.mark.parametrize(
     "part", [0, *(pytest.param(part, marks=pytest.mark.release) for part in range(1, 10))]
 )
-@pytest.mark.parametrize("waiting", [0, 200], ids=["majority", "all"])
+@pytest.mark.parametrize(
+    "waiting", [0, pytest.param(200, marks=pytest.mark.release)], ids=["majority", "all"]
+)
 @pytest.mark.timeout(600)
 def test_no_invariant_breaks_in_random_schedules(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, waiting: int, part: int

@@ -124,7 +124,9 @@ def no_pause(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("part", range(5))
+@pytest.mark.parametrize(
+    "part", [0, 1, *(pytest.param(part, marks=pytest.mark.release) for part in (2, 3, 4))]
+)
 def test_every_member_stores_each_acknowledged_event_exactly_once(
     tmp_path: Path, part: int
 ) -> None:
