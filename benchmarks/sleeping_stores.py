@@ -105,7 +105,7 @@ def _retire_streams(cluster: LocalCluster) -> None:
     """
     with pyesdb.open(cluster.url, timeout=PATIENCE_S) as db:
         stores = describe(db).stores
-        by_stream = {store.shared_stream: store.store for store in stores if store.shared_stream}
+        by_stream = {store.shared_stream: store.store_id for store in stores if store.shared_stream}
         for stream, name in sorted(by_stream.items()):
             deadline = time.monotonic() + RETIRING_S
             while not db.store(name).scavenge().erased:  # another stream may be retiring, too

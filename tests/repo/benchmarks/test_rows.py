@@ -123,6 +123,8 @@ def test_each_benchmark_measures_pyesdb_and_explains_missing_systems(
     if row == "disk_usage":  # tmpfs, where tests often run, writes nothing
         pages = count(0, 4096)
         monkeypatch.setattr(disk_usage, "_written", lambda _folder: next(pages))
+    if row == "sleeping_stores":  # so few stores would have no shared stream to retire
+        monkeypatch.setenv("PYESDB_RAFT_GROUP", "shared")
     find = importlib.util.find_spec
     peers = ("umadb", "eventsourcing", "psycopg")
     monkeypatch.setattr(
