@@ -69,11 +69,8 @@ $(VENV)/.test: $(VENV)/.run requirements/test.txt
 		$(BIN)/python $(LOCKED) --no-compile -r requirements/test.txt && wait
 	@touch $@
 
-# The libraries are compiled now, because a compiler's warning would fail the test that imports one.
-# pip would use one core, and compile the libraries' own tests too.
 $(VENV)/.check: $(VENV)/.test requirements/check.txt
-	$(BIN)/python $(LOCKED) --no-compile -r requirements/check.txt
-	$(BIN)/python -W ignore -m compileall -q -j0 -x '/(tests|node_modules)/' $(VENV)/lib
+	$(BIN)/python $(LOCKED) -r requirements/check.txt
 	@touch $@
 
 $(VENV)/.demo: $(VENV)/.run requirements/demo.txt
