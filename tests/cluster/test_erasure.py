@@ -157,7 +157,6 @@ def test_a_purged_tenant_is_in_no_file(db: pyesdb.Database, running: Running) ->
     wait_until_healthy(running.url)
 
 
-@pytest.mark.release
 def test_the_nodes_finish_a_purge_by_themselves(db: pyesdb.Database, running: Running) -> None:
     running.run_with("b")
     db.create_store("quiet", description="Babbage-and-Sons").append("s", NewEvent("Babbage-wrote"))
@@ -226,7 +225,6 @@ def test_a_scavenge_reports_a_copy_that_was_set_aside_on_a_node(
     assert running.files_with("Ed-of-Yew-Street") == []
 
 
-@pytest.mark.release
 def test_a_scavenge_reports_an_unknown_file_of_a_log_server(
     db: pyesdb.Database, running: Running
 ) -> None:
@@ -276,7 +274,6 @@ def test_a_replaced_node_joins_after_the_catalog_has_moved_to_a_new_stream(
     assert types(db.store("through-c")) == ["OrderPlaced"]
 
 
-@pytest.mark.release
 def test_the_catalog_stays_writable_after_a_recovery_from_lost_logs(running: Running) -> None:
     with pyesdb.open(running.url, timeout=60) as db:
         db.create_store("before").append("order-1", NewEvent("OrderPlaced"))

@@ -171,7 +171,6 @@ def test_the_last_replica_of_a_store_is_not_removed(cluster: Cluster) -> None:
         assert states(db) == active("abcde")
 
 
-@pytest.mark.release
 @pytest.mark.parametrize("with_command", [True, pytest.param(False, marks=pytest.mark.release)])
 def test_one_node_grows_to_three(cluster: Cluster, tmp_path: Path, *, with_command: bool) -> None:
     three, cluster.members = cluster.members, {"a": cluster.members["a"]}

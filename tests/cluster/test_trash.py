@@ -49,7 +49,6 @@ def test_the_trash_survives_the_replacement_of_all_nodes(cluster: Cluster) -> No
     shop.check([*range(5)])
 
 
-@pytest.mark.release
 def test_a_damaged_and_an_outdated_replica_in_the_trash_are_replaced(
     cluster: Cluster, tmp_path: Path
 ) -> None:
