@@ -1,6 +1,6 @@
 """`python -m pyesdb.cli` is the command `pyesdb`."""
 
-from pyesdb.cli.app import main
+from pyesdb.cli.app import run_process
 
 if __name__ == "__main__":
-    main(prog_name="pyesdb")
+    run_process(prog_name="pyesdb")

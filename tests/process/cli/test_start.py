@@ -84,10 +84,11 @@ def test_a_short_program_imports_few_modules(
     ("program", "words", "is_frozen"),
     [
         (COMMAND, ["--help"], True),
+        ("import runpy; runpy.run_module('pyesdb.cli', run_name='__main__')", ["--help"], True),
         (COMMAND, ["work", "shop:worker", "--status"], False),
         ("from pyesdb.cli import main; main()", ["--help"], False),
     ],
-    ids=["own process", "application", "embedded"],
+    ids=["own process", "module", "application", "embedded"],
 )
 def test_garbage_collection_is_frozen_only_in_a_process_without_an_application(
     program: str, words: list[str], is_frozen: bool, tmp_path: Path
