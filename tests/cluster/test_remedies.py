@@ -641,10 +641,8 @@ def follow_new_logs(shop: Shop) -> None:
     assert recover(shop.cluster.url("a"), "--yes")[0] == 0
 
 
-@pytest.mark.release
-@pytest.mark.timeout(280)
-def test_restored_nodes_stop_if_the_longer_catalog_of_another_node_leads(cluster: Cluster) -> None:
-    """The catalogs of nodes a and b get fewer entries than node c has, but later ones."""
+def split_catalogs(cluster: Cluster) -> Shop:
+    """Give nodes a and b fewer catalog entries than node c has, but later ones. Only c runs."""
     shop, folder = Shop(cluster), cluster.folder
     stop(shop, "abc")
     for name in "ab":
@@ -656,13 +654,41 @@ def test_restored_nodes_stop_if_the_longer_catalog_of_another_node_leads(cluster
             db.create_store(f"only-on-c-{number}")
     stop(shop, "abc")
     for name in "ab":
-        shutil.rmtree(folder / name)
+        (folder / name).rename(folder / f"{name}-like-c")
         (folder / f"{name}-old").rename(folder / name)
     restart(shop, "ab")
     with pyesdb.open(cluster.url("a"), timeout=60) as db:
         db.create_store("later")
     stop(shop, "ab")
     shop.start("c")
+    return shop
+
+
+@pytest.mark.release
+@pytest.mark.timeout(280)
+def test_the_status_names_a_restored_node_that_joins_a_newer_catalog(cluster: Cluster) -> None:
+    """The roll call compares clocks, and therefore takes node b for a lagging node."""
+    shop = split_catalogs(cluster)
+    shutil.rmtree(cluster.folder / "a")
+    (cluster.folder / "a-like-c").rename(cluster.folder / "a")
+    restart(shop, "a")
+    shop.nodes["c"].wait_until_ready()
+    with pyesdb.open(cluster.url("c"), timeout=60) as db:
+        db.create_store("newest")
+    restart(shop, "b")
+    said = status_when(cluster.url("c"), Remedy.SAVE_AND_REPLACE_ALL.format(node="b"))
+    assert "$system on node b: its history differs from that of a and c" in said
+
+    shop.lose("b")
+    restart(shop, "b")
+    status_when(cluster.url("b"), "all is well")
+    shop.check([*range(5)])
+
+
+@pytest.mark.release
+@pytest.mark.timeout(280)
+def test_restored_nodes_stop_if_the_longer_catalog_of_another_node_leads(cluster: Cluster) -> None:
+    shop = split_catalogs(cluster)
     for name in "ab":  # one at a time, so that only node c can win the election
         shop.start(name)
         assert shop.nodes[name].process.wait() not in (0, -15)
