@@ -81,6 +81,9 @@ class Proxy:
             writer.transport.abort()
             return
         self._writers |= {writer, up}
+        if self._over.is_set():  # `close` has not seen this connection
+            self._cut()
+            return
         direction, left = next(self.cuts, ("", 0))
         ways = [
             asyncio.create_task(self._forward(reader, up, left if direction == "up" else None, 2)),
