@@ -92,8 +92,8 @@ class Tenants:
         ]
 
 
-LARGE = pytest.param(1000, marks=pytest.mark.release)
-"""One worker runs all tests of this size; see `tests.support.together`."""
+LARGE = pytest.param(1000, marks=[pytest.mark.release, pytest.mark.timed])
+"""Its nodes occupy two cores. One worker runs all its tests; see `tests.support.together`."""
 
 
 @pytest.fixture(scope="module", params=[8, LARGE])
