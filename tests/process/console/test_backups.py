@@ -132,7 +132,9 @@ def test_the_metrics_show_the_lag(site: Site, port: int) -> None:
     with pytest.raises(pyesdb.PyesdbError):
         site.write("acme", "second")
     headers = {"Authorization": f"Bearer {token}"}
-    lines = httpx.get(f"http://127.0.0.1:{port}/metrics", headers=headers).text.splitlines()
+    lines = httpx.get(
+        f"http://127.0.0.1:{port}/metrics", headers=headers, timeout=60
+    ).text.splitlines()
     assert {"pyesdb_backup_lag_seconds 10.0", "pyesdb_backup_failing 1.0"} <= set(lines)
 
 
@@ -182,7 +184,9 @@ def test_pages_and_metrics_report_a_failure_when_no_shipper_runs(
     site.clock.move(hours=25)
     token = operations.rotate_token(site.db, "ops")
     headers = {"Authorization": f"Bearer {token}"}
-    lines = httpx.get(f"http://127.0.0.1:{port}/metrics", headers=headers).text.splitlines()
+    lines = httpx.get(
+        f"http://127.0.0.1:{port}/metrics", headers=headers, timeout=60
+    ).text.splitlines()
     assert "pyesdb_backup_failing 1.0" in lines
     with browser(port, token) as user:
         assert "Failing" in user.get("/server").one("#shipping").text

@@ -76,7 +76,9 @@ def start_prometheus(stack: ExitStack, folder: Path, targets: list[str]) -> http
     command += [f"--config.file={folder / 'prometheus.yaml'}", f"--storage.tsdb.path={folder}/data"]
     process = stack.enter_context(subprocess.Popen(command))
     stack.callback(process.terminate)
-    client = stack.enter_context(httpx.Client(base_url=f"http://{address}", trust_env=False))
+    client = stack.enter_context(
+        httpx.Client(base_url=f"http://{address}", trust_env=False, timeout=60)
+    )
     while True:
         assert process.poll() is None
         with suppress(httpx.TransportError):

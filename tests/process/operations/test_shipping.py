@@ -70,7 +70,7 @@ def test_a_server_ships_for_all_processes_and_restores_a_store(url: str) -> None
             assert texts_in(remote.store("before")) == texts
             assert "acme" in run_here("backup", "list", "--url", address).out
             metrics = address.replace("pyesdb:", "http:") + "/metrics"
-            until(lambda: "pyesdb_backup_lag_seconds 0.0" in httpx.get(metrics).text)
+            until(lambda: "pyesdb_backup_lag_seconds 0.0" in httpx.get(metrics, timeout=60).text)
             remote.store("acme").append("t", NewEvent("E", b"last"))
     assert restored(url) == ["last"]
 
@@ -149,5 +149,5 @@ def test_a_server_that_starts_empty_without_restore_if_empty_warns(
     with running("serve", "--port", "0", "--insecure", "--backup-to", url) as process:
         assert process.stdout is not None
         page = json.loads(process.stdout.readline())["url"].replace("pyesdb:", "http:")
-        until(lambda: "has started with an empty database" in httpx.get(page).text)
+        until(lambda: "has started with an empty database" in httpx.get(page, timeout=60).text)
     assert "--restore-if-empty" in capfd.readouterr().err

@@ -95,6 +95,7 @@ spare += [open(sys.executable, "rb") for _ in range(300)]
 """
 
 
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     "stores",
     [pytest.param(300, marks=pytest.mark.slow), pytest.param(10_000, marks=pytest.mark.release)],

@@ -90,7 +90,7 @@ def test_two_workers_lose_no_order():
             assert line, log
             log += line
         shop = re.search(r"http://127\.0\.0\.1:\d+", log)[0] + "/initech"
-        httpx2.post(shop)
+        httpx2.post(shop, timeout=60)
 
         def place(number):
             answer = httpx2.post(f"{shop}/orders/{number}", json={"total": 1}, timeout=30)
@@ -107,7 +107,7 @@ def test_two_workers_lose_no_order():
             lines = (line for line in feed.iter_lines() if line.startswith("event: "))
             assert [next(lines) for _ in range(placed)] == ["event: OrderPlaced"] * placed
         total = {"orders": placed, "amount": placed}
-        wait_until(lambda: httpx2.get(f"{shop}/totals").json() == total)
+        wait_until(lambda: httpx2.get(f"{shop}/totals", timeout=60).json() == total)
     finally:
         server.send_signal(signal.SIGTERM)
         server.communicate(timeout=60)

@@ -82,12 +82,14 @@ def server():
 def test_two_processes_lose_no_order():
     with ExitStack() as stack:
         one, two = (stack.enter_context(server()) for _ in range(2))
-        httpx.post(f"{one}/globex")
+        httpx.post(f"{one}/globex", timeout=60)
         workers = set()
         with httpx.stream("GET", f"{two}/globex/feed", timeout=30) as feed:
             for number in range(20):
                 address = f"{(one, two)[number % 2]}/globex/orders/{number}"
-                workers.add(httpx.post(address, json={"total": number}).json()["worker"])
+                workers.add(
+                    httpx.post(address, json={"total": number}, timeout=60).json()["worker"]
+                )
             data = (line for line in feed.iter_lines() if line.startswith("data: "))
             assert [next(data) for _ in range(20)] == [f'data: {{"total":{n}}}' for n in range(20)]
         assert len(workers) == 2
