@@ -11,6 +11,7 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from zlib import crc32
 
 sys.path.insert(0, str(Path(__file__).parents[2]))
 
@@ -50,7 +51,12 @@ def select(options: argparse.Namespace) -> list[Mutant]:
         mutants = select_changed(mutants, ROOT, options.since)
     if options.latest:
         mutants = select_latest(mutants, ROOT, options.latest)
-    return mutants[options.part - 1 :: PARTS] if options.part else mutants
+    return [mutant for mutant in mutants if options.part in (None, _part_of(mutant))]
+
+
+def _part_of(mutant: Mutant) -> int:
+    """Depends only on the name, or a resumed run would skip mutants after one has been added."""
+    return crc32(mutant.name.encode()) % PARTS + 1
 
 
 def _judge_and_time(mutant: Mutant) -> tuple[Result, float]:
