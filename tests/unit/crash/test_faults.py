@@ -54,6 +54,29 @@ def test_a_failed_commit_that_stored_nothing_raises_unavailable(
     assert (again.version, again.position, again.duplicate) == (1, 2, False)
 
 
+@pytest.mark.parametrize("rolls_back", [False, True])
+def test_a_commit_on_a_full_disk_is_undone_at_once(
+    victim: Any, monkeypatch: pytest.MonkeyPatch, rolls_back: bool
+) -> None:
+    """SQLite may or may not roll back. Other threads read the known state before the next write."""
+    writer = applier_of(victim)
+    last_entry, errors = writer.known.last_entry, [apsw.FullError("database or disk is full")]
+
+    def fault(text: str, run: Callable[[], Any]) -> Any:
+        if text == "COMMIT" and errors:
+            if rolls_back:
+                writer.file.connection.execute("ROLLBACK")
+            raise errors.pop()
+        return run()
+
+    put_fault(monkeypatch, victim, fault)
+    with pytest.raises(pyesdb.DiskFull):
+        victim.append("s", NewEvent("E", "refused"))
+    assert writer.known.last_entry == last_entry
+    assert victim.append("s", NewEvent("E", "second"), expected=0).position == 2
+    assert [row[3] for row in contents(victim)] == ["first", "second"]
+
+
 def test_a_failed_commit_that_stored_everything_returns_its_result(
     victim: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
