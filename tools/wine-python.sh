@@ -9,6 +9,6 @@ export WINEPATH="Z:$home/python/Scripts;Z:$home/python"
 export LC_ALL=C.UTF-8  # for the names of files; the code page of Windows stays 1252
 unset PYTHONUTF8 PYTHONIOENCODING PYTHONPATH XDG_STATE_HOME TMPDIR
 # Start Wine's services without the caller's pipes, which they would hold while any other stage runs.
-# This fails if they run already.
-{ wineserver -p10 && wine cmd /c exit; } </dev/null >/dev/null 2>&1 || true
+# `wineserver` fails if it runs already.
+{ wineserver -p10; wine cmd /c exit; } </dev/null >/dev/null 2>&1 || true
 exec wine "$home/python/python.exe" "$@"

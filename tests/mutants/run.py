@@ -55,7 +55,7 @@ def select(options: argparse.Namespace) -> list[Mutant]:
 
 
 def _part_of(mutant: Mutant) -> int:
-    """Depends only on the name, or a resumed run would skip mutants after one has been added."""
+    """Depends only on the name, so that a new mutant moves no other into a part that has passed."""
     return crc32(mutant.name.encode()) % PARTS + 1
 
 

@@ -1,7 +1,8 @@
-"""A pytest plugin that wakes each event loop twice a second, because Wine 8 loses wake-ups.
+"""A pytest plugin that wakes default event loops twice a second, because Wine 8 loses wake-ups.
 
 On a busy machine, about one `call_soon_threadsafe` in 10,000 leaves the loop asleep, also in a
-program that uses only asyncio. A wake-up that the package forgets still makes its test hang.
+program that uses only asyncio. The timer also hides a `call_soon` from the wrong thread, so only
+the tests on Linux find that.
 """
 
 import asyncio
