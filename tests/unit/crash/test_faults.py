@@ -73,6 +73,8 @@ def test_a_commit_on_a_full_disk_is_undone_at_once(
     with pytest.raises(pyesdb.DiskFull):
         victim.append("s", NewEvent("E", "refused"))
     assert writer.known.last_entry == last_entry
+    assert writer.known.ends_at(1)
+    assert writer.head.position == 1
     assert victim.append("s", NewEvent("E", "second"), expected=0).position == 2
     assert [row[3] for row in contents(victim)] == ["first", "second"]
 

@@ -124,6 +124,7 @@ def test_an_interrupted_rollback_leaves_nothing_behind(
         patch.setattr(transaction.Tx, "reload", interrupted)
         with pytest.raises(KeyboardInterrupt):
             lab.send(lab.appending(("s", ANY, events(3))))
+    assert not lab.applier.known.ends_at(4)  # other threads ask before the next write
     assert stored(lab.append("s", 1, 0)) == (1, 1, 2)
     assert lab.tx.state.seq == entries + 1
 
