@@ -117,6 +117,36 @@ def test_a_failing_event_is_retried_with_growing_delays(clock: Any, sub: Any) ->
     assert waits == [1, 2, 4, 8]
 
 
+@pytest.mark.parametrize("on_poison", ["park_stream", "park_event"])
+def test_the_log_says_which_failure_parks_the_event(
+    sub: Any, caplog: pytest.LogCaptureFixture, on_poison: str
+) -> None:
+    sub.update_subscription("sub", max_retries=1, on_poison=on_poison)
+    with sub.consume("sub", window=1) as consumer:
+        while not sub.subscription_info("sub").parked:
+            with consumer.handling(event := consumer.get(SOON_S)):
+                if event.position == 1:
+                    raise ValueError("No.")
+            consumer.flush()
+    first, last = (text for text in caplog.messages if "failed in attempt" in text)
+    assert first.endswith("failed in attempt 1.")
+    assert "is being parked" in last
+    assert "replay_parked()" in last
+    assert ("later events of its stream wait" in last) == (on_poison == "park_stream")
+
+
+def test_the_log_reports_no_parking_if_the_handler_has_settled_the_event(
+    sub: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    sub.update_subscription("sub", max_retries=0)
+    with sub.consume("sub") as consumer, consumer.handling(event := consumer.get(SOON_S)):
+        consumer.nack(event, "skip")
+        raise ValueError("No.")
+    assert "failed in attempt 1." in caplog.text
+    assert not any("parked" in text for text in caplog.messages)
+    assert sub.subscription_info("sub").parked == 0
+
+
 # -- flush
 
 

@@ -12,7 +12,7 @@ from functools import partial
 from math import inf
 from typing import cast
 
-from pyesdb.api.sync.consumer import compute_retry_delay_s, settle_after_handler
+from pyesdb.api.sync.consumer import compute_retry_delay_s, describe_parking, settle_after_handler
 from pyesdb.model.calls import queries as q
 from pyesdb.model.durations import time_us, to_datetime, to_us
 from pyesdb.model.errors import DeadlineExceeded, PyesdbError, RequestError
@@ -336,9 +336,10 @@ class ConsumerTurns:
         self, job: ConsumerJob, source: Source, event: DeliveredEvent, error: Exception
     ) -> None:
         reason = self._count_failure(job, [event], error).error
-        text = "Consumer %r failed to handle event %d of store %r: %s"
+        text = "Consumer %r failed to handle event %d of store %r: %s%s"
         extra = {"store": event.store, "position": event.position}
-        logger.warning(text, job.plan.name, event.position, event.store, error, extra=extra)
+        values = job.plan.name, event.position, event.store, error, describe_parking(source, event)
+        logger.warning(text, *values, extra=extra)
         source.nack(event, "retry", reason, compute_retry_delay_s(event.attempt))
 
     def _postpone(self, source: Source, event: DeliveredEvent, blocker: ActiveTurn) -> None:

@@ -302,6 +302,12 @@ class FedClaims:
         """Retry an event after a delay, and do not count this attempt."""
         self.nack(event, "return", reason, delay)
 
+    def has_lease(self, event: DeliveredEvent) -> bool:
+        """Return True if a running event was not released, and its lease has not expired."""
+        with self._feed.mutex:
+            lease_end = self._running[event.position].claimed_at + self._lease_s
+            return event.position in self._held and time.monotonic() < lease_end
+
     def defer(self, event: DeliveredEvent, until: object) -> None:
         """Deliver an event again at a time. Raises RequestError for an invalid time."""
         self._settle(event, c.Nack(event.position, "defer", "", time_us(until, "until", now_us())))

@@ -1,6 +1,7 @@
 """The INFO log reports finished work, in one line for any number of stores."""
 
 import logging
+import threading
 from collections.abc import Callable
 from pathlib import Path
 from unittest.mock import Mock
@@ -240,3 +241,27 @@ def test_a_worker_logs_its_start_and_stop_but_no_stream_name(
     assert (vars(start)["concurrency"], vars(start)["prefix"]) == (2, "t-")
     assert start.getMessage() == f"The worker mailer has started on {site.db}, and runs mails."
     check(rest, "worker", "The worker mailer has stopped")
+
+
+@pytest.mark.parametrize("hangs", [False, True])
+def test_a_worker_logs_that_it_parks_an_event(
+    site: Site, caplog: pytest.LogCaptureFixture, hangs: bool
+) -> None:
+    site.write("t-a", PERSONAL, ship=False)
+    worker, has_ended = Worker(site.db, prefix="t-"), threading.Event()
+    timeout = 0.05 if hangs else None
+
+    @worker.consumer("mails", select=pyesdb.select.everything, max_retries=0, timeout=timeout)
+    def _(store: pyesdb.Store, event: pyesdb.RecordedEvent) -> None:
+        worker.stop()
+        if hangs:
+            has_ended.wait()
+        raise ValueError("No.")
+
+    try:
+        worker.run()
+    finally:
+        has_ended.set()
+    assert site.db.store("t-a").subscription_info("mails").parked == 1
+    (line,) = (text for text in caplog.messages if "is being parked" in text)
+    assert PERSONAL not in line

@@ -312,6 +312,18 @@ class InFlight:
         self.nack(delivery, "defer", "", until_us)
         force_setattr(delivery, "_lease", Lease(self.lease.consumer, _NO_EPOCH))
 
+    def has_lease(self, event: DeliveredEvent) -> bool:
+        """Return True if this delivery is unsettled, and its lease has not expired."""
+        with self._mutex:
+            held = self.held.get(event.position)
+            return (
+                held is not None
+                and held.attempt == event.attempt
+                and time.monotonic() < held.until
+                and self._is_current(event)
+                and event.position not in self._postponed_acks
+            )
+
     def skip_missing(self, positions: Iterable[int]) -> None:
         """Acknowledge claimed events that no longer exist."""
         with self._mutex:

@@ -190,6 +190,26 @@ class Settler(Protocol):
         """Retry an event after a delay, without counting this attempt."""
         ...
 
+    def has_lease(self, event: DeliveredEvent) -> bool:
+        """Return True if this delivery is unsettled, and its lease has not expired."""
+        ...
+
+
+def describe_parking(steps: Settler, event: DeliveredEvent) -> str:
+    """Return sentences for the log if a nack with "retry" will park the event, or else "".
+
+    Call this before the nack. The store parks the event when it applies the nack, and may ignore
+    a nack whose lease has expired.
+    """
+    if event.attempt <= steps.settings.max_retries or not steps.has_lease(event):
+        return ""
+    blocked = ", and later events of its stream wait" if steps.settings.parks_streams else ""
+    return (
+        f" That was the last attempt, so the event is being parked{blocked}. Fix the cause and "
+        "call replay_parked(), or call discard_parked() (`pyesdb sub replay`, `pyesdb sub "
+        "discard`)."
+    )
+
 
 def settle_after_handler(
     steps: Settler, event: DeliveredEvent, error: BaseException | None
@@ -203,19 +223,23 @@ def settle_after_handler(
         return False
     is_known = isinstance(error, KnownOutage)
     attempt = max(event.attempt, error.failures) if is_known else event.attempt
+    is_always_failing = time.monotonic() - steps.handled_at > _NO_SUCCESS_S
+    would_park_early = is_known and event.attempt > steps.settings.max_retries
+    is_uncounted = (
+        (is_always_failing and is_outage(error)) if attempt >= _OUTAGE_ATTEMPT else would_park_early
+    )
     logger.warning(
-        "Handling event %d of store %r for subscription %r failed in attempt %d.",
+        "Handling event %d of store %r for subscription %r failed in attempt %d.%s",
         event.position,
         event.store,
         steps.name,
         attempt,
+        "" if is_uncounted else describe_parking(steps, event),
         exc_info=error,
         extra={"store": event.store, "position": event.position},
     )
     delay, reason = compute_retry_delay_s(attempt), f"{type(error).__name__}: {error}"
-    is_always_failing = time.monotonic() - steps.handled_at > _NO_SUCCESS_S
-    would_park_early = is_known and event.attempt > steps.settings.max_retries
-    if (is_always_failing and is_outage(error)) if attempt >= _OUTAGE_ATTEMPT else would_park_early:
+    if is_uncounted:
         steps.retry_uncounted(event, reason, delay)
     else:
         steps.nack(event, "retry", reason, delay)
