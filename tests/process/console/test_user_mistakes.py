@@ -68,6 +68,22 @@ def test_an_inherited_limit_needs_confirmation_too(
     db.remove_template(store.id)
 
 
+def test_an_inherited_max_count_is_said_to_wait_for_the_next_append(
+    admin: Browser, store: pyesdb.Store, base: str
+) -> None:
+    page = admin.act(f"{base}/settings/edit?name=max_count", max_count="1")
+    assert "from the stream's next append on" in page.one("#consequence").text
+    admin.confirm(page)
+    heading = admin.get(f"{base}/stream?name=ada-1").one("#heading").text
+    assert "from its next append on" in heading
+
+    page = admin.act(f"{base}/stream/retention?name=ada-1", max_count="2")  # above the store's
+    assert "newest 2 events in ada-1, now and" in page.one("#consequence").text
+    assert store.stream_info("ada-1").count == 3
+    admin.confirm(page)
+    assert "next append" not in admin.get(f"{base}/stream?name=ada-1").one("#heading").text
+
+
 # -- pasted names
 
 

@@ -96,8 +96,13 @@ def check_unit(duration: str, name: str) -> None:
         )
 
 
-def confirm_limits(form: Form, streams: str, before: Limits, after: Limits) -> None:
-    """Raise ConfirmationRequired if a retention limit on `streams` may become stricter."""
+def confirm_limits(
+    form: Form, streams: str, before: Limits, after: Limits, *, is_own_count: bool = False
+) -> None:
+    """Raise ConfirmationRequired if a retention limit on `streams` may become stricter.
+
+    A stream's own max_count applies at once. An inherited one applies at the stream's next append.
+    """
     sentences: list[str] = []
     for name in RETENTION_SETTINGS:
         old, new = before.get(name), after.get(name)
@@ -111,7 +116,9 @@ def confirm_limits(form: Form, streams: str, before: Limits, after: Limits) -> N
                 if name == "max_age"
                 else f"all but the newest {plural(new, 'event')}"
             )
-            sentences.append(f"This hides {events} in {streams}, now and in the future.")
+            is_delayed = name == "max_count" and not is_own_count
+            when = "from the stream's next append on" if is_delayed else "now and in the future"
+            sentences.append(f"This hides {events} in {streams}, {when}.")
     if sentences:
         form.confirm(" ".join([*sentences, "Hidden events never come back."]))
 

@@ -58,7 +58,9 @@ async def edit_retention(visit: Visit) -> ActionForm:
         before, after = (
             {name: own[name] or getattr(config, name) for name in own} for own in (old, new)
         )
-        confirm_limits(form, info.stream, before, after)
+        if info.count > (new["max_count"] or info.count):
+            before["max_count"] = None  # an inherited limit may not have applied yet
+        confirm_limits(form, info.stream, before, after, is_own_count=bool(new["max_count"]))
         entry = "StreamRetentionChanged", await audit_log.stream(visit, info.stream, settings=new)
         await visit.store.set_stream_metadata(info.stream, **new)
         return ActionResult("Saved the retention of this stream.", _stream_url(visit), audit=entry)
