@@ -170,6 +170,10 @@ _SETTINGS_HEAD = """# Settings
 Every setting, from one table. The TOML file, `open(config={...})` and `create_store(...)` use the
 name; [how to configure a database](../howto/configuration.md) says which of them wins. A setting
 without a default limits nothing.
+
+Durations such as `"15s"` are for the TOML file, variables, flags and `open(config={...})`.
+Other Python calls, such as `create_store`, `update_store` and `save_template`, take seconds or a
+`timedelta`: `max_age=timedelta(days=30)`.
 """
 
 _TYPES = {
