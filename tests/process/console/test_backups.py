@@ -92,7 +92,9 @@ def test_a_restore_warns_of_a_later_redaction(site: Site, operator: Browser) -> 
     site.clock.move(seconds=10)
     site.db.store("acme").redact(1, whole_data=b"***", reason="ticket 7")
     page = operator.act(f"{TAB}/restore", at=before.isoformat())
-    assert "Redact them again" in page.one(".sheet").one(".banner").text
+    warning = page.one(".sheet").one(".banner").text
+    assert "Redact them again" in warning
+    assert "stop its workers and consumers before you thaw it" in warning
 
 
 def test_a_gap_splits_the_backup_window_in_two(site: Site, operator: Browser) -> None:
