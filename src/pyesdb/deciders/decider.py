@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 import msgspec
 
+from pyesdb.deciders.retention import RetentionCheck
 from pyesdb.model.checks import check_optional_int
 from pyesdb.model.errors import RequestError
 from pyesdb.model.results import AppendManyResult, AppendResult
@@ -36,7 +37,9 @@ class Decider(Generic[S]):
             produce a different state.
     """
 
-    __slots__ = ("_codecs", "_has_warned", "evolve", "initial", "version")
+    # If `evolve` is a method of a subclass, every slot without two leading underscores is part of
+    # the snapshots' digest. A new slot with another name would invalidate stored snapshots.
+    __slots__ = ("__has_warned__", "__retention__", "_codecs", "evolve", "initial", "version")
     initial: Callable[[], S]
     evolve: Callable[[S, Any], S]
     version: int | None
@@ -57,7 +60,8 @@ class Decider(Generic[S]):
         self.evolve = evolve
         self.version = check_optional_int(version, "version", least=1)
         self._codecs = {}
-        self._has_warned = False
+        self.__has_warned__ = False
+        self.__retention__ = RetentionCheck()
 
     def __repr__(self) -> str:
         return f"Decider(initial={self.initial!r}, evolve={self.evolve!r})"
@@ -74,7 +78,7 @@ def _is_async_or_generator(function: object) -> bool:
 
 def is_first_warning(decider: Decider[S]) -> bool:
     """Return True only the first time that this is called for a decider."""
-    has_warned, decider._has_warned = decider._has_warned, True  # pyright: ignore[reportPrivateUsage]
+    has_warned, decider.__has_warned__ = decider.__has_warned__, True
     return not has_warned
 
 

@@ -37,6 +37,7 @@ class Fold(Generic[S]):
         self._first_version: int | None = None
         self._next_version: int | None = None
         self._has_gap = False
+        self._has_reported_loss = False
 
     def start(self, snapshot: Snapshot | None) -> bool:
         """Load the state from a snapshot. Return False if the caller must fold from scratch."""
@@ -80,6 +81,7 @@ class Fold(Generic[S]):
                 )
             return substitute.source
         if outdated := next((s for s in candidates if codec.is_namesake(s)), None):
+            self._has_reported_loss = True
             logger.warning(
                 "A state is computed from its events from version %d on: those before are "
                 "gone, and the snapshot %r at version %d was computed with another evolve, "
@@ -124,6 +126,12 @@ class Fold(Generic[S]):
     def has_gap(self, at: StreamVersion) -> bool:
         """Return True if a scavenge removed events of the stream during the load."""
         return self._has_gap or (self._next_version is not None and self._next_version - 1 != at)
+
+    def count_unreported_missing(self, at: StreamVersion) -> int:
+        """Count the stream's first versions that the state lacks, unless a warning named them."""
+        if self.base >= 0 or self._has_reported_loss or not isinstance(at, int):
+            return 0
+        return at + 1 - self.loaded_count
 
     @property
     def loaded_count(self) -> int:

@@ -1,0 +1,115 @@
+"""API "Toolkit": `handle` and `state` warn if a retention limit has hidden a part of the state."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from pyesdb import Decider
+from pyesdb.api.handling import DecisionRunner
+from pyesdb.deciders.retention import RetentionCheck
+from tests.support.contract.tools import new_events, one
+
+STREAM = "customer-ada"
+
+
+def count(total: int, event: object) -> int:
+    return total + 1
+
+
+@pytest.fixture
+def counter() -> Decider[int]:
+    return Decider(initial=int, evolve=count)
+
+
+def warnings(caplog: pytest.LogCaptureFixture) -> list[str]:
+    return [message for message in caplog.messages if message.startswith("A state")]
+
+
+@pytest.mark.parametrize("call", ["handle", "state"])
+def test_max_count_warns_once(
+    db: Any, counter: Decider[int], caplog: pytest.LogCaptureFixture, call: str
+) -> None:
+    db.save_template("short", max_count=2)
+    store = db.create_store("a", template="short")
+    for _ in range(3):
+        store.handle(counter, STREAM, lambda _: one())
+    assert warnings(caplog) == []
+    for _ in range(2):
+        arguments = [lambda _: None] if call == "handle" else []
+        assert getattr(store, call)(counter, STREAM, *arguments).state == 2
+        store.append(STREAM, one())
+    [warning] = warnings(caplog)
+    assert "before version 1 of its stream: max_count" in warning
+    assert STREAM not in warning
+
+
+@pytest.mark.parametrize("level", ["store", "stream"])
+def test_max_age_warns_even_if_no_event_remains(
+    clock: Any, db: Any, counter: Decider[int], caplog: pytest.LogCaptureFixture, level: str
+) -> None:
+    store = db.create_store("a", **({"max_age": 60} if level == "store" else {}))
+    store.append(STREAM, new_events(2))
+    if level == "stream":
+        store.set_stream_metadata(STREAM, max_age=60)
+    clock.move(hours=1)
+    store.scavenge()
+    assert store.state(counter, STREAM).state == 0
+    [warning] = warnings(caplog)
+    assert "before version 2 of its stream: max_age" in warning
+
+
+def test_a_snapshot_that_covers_the_hidden_events_prevents_the_warning(
+    db: Any, counter: Decider[int], caplog: pytest.LogCaptureFixture
+) -> None:
+    store = db.create_store("a", max_count=3)
+    for _ in range(8):
+        store.handle(counter, STREAM, lambda _: one(), snapshot_every=2)
+    assert (store.state(counter, STREAM).state, warnings(caplog)) == (8, [])
+
+
+@pytest.mark.parametrize("limits", [{}, {"max_count": 9, "max_age": 3600}], ids=["none", "both"])
+def test_a_truncation_or_deletion_causes_no_warning(
+    db: Any, counter: Decider[int], caplog: pytest.LogCaptureFixture, limits: dict[str, int]
+) -> None:
+    store = db.create_store("a", **limits)
+    for stream in "truncated", "deleted":
+        store.append(stream, new_events(4))
+    store.truncate_stream("truncated", before_version=3)
+    store.delete_stream("deleted")
+    for stream in "truncated", "deleted":
+        store.handle(counter, stream, lambda _: one())
+    assert [store.state(counter, stream).state for stream in ("truncated", "deleted")] == [2, 1]
+    assert warnings(caplog) == []
+
+
+def test_only_a_truncated_stream_is_checked_and_only_once(
+    own_store: Any, counter: Decider[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    checked: list[object] = []
+    monkeypatch.setattr(RetentionCheck, "warn_if_limited", lambda *args: checked.append(args))
+    with monkeypatch.context() as patch:
+        patch.delattr(DecisionRunner, "_check_retention")
+        for _ in range(2):
+            own_store.handle(counter, STREAM, lambda _: one())
+    own_store.truncate_stream(STREAM, before_version=1)
+    for _ in range(3):
+        own_store.handle(counter, STREAM, lambda _: one())
+    assert len(checked) == 1
+
+
+class Counting(Decider[int]):
+    __module__ = "app"
+
+    def __init__(self) -> None:
+        super().__init__(initial=int, evolve=self.step, version=1)
+
+    def step(self, total: int, event: object) -> int:
+        return total + 1
+
+
+def test_the_warnings_of_a_subclass_leave_its_snapshot_digest_as_in_0_2_0(own_store: Any) -> None:
+    own_store.handle(Counting(), STREAM, lambda _: one(), snapshot_every=1)
+    [snapshot] = own_store.list_snapshots(stream=STREAM)
+    assert snapshot.source.endswith("/b371bfb91f124b26")
