@@ -1,6 +1,6 @@
 """The store that a projection reads, behind one interface for the sync and the async API."""
 
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Protocol
@@ -48,6 +48,15 @@ class Origin:
     async def stats(self) -> pyesdb.StoreStats:
         """See `Store.stats`."""
         return await result_of(self._store.stats())
+
+    async def find_removed(self, after: int, upto: int) -> set[int]:
+        """Return the positions past `after` and up to `upto` that no longer have an event."""
+        events = self._store.plain().read_all(after=after, before=upto + 1, system=True)
+        if isinstance(events, Iterable):
+            stored = {event.position for event in events}
+        else:
+            stored = {event.position async for event in events}
+        return set(range(after + 1, min(upto, events.head) + 1)) - stored  # a replica may lag
 
     def plain(self) -> "Origin":
         """See `Store.plain`."""

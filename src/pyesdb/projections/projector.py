@@ -20,6 +20,7 @@ from pyesdb.projections.errors import HandlerFailed, ProjectionGap, ProjectionSu
 from pyesdb.projections.failures import describe_error
 from pyesdb.projections.origin import Feed, Origin, ProjectionBatch, read_batch
 from pyesdb.projections.readmodel import POSTGRES, ReadModel, is_lock_timeout, is_retryable_conflict
+from pyesdb.projections.removals import RemovalCheck
 from pyesdb.projections.selections import switch_selection
 from pyesdb.projections.setups import SetupAttempts
 from pyesdb.projections.status import ProjectionStatus
@@ -74,6 +75,7 @@ class ProjectorCall(ModelAccess):
         self._position = 0
         self._built: int | None = None
         self._feed: Feed | None = None
+        self._removals = RemovalCheck()
 
     def stop(self) -> None:
         """Stop after the current batch. Can be called from any thread or signal handler."""
@@ -113,6 +115,7 @@ class ProjectorCall(ModelAccess):
     async def _follow(self) -> None:
         await self._take_over_release()
         wait = Backoff(IDLE_S, IDLE_MAX_S)
+        self._removals.is_behind = True
         async with self._open_feed(self._position) as feed:
             # logged here only, because catch_up may be called every second
             log.info(
@@ -125,7 +128,10 @@ class ProjectorCall(ModelAccess):
                 if batch.upto > self._position:
                     wait.reset()
                 self._model.check_file()
+                is_at_head = feed.caught_up
+                self._removals.is_behind |= not is_at_head
                 await self._store_batch(batch)
+                self._removals.is_behind = not is_at_head
 
     @bookkeeping
     async def catch_up(self, on_progress: OnProgress | None) -> ProjectionStatus:
@@ -484,8 +490,11 @@ class ProjectorCall(ModelAccess):
 
     async def _store_batch(self, batch: ProjectionBatch) -> None:
         """Store a batch in one transaction, unless it has neither events nor a new position."""
-        if batch.events or batch.upto > self._position:
+        after = self._position
+        if batch.events or batch.upto > after:
             await self._run(self._transact(batch))
+            if self._removals.is_behind and not self.stopped:
+                await self._removals.run(self._name, self._origin, after, batch)
 
     async def _transact(self, batch: ProjectionBatch) -> None:
         for retries_left in reversed(range(ATTEMPTS_MAX)):

@@ -14,7 +14,7 @@ import logging
 import time
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import TypeVar
 
@@ -37,9 +37,10 @@ from pyesdb.projections.failures import FailureKind, is_worth_recording, to_fail
 from pyesdb.projections.handlers import HandlerRunner, SlowStoreError
 from pyesdb.projections.model_cache import ModelCache, ModelInUseError, ModelKey
 from pyesdb.projections.open_model import LockedRows, OpenModel
-from pyesdb.projections.origin import BATCH_BYTES, Feed, Origin, read_batch
+from pyesdb.projections.origin import BATCH_BYTES, Feed, Origin, ProjectionBatch, read_batch
 from pyesdb.projections.projector import ATTEMPTS_MAX
 from pyesdb.projections.readmodel import is_lock_timeout, is_retryable_conflict
+from pyesdb.projections.removals import RemovalCheck
 from pyesdb.projections.selections import switch_selection
 from pyesdb.projections.setups import SetupAttempts, may_need_setup
 from pyesdb.projections.target import Target
@@ -96,6 +97,7 @@ class StoreProgress:
     """A checkpoint that was past the head. It stays invalid when new events reach its position."""
     built: int | None = None
     """The version that has built the store's rows, as last read. None: unknown."""
+    removals: RemovalCheck = field(default_factory=RemovalCheck)
 
 
 class Step(Enum):
@@ -163,6 +165,7 @@ class StoreTurn:
         self.progress.position = position
         window = self.window
         if position >= self.change.head:
+            self.progress.removals.is_behind = False
             self.step = Step.DONE if position == self.change.head else Step.CHECK_HEAD
         elif window.after <= position < window.upto:
             self.step = Step.PROJECT
@@ -225,6 +228,8 @@ class ProjectionTurn:
         self._deadline = time.monotonic() + turn_s
         self._feeds: AsyncExitStack | None = None
         self._opened: OpenModel | None = None
+        self._unchecked: list[tuple[StoreTurn, int, ProjectionBatch]] = []
+        """Committed batches of backlogs, each with its previous checkpoint; see `RemovalCheck`."""
         self._has_progressed = False
         """The time limit applies only after some progress, or a slow store would make none."""
         self._stopped = False
@@ -290,6 +295,9 @@ class ProjectionTurn:
         if step in (Step.PROJECT, Step.READ_BACKLOG):
             if batch := self._fill_batch(stores):
                 await self._attempt(batch, self._retry_conflicts(batch))
+                while self._unchecked and not self._stopped:
+                    store, after, committed = self._unchecked.pop()
+                    await store.progress.removals.run(self._name, store.origin, after, committed)
         elif step is Step.READ_CHECKPOINT:
             await self._attempt(stores, self._read_checkpoints(stores))
         elif step is Step.TAKE_OVER:
@@ -551,6 +559,7 @@ class ProjectionTurn:
             store.feed = feed = await self._feeds.enter_async_context(follower)
         batch = await read_batch(feed, self._declared.batch, 0)
         if batch.upto > position:
+            store.progress.removals.is_behind |= batch.upto < head
             events = [event for event in batch.events if event.position <= head]
             store.window = _Window(position, min(batch.upto, head), events)
             store.step = Step.PROJECT
@@ -615,6 +624,10 @@ class ProjectionTurn:
             for store, move in moves.items():
                 store.progress.is_owner, store.progress.served_at = True, now
                 store.is_alone = False
+                if store.feed is not None and store.progress.removals.is_behind:
+                    events = [e for e in store.window.events if e.position <= move.after]
+                    committed = ProjectionBatch(events, move.after)
+                    self._unchecked.append((store, store.window.after, committed))
                 store.continue_at(move.after)
             self._has_progressed = True
             self._projection.on_batch(now - start)
