@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Any
 
 import pytest
 
-from pyesdb import Decider
+from pyesdb import Decider, select
 from pyesdb.api.handling import DecisionRunner
 from pyesdb.deciders.retention import RetentionCheck
 from tests.support.contract.tools import new_events, one
@@ -113,3 +114,21 @@ def test_the_warnings_of_a_subclass_leave_its_snapshot_digest_as_in_0_2_0(own_st
     own_store.handle(Counting(), STREAM, lambda _: one(), snapshot_every=1)
     [snapshot] = own_store.list_snapshots(stream=STREAM)
     assert snapshot.source.endswith("/b371bfb91f124b26")
+
+
+@dataclass(frozen=True)
+class WithoutInit(Decider[int]):
+    initial: Any = int
+    evolve: Any = count
+    version: int | None = None
+
+
+def test_a_subclass_that_skips_init_gets_warnings_instead_of_errors(
+    db: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    store, decider = db.create_store("a", max_count=2), WithoutInit()
+    for _ in range(5):
+        store.handle(decider, STREAM, lambda _: one())
+    assert len(warnings(caplog)) == 1
+    store.handle(decider, select.tags("unused"), lambda _: one())
+    assert "matches none of the new events" in caplog.text

@@ -78,8 +78,16 @@ def _is_async_or_generator(function: object) -> bool:
 
 def is_first_warning(decider: Decider[S]) -> bool:
     """Return True only the first time that this is called for a decider."""
-    has_warned, decider.__has_warned__ = decider.__has_warned__, True
+    has_warned = getattr(decider, "__has_warned__", False)
+    object.__setattr__(decider, "__has_warned__", True)  # a subclass may be frozen
     return not has_warned
+
+
+def get_retention_check(decider: Decider[S]) -> RetentionCheck:
+    """Return a decider's check. An old pickle, or a subclass that skips `__init__`, gets it now."""
+    if not hasattr(decider, "__retention__"):
+        object.__setattr__(decider, "__retention__", RetentionCheck())
+    return decider.__retention__
 
 
 def get_codec(decider: Decider[S], types: "TypeShapes | None") -> "SnapshotCodec[S]":
