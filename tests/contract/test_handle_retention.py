@@ -85,6 +85,14 @@ def test_a_truncation_or_deletion_causes_no_warning(
     assert warnings(caplog) == []
 
 
+def test_a_stream_that_is_younger_than_max_age_causes_no_warning(
+    own_store: Any, counter: Decider[int], caplog: pytest.LogCaptureFixture
+) -> None:
+    own_store.append(STREAM, new_events(3))
+    own_store.set_stream_metadata(STREAM, max_age=3600, before_version=2)
+    assert (own_store.state(counter, STREAM).state, warnings(caplog)) == (1, [])
+
+
 def test_only_a_truncated_stream_is_checked_and_only_once(
     own_store: Any, counter: Decider[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import Hashable
+from datetime import datetime
 
 from pyesdb.model.config import StoreConfig
 from pyesdb.model.results import StreamInfo
@@ -29,9 +30,11 @@ class RetentionCheck:
         self._checked.add(key)
         return True
 
-    def warn_if_limited(self, store_id: str, info: StreamInfo, config: StoreConfig) -> None:
+    def warn_if_limited(
+        self, store_id: str, info: StreamInfo, config: StoreConfig, now: datetime
+    ) -> None:
         """Log the warning if a limit has hidden the events. A stream's name may be personal."""
-        limit = _find_limit(info, config)
+        limit = _find_limit(info, config, now)
         if limit is None or self._has_warned:
             return
         self._has_warned = True
@@ -46,7 +49,7 @@ class RetentionCheck:
         )
 
 
-def _find_limit(info: StreamInfo, config: StoreConfig) -> str | None:
+def _find_limit(info: StreamInfo, config: StoreConfig, now: datetime) -> str | None:
     """Return the limit that hides a stream's first events, or None if a call may have done so."""
     if info.state != "active":
         return None
@@ -55,5 +58,8 @@ def _find_limit(info: StreamInfo, config: StoreConfig) -> str | None:
         return "max_count"
     has_metadata = info.max_age is not None or info.max_count is not None or bool(info.custom)
     may_be_truncated = info.revision > (1 if has_metadata else 0)
-    has_max_age = info.max_age is not None or config.max_age is not None
-    return "max_age" if has_max_age and not may_be_truncated else None
+    max_age_s = config.max_age if info.max_age is None else info.max_age.total_seconds()
+    if max_age_s is None or may_be_truncated:
+        return None
+    # The revision misses some truncations, such as one in the call that sets the metadata.
+    return "max_age" if (now - info.created).total_seconds() >= max_age_s else None
