@@ -7,6 +7,8 @@ VENV    := .venv
 BIN     := $(VENV)/bin
 PIP      = -m pip --disable-pip-version-check --no-input
 LOCKED   = $(PIP) install --quiet --no-deps --require-hashes
+# Python compiles each module when it is first imported. pip would compile all of them, on one core.
+LAZY     = $(LOCKED) --no-compile
 EDITABLE = $(PIP) install --quiet --no-deps --no-build-isolation --editable .
 RUNNER   = "$(or $(PYTHON),$(error No Python >= 3.11 found: set PYTHON=/path/to/python3))" tools/stages.py
 CHECKS  := $(shell $(RUNNER) --names)
@@ -59,18 +61,18 @@ $(VENV)/.made:
 	@touch $@
 
 $(VENV)/.run: $(VENV)/.made requirements/run.txt pyproject.toml
-	$(BIN)/python $(LOCKED) --no-compile -r requirements/run.txt
+	$(BIN)/python $(LAZY) -r requirements/run.txt
 	$(BIN)/python $(EDITABLE)
 	@touch $@
 
 # pip uses one core, so another one compiles the package meanwhile.
 $(VENV)/.test: $(VENV)/.run requirements/test.txt
 	$(BIN)/python -m compileall -q src & \
-		$(BIN)/python $(LOCKED) --no-compile -r requirements/test.txt && wait
+		$(BIN)/python $(LAZY) -r requirements/test.txt && wait
 	@touch $@
 
 $(VENV)/.check: $(VENV)/.test requirements/check.txt
-	$(BIN)/python $(LOCKED) -r requirements/check.txt
+	$(BIN)/python $(LAZY) -r requirements/check.txt
 	@touch $@
 
 $(VENV)/.demo: $(VENV)/.run requirements/demo.txt
@@ -108,14 +110,14 @@ $(VENV)/.lock: $(VENV)/.made requirements/lock.txt
 # that it overwrites plain apsw.
 .venv-encryption/.made: requirements/test.txt requirements/encryption.txt pyproject.toml
 	tools/make-venv.sh "$(PYTHON)" .venv-encryption
-	$(@D)/bin/python $(LOCKED) -r requirements/test.txt
+	$(@D)/bin/python $(LAZY) -r requirements/test.txt
 	$(@D)/bin/python $(LOCKED) --force-reinstall -r requirements/encryption.txt
 	$(@D)/bin/python $(EDITABLE)
 	@touch $@
 
 .venv-lowest/.made: requirements/test.txt requirements/lowest.txt pyproject.toml
 	tools/make-venv.sh "$(PYTHON)" .venv-lowest
-	$(@D)/bin/python $(LOCKED) -r requirements/test.txt
+	$(@D)/bin/python $(LAZY) -r requirements/test.txt
 	$(@D)/bin/python $(LOCKED) -r requirements/lowest.txt
 	$(@D)/bin/python $(EDITABLE)
 	@touch $@
@@ -136,7 +138,7 @@ $(VENV)/.lock: $(VENV)/.made requirements/lock.txt
 .PRECIOUS: .venv-3.%/.made
 .venv-3.%/.made: requirements/test.txt requirements/kurrent.txt pyproject.toml
 	python=$$(tools/other-python.sh 3.$*) && tools/make-venv.sh "$$python" $(@D)
-	$(@D)/bin/python $(LOCKED) -r requirements/test.txt -r requirements/kurrent.txt
+	$(@D)/bin/python $(LAZY) -r requirements/test.txt -r requirements/kurrent.txt
 	$(@D)/bin/python $(EDITABLE)
 	@touch $@
 

@@ -125,11 +125,9 @@ def _run(arguments: list[str], src: str, output: str, progress: Progress) -> Non
     os.chdir(ROOT)
     os.environ |= {
         "PYTHONPATH": f"{src}{os.pathsep}{ROOT}",
-        "PYTHONDONTWRITEBYTECODE": "1",
         "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",  # their import takes as long as a short test
         leftovers.VARIABLE: output,
     }
-    sys.dont_write_bytecode = True
     sys.path[:0] = [src, str(ROOT)]
     sys.exit(pytest.main(arguments, [progress]))
 
