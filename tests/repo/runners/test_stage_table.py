@@ -14,6 +14,8 @@ ROOT = Path(__file__).parents[3]
 FILES = sorted(path.relative_to(ROOT) for path in ROOT.glob("tests/**/test_*.py"))
 VARIANTS = "-k", "--target", "--kind", "--seaweedfs"
 """With these options, a stage repeats some tests against another database or server."""
+EXCLUSIONS = "--ignore=", "--deselect="
+USUAL = "not stress and not release"
 
 
 def output_of(*command: str) -> str:
@@ -31,7 +33,7 @@ def list_files(command: list[str]) -> list[Path]:
         if word.startswith("tests/")
         for path in ROOT.glob(word)
     }
-    ignored = {Path(word.partition("=")[2]) for word in command if word.startswith("--ignore=")}
+    ignored = {Path(word.partition("=")[2]) for word in command if word.startswith(EXCLUSIONS)}
     return [
         file
         for file in FILES
@@ -40,14 +42,20 @@ def list_files(command: list[str]) -> list[Path]:
 
 
 @pytest.mark.parametrize(
-    ("run", "marks"),
-    [("check", "not stress and not release"), ("release-check", "not stress and not timed")],
+    ("run_names", "selections"),
+    [
+        pytest.param(["ci", "check"], {USUAL, f"{USUAL} and not slow"}, id="quick tests"),
+        pytest.param(["ci", "check"], {USUAL, f"slow and {USUAL}"}, id="slow tests"),
+        pytest.param(["release-check"], {"not stress and not timed"}, id="release"),
+    ],
 )
-def test_each_test_file_runs_in_exactly_one_unfiltered_stage(run: str, marks: str) -> None:
+def test_each_test_file_runs_in_exactly_one_unfiltered_stage(
+    run_names: list[str], selections: set[str]
+) -> None:
     runs: Counter[Path] = Counter()
-    for command in map(shlex.split, list_commands(run)):
+    for command in (shlex.split(line) for name in run_names for line in list_commands(name)):
         is_filtered = any(word.startswith(VARIANTS) for word in command)
-        if marks in command and not is_filtered:
+        if selections.intersection(command) and not is_filtered:
             runs.update(list_files(command))
     assert {file: runs[file] for file in FILES if runs[file] != 1} == {}
 
@@ -81,7 +89,7 @@ def test_the_makefile_has_every_target_that_a_stage_needs() -> None:
     [
         (["test"], ["test"]),
         (["unit", "IN=ci"], ["unit"]),
-        (["check", "RESUME=1", "STAGES=lint soak"], ["lint", "soak"]),
+        (["check", "RESUME=1", "STAGES=unit soak"], ["unit", "soak"]),
     ],
 )
 def test_the_runner_accepts_the_options_that_make_passes(
