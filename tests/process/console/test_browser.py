@@ -245,6 +245,34 @@ def test_a_lost_connection_is_shown_and_resumed(user: Tab, store: pyesdb.Store) 
     user.faults[:] = [fault for fault in user.faults if "ERR_CONNECTION_RESET" not in fault]
 
 
+_SKIP_LONG_PAUSES = """() => {
+  window.longPauses = [];
+  const timeout = AbortSignal.timeout.bind(AbortSignal);
+  AbortSignal.timeout = (ms) => {
+    if (ms > 1e6) window.longPauses.push(ms);
+    return timeout(ms > 1e6 ? 0 : ms);
+  };
+}"""
+
+
+def test_a_live_page_is_polled_less_often_only_if_it_stays_slow(
+    user: Tab, store: pyesdb.Store
+) -> None:
+    took_ms = [9_000_000, 1, 8_000_000, 7_000_000, 1]
+    user.open(f"/stores/{store.id}")
+    user.page.evaluate(_SKIP_LONG_PAUSES)
+    body = user.page.content()
+
+    def answer(route: Route) -> None:
+        headers = {"content-type": "text/html", "console-took-ms": str(took_ms.pop(0))}
+        route.fulfill(body=body, headers=headers)
+
+    user.page.route("**/stores/*", answer, times=len(took_ms))
+    until(lambda: user.page.title() and not took_ms)  # a call lets Playwright run the handler
+    [pause_ms] = user.page.evaluate("longPauses")
+    assert 69_000_000 < pause_ms < 70_000_000  # the poll's own time counts
+
+
 def test_a_live_update_does_not_close_an_open_form(
     user: Tab, db: pyesdb.Database, store: pyesdb.Store
 ) -> None:

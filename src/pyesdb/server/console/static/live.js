@@ -60,8 +60,10 @@ async function run() {
   const { liveUrl, seen: first } = one("main")?.dataset ?? {};
   let seen = first ?? "";
   let pause = PAUSE_MS;
+  let previousTookMs = 0;
   while (liveUrl && !document.hidden && !signal.aborted) {
     await sleep(pause, signal);
+    const startedAt = performance.now();
     try {
       const { page, response } = await fetchPage(liveUrl, {
         headers: { "Console-Seen": seen },
@@ -72,8 +74,11 @@ async function run() {
       if (isGone && !one("dialog[open]")) location.reload();
       if (isGone || !response.ok) throw new Error(`The server answered with status ${response.status}.`);
       seen = one("main", page)?.dataset.seen ?? "";
-      // A page that is slow to build is requested less often.
-      pause = Math.max(PAUSE_MS, 10 * Number(response.headers.get("Console-Took-Ms")));
+      // A page that is slow to build twice in a row is requested less often. One slow answer may be chance.
+      const tookMs = Number(response.headers.get("Console-Took-Ms"));
+      const intervalMs = 10 * Math.min(tookMs, previousTookMs);
+      previousTookMs = tookMs;
+      pause = Math.max(PAUSE_MS, intervalMs - (performance.now() - startedAt));
       update(page);
       document.body.classList.remove("offline");
     } catch {
