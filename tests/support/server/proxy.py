@@ -47,7 +47,11 @@ class Proxy:
             self.port = server.sockets[0].getsockname()[1]
             started.set()
             await self._over.wait()
-            self._cut()
+            self._open.set()
+            # asyncio leaks a connection that it is still accepting when its server closes.
+            while len(asyncio.all_tasks()) > 1:
+                self._cut()
+                await asyncio.sleep(0.001)
 
     def _do(self, function: Callable[[], Any]) -> None:
         done = threading.Event()
@@ -74,16 +78,16 @@ class Proxy:
         self._thread.join()
 
     async def _connected(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if self._over.is_set():
+            writer.transport.abort()
+            return
         self.connections += 1
         try:
             above, up = await asyncio.open_connection("127.0.0.1", self.target)
-        except (OSError, asyncio.CancelledError):  # the proxy may be closed meanwhile
+        except OSError:
             writer.transport.abort()
             return
         self._writers |= {writer, up}
-        if self._over.is_set():  # `close` has not seen this connection
-            self._cut()
-            return
         direction, left = next(self.cuts, ("", 0))
         ways = [
             asyncio.create_task(self._forward(reader, up, left if direction == "up" else None, 2)),
