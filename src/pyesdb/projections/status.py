@@ -2,6 +2,8 @@
 
 from dataclasses import dataclass
 
+from pyesdb.model.losses import LossKind
+
 
 @dataclass(frozen=True)
 class ProjectionStatus:
@@ -25,6 +27,9 @@ class ProjectionStatus:
     """Why the projection cannot continue, if that is known."""
     superseded_by: int | None = None
     """A higher version that has run for this store."""
+    loss: LossKind | None = None
+    """Why the store's rows are incomplete, until a rebuild or `accept_loss`. `error` has the
+    details."""
 
     @property
     def lag(self) -> int:

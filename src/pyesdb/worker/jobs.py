@@ -10,6 +10,7 @@ from pyesdb.api.for_workers import EitherStore
 from pyesdb.model.calls import worker_reports as w
 from pyesdb.model.calls.queries import Reached, SubscriptionRow
 from pyesdb.model.durations import to_datetime
+from pyesdb.model.losses import LossKind
 from pyesdb.model.subscriptions import DeliveredEvent
 from pyesdb.projections import HandlerFailed, ProjectionSuperseded
 from pyesdb.projections.checkpoint import History
@@ -75,6 +76,8 @@ class _BaseJob:
     is_paused: bool = False
     """True if the last turn failed. The job then waits until `due`, even if its store changes."""
     failure: Failure | None = None
+    loss: LossKind | None = None
+    """Why the job's rows or effects are incomplete, as last read."""
     lagging_turns: int = 0
     """The number of consecutive turns in which the replica lacked the tenant's `entry`."""
     lags_since: float = inf

@@ -3,6 +3,8 @@
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
+from pyesdb.model.losses import LossKind
+
 
 @dataclass(frozen=True)
 class Failure:
@@ -46,6 +48,8 @@ class StoreLag:
     events, or the store's history has changed."""
     error: str | None = None
     """Why the projection or the consumer cannot run, or why an event is parked."""
+    loss: LossKind | None = None
+    """Why the rows or the consumer's effects are incomplete. `error` has the details."""
 
 
 @dataclass(frozen=True)
