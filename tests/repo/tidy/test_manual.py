@@ -9,7 +9,7 @@ PAGES = sorted(DOCS.rglob("*.md"))
 REFERENCE = {*DOCS.glob("reference/**/*.md"), DOCS / "internals.md", DOCS / "changelog.md"}
 
 EARLIER_RELEASE = re.compile(
-    r"(?<![\d.])0\.[12]\.0(?!\.?\d)|\b(?:1a16b51|a22f5762|4356f45f|c22b414e)"
+    r"(?<![\d.])0\.[123]\.0(?!\.?\d)|\b(?:1a16b51|a22f5762|4356f45f|c22b414e|efccb35e)"
     r"|\b(?:earlier|older)\s+releases?\b|\breleases\s+before\b",
     re.IGNORECASE,
 )
