@@ -10,6 +10,7 @@ from pyesdb.model.calls.browsing import PositionsAt
 from pyesdb.model.checks import check_progress
 from pyesdb.model.durations import to_us
 from pyesdb.model.errors import HistoryChanged, RequestError, SubscriptionAlreadyExists
+from pyesdb.model.losses import REBUILDABLE
 from pyesdb.model.subscriptions import ParkedEvent
 from pyesdb.projections import ProjectionStatus
 from pyesdb.projections.failures import describe_error
@@ -56,7 +57,8 @@ async def list_behind(
     )
     for store_id, error in errors.items():
         outdated = isinstance(error, HistoryChanged) and isinstance(plan, ProjectionPlan)
-        entries.append(StoreLag(store_id, plan.name, None, None, outdated, describe_error(error)))
+        text, loss = describe_error(error), "history" if outdated else None
+        entries.append(StoreLag(store_id, plan.name, None, None, outdated, text, loss))
     return sorted(entries, key=lambda entry: entry.store_id)
 
 
@@ -71,16 +73,20 @@ def to_store_lag(status: ProjectionStatus, version: int, *, is_frozen: bool) -> 
     built = status.built
     if built is None and status.owner and version == 0 and status.superseded_by is None:
         built = 0  # no other version has run
-    outdated = status.missed is not None or (built is not None and built < version)
+    is_incomplete = status.missed is not None or status.loss in REBUILDABLE
+    outdated = is_incomplete or (built is not None and built < version)
     is_unknown, lag = bool(status.owner) and built is None, 0 if is_frozen else status.lag
-    if outdated or is_unknown or lag or status.error:
-        return StoreLag(status.store, status.name, lag, built, outdated, status.error)
+    if outdated or is_unknown or lag or status.error or status.loss:
+        return StoreLag(status.store, status.name, lag, built, outdated, status.error, status.loss)
     return None
 
 
 def needs_rebuild(entry: StoreLag) -> bool:
-    """Whether `rebuild(outdated=True)` includes a store that `behind` lists for a projection."""
-    return entry.outdated or entry.version is None
+    """Whether `rebuild(outdated=True)` includes a store that `behind` lists for a projection.
+
+    An unknown version is too weak a reason to destroy the totals of scavenged events.
+    """
+    return entry.outdated or (entry.version is None and entry.loss != "scavenged")
 
 
 def _find_plan(declaration: Declaration, name: object) -> Plan:

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import sys
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
 import pyesdb
 from pyesdb.server.access.rights import Identity
+from tests.support.cli.fixtures import run_here
 from tests.support.server.tools import serving
 from tests.support.worker.harness import Harness
 
@@ -30,3 +34,15 @@ def local(data_dir: Path, tmp_path: Path) -> Iterator[Harness]:
     """For behaviour that depends neither on the half nor on the backend."""
     with pyesdb.open(data_dir, durability="os") as db:
         yield Harness(db, data_dir, tmp_path, is_async=False)
+
+
+@pytest.fixture
+def command(monkeypatch: pytest.MonkeyPatch) -> Callable[..., Any]:
+    """Runs `pyesdb work` for a worker object, in this process."""
+
+    def run(worker: Any, *options: str) -> Any:
+        monkeypatch.setattr(sys, "path", [*sys.path])  # the command extends it
+        monkeypatch.setitem(sys.modules, "shop", SimpleNamespace(worker=worker))
+        return run_here("work", "shop:worker", *options)
+
+    return run

@@ -5,12 +5,10 @@ from __future__ import annotations
 import asyncio
 import inspect
 import sqlite3
-import sys
 from collections.abc import Callable
 from contextlib import closing, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -23,7 +21,6 @@ from pyesdb.testing import frozen_clock
 from pyesdb.worker import SomeStoresFailed, StoreLag
 from pyesdb.worker.deploys import format_selector
 from tests.support.cli.command_tree import ANSWERS
-from tests.support.cli.fixtures import run_here
 from tests.support.worker.harness import Harness, counted, result_of
 
 Command = Callable[..., Any]
@@ -57,16 +54,6 @@ def change_checkpoint(rig: Harness, assignment: str, store_id: str) -> None:
         connection.execute(f"UPDATE pyesdb_checkpoint SET {assignment} WHERE store = '{store_id}'")
 
 
-@pytest.fixture
-def command(monkeypatch: pytest.MonkeyPatch) -> Command:
-    def run(worker: Any, *options: str) -> Any:
-        monkeypatch.setattr(sys, "path", [*sys.path])  # the command extends it
-        monkeypatch.setitem(sys.modules, "shop", SimpleNamespace(worker=worker))
-        return run_here("work", "shop:worker", *options)
-
-    return run
-
-
 def test_behind_lists_each_kind_of_stale_store_and_an_outdated_rebuild_repairs_them(
     rig: Harness,
 ) -> None:
@@ -90,6 +77,7 @@ def test_behind_lists_each_kind_of_stale_store_and_an_outdated_rebuild_repairs_t
         ("t-unknown", 0, None, False, ""),
         ("t-unstarted", 2, None, False, ""),
     ]
+    assert {e.store_id: e.loss for e in entries if e.loss} == {"t-restored": "history"}
     result_of(new.rebuild("counts", store_id="t-restored", outdated=True))
     assert result_of(new.lag("counts")) == 4
     totals: list[int] = []
@@ -390,7 +378,7 @@ def test_status_reports_an_outdated_store_until_it_is_rebuilt(
     local.is_async = is_async
     old, broken, new = release(local, 1), release(local, 2, Bad=fail), release(local, 2, Bad=ignore)
     lagging = command(old, "--status")
-    assert (lagging.code, lagging.out.split()[5:9]) == (0, ["counts", "t-a", "1", "unknown"])
+    assert (lagging.code, lagging.out.split()[6:10]) == (0, ["counts", "t-a", "1", "unknown"])
     result_of(old.run_until_idle())
     assert command(old, "--status").out == "all stores are up to date\n"
     assert command(broken, "--rebuild", "counts").code == 9

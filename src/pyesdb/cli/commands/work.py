@@ -22,10 +22,12 @@ from pyesdb.cli.output.progress import progress
 from pyesdb.cli.preloading import preload
 from pyesdb.config.serve_table import LOG_LEVELS
 from pyesdb.model.access import mask_secrets
+from pyesdb.model.losses import LossKind
 
 if TYPE_CHECKING:
     from pyesdb.runtime.telemetry.log_output import Form
     from pyesdb.worker import AsyncWorker, Worker
+    from pyesdb.worker import StoreLag as Entry
 
 _TASKS = "--listen", "--status", "--rebuild", "--remove-consumer"
 _LISTED_STORES_MAX = 10
@@ -35,6 +37,14 @@ _TASK_OF_OPTION = {
     "--discard-pending": "--remove-consumer",
     "--yes": "--remove-consumer",
     "--json": "--status",
+}
+_REMEDIES: Mapping[LossKind, str] = {
+    "checkpoints": "The projection has stopped there until --rebuild {name} --outdated.",
+    "history": "The projection has stopped there until --rebuild {name} --outdated.",
+    "table": "--rebuild {name} --outdated fills the table again. If you do not need its earlier "
+    "rows, run --accept-loss {name}.",
+    "scavenged": "No rebuild brings these events back. --accept-loss {name} keeps the rows as they "
+    "are. --rebuild {name} --store ID keeps only what the remaining events give.",
 }
 
 
@@ -47,6 +57,7 @@ class StoreLag(Document):
     version: int | None
     outdated: bool
     error: str | None
+    loss: LossKind | None
 
 
 @click.command(cls=show.JsonCommand, prints=StoreLag)
@@ -107,7 +118,7 @@ def work(
     up in the current directory first. --data or --url replaces the worker's own database. On
     SIGTERM or Ctrl-C, the worker finishes the events in flight and exits.
 
-    --status needs no running worker, and exits with 1 if a store has an error or is outdated.
+    --status needs no running worker, and exits with 1 for an error, a loss or outdated rows.
     --rebuild and --remove-consumer continue past a failing store, and then fail.
     """
     from pyesdb.platform.resources import raise_descriptor_limit
@@ -160,8 +171,6 @@ def _check_options(is_given: Mapping[str, bool]) -> None:
 
 def _print_status(worker: "Worker | AsyncWorker", target: str | None) -> int:
     from pyesdb.worker.aio import run_in_loop
-    from pyesdb.worker.declaration import ProjectionPlan
-    from pyesdb.worker.lag import needs_rebuild
 
     count = 0
 
@@ -183,24 +192,8 @@ def _print_status(worker: "Worker | AsyncWorker", target: str | None) -> int:
         elif len(frozen) < count:
             click.echo(f"all stores {'that are not frozen ' * bool(frozen)}are up to date")
     else:
-        rows: list[tuple[object, ...]] = []
-        rebuilds = Counter[str]()
-        for entry in entries:
-            version = "unknown" if entry.version is None else str(entry.version)
-            if isinstance(worker.plans[entry.name], ProjectionPlan):
-                rebuilds[entry.name] += needs_rebuild(entry)
-            else:
-                version = ""
-            version += ", outdated" * entry.outdated
-            error = " ".join((entry.error or "").split())
-            rows.append((entry.name, entry.store_id, entry.lag, version, error))
-        show.print_table(("name", "store", "lag", "version", "error"), rows)
-        for name in dict.fromkeys(entry.name for entry in entries if entry.outdated):
-            click.echo(
-                f"--rebuild {name} --outdated rebuilds {text.plural(rebuilds[name], 'store')}, "
-                "whose rows are outdated or have an unknown version.",
-                err=True,
-            )
+        _print_entries(worker, entries)
+        _print_remedies(entries)
     if frozen:
         more = ", ..." * (len(frozen) > _LISTED_STORES_MAX)
         note = (
@@ -208,7 +201,40 @@ def _print_status(worker: "Worker | AsyncWorker", target: str | None) -> int:
             f"worker serves a frozen store: {', '.join(frozen[:_LISTED_STORES_MAX])}{more}"
         )
         failures.print_warnings([note])
-    return exits.FAILED if any(entry.error or entry.outdated for entry in entries) else exits.OK
+    has_problem = any(entry.error or entry.outdated or entry.loss for entry in entries)
+    return exits.FAILED if has_problem else exits.OK
+
+
+def _print_entries(worker: "Worker | AsyncWorker", entries: "list[Entry]") -> None:
+    from pyesdb.worker.declaration import ConsumerPlan
+
+    rows: list[tuple[object, ...]] = []
+    for entry in entries:
+        version = "unknown" if entry.version is None else str(entry.version)
+        if isinstance(worker.plans[entry.name], ConsumerPlan):
+            version = ""
+        version += ", outdated" * entry.outdated
+        error = " ".join((entry.error or "").split())
+        rows.append((entry.name, entry.store_id, entry.lag, version, entry.loss or "", error))
+    show.print_table(("name", "store", "lag", "version", "loss", "error"), rows)
+
+
+def _print_remedies(entries: "list[Entry]") -> None:
+    from pyesdb.worker.lag import needs_rebuild
+
+    rebuilds = Counter(entry.name for entry in entries if needs_rebuild(entry))
+    for name in dict.fromkeys(entry.name for entry in entries if entry.outdated):
+        click.echo(
+            f"--rebuild {name} --outdated rebuilds {text.plural(rebuilds[name], 'store')}, "
+            "whose rows are outdated or have an unknown version.",
+            err=True,
+        )
+    for (name, loss), count in Counter((entry.name, entry.loss) for entry in entries).items():
+        if loss in _REMEDIES:
+            remedy = _REMEDIES[loss].format(name=name)
+            click.echo(
+                f'{name} has the loss "{loss}" in {text.plural(count, "store")}. {remedy}', err=True
+            )
 
 
 def _rebuild(
