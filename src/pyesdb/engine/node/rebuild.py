@@ -23,8 +23,8 @@ from msgspec.structs import replace
 
 from pyesdb.config import settings as table
 from pyesdb.config.keys import KeySource
+from pyesdb.engine.node.catalog import ancestors, shipping, tokens
 from pyesdb.engine.node.catalog import catalog as c
-from pyesdb.engine.node.catalog import shipping, tokens
 from pyesdb.engine.node.catalog.catalog import CatalogFold, Record, Template
 from pyesdb.engine.node.catalog.incarnations import random_start_position
 from pyesdb.engine.node.directory import (
@@ -88,6 +88,7 @@ class StoreFile(msgspec.Struct, frozen=True):
     """The creation time, or the first event's time in older files that do not record it."""
     settings: dict[str, Any]
     """The settings that the machine uses, excluding settings at their default value."""
+    continues: ancestors.Ancestors = ()
 
 
 class Survey:
@@ -134,6 +135,7 @@ class Survey:
             cipher.read_check(path) is not None,
             meta.get("created") or (first[0][5] if first else now_us()),
             table.to_user_settings(msgspec.msgpack.decode(meta.get("settings", b"\x80"))),
+            ancestors.from_meta_rows(meta),
         )
 
 
@@ -448,6 +450,7 @@ def _merge_record(store: StoreFile, record: c.Record | None, old: OldCatalog) ->
         "template": None,
         "frozen": store.frozen,
         "encrypted": store.encrypted,
+        **ancestors.to_fields(store.continues),
     }
     if record is None:
         return data

@@ -27,8 +27,8 @@ from pathlib import Path
 
 from pyesdb.engine.machine.control import initial_meta_rows
 from pyesdb.engine.machine.state import State
+from pyesdb.engine.node.catalog import ancestors, first_event
 from pyesdb.engine.node.catalog import catalog as c
-from pyesdb.engine.node.catalog import first_event
 from pyesdb.engine.node.cluster.file_states import FileState
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.directory import Layout
@@ -211,7 +211,8 @@ def _install_draft(node: Context, record: c.Record) -> bool:
         return False
     keys = node.keys.of(record.store_id)
     begins = record.begins or Control(0, {}, record.frozen)
-    commit.adopt(path, _read_identity(node, record), begins, keys)
+    rows = ancestors.to_meta_rows(record.created, record.continues)
+    commit.adopt(path, {**_read_identity(node, record), **rows}, begins, keys)
     if node.replication:
         if record.key is not None:
             cipher.write_owner(path, cipher.Owner(node.database, record.incarnation))

@@ -121,7 +121,12 @@ class PathRedactor:
                 return replace(answer, data_dir="")
             case StoreInfo():
                 config = replace(answer.config, data_dir="")
-                return replace(answer, config=config, reason=self.text(answer.reason, identity))
+                continues = tuple(
+                    shared if identity.may_see(shared.store_id) else replace(shared, store_id="")
+                    for shared in answer.continues
+                )
+                reason = self.text(answer.reason, identity)
+                return replace(answer, config=config, reason=reason, continues=continues)
             case VerifyResult():
                 problems = [
                     replace(

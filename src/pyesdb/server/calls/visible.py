@@ -11,6 +11,7 @@ from functools import partial
 import msgspec
 
 from pyesdb.embedded.database import EmbeddedDatabase
+from pyesdb.engine.node.catalog import ancestors
 from pyesdb.engine.node.catalog.catalog import PREFIX
 from pyesdb.engine.node.lifecycle import listing
 from pyesdb.engine.node.node import Node
@@ -106,7 +107,11 @@ def _may_see_event(identity: Identity, event: RecordedEvent) -> bool:
 def _strip_hidden_ids(event: RecordedEvent, identity: Identity) -> RecordedEvent:
     data = event.json()
     hidden = [key for key in _STORE_ID_FIELDS if key in data and not identity.may_see(data[key])]
-    if not hidden:
+    sources = data.get("record", data).get(ancestors.FIELD, ())
+    hidden_sources = [source for source in sources if not identity.may_see(source["store_id"])]
+    for source in hidden_sources:
+        source["store_id"] = ""
+    if not hidden and not hidden_sources:
         return event
     visible_data = {key: value for key, value in data.items() if key not in hidden}
     return msgspec.structs.replace(event, data=msgspec.json.encode(visible_data))

@@ -14,6 +14,7 @@ from pyesdb.engine.node.backups.backup import (
     open_snapshot,
     outdated_error,
 )
+from pyesdb.engine.node.catalog import ancestors
 from pyesdb.engine.node.catalog.catalog import not_found_error
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.engine.node.lifecycle.stores import check_id_free, create_from_draft, preserve_default
@@ -58,15 +59,17 @@ def copy_store(context: RequestContext, request: CopyStore) -> None:
         reconcile.hook("draft made")
         if select is None:
             key = _clone(node, source, draft, as_of)
+            continues = ancestors.read_draft(draft.file, lambda: [key] if key else [], source)
         else:
             key = _copy_selected(node, source, target, draft, select, as_of)
+            continues = ()  # the selected events get new positions
         key_fields = staging.encrypt(node, draft, target, key)
         draft.sync()
         reconcile.hook("draft filled")
         data = _build_creation(node, source, draft) | key_fields
         if request.FROZEN:
             data["frozen"] = True
-        create_from_draft(context, target, data)
+        create_from_draft(context, target, data, continues)
 
 
 def _build_creation(node: Node, source: str, draft: Draft) -> dict[str, object]:

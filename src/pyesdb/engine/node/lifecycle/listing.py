@@ -90,6 +90,7 @@ def _to_store_info(node: Node, record: c.Record) -> StoreInfo:
         template=record.template,
         created=created,
         stale_since=_stale_since(node, record.store_id, record.incarnation, created),
+        continues=tuple(ancestor.to_public() for ancestor in record.continues),
     )
 
 

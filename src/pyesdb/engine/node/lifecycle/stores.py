@@ -13,6 +13,7 @@ import msgspec
 from pyesdb.config import settings as table
 from pyesdb.engine.machine.state import FIRST_VERSION_RECORDED_SINCE
 from pyesdb.engine.node import full_disk, reconcile, trash
+from pyesdb.engine.node.catalog import ancestors
 from pyesdb.engine.node.catalog import catalog as c
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.full_disk import append_event
@@ -45,6 +46,7 @@ from pyesdb.model.errors import (
     StoreStarting,
     WrongExpectedVersion,
 )
+from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.names import SYSTEM, check_store_id
 from pyesdb.model.selectors import Clause
 from pyesdb.runtime.telemetry.clock import now_us
@@ -107,13 +109,19 @@ def _create_local_replica(node: Node, store_id: str) -> None:
             replica_files.create_replica(node, record, time.monotonic() + _TIMEOUT_S)
 
 
-def create_from_draft(context: RequestContext, store_id: str, data: dict[str, Any]) -> None:
+def create_from_draft(
+    context: RequestContext, store_id: str, data: dict[str, Any], continues: ancestors.Ancestors
+) -> None:
     """Create a store from a draft: `data` has the draft's name and the settings.
 
     The new store may replace an unused default store. Raises StoreAlreadyExists or LimitExceeded,
     in which case nothing was stored.
     """
     node, default = context.node, context.default
+    if last := node.catalog.get(store_id):  # read models of this id may have followed that store
+        replaced = ancestors.Ancestor(store_id, last.incarnation, last.created, POSITION_MAX)
+        continues = ancestors.add_relatives(continues, (*last.continues, replaced))
+    data = data | ancestors.to_fields(continues)
     result = _record_creation(node, store_id, data, context.max_stores, default)
     if isinstance(result, c.Record):
         raise id_taken_error(store_id, default)
@@ -425,6 +433,7 @@ def _build_recovery(
         "template": trashed.template,
         "frozen": trashed.frozen,
         "encrypted": trashed.encrypted,
+        **ancestors.to_fields(trashed.continues),
     }
     if trashed.key is not None:
         fields["key"] = msgspec.to_builtins(trashed.key)
