@@ -27,11 +27,19 @@ _IMPLIED_RIGHTS: dict[Right, tuple[Right, ...]] = {"manage": RIGHTS[:3], "admin"
 _PREFIX = "pyesdb_"
 """Tokens start with this prefix so that secret scanners can recognise a leak."""
 _TOKEN = compile_lazily(rf"{_PREFIX}[A-Za-z0-9_-]{{43}}(?![A-Za-z0-9_-])")
-_SECRET_IN_ADDRESS = compile_lazily(
-    r"((?i:(?:esdb|kurrentdb|kdb)(?:\+discover)?):/+)"
-    r"(?!/|(?:USER:PASSWORD|STORE:TOKEN|TOKEN)@[^\s@]*(?!\S))\S*@"
+_NO_PLACEHOLDER = r"(?!/|(?:\[?USER:PASSWORD|STORE:TOKEN|TOKEN)@[^\s@]*(?!\S))"
+_DATABASE_ADDRESS = compile_lazily(
+    r"((?i:(?:esdb|kurrentdb|kdb|postgres|postgresql)(?:\+\w{1,20})?):/+)"
+    rf"{_NO_PLACEHOLDER}(?:(\S*@)|\S*)"
 )
-"""Matches the secret in a PyESDB or KurrentDB address, but not a placeholder such as TOKEN."""
+"""Everything up to the last @ is secret, because a mistyped address may lack its escapes. An
+address without a secret matches too, so that a long text is scanned only once."""
+_PASSWORD_IN_URL = compile_lazily(rf"(://){_NO_PLACEHOLDER}[^\s/:]*:[^\s/]*@")
+_SECRET_SETTING = compile_lazily(
+    r"(?i)(password(?:=| = )|[?&](?:\w{1,20}_)?(?:token|secret|api_?key)=)"
+    r"""(?:'(?:\\.|[^'\\])*'?|"[^"]*"?|[^\s&]+)"""
+)
+"""Matches a password in libpq's notation, and a secret in the query of a URL."""
 _NAME = compile_lazily(r"[a-z][a-z0-9_-]{0,62}\Z")
 LOCAL, PEER, CLUSTER = "local", "node", "cluster-secret"
 ANYBODY, UNKNOWN = "anybody", "unknown"
@@ -77,8 +85,10 @@ def has_token(text: str) -> bool:
 
 
 def mask_secrets(text: str) -> str:
-    """Mask the tokens in a text, and the secrets in its addresses."""
-    return _TOKEN.sub("***", _SECRET_IN_ADDRESS.sub(r"\1***@", text))
+    """Mask the tokens in a text, and the secrets in its addresses. Placeholders stay."""
+    text = _SECRET_SETTING.sub(r"\1***", text)
+    text = _DATABASE_ADDRESS.sub(lambda match: f"{match[1]}***@" if match[2] else match[0], text)
+    return _TOKEN.sub("***", _PASSWORD_IN_URL.sub(r"\1***@", text))
 
 
 def digest_of(secret: str) -> bytes:

@@ -19,6 +19,7 @@ from pyesdb.api.consuming.claims import Steps, T, run_steps
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.consuming.in_flight import Owner
 from pyesdb.api.handler_outage import KnownOutage, is_outage
+from pyesdb.model.access import mask_secrets
 from pyesdb.model.durations import Duration, wait_s
 from pyesdb.model.errors import RequestError
 from pyesdb.model.subscriptions import DeliveredEvent, Kept, check_share
@@ -238,7 +239,7 @@ def settle_after_handler(
         exc_info=error,
         extra={"store": event.store, "position": event.position},
     )
-    delay, reason = compute_retry_delay_s(attempt), f"{type(error).__name__}: {error}"
+    delay, reason = compute_retry_delay_s(attempt), mask_secrets(f"{type(error).__name__}: {error}")
     if is_uncounted:
         steps.retry_uncounted(event, reason, delay)
     else:
