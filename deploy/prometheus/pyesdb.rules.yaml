@@ -84,6 +84,20 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.projection }} is behind in {{ $value }} stores. The console names them."
+      - alert: RebuildNeeded
+        expr: max by (job, name, loss) (pyesdb_incomplete_stores{loss=~"checkpoints|history|table"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: >
+            {{ $labels.name }} has the loss "{{ $labels.loss }}" in {{ $value }} stores.
+            Run pyesdb work MODULE:NAME --rebuild {{ $labels.name }} --outdated.
+      - alert: EventsMissed
+        expr: max by (job, name, loss) (pyesdb_incomplete_stores{loss!~"checkpoints|history|table"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: >
+            {{ $labels.name }} has missed {{ $labels.loss }} events in {{ $value }} stores.
+            Check pyesdb work MODULE:NAME --status, then run --accept-loss {{ $labels.name }}.
       - alert: ConsumerCannotRun
         expr: max by (job, consumer) (pyesdb_failing_consumer_stores) > 0
         for: 15m

@@ -3,7 +3,8 @@
 A loss is a state, not an error: it lasts until a rebuild, or until an operator accepts it.
 """
 
-from typing import Literal
+import shlex
+from typing import Literal, NamedTuple
 
 LossKind = Literal["checkpoints", "history", "table", "scavenged", "skipped"]
 """Why the rows or the effects for a store are incomplete. The most serious kind comes first.
@@ -19,3 +20,49 @@ REBUILDABLE: frozenset[LossKind] = frozenset({"checkpoints", "history", "table"}
 """A rebuild repairs these losses. No rebuild can bring scavenged events back."""
 ACCEPTABLE: frozenset[LossKind] = frozenset({"table", "scavenged", "skipped"})
 """An operator can accept these losses. With the others, a projection cannot continue."""
+
+_REBUILD, _ACCEPT = "--rebuild {name} --outdated", "--accept-loss {name}"
+_EXPLANATIONS: dict[str, tuple[str, str, str]] = {
+    "checkpoints": (
+        "The checkpoints were dropped, and the rows were not, so the projection has stopped.",
+        "To rebuild the rows",
+        _REBUILD,
+    ),
+    "history": (
+        "The rows contain events that the store no longer has, so the projection has stopped.",
+        "To rebuild the rows",
+        _REBUILD,
+    ),
+    "table": ("A table was dropped, and lacks its earlier rows.", "To fill it again", _REBUILD),
+    "scavenged": (
+        "A scavenge removed events before the projection had read them. No rebuild restores them.",
+        "To keep the rows as they are",
+        _ACCEPT,
+    ),
+    "skipped": (
+        "The consumer passed events under a name that it selects only now.",
+        "To leave them unhandled",
+        _ACCEPT,
+    ),
+}
+_UNKNOWN = "A later version of PyESDB has reported a loss.", "For the details", "--status"
+
+
+class Explanation(NamedTuple):
+    """What a loss means, the purpose of its usual remedy, and the command for that remedy."""
+
+    cause: str
+    purpose: str
+    command: str
+
+    @property
+    def text(self) -> str:
+        """All parts in plain text."""
+        return f"{self.cause} {self.purpose}, run `{self.command}`."
+
+
+def explain_loss(kind: str, name: str) -> Explanation:
+    """Explain a consumer's or a projection's loss. A later version may report any `kind`."""
+    cause, purpose, options = _EXPLANATIONS.get(kind, _UNKNOWN)
+    options = options.format(name=shlex.quote(name))
+    return Explanation(cause, purpose, f"pyesdb work MODULE:NAME {options}")

@@ -7,6 +7,7 @@ from math import inf
 
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.for_workers import EitherStore
+from pyesdb.model.access import mask_secrets
 from pyesdb.model.calls import worker_reports as w
 from pyesdb.model.calls.queries import Reached, SubscriptionRow
 from pyesdb.model.durations import to_datetime
@@ -162,6 +163,8 @@ class ProjectionJob(_BaseJob):
     """The checkpoint's position when a turn last read it."""
     built_by: int | None = None
     """The version that has built the store's rows, as last read."""
+    target_digest: bytes = b""
+    """Identifies the read model of the last turn in the reports."""
     must_reread: bool = False
     """Whether the next turn reads the checkpoint, even if the store has no new event."""
     reported_failure: w.ProjectionFailure | None = None
@@ -175,7 +178,7 @@ def record_failure(job: Job, error: BaseException) -> Failure:
     """Record an error for the worker's status."""
     previous = job.failure
     since, count = (previous.since, previous.count) if previous else (to_datetime(now_us()), 0)
-    text = f"{type(error).__name__}: {error}"
+    text = mask_secrets(f"{type(error).__name__}: {error}")
     if isinstance(job, ProjectionJob):
         job.reported_failure = _describe_failure(error, since)
     job.failure = failure = Failure(job.tenant.store_id, job.plan.name, text, since, count + 1)
@@ -194,5 +197,5 @@ def _describe_failure(error: BaseException, since: datetime) -> w.ProjectionFail
     if isinstance(error, HandlerFailed) and error.__cause__ is not None:
         names = to_reportable(error.event.type), to_reportable(error.event.stream)
         event, error = w.FailedEvent(error.event.position, *names), error.__cause__
-    text = to_reportable(f"{type(error).__name__}: {error}", w.ERROR_MAX)
+    text = to_reportable(mask_secrets(f"{type(error).__name__}: {error}"), w.ERROR_MAX)
     return w.ProjectionFailure(text, since, event, is_superseded)

@@ -7,8 +7,10 @@ calls neither the database nor a read model, so it also works during an outage.
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
-from itertools import accumulate
+from itertools import accumulate, product
+from typing import get_args
 
+from pyesdb.model.losses import LossKind
 from pyesdb.platform.mutexes import new_lock
 from pyesdb.worker.status import WorkerStatus
 
@@ -76,6 +78,7 @@ class RunCounters:
         for metric, (text, values) in gauges.items():
             lines += _format_header(metric, "gauge", text)
             lines += self._format_samples(metric, values)
+        lines += self._format_losses(status)
         with self._mutex:
             lines += _format_header("failures_total", "counter", "Failed attempts and turns.")
             lines += self._format_samples("failures_total", self._failures)
@@ -86,6 +89,13 @@ class RunCounters:
         if not isinstance(values, Mapping):
             return [f"pyesdb_worker_{metric} {values}"]
         return [_format_sample(metric, name, values.get(name, 0)) for name in self._buckets]
+
+    def _format_losses(self, status: WorkerStatus) -> Iterator[str]:
+        text = "Stores with a loss. `pyesdb work MODULE:NAME --status` shows the remedy."
+        yield from _format_header("incomplete_stores", "gauge", text)
+        counts = Counter((loss.name, loss.kind) for loss in status.losses)
+        for name, kind in product(self._buckets, get_args(LossKind)):
+            yield _format_sample("incomplete_stores", name, counts[name, kind], f',loss="{kind}"')
 
     def _format_histogram(self) -> Iterator[str]:
         text = "Durations of a consumer's handler, or of a projection's batches."

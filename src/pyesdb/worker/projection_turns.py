@@ -96,6 +96,7 @@ class ProjectionTurns:
 
     def _apply_result(self, job: ProjectionJob, outcome: TurnResult, pause_s: float) -> JobResult:
         job.model = outcome.model
+        job.target_digest = self._projecting.get_target_digest(job.plan.name, job.tenant.store_id)
         if outcome.position is not None:
             job.checkpoint = outcome.position
             job.built_by = self._projecting.built_version(job.plan.name, job.tenant.store_id)

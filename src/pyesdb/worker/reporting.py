@@ -146,11 +146,14 @@ def _describe_store(tenant: Tenant, previous: w.ServedStore | None, now: float) 
             if reported and abs(reported - waiting_since) < timedelta(seconds=1):
                 waiting_since = reported  # ignore the jitter of the conversion
         failure = job.reported_failure if job.failure else None
+        read_model = job.built_by, job.loss, job.target_digest
         projections.append(
-            w.ProjectionProgress(job.checkpoint, waiting_since, failure, job.built_by)
+            w.ProjectionProgress(job.checkpoint, waiting_since, failure, *read_model)
         )
-    paused = [job.index for job in tenant.consumers[: w.PLANS_MAX] if job.is_paused]
-    return w.ServedStore(tenant.store_id, tenant.incarnation, tuple(projections), tuple(paused))
+    consumers = tenant.consumers[: w.PLANS_MAX]
+    paused = tuple([job.index for job in consumers if job.is_paused])
+    losses = tuple([(job.index, job.loss) for job in consumers if job.loss])
+    return w.ServedStore(tenant.store_id, tenant.incarnation, tuple(projections), paused, losses)
 
 
 def _to_time(monotonic: float) -> datetime:

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from pyesdb.model.losses import LossKind
+from pyesdb.model.losses import LossKind, explain_loss
 
 
 @dataclass(frozen=True)
@@ -19,6 +19,20 @@ class Failure:
     error: str
     since: datetime
     count: int
+
+
+@dataclass(frozen=True)
+class Loss:
+    """A consumer or a projection (`name`) that lacks events or rows in one store."""
+
+    store_id: str
+    name: str
+    kind: LossKind
+
+    @property
+    def remedy(self) -> str:
+        """What has happened, and the command that ends this state."""
+        return explain_loss(self.kind, self.name).text
 
 
 @dataclass(frozen=True)
@@ -70,3 +84,5 @@ class WorkerStatus:
     """Whether the connection to the server is lost, or the database does not answer."""
     abandoned: tuple[Turn, ...] = ()
     """The handlers that still run after their `timeout`, because they cannot be stopped."""
+    losses: tuple[Loss, ...] = ()
+    """The consumers and projections that lack events, until a rebuild or `Worker.accept_loss`."""

@@ -109,6 +109,14 @@ ALERTS = {
         {"pyesdb_projection_stores behind": "0"},
         {"pyesdb_projection_stores behind": "1"},
     ),
+    "RebuildNeeded": (
+        {"pyesdb_incomplete_stores table": "0"},
+        {"pyesdb_incomplete_stores table": "1"},
+    ),
+    "EventsMissed": (
+        {"pyesdb_incomplete_stores scavenged": "0"},
+        {"pyesdb_incomplete_stores scavenged": "1"},
+    ),
     "ConsumerCannotRun": (
         {"pyesdb_failing_consumer_stores": "0"},
         {"pyesdb_failing_consumer_stores": "1"},
@@ -122,14 +130,15 @@ ALERTS = {
 """For each alert, series that keep it silent and series that fire it at minute 30.
 
 A value such as "5000+10" changes each minute. A key that is no metric is a bucket of appends.
-A key's second word is its label `state`.
+A key's second word is its label `state` or `loss`.
 """
 
 
 def series_of(name: str, values: str) -> dict[str, str]:
     labels = 'job="pyesdb", instance="a:2115"'
     name, _, state = name.partition(" ")
-    labels += f', state="{state}"' if state else ""
+    label = "loss" if name == "pyesdb_incomplete_stores" else "state"
+    labels += f', {label}="{state}"' if state else ""
     if not name[0].isalpha():
         name, labels = "pyesdb_call_seconds_bucket", f'{labels}, operation="append", le="{name}"'
     step = "" if {"+", "-"} & set(values[1:]) else "+0"

@@ -8,6 +8,7 @@ from datetime import UTC, datetime, timedelta
 from math import inf
 from typing import Any
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -21,8 +22,9 @@ from pyesdb.model.results import StoreReport, WatchedStore
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.monitoring.workers import WorkerView
 from pyesdb.wire import codec
-from pyesdb.worker import Worker, reporting
+from pyesdb.worker import Loss, Worker, reporting
 from pyesdb.worker.jobs import record_failure
+from pyesdb.worker.metrics import RunCounters
 from pyesdb.worker.schedule import Schedule
 from tests.support.worker.harness import counting
 
@@ -94,6 +96,43 @@ def test_many_stores_are_sent_in_reports_that_the_server_accepts() -> None:
         assert codec.decode_request(codec.encode_request(sent)) == sent
         sizes.append(len(report.stores))
     assert sizes == [w.STORES_PER_REPORT, 1]
+
+
+def test_a_loss_is_in_the_reports_the_status_and_the_metrics_until_it_ends() -> None:
+    def observe(now: float) -> tuple[object, ...]:
+        worker.end_turn("a", 1)
+        sent: Any = worker.reporter.take(now)
+        status = worker.schedule.status(now)
+        lines = RunCounters(["counts"]).to_text(status, {}).splitlines()
+        raised = [line for line in lines if "incomplete_stores{" in line and line[-1] != "0"]
+        return sent.stores[0].projections[0].loss, status.losses, raised
+
+    worker = Reporting("a")
+    tenant: Any = worker.schedule.find("a")
+    tenant.projections[0].loss = "table"
+    loss, line = Loss("a", "counts", "table"), 'incomplete_stores{name="counts",loss="table"} 1'
+    assert observe(0) == ("table", (loss,), [f"pyesdb_worker_{line}"])
+    assert "--rebuild counts --outdated" in loss.remedy
+    assert len(worker.reporter.first_report().stores) == 1
+    tenant.projections[0].loss = None
+    assert observe(1) == (None, (), [])
+
+
+def test_secrets_are_masked_before_an_error_is_shortened() -> None:
+    worker = Reporting("a")
+    worker.end_turn("a", 1, ValueError(f"postgresql://app:{'secret' * 100}@host"))
+    sent: Any = worker.reporter.take(0)
+    errors = sent.stores[0].projections[0].failure, *worker.schedule.status(0).failures
+    assert [failure.error for failure in errors] == ["ValueError: postgresql://***@host"] * 2
+
+
+def test_a_report_may_have_fewer_or_more_fields_and_an_unknown_loss() -> None:
+    def decode(*fields: object) -> w.ProjectionProgress:
+        return msgspec.msgpack.decode(msgspec.msgpack.encode(fields), type=w.ProjectionProgress)
+
+    assert decode(7, None, None, 1) == w.ProjectionProgress(7, built=1)
+    later = msgspec.structs.astuple(progress := w.ProjectionProgress(7, loss="novel"))
+    assert decode(*later, "a further field") == progress
 
 
 @pytest.mark.parametrize("option", ["name", "release"])

@@ -183,6 +183,7 @@ class SubscriptionListRow(msgspec.Struct, frozen=True):
     in_flight_curve: Curve | None
     parked_curve: Curve | None
     blocked: int = 0
+    has_loss: bool = False
 
 
 class SubscriptionList(msgspec.Struct, frozen=True):
@@ -219,8 +220,22 @@ class ListSubscriptionRows(Request[SubscriptionList], frozen=True):
 
 # -- workers
 
-ProjectionState = Literal["failing", "unserved", "behind", "outdated", "current", "starting"]
-"""The most serious state comes first. "unserved": its workers have ended, or are silent."""
+ProjectionState = Literal[
+    "failing", "incomplete", "unserved", "behind", "outdated", "current", "starting"
+]
+"""The most serious state comes first. "incomplete": it has a loss, and does not fail.
+"unserved": a worker has ended or is silent, and no other has replaced it."""
+
+
+class LossRow(msgspec.Struct, frozen=True):
+    """The stores in which a consumer or a projection (`name`) has one kind of loss."""
+
+    name: str
+    kind: str
+    """A `LossKind`, or a kind that a later version has added."""
+    stores: int
+    store_ids: list[str]
+    """The first `ROWS_MAX` of these stores."""
 
 
 class WorkerRow(msgspec.Struct, frozen=True):
@@ -249,6 +264,7 @@ class WorkerRow(msgspec.Struct, frozen=True):
     """The number of this worker's stores that no running worker has taken over."""
     is_partial: bool
     """Whether the server dropped the reports of some stores for lack of memory."""
+    losses: list[LossRow] = []
 
 
 class ProjectionRow(msgspec.Struct, frozen=True):
@@ -265,6 +281,7 @@ class ProjectionRow(msgspec.Struct, frozen=True):
     failure: ProjectionFailure | None
     worker: str
     worker_id: str
+    loss: str | None = None
 
 
 class WorkerOverview(msgspec.Struct, frozen=True):
@@ -277,7 +294,7 @@ class WorkerOverview(msgspec.Struct, frozen=True):
     total: int
     next: str | None
     troubled: int
-    """How many projections need attention, because they fail or have lagged for a long time."""
+    """How many projections without a loss fail, or have lagged for a long time."""
     troubled_stores: dict[str, ProjectionState]
     consumers: dict[str, dict[str, int]]
     """With `store_ids`: for each store and subscription, how many workers consume it."""
@@ -285,6 +302,7 @@ class WorkerOverview(msgspec.Struct, frozen=True):
     """When a node last started. Workers that ended before that time may be missing."""
     silent_nodes: list[str]
     """The nodes that did not answer. Their workers are missing from the overview."""
+    losses: list[LossRow] = []
 
 
 class DescribeWorkers(Request[WorkerOverview], frozen=True):
@@ -297,11 +315,14 @@ class DescribeWorkers(Request[WorkerOverview], frozen=True):
     name: str | None = None
     search: str = ""
     """Words that must each occur in the projection's name or the store's id, in any case."""
-    show: Literal["all", "attention", ProjectionState] = "all"
+    show: Literal["all", "attention", "troubled", ProjectionState] = "all"
+    """ "attention" selects the projections with a loss, and those that count as `troubled`."""
     sort: Literal["attention", "store"] = "attention"
     descending: bool = False
     after: str = ""
     limit: int = 50
+    knows_incomplete: bool = False
+    """A client of 0.3.0 cannot decode the state "incomplete", and gets "outdated" instead."""
 
 
 class ListNodeWorkers(Request[NodeWorkers], frozen=True):

@@ -11,6 +11,7 @@ from typing import Annotated, Literal
 
 import msgspec
 from msgspec import Meta
+from msgspec.structs import replace
 
 from pyesdb.model import limits
 
@@ -19,11 +20,14 @@ LABEL_MAX, ERROR_MAX = 255, 500
 PLANS_MAX = 1000
 """A worker reports at most this many consumers, and as many projections."""
 STORES_PER_REPORT = 2000
+DIGEST_BYTES = 8
 
 _Label = Annotated[str, Meta(max_length=LABEL_MAX)]
 _Number = Annotated[int, Meta(ge=0, le=limits.POSITION_MAX)]
 _Version = Annotated[int, Meta(ge=0)]
 _Time = Annotated[datetime, Meta(tz=True)]
+_Loss = Annotated[str, Meta(max_length=32)]
+"""A `LossKind`, or a kind that a later version has added."""
 _PER_PLAN = Meta(max_length=PLANS_MAX)
 
 WorkerState = Literal["gone", "silent", "running", "stopped"]
@@ -51,7 +55,7 @@ class FailedEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
     position: _Number
     type: _Label
     stream: _Label
-    """A node returns "" for a worker that is not running."""
+    """Empty where the error's text is hidden."""
 
 
 class ProjectionFailure(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -62,6 +66,11 @@ class ProjectionFailure(msgspec.Struct, frozen=True, array_like=True, gc=False):
     event: FailedEvent | None = None
     is_superseded: bool = False
     """Whether a later release owns the read model. This is a fault only if that release is down."""
+
+    def strip_texts(self) -> ProjectionFailure:
+        """Keep only the error's type, and the position and type of its event."""
+        event = self.event and replace(self.event, stream="")
+        return replace(self, error=self.error.partition(":")[0], event=event)
 
 
 class ProjectionProgress(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -74,6 +83,9 @@ class ProjectionProgress(msgspec.Struct, frozen=True, array_like=True, gc=False)
     failure: ProjectionFailure | None = None
     built: _Version | None = None
     """The version that has built the rows; None if that is not known."""
+    loss: _Loss | None = None
+    target: Annotated[bytes, Meta(max_length=DIGEST_BYTES)] = b""
+    """A digest of the read model's location. Empty if that is not known, as in 0.3.0."""
 
 
 class ServedStore(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -84,11 +96,14 @@ class ServedStore(msgspec.Struct, frozen=True, array_like=True, gc=False):
     projections: Annotated[tuple[ProjectionProgress, ...], _PER_PLAN]
     paused: Annotated[tuple[_Number, ...], _PER_PLAN] = ()
     """The indexes of the consumers that cannot use their subscription."""
+    losses: Annotated[tuple[tuple[_Number, _Loss], ...], _PER_PLAN] = ()
+    """The index and the loss of each consumer that has one."""
 
     @property
     def has_problem(self) -> bool:
-        """Whether a projection fails or is behind."""
-        return any(one.failure or one.waiting_since for one in self.projections)
+        """Whether a projection fails or is behind, or a projection or a consumer has a loss."""
+        has_problem = any(one.failure or one.waiting_since or one.loss for one in self.projections)
+        return has_problem or bool(self.losses)
 
 
 class WorkerReport(msgspec.Struct, frozen=True, array_like=True):

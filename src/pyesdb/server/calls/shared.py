@@ -248,7 +248,7 @@ class SharedState:
             for record in records
             if record.exists and not record.frozen  # no worker serves a frozen store
         }
-        return WorkerView(reports, incarnations, identity)
+        return WorkerView(reports, incarnations, identity, catalog.token)
 
     def close(self) -> None:
         """Stop the threads once their queries finish, and delete the transfers' files."""

@@ -27,7 +27,7 @@ class Frame(NamedTuple):
     """The number of subscriptions that need attention."""
     trashed: int = 0
     troubled_work: int = 0
-    """The number of projections and workers that need attention."""
+    """The number of projections, losses and workers that need attention."""
 
 
 def set_flash_message(visit: Visit, result: ActionResult) -> None:
@@ -60,12 +60,12 @@ async def _count_troubled_work(visit: Visit, view: View) -> int:
     if isinstance(work, PyesdbError):
         return 0
     names = {worker.name for worker in work.workers if worker.unserved or worker.failing_consumers}
-    return work.troubled + len(names)
+    return work.troubled + len(work.losses) + len(names)
 
 
 async def load_store_work(visit: Visit) -> m.WorkerOverview | PyesdbError:
     """Return the workers and the projections of the current store."""
-    query = m.DescribeWorkers((visit.store_id,), limit=ROWS_MAX)
+    query = m.DescribeWorkers((visit.store_id,), limit=ROWS_MAX, knows_incomplete=True)
     return await attempt(visit.handle.administer(query))
 
 

@@ -16,6 +16,7 @@ from starlette.responses import HTMLResponse
 from pyesdb.model import wording
 from pyesdb.model.calls.browsing import BLOCKED_MAX
 from pyesdb.model.errors import PyesdbError
+from pyesdb.model.losses import explain_loss
 from pyesdb.server.console import charts, filter_line, formats, payloads
 from pyesdb.server.console.routes import View
 from pyesdb.server.console.visit import Visit
@@ -66,6 +67,7 @@ def environment() -> jinja2.Environment:
     untyped_env.tests["failed"] = _is_failed
     untyped_env.globals |= {
         "charts": charts,
+        "explain_loss": explain_loss,
         "formats": formats,
         "payloads": payloads,
         "term": filter_line.format_term,

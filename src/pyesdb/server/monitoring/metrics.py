@@ -318,7 +318,8 @@ def _collect_workers(view: WorkerView) -> Iterator[Metric]:
     text = "Stores whose worker has ended or is silent, and which no other has taken over."
     yield _build_metric("pyesdb_unserved_stores", text, ["worker"], _to_series(worst))
     summaries = sorted(
-        view.summaries().items(), key=lambda pair: (-pair[1]["failing"], -pair[1]["behind"])
+        view.summaries().items(),
+        key=lambda pair: (-pair[1]["failing"], -pair[1]["incomplete"], -pair[1]["behind"]),
     )[:NAMES_MAX]
     text = "Stores by the state of a projection, as the workers of all nodes report it."
     stores = [([name, state], totals[state]) for name, totals in summaries for state in totals]
@@ -326,6 +327,9 @@ def _collect_workers(view: WorkerView) -> Iterator[Metric]:
     text = "Stores in which a running worker's consumer cannot use its subscription."
     consumers = _to_series(failing.most_common(NAMES_MAX))
     yield _build_metric("pyesdb_failing_consumer_stores", text, ["consumer"], consumers)
+    text = "Stores in which a projection or a consumer has a loss. The console shows the remedy."
+    losses = [([loss.name, loss.kind], loss.stores) for loss in view.losses()[:NAMES_MAX]]
+    yield _build_metric("pyesdb_incomplete_stores", text, ["name", "loss"], losses)
 
 
 def _to_series(counts: Iterable[tuple[str, int]]) -> _Series:

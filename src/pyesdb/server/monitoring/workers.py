@@ -1,6 +1,7 @@
 """Combines the workers' reports from all nodes into the state of each projection in each store.
 
-Hidden, frozen and removed stores are excluded before anything is counted.
+Hidden, frozen and removed stores are excluded before anything is counted. An error's text may quote
+any store's data, so only administrators and the worker's own token get it.
 """
 
 from __future__ import annotations
@@ -11,7 +12,12 @@ from datetime import datetime, timedelta
 from math import inf
 from typing import NamedTuple, get_args
 
+from msgspec.structs import replace
+
+from pyesdb.engine.node.catalog.tokens import TokenRecord
+from pyesdb.model.access import mask_secrets
 from pyesdb.model.calls import monitoring as m
+from pyesdb.model.calls.browsing import ROWS_MAX
 from pyesdb.model.calls.worker_reports import (
     NodeWorkers,
     ProjectionProgress,
@@ -28,6 +34,7 @@ Reports = Mapping[str, NodeWorkers | None]
 """The workers of each node, by the node's name. None if the node has not answered."""
 Heads = Callable[[set[str]], Mapping[str, int]]
 """Returns the last position of each of these stores, if it is known."""
+FindToken = Callable[[str], TokenRecord | None]
 
 _RANKS: dict[m.ProjectionState, int] = {
     state: rank for rank, state in enumerate(get_args(m.ProjectionState))
@@ -37,16 +44,24 @@ _RANKS: dict[m.ProjectionState, int] = {
 class _Worker:
     """A worker's record, with counts over the stores that the client may see."""
 
-    def __init__(self, record: WorkerRecord, node: str) -> None:
+    def __init__(self, record: WorkerRecord, node: str, token: TokenRecord | None) -> None:
         self.record, self.node = record, node
-        self.key = record.token, record.identity.name
+        self.is_token_removed = token is not None and token.removed
         self.task_names = {*record.identity.consumers, *dict(record.identity.projections)}
         self.stores = self.failing = self.unserved = 0
         self.failing_consumers = Counter[str]()
+        self.losses: dict[tuple[str, str], set[str]] = defaultdict(set)
+        """The stores with a loss, by the consumer's or projection's name and the kind of loss."""
 
     def is_same_program(self, other: _Worker) -> bool:
         """Compare more than names, because different programs may have the same default name."""
-        return self.key == other.key and not self.task_names.isdisjoint(other.task_names)
+        is_namesake = self.record.identity.name == other.record.identity.name
+        return is_namesake and not self.task_names.isdisjoint(other.task_names)
+
+    def map_targets(self, store: ServedStore) -> dict[str, bytes]:
+        """Return the digest of each projection's read model."""
+        pairs = zip(self.record.identity.projections, store.projections, strict=True)
+        return {name: progress.target for (name, _), progress in pairs}
 
 
 class _Projection(NamedTuple):
@@ -59,15 +74,35 @@ class _Projection(NamedTuple):
     progress: ProjectionProgress
     worker: _Worker
 
+    @property
+    def is_superseded(self) -> bool:
+        return bool(self.progress.failure and self.progress.failure.is_superseded)
+
+    @property
+    def loss(self) -> str | None:
+        """A superseded release no longer reads the checkpoint, so its loss may be stale."""
+        return None if self.is_superseded else self.progress.loss
+
+    @property
+    def rank(self) -> tuple[int, float]:
+        """The most serious report has the lowest rank."""
+        since = self.progress.waiting_since
+        rank = len(_RANKS) if self.is_superseded else _RANKS[self.state]
+        return rank, since.timestamp() if since else inf
+
 
 class WorkerView:
-    """The workers as one client may see them. `incarnations` lists the stores that need item."""
+    """The workers as one client may see them. `incarnations` lists the stores to include."""
 
     def __init__(
-        self, reports: Reports, incarnations: Mapping[str, int], identity: Identity
+        self,
+        reports: Reports,
+        incarnations: Mapping[str, int],
+        identity: Identity,
+        find_token: FindToken = lambda _: None,
     ) -> None:
         self._reports, self._identity = reports, identity
-        self._workers = _list_latest(reports)
+        self._workers = _list_latest(reports, find_token)
         self._behind_before = to_datetime(now_us()) - timedelta(seconds=BEHIND_S)
         self._served: dict[str, list[tuple[_Worker, ServedStore]]] = defaultdict(list)
         sees_all = identity.may_see_all
@@ -82,17 +117,26 @@ class WorkerView:
             projection for served in self._served.values() for projection in _merge_reports(served)
         ]
 
-    def _needs_attention(self, projection: _Projection) -> bool:
+    def _is_troubled(self, projection: _Projection) -> bool:
         """Ignore unserved projections: a missing worker is reported once, not for each store."""
         since = projection.progress.waiting_since
         is_late = projection.state == "behind" and since and since <= self._behind_before
-        return projection.state == "failing" or bool(is_late)
+        return (projection.state == "failing" or bool(is_late)) and not projection.loss
+
+    def _needs_attention(self, projection: _Projection) -> bool:
+        return bool(projection.loss) or self._is_troubled(projection)
 
     def troubled_stores(self) -> dict[str, m.ProjectionState]:
-        """Return the stores in which a projection needs attention, with the worst state."""
+        """Return the stores in which a projection or a loss needs attention, with a state."""
         troubled = filter(self._needs_attention, self._projections)
-        worst_last = sorted(troubled, key=lambda item: _RANKS[item.state], reverse=True)
-        return {projection.store_id: projection.state for projection in worst_last}
+        states: list[tuple[str, m.ProjectionState]] = [(p.store_id, p.state) for p in troubled]
+        for worker in self._workers:
+            states.extend((id_, "incomplete") for ids in worker.losses.values() for id_ in ids)
+        return dict(sorted(states, key=lambda pair: _RANKS[pair[1]], reverse=True))
+
+    def losses(self) -> list[m.LossRow]:
+        """List the losses that any worker reports, also if another report of the store is worse."""
+        return _to_loss_rows(self._workers)
 
     def summaries(self) -> dict[str, dict[m.ProjectionState, int]]:
         """Count each projection's stores by state."""
@@ -135,6 +179,7 @@ class WorkerView:
             failing_consumers=dict(worker.failing_consumers),
             unserved=worker.unserved,
             is_partial=record.is_partial,
+            losses=_to_loss_rows([worker]),
         )
 
     def _count_consumers(self) -> dict[str, dict[str, int]]:
@@ -143,9 +188,11 @@ class WorkerView:
     def answer(self, request: m.DescribeWorkers, heads: Heads) -> m.WorkerOverview:
         """Return the workers, the totals, and one page of the matching projections."""
         words, matches = split_search(request.search), self._projections
-        troubled = list(filter(self._needs_attention, matches))
-        if request.show == "attention":
+        troubled = list(filter(self._is_troubled, matches))
+        if request.show == "troubled":
             matches = troubled
+        elif request.show == "attention":
+            matches = list(filter(self._needs_attention, matches))
         elif request.show != "all":
             matches = [item for item in matches if item.state == request.show]
         if request.name is not None:
@@ -157,10 +204,10 @@ class WorkerView:
         page, next_page = paginate(keyed, request)
         positions = heads({item.store_id for item in page}) if page else dict[str, int]()
         answered = [node for node in self._reports.values() if node is not None]
-        return m.WorkerOverview(
+        overview = m.WorkerOverview(
             workers=self.workers(only_serving=request.store_ids is not None),
             summaries=self.summaries(),
-            projections=[_to_row(item, positions.get(item.store_id)) for item in page],
+            projections=[_to_row(p, positions.get(p.store_id), self._identity) for p in page],
             total=len(matches),
             next=next_page,
             troubled=len(troubled),
@@ -168,17 +215,35 @@ class WorkerView:
             consumers={} if request.store_ids is None else self._count_consumers(),
             known_since=max(node.known_since for node in answered),
             silent_nodes=sorted(name for name, node in self._reports.items() if node is None),
+            losses=self.losses(),
         )
+        return overview if request.knows_incomplete else _rename_incomplete(overview)
 
 
-def _list_latest(reports: Reports) -> list[_Worker]:
+def _rename_incomplete(overview: m.WorkerOverview) -> m.WorkerOverview:
+    """Replace the state "incomplete" with "outdated", for a client of 0.3.0."""
+
+    def rename(state: m.ProjectionState) -> m.ProjectionState:
+        return "outdated" if state == "incomplete" else state
+
+    for counts in overview.summaries.values():
+        counts["outdated"] += counts.pop("incomplete")
+    rows = [replace(row, state=rename(row.state)) for row in overview.projections]
+    stores = {store_id: rename(state) for store_id, state in overview.troubled_stores.items()}
+    return replace(overview, projections=rows, troubled_stores=stores)
+
+
+def _list_latest(reports: Reports, find_token: FindToken) -> list[_Worker]:
     """Return each worker's newest record, running workers first. Two nodes may report a worker."""
 
     def to_recency(worker: _Worker) -> tuple[bool, datetime]:
         return worker.record.state == "running", worker.record.since
 
     workers = [
-        _Worker(record, name) for name, node in reports.items() if node for record in node.workers
+        _Worker(record, name, find_token(record.token))
+        for name, node in reports.items()
+        if node
+        for record in node.workers
     ]
     workers.sort(key=to_recency)
     latest = {(worker.record.token, worker.record.id): worker for worker in workers}
@@ -198,39 +263,71 @@ def _count_running(served: list[tuple[_Worker, ServedStore]]) -> Counter[str]:
 def _merge_reports(served: list[tuple[_Worker, ServedStore]]) -> list[_Projection]:
     """Merge the reports of one store, and update the workers' counts. Pass running workers first.
 
-    Among running workers, the worst report wins, because each may have its own read model. An ended
-    worker's report counts until the projection or the same program runs elsewhere.
+    The worst report wins, because each worker may have its own read model. An ended worker's report
+    counts until a later worker replaces it.
     """
-    combined: dict[str, _Projection] = {}
-    ranks: dict[str, tuple[int, float]] = {}
-    counted: list[_Worker] = []
-    for worker, store in served:
+    worst: dict[str, _Projection] = {}
+    for index, (worker, store) in enumerate(served):
         identity, is_running = worker.record.identity, worker.record.state == "running"
-        if not is_running and any(map(worker.is_same_program, counted)):
-            continue
-        counted.append(worker)
-        is_failing = is_needed = False
+        names = worker.task_names if is_running else _find_unserved(worker, store, served[:index])
+        is_failing = False
         for (name, version), progress in zip(identity.projections, store.projections, strict=True):
+            if name not in names:
+                continue
             state = _to_state(progress, version, is_running=is_running)
-            is_superseded = bool(progress.failure and progress.failure.is_superseded)
-            since = progress.waiting_since.timestamp() if progress.waiting_since else inf
-            rank = len(_RANKS) if is_superseded else _RANKS[state], since
-            if name not in combined or (is_running and rank < ranks[name]):
-                combined[name] = _Projection(state, store.store_id, name, version, progress, worker)
-                ranks[name], is_needed = rank, True
-            is_failing = is_failing or (state == "failing" and not is_superseded)
+            projection = _Projection(state, store.store_id, name, version, progress, worker)
+            if name not in worst or projection.rank < worst[name].rank:
+                worst[name] = projection
+            if projection.loss:
+                worker.losses[name, projection.loss].add(store.store_id)
+            is_failing = is_failing or (state == "failing" and not projection.is_superseded)
+        for at, kind in store.losses:
+            if at < len(identity.consumers) and identity.consumers[at] in names:
+                worker.losses[identity.consumers[at], kind].add(store.store_id)
         if is_running:
             paused = {name for at, name in enumerate(identity.consumers) if at in store.paused}
             worker.failing += is_failing or bool(paused)
             worker.failing_consumers.update(paused)
-        elif is_needed or not _count_running(served).keys() >= set(identity.consumers):
+        elif names:
             worker.unserved += 1
-    return list(combined.values())
+    return list(worst.values())
+
+
+def _find_unserved(
+    ended: _Worker, store: ServedStore, later: list[tuple[_Worker, ServedStore]]
+) -> set[str]:
+    """Return the consumers and projections of an ended worker that no later worker has replaced."""
+    if ended.is_token_removed and ended.record.state == "stopped":
+        return set()  # an operator has retired it; a worker that loses its token is "gone"
+    names, own_targets = set(ended.task_names), ended.map_targets(store)
+    for other, other_store in later:
+        if other.record.token != ended.record.token and not ended.is_token_removed:
+            continue
+        targets = other.map_targets(other_store)
+        known = [name for name, target in targets.items() if target and own_targets.get(name)]
+        elsewhere = {name for name in known if targets[name] != own_targets[name]}
+        if ended.is_same_program(other) and not elsewhere:
+            return set()  # the deploy may have removed some of them
+        names -= {*_count_running([(other, other_store)]), *targets.keys() - elsewhere}
+    return names
+
+
+def _to_loss_rows(workers: list[_Worker]) -> list[m.LossRow]:
+    losses: dict[tuple[str, str], set[str]] = defaultdict(set)
+    for worker in workers:
+        for key, store_ids in worker.losses.items():
+            losses[key] |= store_ids
+    return [
+        m.LossRow(name, kind, len(store_ids), sorted(store_ids)[:ROWS_MAX])
+        for (name, kind), store_ids in sorted(losses.items())
+    ]
 
 
 def _to_state(progress: ProjectionProgress, version: int, *, is_running: bool) -> m.ProjectionState:
     if progress.failure:
         return "failing"
+    if progress.loss:
+        return "incomplete"
     if not is_running:
         return "unserved"
     if progress.waiting_since:
@@ -240,9 +337,13 @@ def _to_state(progress: ProjectionProgress, version: int, *, is_running: bool) -
     return "starting" if progress.checkpoint is None else "current"
 
 
-def _to_row(projection: _Projection, head: int | None) -> m.ProjectionRow:
+def _to_row(projection: _Projection, head: int | None, reader: Identity) -> m.ProjectionRow:
     progress, worker = projection.progress, projection.worker.record
-    checkpoint = progress.checkpoint
+    checkpoint, failure = progress.checkpoint, progress.failure
+    if failure and ("admin" in reader.rights or reader.name == worker.token):
+        failure = replace(failure, error=mask_secrets(failure.error))  # 0.3.0 did not mask it
+    elif failure:
+        failure = failure.strip_texts()
     return m.ProjectionRow(
         store_id=projection.store_id,
         name=projection.name,
@@ -252,7 +353,8 @@ def _to_row(projection: _Projection, head: int | None) -> m.ProjectionRow:
         checkpoint=checkpoint,
         lag=None if head is None or checkpoint is None else max(0, head - checkpoint),
         waiting_since=progress.waiting_since,
-        failure=progress.failure,
+        failure=failure,
         worker=worker.identity.name,
         worker_id=worker.id.hex(),
+        loss=projection.loss,
     )

@@ -38,6 +38,7 @@ SILENT_S = 10.0
 """A worker counts as silent if it has not pulled for this long after a notification."""
 BYTES_MAX = 64 << 20
 _STORE_BYTES, _PROJECTION_BYTES, _FAILURE_BYTES, _CHARACTER_BYTES = 250, 150, 400, 4
+_DIGEST_BYTES, _LOSS_BYTES = 50, 300
 """The estimated memory of the parts of a report."""
 
 
@@ -202,18 +203,14 @@ def _strip_stale_texts(record: WorkerRecord) -> WorkerRecord:
 
 
 def _strip_texts(progress: ProjectionProgress) -> ProjectionProgress:
-    """Keep only the error's type, and the position and type of its event."""
-    if (failure := progress.failure) is None:
-        return progress
-    event = failure.event and replace(failure.event, stream="")
-    failure = replace(failure, error=failure.error.partition(":")[0], event=event)
-    return replace(progress, failure=failure)
+    return replace(progress, failure=progress.failure and progress.failure.strip_texts())
 
 
 def _estimate_size(store: ServedStore) -> int:
     size = _STORE_BYTES + len(store.store_id) + 40 * len(store.paused)
+    size += _LOSS_BYTES * len(store.losses)
     for projection in store.projections:
-        size += _PROJECTION_BYTES
+        size += _PROJECTION_BYTES + _DIGEST_BYTES + (_LOSS_BYTES if projection.loss else 0)
         if failure := projection.failure:
             names = failure.event.type + failure.event.stream if failure.event else ""
             size += _FAILURE_BYTES + _text_bytes(failure.error) + _text_bytes(names)

@@ -43,7 +43,8 @@ async def list_stores(visit: Visit) -> View:
     listing = await attempt(visit.handle.administer(query))
     rows = [] if isinstance(listing, PyesdbError) else listing.stores
     rates = [value or 0 for row in rows if row.rates for value in row.rates.values]
-    problems = m.DescribeWorkers(show="attention", limit=20 if show == "attention" else 4)
+    problems_max = 20 if show == "attention" else 4
+    problems = m.DescribeWorkers(show="troubled", limit=problems_max, knows_incomplete=True)
     return View(
         "stores.html",
         work=await attempt(visit.handle.administer(problems)),

@@ -67,10 +67,16 @@ async def list_all_subscriptions(visit: Visit) -> View:
 def _count_workers(
     rows: list[m.SubscriptionListRow], work: m.WorkerOverview | PyesdbError
 ) -> list[m.SubscriptionListRow]:
-    """Add idle workers to the consumer counts. A store counts only consumers that hold events."""
-    counts = {} if isinstance(work, PyesdbError) else work.consumers
+    """Add the losses, and the idle workers. A store counts only consumers that hold events."""
+    if isinstance(work, PyesdbError):
+        return rows
+    incomplete = {(store_id, loss.name) for loss in work.losses for store_id in loss.store_ids}
     return [
-        replace(row, consumers=max(row.consumers, counts.get(row.store_id, {}).get(row.name, 0)))
+        replace(
+            row,
+            consumers=max(row.consumers, work.consumers.get(row.store_id, {}).get(row.name, 0)),
+            has_loss=(row.store_id, row.name) in incomplete,
+        )
         for row in rows
     ]
 
@@ -128,13 +134,14 @@ async def show_subscription(visit: Visit) -> View:
         _to_rows(visit, [state]), attempt(visit.ask(groups)), attempt(visit.ask(query))
     )
     positions = [] if isinstance(parked, PyesdbError) else [p.event.position for p in parked.events]
-    clauses = state.info.select.clauses
+    clauses, work = state.info.select.clauses, await load_store_work(visit)
     return await store_view(
         visit,
         "subscription.html",
         sub=state.info,
         custom=encode(state.info.custom, "custom"),
-        row=_count_workers(rows, await load_store_work(visit))[0],
+        row=_count_workers(rows, work)[0],
+        store_work=work,
         summary=summary,
         parked=parked,
         panel=await panel.load_open_event(visit, positions),

@@ -21,5 +21,6 @@ async def list_workers(visit: Visit) -> View:
         show=show,
         after=visit.text("after"),
         limit=PAGE_ROWS,
+        knows_incomplete=True,
     )
     return View("workers.html", work=await visit.handle.administer(query), wanted=query)

@@ -7,6 +7,7 @@ from msgspec import Meta
 
 from pyesdb.model.calls import monitoring as m
 from pyesdb.model.calls.worker_reports import LABEL_MAX, WorkerState
+from pyesdb.model.losses import explain_loss
 from pyesdb.model.names import check_store_id
 from pyesdb.server.http import paging
 from pyesdb.server.http.events import Time
@@ -29,6 +30,23 @@ class WorkersQuery(paging.Listing):
     """The query for a list of workers."""
 
     store: Annotated[StoreId | None, doc("Only this store counts.")] = None
+
+
+class Loss(msgspec.Struct):
+    """Why a projection or a consumer lacks events. It lasts until a rebuild or an acceptance."""
+
+    kind: Annotated[
+        str, doc("`checkpoints`, `history`, `table`, `scavenged` or `skipped`. More may be added.")
+    ]
+    remedy: Annotated[str, doc("What has happened, and the command that ends this state.")]
+
+
+class WorkerLoss(Loss):
+    """The stores in which a worker's projection or consumer has one kind of loss."""
+
+    name: str
+    stores: int
+    store_ids: Annotated[list[str], doc("The first 1,000 of these stores.")]
 
 
 class Worker(msgspec.Struct):
@@ -60,6 +78,7 @@ class Worker(msgspec.Struct):
     ]
     unserved: Annotated[int, doc("Its stores that no running worker has taken over.")]
     partial: Annotated[bool, doc("True if the server lacked the memory for some of its stores.")]
+    losses: list[WorkerLoss]
 
 
 class WorkerList(msgspec.Struct):
@@ -91,7 +110,13 @@ def _to_api_worker(row: m.WorkerRow) -> Worker:
         failing_consumers=row.failing_consumers,
         unserved=row.unserved,
         partial=row.is_partial,
+        losses=list(map(_to_api_loss, row.losses)),
     )
+
+
+def _to_api_loss(row: m.LossRow) -> WorkerLoss:
+    remedy = explain_loss(row.kind, row.name).text
+    return WorkerLoss(row.kind, remedy, row.name, row.stores, row.store_ids)
 
 
 @routes.add("GET", "/workers", right="any")
@@ -122,12 +147,16 @@ class ProjectionFailure(msgspec.Struct):
     """The last error of a projection. The event's fields are null unless a handler has failed."""
 
     error: Annotated[
-        str, doc("The error's type. While the worker runs, also the start of its text.")
+        str,
+        doc(
+            "The error's type. While the worker runs, administrators and the worker's own token "
+            "also get the start of its text."
+        ),
     ]
     since: Time
     position: int | None
     type: str | None
-    stream: Annotated[str | None, doc("Null unless the worker runs.")]
+    stream: Annotated[str | None, doc("Null unless you get the error's text.")]
 
 
 class Projection(msgspec.Struct):
@@ -137,7 +166,10 @@ class Projection(msgspec.Struct):
     name: str
     state: Annotated[
         m.ProjectionState,
-        doc("`unserved`: no worker runs it. `behind`: a change has waited for 5 s or longer."),
+        doc(
+            "`incomplete`: it has a loss, and does not fail. `unserved`: no worker has replaced an "
+            "ended one. `behind`: a change has waited for 5 s or longer."
+        ),
     ]
     version: Annotated[int, doc("The version that the worker runs.")]
     built: Annotated[int | None, doc("The version that built the rows. A lower one is `outdated`.")]
@@ -146,6 +178,7 @@ class Projection(msgspec.Struct):
     waiting_since: Annotated[Time | None, doc("When the oldest unprocessed change arrived.")]
     failure: ProjectionFailure | None
     worker: Annotated[str, doc("The worker's id.")]
+    loss: Loss | None
 
 
 class ProjectionList(msgspec.Struct):
@@ -174,6 +207,7 @@ def _to_api_projection(row: m.ProjectionRow) -> Projection:
         waiting_since=row.waiting_since,
         failure=failure,
         worker=row.worker_id,
+        loss=Loss(row.loss, explain_loss(row.loss, row.name).text) if row.loss else None,
     )
 
 
@@ -188,6 +222,7 @@ async def list_projections(request: Request, query: ProjectionsQuery) -> Project
         sort="store",
         after=pages.after(query.page, str) or "",
         limit=query.limit,
+        knows_incomplete=True,
     )
     overview = await request.handle.administer(description)
     projections = [_to_api_projection(row) for row in overview.projections]
