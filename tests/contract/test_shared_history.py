@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import pyesdb
-from pyesdb import SharedHistory
+from pyesdb import Cursor, HistoryChanged, SharedHistory
 from tests.support.contract.tools import new_events
 
 
@@ -100,3 +100,25 @@ def test_the_trash_keeps_the_record(db: Any, backup: Path, as_: str | None) -> N
     after = db.recover_store("acme", as_=as_).info()
     assert (after.incarnation, after.continues) == (before.incarnation, before.continues)
     assert after.continues
+
+
+def refusal(store: Any, cursor: Cursor) -> HistoryChanged:
+    with pytest.raises(HistoryChanged) as raised, store.follow(after=cursor):
+        pass
+    return raised.value
+
+
+def test_a_cursor_within_the_shared_history_gets_a_successor(
+    db: Any, acme: Any, backup: Path
+) -> None:
+    cursors = [event.cursor for event in acme.read("s")]
+    restored = replace_store(db, backup)
+    restored.append("s", new_events(4))
+    for position in 1, 3:
+        error = refusal(restored, cursors[position - 1])
+        assert error.cursor == Cursor(restored.info().incarnation, position)
+        assert f"continue after cursor {error.cursor}" in str(error)
+        with restored.follow(after=error.cursor) as follower:
+            assert follower.get(10).position == position + 1
+    assert refusal(restored, cursors[3]).cursor is None
+    assert refusal(restored, Cursor(db.store().info().incarnation, 1)).cursor is None

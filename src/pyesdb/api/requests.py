@@ -34,10 +34,10 @@ from pyesdb.model.limits import CLAIM_EVENTS_MAX
 from pyesdb.model.names import check_label, check_retention_target, check_stream, check_target
 from pyesdb.model.redaction import DATA, METADATA, Replacements
 from pyesdb.model.refusals import over_limit
-from pyesdb.model.results import Snapshot, StreamInfo, build_snapshot
+from pyesdb.model.results import Snapshot, StoreInfo, StreamInfo, build_snapshot
 from pyesdb.model.selectors import Selector, check_selector, restriction
 from pyesdb.model.subscriptions import check_replaces, check_settings
-from pyesdb.model.versions import Cursor, Token, encode_expected
+from pyesdb.model.versions import COMMON_INCARNATION_MAX, Cursor, Token, encode_expected
 from pyesdb.runtime.telemetry.clock import now_us
 
 if TYPE_CHECKING:
@@ -269,14 +269,23 @@ def check_select(select: object) -> Selector | None:
     return None if select is None else restriction(check_selector(select))
 
 
-def resolve_start(after: object, store_id: str, incarnation: int) -> int | None:
+def other_history_error(after: Cursor, store: StoreInfo) -> HistoryChanged:
+    """Build the error for a cursor of another incarnation, with its successor if it has one."""
+    text = f"Cursor {after} belongs to another history of store {store.store_id!r}"
+    ends = [each.position for each in store.continues if each.incarnation == after.incarnation]
+    # A cursor has no creation time, so a number that other databases use too proves nothing.
+    if not ends or after.position > min(ends) or after.incarnation <= COMMON_INCARNATION_MAX:
+        return HistoryChanged(f"{text}: start again with after=0.")
+    cursor = Cursor(store.incarnation, after.position)
+    return HistoryChanged(
+        f"{text}. Both have the same events up to that position: continue after cursor {cursor}.",
+        cursor=cursor,
+    )
+
+
+def resolve_start(after: object) -> int | None:
     """Return the position that a follower starts after, or None for the end of the store."""
     if isinstance(after, Cursor):
-        if after.incarnation != incarnation:
-            raise HistoryChanged(
-                f"Cursor {after} belongs to another history of store {store_id!r}: start again "
-                "with after=0."
-            )
         return after.position
     if after == "end":
         return None

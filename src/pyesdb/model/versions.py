@@ -15,6 +15,10 @@ NO_STREAM, ANY, EXISTS = -1, -2, -3
 _BY_STATE = {StreamState.NO_STREAM: NO_STREAM, StreamState.ANY: ANY, StreamState.EXISTS: EXISTS}
 _BY_CODE = {code: state for state, code in _BY_STATE.items()}
 
+COMMON_INCARNATION_MAX = 1_000_000
+"""A new catalog begins past this position, at random. The catalogs of the first releases began at
+1, so lower incarnations occur in many databases."""
+
 
 def encode_expected(expected: object) -> int:
     """Convert `expected` into the number that a command carries. Raises RequestError."""

@@ -43,7 +43,8 @@ def copy_events(
 
     Raises:
         RequestError: Both are the same store.
-        SourceConflict: The source's name was used for other events.
+        SourceConflict: The source's name was used for other events, or the target has events that
+            a restore has removed from the source.
         TrackingConflict: Another copy or import of the source is running.
     """
     engine.check_batch_size(batch)

@@ -13,6 +13,7 @@ from pyesdb.transfer import export_format
 from pyesdb.transfer.errors import InvalidExport, SourceConflict
 from pyesdb.transfer.results import ImportResult
 from pyesdb.transfer.sources import EventSource, SkippedEvent, SourceEvent
+from pyesdb.transfer.tracking import Tracking
 
 BATCH = 2_000
 """Maximum events per append. A batch takes tens of milliseconds, so other writers wait briefly."""
@@ -81,10 +82,11 @@ class ImportBatch:
 class BatchWriter:
     """Stores batches under a source name. Detects another import of the same source."""
 
-    def __init__(self, store: pyesdb.Store, names: tuple[str, ...], after: int) -> None:
+    def __init__(self, store: pyesdb.Store, tracking: Tracking) -> None:
         self._store = store
+        self._tracking = tracking
         self._head = _read_head(store)  # before the cursor is read: see `store`
-        self.source, self.recorded = _read_cursor(store, names, after)
+        self.source, self.recorded = tracking.source, tracking.read()
         self.events = self.duplicates = 0
 
     def store(self, batch: ImportBatch) -> None:
@@ -110,7 +112,7 @@ class BatchWriter:
             try:
                 return self._store.append_many(
                     batch.appends(),
-                    tracking=(self.source, batch.position),
+                    tracking=(self._tracking.name_at(batch.position), batch.position),
                     condition=pyesdb.AppendCondition(stream, after=self._head),
                 )
             except pyesdb.ConditionFailed:
@@ -119,7 +121,7 @@ class BatchWriter:
     def _check_cursor(self) -> None:
         """After a conflicting append, raise if the other writer is importing the same source."""
         self._head = _read_head(self._store)
-        recorded = self._store.tracked(self.source) or 0
+        recorded = self._tracking.read()
         if recorded > self.recorded:
             raise pyesdb.TrackingConflict(
                 f"Another import of {self.source!r} is running and has stored up to {recorded}: "
@@ -149,12 +151,14 @@ def run(
     limits = store.info().config
     events_max = min(batch_events, limits.max_append_events)
     bytes_max = min(BATCH_BYTES, limits.max_append_bytes)
-    writer = BatchWriter(store, reader.names if source is None else (source,), reader.after)
+    names, continues = (reader.names, reader.continues) if source is None else ((source,), ())
+    tracking = Tracking(store, names, continues, reader.after)
+    writer = BatchWriter(store, tracking)
     batch = ImportBatch(events_max, bytes_max, keep_versions=keep_versions)
     events = reader.events(writer.recorded, writer.source)
     try:
         for event in _verify_resume_point(store, writer.source, reader, events):
-            if not batch.fits(event):
+            if not batch.fits(event) or tracking.has_boundary(batch.position, event.position):
                 writer.store(batch)
                 batch = ImportBatch(events_max, bytes_max, keep_versions=keep_versions)
                 if on_progress is not None:
@@ -168,6 +172,7 @@ def run(
         raise
     if batch.count:
         writer.store(batch)
+    tracking.record_own_name(writer.recorded)
     reader.on_stored(writer.recorded)
     if on_progress is not None:
         on_progress(*reader.progress())
@@ -215,21 +220,3 @@ def has_lost_events(store: pyesdb.Store, stream: str) -> bool:
 
 def _read_head(store: pyesdb.Store) -> int:
     return store.read_all(backwards=True, limit=1).head
-
-
-def _read_cursor(store: pyesdb.Store, names: tuple[str, ...], after: int) -> tuple[str, int]:
-    """Return the tracking name, and the position recorded under that name or an alternative.
-
-    An export that starts after a position continues the complete export if the store has recorded
-    that position. Otherwise there is a gap, and the export gets its own name, so that the gap can
-    be filled later.
-    """
-    source = names[0]
-    recorded = max(store.tracked(name) or 0 for name in names)
-    if not after:
-        return source, recorded
-    partial_source = f"{source}+{after}"
-    partial_position = store.tracked(partial_source)
-    if partial_position is None and recorded >= after:
-        return source, recorded
-    return partial_source, partial_position or 0

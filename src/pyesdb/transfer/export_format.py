@@ -26,7 +26,14 @@ TRAILER_KEY = b'{"pyesdb_export_end":'
 _NOTHING = msgspec.Raw(b"")
 
 
-class Header(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class EarlierSource(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The source name of a history that has the same events up to `position`."""
+
+    source: str
+    position: int
+
+
+class Header(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """The first line of an export. It identifies the source store and the selection."""
 
     pyesdb_export: int
@@ -37,6 +44,7 @@ class Header(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     after: int
     head: int
     source: str
+    continues: tuple[EarlierSource, ...] = ()
 
 
 class Trailer(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -85,10 +93,19 @@ def source_of(store: pyesdb.Store, select: pyesdb.Selector | None) -> Header:
     """
     info = store.info()
     clauses = selector_to_plain(select)
-    identity = (info.store_id, info.incarnation, info.created, clauses)
-    digest = blake2b(encode(identity), digest_size=12).hexdigest()
-    name = f"store:{info.store_id}@{info.incarnation}:{digest}"
-    return Header(VERSION, info.store_id, info.incarnation, info.created, clauses, 0, 0, name)
+
+    def to_name(store_id: str, history: pyesdb.StoreInfo | pyesdb.SharedHistory) -> str:
+        identity = (store_id, history.incarnation, history.created, clauses)
+        digest = blake2b(encode(identity), digest_size=12).hexdigest()
+        return f"store:{store_id}@{history.incarnation}:{digest}"
+
+    earlier = tuple(
+        EarlierSource(to_name(shared.store_id or info.store_id, shared), shared.position)
+        for shared in info.continues
+        if shared.position
+    )
+    identity = info.store_id, info.incarnation, info.created
+    return Header(VERSION, *identity, clauses, 0, 0, to_name(info.store_id, info), earlier)
 
 
 def selector_to_plain(select: pyesdb.Selector | None) -> list[Json] | None:

@@ -48,7 +48,8 @@ def import_events(
         InvalidExport: The file is damaged, or has another format. Events before the error are
             stored: call again with the corrected file.
         TruncatedExport: The file's end is missing.
-        SourceConflict: The source's name was used for other events.
+        SourceConflict: The source's name was used for other events, or the target has events that
+            a restore has removed from the source.
         TrackingConflict: Another import of the source is running.
         WrongExpectedVersion: With `keep_versions`, an event cannot get its version.
     """

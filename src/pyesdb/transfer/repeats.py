@@ -108,6 +108,7 @@ class DeduplicatedFile:
         self._file = records
         self._thorough = thorough
         self.names = records.names
+        self.continues: tuple[export_format.EarlierSource, ...] = ()
         self.progress = records.progress
         self.skipped = 0
         self._tail = _TailDigest()

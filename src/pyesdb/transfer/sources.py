@@ -42,9 +42,11 @@ class EventSource(Protocol):
     `names` holds the default tracking name, followed by names that earlier imports may have used.
     The source deliberately omits the events up to position `after`. `skipped` counts the events
     that are already stored. `last_skipped` is the last such event, if the engine must verify it.
+    `continues` names the histories that a restored store continues, the oldest first.
     """
 
     names: tuple[str, ...]
+    continues: tuple[export_format.EarlierSource, ...]
     after: int
     last_skipped: SkippedEvent | None
     skipped: int
@@ -77,7 +79,7 @@ class ExportFile:
             raise self._to_file_error(error) from None
         if self.header.pyesdb_export != export_format.VERSION:
             raise lines.invalid(_NEWER_EXPORT)
-        self.names = (self.header.source,)
+        self.names, self.continues = (self.header.source,), self.header.continues
         self.after = self.header.after
 
     def progress(self) -> tuple[int, int]:
@@ -182,7 +184,8 @@ class StoreEvents:
         self._select = select
         self._before = before
         self._last_position = self._head = 0
-        self.names = (export_format.source_of(store, select).source,)
+        header = export_format.source_of(store, select)
+        self.names, self.continues = (header.source,), header.continues
         self.after = after
         self.last_skipped: SkippedEvent | None = None
         self.skipped = 0

@@ -105,6 +105,20 @@ def test_a_later_read_continues_after_the_cursor_of_a_page(api: Api, shop: Shop)
     problem(shop.send("GET", "/events", after=cursor), 410, "history_changed")
 
 
+def test_a_copy_names_the_cursor_that_continues_a_shared_history(api: Api, shop: Shop) -> None:
+    fill(shop, 2)
+    source, (shared, lost) = shop.store.info(), (str(e.cursor) for e in shop.store.read_all())
+    copy = api.db.copy_store(shop.id, f"{shop.id}-copy", as_of=1).info()
+    path = f"/stores/{copy.store_id}"
+    (entry,) = api.client.get(path).json()["continues"]
+    assert (entry["store"], entry["position"]) == (shop.id, 1)
+    assert entry["incarnation"] == source.incarnation
+    for route in "events", "follow":
+        for after, cursor in (shared, f"c1.{copy.incarnation}.1"), (lost, None):
+            response = api.client.get(f"{path}/{route}?after={after}")
+            assert problem(response, 410, "history_changed").get("cursor") == cursor
+
+
 def test_a_page_has_a_limited_size(shop: Shop) -> None:
     for _ in range(5):
         shop.store.append("s", NewEvent("E", bytes(1_000_000)))

@@ -623,7 +623,9 @@ class AsyncStore:
             all_streams = check_bool(system, "system")
             hidden_flag = requests.check_hidden(hidden)
             store = await self._store()
-            first = requests.resolve_start(after, store.store_id, store.incarnation)
+            if isinstance(after, Cursor) and after.incarnation != store.incarnation:
+                raise requests.other_history_error(after, await self.info())
+            first = requests.resolve_start(after)
             head = await store.ask(q.Head())
             if is_past(after, head):  # the node's replica may only be lagging
                 await store.catch_up(store.timeout_s)

@@ -1067,14 +1067,17 @@ class Store:
                 are fetched.
 
         Raises:
-            HistoryChanged: The cursor belongs to another history, or is past the store's end.
+            HistoryChanged: The cursor belongs to another history, or is past the store's end. If
+                this store continues that history up to the cursor, pass the error's `cursor`.
             InvalidSelector: `select` is invalid.
         """
         selector = requests.check_select(resolve_selector(select, self._types))
         system = check_bool(system, "system")
         hidden_flag = requests.check_hidden(hidden)
         store = self._store()
-        start = requests.resolve_start(after, store.store_id, store.incarnation)
+        if isinstance(after, Cursor) and after.incarnation != store.incarnation:
+            raise requests.other_history_error(after, self.info())
+        start = requests.resolve_start(after)
         head = store.ask(q.Head())
         if is_past(after, head):  # the node's replica may only be lagging
             store.catch_up(store.timeout_s)

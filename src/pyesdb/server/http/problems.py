@@ -55,6 +55,10 @@ class Problem(msgspec.Struct):
         str | UnsetType,
         doc("`stream_not_recoverable`: `unrecorded`, `written`, `scavenged` or `retention`."),
     ] = UNSET
+    cursor: Annotated[
+        str | UnsetType,
+        doc("`history_changed`: continue after this cursor. The store has lost no earlier event."),
+    ] = UNSET
 
 
 _ERROR_FIELDS = Problem.__struct_fields__[Problem.__struct_fields__.index("retry_after") :]
@@ -174,6 +178,8 @@ def to_problem(error: Exception, key: str | None = None) -> Problem:
         error = e.Internal("The request failed because of a defect. The server's log has details.")
     attributes: dict[str, object] = {**vars(error), "retry_after": error.retry_after}
     attributes["key"] = key if isinstance(error, e.OutcomeUnknown) else None
+    if isinstance(error, e.HistoryChanged) and error.cursor is not None:
+        attributes["cursor"] = str(error.cursor)
     fields: dict[str, Any] = {
         name: value.value if isinstance(value, StreamState) else value
         for name in _ERROR_FIELDS

@@ -9,11 +9,11 @@ from secrets import randbelow
 from pyesdb.engine.node.catalog import first_event
 from pyesdb.engine.node.catalog.catalog import Catalog, append_to_catalog
 from pyesdb.engine.store.runtime import StoreRuntime
-from pyesdb.model.versions import ANY
+from pyesdb.model.versions import ANY, COMMON_INCARNATION_MAX
 
 LIMIT = 2**53
 """The upper limit for incarnations, because many JSON parsers round larger integers."""
-_GAP = 1_000_000
+_GAP = COMMON_INCARNATION_MAX
 """The minimum gap after the last known position, because a damaged catalog may have used more."""
 _SHARE = 16
 """A catalog begins in the first sixteenth of the free range, which leaves room for rebuilds."""

@@ -300,8 +300,10 @@ async def _read_store(request: Request, query: StoreRead, select: Selector | Non
     after = query.after
     if isinstance(after, str):
         await request.ask(q.Head())  # a cursor must not be compared with an outdated cached store
-        incarnation = await request.incarnation()
-        after = requests.resolve_start(Cursor.parse(after), request.store_id, incarnation)
+        cursor = Cursor.parse(after)
+        if cursor.incarnation != await request.incarnation():
+            raise requests.other_history_error(cursor, await request.store.info())
+        after = cursor.position
     full_read = requests.read_all(
         after,
         query.before,

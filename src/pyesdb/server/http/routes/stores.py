@@ -96,6 +96,15 @@ else:
     )
 
 
+class SharedHistory(msgspec.Struct):
+    """An earlier store that a restored or copied store continues."""
+
+    store: Annotated[str, doc("Empty if the access token may not see that id.")]
+    incarnation: int
+    created: Time
+    position: Annotated[int, doc("Both stores were given the same events up to this position.")]
+
+
 class Store(msgspec.Struct):
     """A store."""
 
@@ -110,6 +119,7 @@ class Store(msgspec.Struct):
     stale_since: Annotated[
         Time | None, doc("Since when this node's replica may miss newer events.")
     ]
+    continues: Annotated[list[SharedHistory], doc("The oldest first; at most 16.")]
 
 
 def to_api_store(info: StoreInfo) -> Store:
@@ -125,6 +135,7 @@ def to_api_store(info: StoreInfo) -> Store:
         Settings(**settings),
         info.config.origins,
         info.stale_since,
+        [SharedHistory(h.store_id, h.incarnation, h.created, h.position) for h in info.continues],
     )
 
 

@@ -1,0 +1,80 @@
+"""The names under which a target tracks one source, and the position that they record.
+
+A restored store has a new name, but shares its first events with earlier stores. A shared event is
+tracked under the name of the oldest store that has it. So all stores that share the event find it,
+in whichever order they are copied.
+"""
+
+import pyesdb
+from pyesdb.transfer.errors import SourceConflict
+from pyesdb.transfer.export_format import EarlierSource
+
+
+class Tracking:
+    """A source's progress in a target. `names` and `continues` are as in `EventSource`.
+
+    An export that starts `after` a position continues the complete export if the target has
+    recorded that position. Otherwise there is a gap, and the export gets its own names, so that the
+    gap can be filled later.
+    """
+
+    def __init__(
+        self,
+        target: pyesdb.Store,
+        names: tuple[str, ...],
+        continues: tuple[EarlierSource, ...],
+        after: int,
+    ) -> None:
+        self._target, self._after = target, after
+        self._names, self._continues = names, continues
+        if after:
+            own = (f"{names[0]}+{after}",)
+            earlier = tuple(EarlierSource(f"{e.source}+{after}", e.position) for e in continues)
+            if self._read(own, earlier) or self.read() < after:
+                self._names, self._continues = own, earlier
+
+    @property
+    def source(self) -> str:
+        """The source's own name."""
+        return self._names[0]
+
+    def name_at(self, position: int) -> str:
+        """Return the name that tracks the event at a position."""
+        return next((e.source for e in self._continues if position <= e.position), self.source)
+
+    def has_boundary(self, last: int, position: int) -> bool:
+        """Whether the event after position `last` has another name, and so needs a new batch."""
+        return bool(self._continues and last) and self.name_at(last) != self.name_at(position)
+
+    def read(self) -> int:
+        """Return the position up to which the target has the source's events.
+
+        Raises SourceConflict if the target has events that a restore has removed from the source,
+        unless this call or an earlier one was told to continue at the end of the shared events.
+        """
+        return self._read(self._names, self._continues)
+
+    def _read(self, names: tuple[str, ...], continues: tuple[EarlierSource, ...]) -> int:
+        newer = max(self._target.tracked(name) or 0 for name in names)
+        for earlier in reversed(continues):
+            recorded = self._target.tracked(earlier.source) or 0
+            if newer < earlier.position < recorded and self._after != earlier.position:
+                raise _lost_events_error(earlier, recorded)
+            newer = max(newer, min(recorded, earlier.position))
+        return newer
+
+    def record_own_name(self, position: int) -> None:
+        """Track shared events under the source's own name too, which callers may look up."""
+        if self._continues and (self._target.tracked(self.source) or 0) < position:
+            self._target.append(None, [], tracking=(self.source, position))
+
+
+def _lost_events_error(earlier: EarlierSource, recorded: int) -> SourceConflict:
+    return SourceConflict(
+        f"The target has the events of {earlier.source!r} up to position {recorded}, but this "
+        f"source was restored or copied from that store at position {earlier.position}. Nothing "
+        "was stored. Use a new target, or keep those events and add the source's own: copy or "
+        f"export once with only the events after position {earlier.position}.",
+        source=earlier.source,
+        position=earlier.position,
+    )

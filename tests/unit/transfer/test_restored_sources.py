@@ -1,0 +1,129 @@
+"""A transfer from a restored store continues or is refused. It stores no event twice."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from io import BytesIO
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent, select
+from pyesdb.transfer import ImportResult, SourceConflict, copy_events, export_events, import_events
+
+
+class Archive:
+    """The store `acme`, and an archive that gets its events by copies or by exports."""
+
+    def __init__(self, db: pyesdb.Database, folder: Path, *, by_file: bool) -> None:
+        self.db, self._backup, self._by_file = db, folder / "backup", by_file
+        self.store = db.create_store("archive")
+        db.create_store("acme")
+
+    def write(self, letters: str, store_id: str = "acme") -> None:
+        self.db.store(store_id).append("s", [NewEvent("E", letter) for letter in letters])
+
+    def back_up(self) -> None:
+        self._backup.unlink(missing_ok=True)
+        self.db.backup_store("acme", self._backup)
+
+    def restore(self, as_: str = "acme") -> None:
+        self.db.remove_store(as_, missing_ok=True)
+        self.db.restore_backup(self._backup, as_=as_)
+
+    def transfer(self, store_id: str = "acme", **options: Any) -> ImportResult:
+        if not self._by_file:
+            return copy_events(self.db.store(store_id), self.store, **options)
+        export_events(self.db.store(store_id), file := BytesIO(), **options)
+        return import_events(self.store, BytesIO(file.getvalue()))
+
+    @property
+    def letters(self) -> str:
+        return "".join(event.json() for event in self.store.read_all())
+
+
+@pytest.fixture(params=["copy", "export"])
+def archive(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Archive]:
+    with pyesdb.open(":memory:") as db:
+        yield Archive(db, tmp_path, by_file=request.param == "export")
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [({}, "abcdef"), ({"select": select.stream("s")}, "abcdef"), ({"after": 1}, "bcdef")],
+)
+def test_a_transfer_continues_after_each_restore(
+    archive: Archive, options: dict[str, Any], expected: str
+) -> None:
+    archive.write("ab")
+    archive.transfer(**options)
+    for shared, new in "cd", "ef":
+        archive.write(shared)
+        archive.back_up()
+        archive.restore()
+        archive.write(new)
+        assert archive.transfer(**options).events == 2
+    assert archive.transfer(**options).events == 0
+    assert archive.letters == expected
+
+
+def test_a_transfer_of_only_shared_events_is_tracked_under_its_own_name(archive: Archive) -> None:
+    archive.write("ab")
+    archive.back_up()
+    archive.restore()
+    result = archive.transfer()
+    assert archive.store.tracked(result.source) == result.position == 2
+
+
+def test_the_source_and_its_restore_share_their_progress(archive: Archive) -> None:
+    archive.write("ab")
+    archive.transfer()
+    archive.write("cd")
+    archive.back_up()
+    archive.restore(as_="other")
+    archive.write("x", "other")
+    archive.write("e")
+    assert archive.transfer("other").events == 3
+    assert archive.transfer().events == 1
+    assert archive.transfer("other").events == 0
+    assert archive.letters == "abcdxe"
+
+
+@pytest.mark.parametrize("after", [0, 1, 4])
+def test_a_target_with_lost_events_is_refused_until_the_caller_accepts_them(
+    archive: Archive, after: int
+) -> None:
+    archive.write("ab")
+    archive.back_up()
+    archive.write("XY")
+    archive.transfer()
+    archive.restore()
+    archive.write("cde")
+    with pytest.raises(SourceConflict, match="only the events after position 2") as raised:
+        archive.transfer(after=after)
+    assert (raised.value.position, archive.letters) == (2, "abXY")
+    archive.transfer(after=2)
+    archive.back_up()
+    archive.restore()
+    archive.write("f")
+    archive.transfer()
+    assert archive.letters == "abXYcdef"
+
+
+def test_an_acceptance_lasts_even_if_it_has_stored_nothing(archive: Archive) -> None:
+    archive.write("a")
+    archive.back_up()
+    archive.write("X")
+    archive.transfer()
+    archive.restore()
+    assert archive.transfer(after=1).events == 0
+    archive.write("b")
+    archive.transfer()
+    assert archive.letters == "aXb"
+
+
+def test_the_header_of_an_ordinary_store_has_no_new_field(archive: Archive) -> None:
+    export_events(archive.db.store("acme"), file := BytesIO())
+    assert b"continues" not in file.getvalue()
