@@ -6,6 +6,7 @@ import json
 import os
 import shutil
 import signal
+import sqlite3
 import sys
 import time
 from collections.abc import Iterator
@@ -21,10 +22,12 @@ from pyesdb.cluster.nats.connection import NatsConnection
 from pyesdb.cluster.nats.process import find_server_pid
 from pyesdb.operations import finish_erasure
 from pyesdb.operations.cluster import describe
+from pyesdb.worker import Worker
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster.serving import Cluster, Node, wait_until_healthy
 from tests.support.contract.erasing import found
 from tests.support.waiting import until
+from tests.support.worker.harness import Harness
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -128,6 +131,35 @@ def test_a_scavenged_stream_is_in_no_file(db: pyesdb.Database, running: Running)
     assert running.files_with("Ada-of-Elm-Street") == []
     store.append("order-1", NewEvent("OrderPaid"))
     assert types(store) == ["OrderPlaced", "OrderPaid"]
+
+
+def test_a_worker_on_another_node_holds_a_scavenge_until_that_node_is_down(
+    db: pyesdb.Database, running: Running, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("pyesdb.worker.projecting.STALLED_S", 3600.0)
+    rig, store = Harness(db, None, tmp_path, is_async=False), db.create_store("held")
+    worker = Worker(running.cluster.url("c"), prefix="held")
+    worker.projection(rig.projection(), into=rig.into)
+    with rig.running(worker):
+        store.append("seen", NewEvent("E"))
+        rig.until(lambda: rig.count("held"))
+        with closing(sqlite3.connect(rig.into("held"), timeout=30)) as other:
+            other.execute("BEGIN IMMEDIATE")
+            store.append("unseen", NewEvent("E"))
+            store.delete_stream("seen")
+            store.delete_stream("unseen")
+            while not (held := store.scavenge()).events:
+                pass  # the checkpoint has not been reported yet
+            assert (held.events, held.held_by_projections) == (1, ("counts",))
+            assert (held.erased, held.kept_by_cluster) == (False, False)
+            with pyesdb.open(running.cluster.url("b"), timeout=60) as through_b:
+                events = through_b.store("held").read_all(consistency="linearizable")
+                assert [event.stream for event in events] == ["unseen"]
+            running.kill("c")
+            done = store.scavenge()
+            running.start("c")
+    assert (done.events, done.held_by_projections, done.kept_by_cluster) == (1, (), True)
+    wait_until_healthy(running.url)
 
 
 def test_the_bytes_of_a_truncated_log_are_erased(db: pyesdb.Database, running: Running) -> None:

@@ -11,6 +11,7 @@ from pyesdb.engine.node.directory import REBUILD
 from pyesdb.engine.node.lifecycle import listing, settings, stores, tokens
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.engine.node.node import Node
+from pyesdb.engine.node.projection_holds import list_holds
 from pyesdb.engine.node.replicas.abandoned_streams import abandon_shared_stream, abandon_stream
 from pyesdb.engine.node.replicas.files import list_copies
 from pyesdb.engine.node.replicas.stuck import save_period
@@ -77,6 +78,7 @@ HANDLERS: tuple[Handler[Any], ...] = (
     *(Handler[Any](kind, _refuse_without_server) for kind in _SAMPLED),
     Handler(a.ListClients, lambda _, __: []),
     Handler(m.ListNodeWorkers, _list_workers),
+    Handler(m.ListHolds, lambda context, request: list_holds(context.node, request)),
     Handler(a.DescribeServer, _describe_server),
     Handler(a.VerifyCatalog, _verify_catalog),
     Handler(a.ListCopies, lambda context, request: list_copies(context.node, request)),

@@ -12,6 +12,8 @@ from contextlib import AbstractContextManager
 import pyesdb
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.scavenging import is_worthwhile, scavenge
+from pyesdb.engine.store.reading.answers import head
+from pyesdb.model.limits import POSITION_MAX
 from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.concurrency.periodic import run_periodic
 from pyesdb.runtime.telemetry.clock import now_us
@@ -21,7 +23,7 @@ from pyesdb.runtime.telemetry.log import store_logger as logger
 CHECK_S = 10.0
 """How often to check whether a round is due."""
 RETRY_S = 60.0
-"""The pause before failed scavenges are repeated. It doubles each time, until the next round."""
+"""The pause before failed or held scavenges are repeated. It doubles until the next round."""
 
 
 class ScavengeSchedule:
@@ -39,6 +41,9 @@ class ScavengeSchedule:
         self._round = self._current_round()
         self._failed_incarnations: set[int] = set()
         """The incarnations whose last scavenge did not finish."""
+        self._held_heads: dict[int, int] = {}
+        """The head of each store that projections have held in this round. Later events belong to
+        the next round, or a store that keeps hiding its newest events would never be finished."""
         self._backoff, self._retry_at = Backoff(RETRY_S, math.inf), 0.0
         self._stop = threading.Event()
 
@@ -57,6 +62,7 @@ class ScavengeSchedule:
         if is_round:
             self._round = current
             self._backoff.reset()
+            self._held_heads.clear()
         retry_incarnations, self._failed_incarnations = self._failed_incarnations, set()
         scavenged_ids: list[str] = []
         with Summary(logger, "Scavenged %s") as summary:
@@ -87,15 +93,21 @@ class ScavengeSchedule:
         runtime = node.runtime(store_id)
         if not has_failed and not is_worthwhile(runtime):
             return False  # a scavenge commits, so the next backup would be a full backup
-        limit_s = runtime.config.timeout
+        limit_s, check = runtime.config.timeout, self._check_running
+        upto = self._held_heads.get(runtime.incarnation, POSITION_MAX)
         result = scavenge(
-            node, runtime, limit_s, None, self._check_running, rewrite=None, is_scheduled=True
+            node, runtime, limit_s, None, check, rewrite=None, is_scheduled=True, upto=upto
         )
         summary.add(store_id, events=result.events, unfinished=not result.erased)
         periods = node.periods if result.kept_by_cluster else None
         # A shared NATS stream is deleted by age, so another scavenge would not erase it sooner.
         if periods and periods.is_on and not periods.records.streams_with_data(runtime.incarnation):
             self._failed_incarnations.add(runtime.incarnation)
+        if names := ", ".join(result.held_by_projections):
+            self._failed_incarnations.add(runtime.incarnation)
+            self._held_heads.setdefault(runtime.incarnation, runtime.peek(head))
+            if has_failed:  # at the first attempt, the reports may just be a second old
+                logger.warning("Store %s keeps hidden events for projections: %s", store_id, names)
         if result.held_by:
             names = ", ".join(result.held_by)
             logger.warning("Store %s keeps hidden events for subscriptions: %s", store_id, names)

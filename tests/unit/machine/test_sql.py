@@ -34,6 +34,7 @@ WALKS = {
     "head": "the last row of the table",
     "dictionary_ids": "the last rows of the tables",
     "hidden_events": "the partial index of streams to sweep",
+    "last_hidden": "likewise",
     "has_expired": "the streams with an age, as the expiry that it often saves",
     "has_retention": "the partial index of streams with an age",
     "all_snapshots": "a list of snapshots, which may be that of all",

@@ -84,7 +84,8 @@ def test_a_failed_scavenge_is_repeated_before_the_next_round(
     with pyesdb.open(data_dir) as db:
         if in_cluster:
             erasure = SimpleNamespace(
-                finish_scavenge=lambda *_, **__: not (failures and failures.pop())
+                collect_holds=lambda _: {},
+                finish_scavenge=lambda *_, **__: not (failures and failures.pop()),
             )
             monkeypatch.setattr(node_of(db), "erasure", erasure)
         else:

@@ -859,6 +859,9 @@ class Store:
     ) -> ScavengeResult:
         """Remove hidden events and free their space, while the store stays in use.
 
+        Events stay while a subscription or a projection of a running worker needs them. The call
+        waits up to five seconds for such projections.
+
         Args:
             on_progress: Called with (events done, events total).
             rewrite: Whether to rewrite the file at the end. A rewrite erases all traces of the

@@ -35,6 +35,7 @@ from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.reading import progress
 from pyesdb.model.calls.administration import DescribeServer, EraseTraces
+from pyesdb.model.calls.monitoring import ListHolds
 from pyesdb.model.errors import AccessDenied, DatabaseClosed, PyesdbError, Unavailable
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.names import SYSTEM
@@ -88,6 +89,10 @@ class Erasure:
         self._catalog.drop_erased_texts()
 
     # -- on the node that the client has called
+
+    def collect_holds(self, request: ListHolds) -> dict[str, list[tuple[str, int]]]:
+        """See `node.cluster.replication.Erasure`."""
+        return gather_answers(self._peers, self._server.cluster.others, request, _ANSWER_S)
 
     def finish_scavenge(self, runtime: StoreRuntime, *, is_scheduled: bool) -> bool:
         """See `node.cluster.replication.Erasure`."""

@@ -169,6 +169,11 @@ AND EXISTS (SELECT 1 FROM event e CROSS JOIN stream s ON s.id = e.stream
 -- name: hidden_events
 SELECT coalesce(sum(first - swept), 0) FROM stream WHERE first > swept;
 
+-- name: last_hidden
+SELECT coalesce(max((SELECT position FROM (SELECT position, version FROM by_stream e
+    WHERE e.stream = stream.id AND version < stream.first ORDER BY version DESC LIMIT 1))), 0)
+FROM stream WHERE first > swept;
+
 -- name: unused_streams
 SELECT s.id FROM stream s WHERE s.id > ? AND s.state <> 0 AND s.name >= ' '
     AND NOT (s.state = 1 AND s.first = 0 AND coalesce(s.custom, x'') <> x'')

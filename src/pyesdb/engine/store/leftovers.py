@@ -85,6 +85,11 @@ def removal_state(reader: Reader) -> tuple[int, bool]:
     return count, count == meta.get(CLEAN, 0)
 
 
+def last_hidden_position(reader: Reader) -> int:
+    """Return the position of the newest hidden event that is still in the file, or 0."""
+    return reader.all("last_hidden")[0][0]
+
+
 def find_blocking_subscriptions(reader: Reader) -> tuple[str, ...]:
     """Return the subscriptions that keep a scavenge from removing hidden events."""
     names: dict[str, None] = {}

@@ -48,7 +48,7 @@ def notify_consumers(groups: ConsumerGroups, commands: Iterable[c.Command]) -> N
         match command:
             case c.Claim() | c.Settle() if not (command.acks or command.nacks):
                 pass
-            case c.ClaimNew(acks=()):
+            case c.ClaimNew(acks=()) | c.RemoveSubscription(name=c.SCAVENGE_BOUND):
                 pass
             case c.Claim() | c.ClaimNew() | c.Settle() | c.Gone() | c.Tick():
                 groups.on_change(command.subscription)

@@ -12,6 +12,7 @@ from pyesdb.engine.log.periods import FIRST, LogRecord, Period, Progress
 from pyesdb.engine.node.catalog.nodes import PlacementRules
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.calls.administration import EraseTraces
+from pyesdb.model.calls.monitoring import ListHolds
 from pyesdb.model.errors import PyesdbError, StoreStarting
 from pyesdb.model.results import CopyState
 
@@ -47,6 +48,10 @@ Returns an entry up to which the log has every acknowledged event, or None if th
 
 class Erasure(Protocol):
     """Removes erased data from the logs and from the files of all nodes."""
+
+    def collect_holds(self, request: ListHolds) -> dict[str, list[tuple[str, int]]]:
+        """Ask the other nodes, and return the answers that arrive in time, by the node's name."""
+        ...
 
     def finish_scavenge(self, runtime: StoreRuntime, *, is_scheduled: bool) -> bool:
         """Finish a scavenge of this node's replica. Return True if no node still has the data.

@@ -17,6 +17,8 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from pyesdb.engine.node.watching.feed import Feed
+from pyesdb.engine.node.watching.holds import WorkerHolds
+from pyesdb.model.calls.monitoring import ListHolds
 from pyesdb.model.calls.worker_reports import (
     NodeWorkers,
     ProjectionProgress,
@@ -53,6 +55,7 @@ class _Worker(Struct, eq=False):
     bytes: int = 0
     stores: dict[str, ServedStore] = field(default_factory=dict[str, ServedStore])
     is_partial: bool = False
+    holds: WorkerHolds = field(default_factory=WorkerHolds)
 
 
 class WorkerRegistry:
@@ -122,9 +125,11 @@ class WorkerRegistry:
                 worker.is_partial = True
                 return
         worker.stores[store.store_id] = store
+        worker.holds.on_reported(store, previous)
         self._charge(worker, growth)
 
     def _remove_store(self, worker: _Worker, store_id: str) -> None:
+        worker.holds.forget(store_id)
         if store := worker.stores.pop(store_id, None):
             self._charge(worker, -_estimate_size(store))
 
@@ -171,6 +176,16 @@ class WorkerRegistry:
         self._charge(worker, -worker.bytes)
         if not self._token_bytes[worker.token]:
             del self._token_bytes[worker.token]
+
+    def list_holds(self, request: ListHolds) -> list[tuple[str, int]]:
+        """See `ListHolds`. A worker holds no store whose report was dropped for lack of memory."""
+        holds: list[tuple[str, int]] = []
+        with self._mutex:
+            for worker in self._workers.values():
+                feed, store = worker.feed, worker.stores.get(request.store_id)
+                if feed is not None and (store or not worker.is_partial):
+                    holds += worker.holds.find(request, feed, worker.identity, store)
+        return holds
 
     def describe(self, store_ids: Collection[str] | None) -> NodeWorkers:
         """Return all workers, with their work in these stores, or in all stores."""

@@ -184,11 +184,13 @@ async def scavenge_store(visit: Visit) -> ActionForm:
             result = await visit.store.scavenge(on_progress=report, rewrite=rewrite)
         freed = formats.size(max(0, result.bytes))
         message = f"Removed {plural(result.events, 'event')}, and freed {freed}."
+        if names := ", ".join(result.held_by_projections):
+            message += f" Scavenge again when these projections have caught up: {names}."
         if result.held_by:
             message += f" Hidden events are kept for: {', '.join(result.held_by)}."
         elif result.kept_by_cluster:
             message += " A node may still have the removed data. Scavenge again when all nodes run."
-        elif not result.erased:
+        elif not (result.erased or result.held_by_projections):
             message += " The file still has traces of hidden events. Scavenge again with a rewrite."
         if result.kept_by_backup:
             message += " The bucket keeps the store's past; you can erase it under Backups."

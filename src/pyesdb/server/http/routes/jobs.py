@@ -154,6 +154,9 @@ class Scavenged(msgspec.Struct):
     events: Annotated[int, doc("How many events were removed.")]
     bytes: Annotated[int, doc("By how much the files shrank.")]
     held_by: Annotated[list[str], doc("The subscriptions that still need hidden events.")]
+    held_by_projections: Annotated[
+        list[str], doc("The projections of running workers that still need hidden events.")
+    ]
     erased: Annotated[bool, doc("True if the files have no trace of hidden events.")]
     kept_by_cluster: Annotated[bool, doc("True if it is done, but a node may have traces.")]
     kept_by_backup: Annotated[bool, doc("True if a continuous backup keeps the store's past.")]

@@ -1,0 +1,72 @@
+"""Keeps a scavenge from removing events that the projections of running workers have not passed.
+
+The workers' reports provide the checkpoints (`watching.holds`). The machine enforces the lowest
+one, so the bound also covers events that become hidden while the scavenge runs.
+"""
+
+import time
+from collections.abc import Callable
+from typing import NamedTuple
+
+from pyesdb.engine.node.node import Node
+from pyesdb.engine.store import leftovers
+from pyesdb.engine.store.runtime import StoreRuntime
+from pyesdb.model import commands as c
+from pyesdb.model.calls.monitoring import ListHolds
+from pyesdb.model.ids import uuid7_bytes
+
+WAIT_S = 5.0
+"""How long a scavenge waits for projections. Workers report their checkpoints once a second."""
+_POLL_S = 0.05
+
+
+class Hold(NamedTuple):
+    """The limit that the running projections set for one scavenge."""
+
+    bound: int | None
+    """No event past this position may be removed. None: no projection holds the store."""
+    projections: tuple[str, ...]
+    """The projections that have not passed the events that were hidden at the start."""
+
+    def enclose(self, step: c.Command) -> tuple[c.Command, ...]:
+        """Return the commands that run a `Scavenge` step up to the bound, if they share one entry.
+
+        The machine keeps all events past a subscription's cursor. This subscription exists only
+        within the entry, so no reader sees it and no crash leaves it behind.
+        """
+        if self.bound is None:
+            return ()
+        return (
+            c.with_digest(c.SaveSubscription, uuid7_bytes(), c.SCAVENGE_BOUND, (), self.bound, {}),
+            step,
+            c.with_digest(c.RemoveSubscription, uuid7_bytes(), c.SCAVENGE_BOUND),
+        )
+
+
+def wait_for_projections(
+    node: Node, runtime: StoreRuntime, upto: int, wait_s: float, check_cancelled: Callable[[], None]
+) -> Hold:
+    """Wait until the running projections have passed the hidden events up to a position."""
+    request = ListHolds(runtime.store_id, runtime.incarnation, frozenset(runtime.config.tags))
+    deadline, last_hidden = time.monotonic() + wait_s, None
+    by_node: dict[str, list[tuple[str, int]]] = {}  # a node that stops answering keeps its answer
+    while True:
+        if node.erasure is not None:
+            by_node |= node.erasure.collect_holds(request)
+        by_node[""] = list_holds(node, request)
+        holds = [hold for answer in by_node.values() for hold in answer]
+        if not holds:
+            return Hold(None, ())
+        if last_hidden is None:  # read once, because a busy store keeps hiding newer events
+            last_hidden = min(upto, runtime.ask(leftovers.last_hidden_position))
+        behind = {name for name, checkpoint in holds if checkpoint < last_hidden}
+        if not behind or time.monotonic() >= deadline:
+            return Hold(min(checkpoint for _, checkpoint in holds), tuple(sorted(behind)))
+        check_cancelled()
+        time.sleep(_POLL_S)
+
+
+def list_holds(node: Node, request: ListHolds) -> list[tuple[str, int]]:
+    """Answer `ListHolds` for the workers of this node."""
+    has_feeds = node.watch.recorder is not None
+    return node.feeds.workers.list_holds(request) if has_feeds else []
