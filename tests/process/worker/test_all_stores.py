@@ -99,7 +99,7 @@ def test_behind_shows_the_failures_of_a_worker_that_has_ended(rig: Harness) -> N
         rig.until(
             lambda: (
                 any(entry.error for entry in result_of(worker.behind("counts")))
-                and rig.db.store("t-b").subscription_info("notes").parked
+                and any(info.parked for info in rig.db.store("t-b").subscriptions())
                 and counted(rig.into("all"), "t-a")[0]
             )
         )
