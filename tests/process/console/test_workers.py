@@ -61,6 +61,9 @@ class Site(Harness):
     def projections(self, **query: Any) -> list[Any]:
         return self.api.get("/projections", params=query).json()["projections"]
 
+    def count_stores(self) -> list[int]:
+        return [worker["stores"] for worker in self.api.get("/workers").json()["workers"]]
+
     def wait_for(self, *states: str) -> None:
         until(lambda: [row["state"] for row in self.projections()] == list(states))
 
@@ -317,6 +320,47 @@ def test_a_token_sees_only_its_own_stores(site: Site) -> None:
                 )
         assert ("pyesdb_projection_stores", "counts", "failing") not in site.metrics(tenant)
         assert site.metrics(stranger) == {}
+
+
+def test_a_tenant_sees_an_errors_type_and_position_but_not_its_text(site: Site) -> None:
+    site.error = f"globex owes 900, see {site.server.url(site.token)}"
+    site.db.store("t-1").append("s", NewEvent("Bad"))
+    tenant = operations.add_token(site.db, "tenant", stores=["t-1"], may=["manage"])
+    with site.running(site.billing()), http_client(site.server.port, tenant) as api:
+        site.wait_for("failing", "current")
+        assert "globex owes 900, see pyesdb://***@" in site.projections()[0]["failure"]["error"]
+        failure = api.get("/projections").json()["projections"][0]["failure"]
+        assert (failure["error"], failure["position"]) == ("ValueError", 2)
+        with browser(site.server.port, tenant) as user:
+            for path in ("/", "/workers", "/stores/t-1", "/stores/t-1/subscriptions"):
+                text = user.get(path).text
+                assert ("ValueError" in text, "globex" in text) == (True, False), path
+
+
+def test_a_worker_with_another_read_model_replaces_none(site: Site) -> None:
+    with site.running(site.billing()):
+        site.wait_for("current", "current")
+    analyst = site.worker(name="billing")
+    analyst.projection(site.projection(), into=site.folder / "analyst.db")
+    with site.running(analyst):
+        until(lambda: site.count_stores() == [2, 2])
+        site.wait_for("unserved", "unserved")
+        assert site.metrics()["pyesdb_unserved_stores", "billing"] == 2
+
+
+def test_removing_the_previous_token_ends_the_alarm_of_its_worker(site: Site) -> None:
+    site.target = site.server.url(
+        operations.add_token(site.db, "old", stores=["*"], may=["manage"])
+    )
+    with site.running(site.billing()):
+        site.wait_for("current", "current")
+    site.target = site.server.url(site.token)
+    with site.running(site.billing()):
+        until(lambda: site.count_stores() == [2, 2])
+        assert "A replacement needs the same token and read model." in site.problems()[0]
+        operations.remove_token(site.db, "old")
+        site.wait_for("current", "current")
+        assert site.problems() == []
 
 
 def test_the_list_of_projections_has_pages_and_filters(site: Site) -> None:

@@ -25,6 +25,7 @@ from pyesdb.model.calls.monitoring import OperationStatistics
 from pyesdb.model.calls.worker_reports import WorkerState
 from pyesdb.model.continuous_backup import BackupStatus
 from pyesdb.model.durations import to_datetime
+from pyesdb.model.losses import LossKind
 from pyesdb.model.results import CertificateState, ClientFigures, StoreFigures, StoreStatus
 from pyesdb.model.token_expiry import next_to_expire
 from pyesdb.runtime.telemetry.clock import now_us
@@ -328,8 +329,9 @@ def _collect_workers(view: WorkerView) -> Iterator[Metric]:
     consumers = _to_series(failing.most_common(NAMES_MAX))
     yield _build_metric("pyesdb_failing_consumer_stores", text, ["consumer"], consumers)
     text = "Stores in which a projection or a consumer has a loss. The console shows the remedy."
-    losses = [([loss.name, loss.kind], loss.stores) for loss in view.losses()[:NAMES_MAX]]
-    yield _build_metric("pyesdb_incomplete_stores", text, ["name", "loss"], losses)
+    losses = {(name, kind): 0 for name, _ in summaries for kind in get_args(LossKind)}
+    losses |= {(loss.name, loss.kind): loss.stores for loss in view.losses()[:NAMES_MAX]}
+    yield _build_metric("pyesdb_incomplete_stores", text, ["name", "loss"], losses.items())
 
 
 def _to_series(counts: Iterable[tuple[str, int]]) -> _Series:
