@@ -131,6 +131,9 @@ def main() -> None:
     Start with `pyesdb demo`. Without --data and --url, PYESDB_URL names the server, or
     PYESDB_DATA_DIR the directory.
     """
+    context = click.get_current_context()
+    if context.invoked_subcommand not in ("serve", "work"):  # they have a log
+        context.with_resource(failures.print_selection_warnings())
 
 
 def run_process(prog_name: str | None = None) -> None:

@@ -15,6 +15,7 @@ from mcp.server.mcpserver.exceptions import ToolError
 from mcp.types import CallToolResult, InputRequiredResult, ToolAnnotations
 
 import pyesdb
+from pyesdb.api.empty_selections import explain_no_stores
 from pyesdb.cli.output.documents import Subscription
 from pyesdb.cli.output.show import fields_of, to_base64
 from pyesdb.model.access import mask_secrets
@@ -127,7 +128,8 @@ class Tools:
             for name, info in self._db.list_stores(prefix=prefix or None).items()
             if name > after
         ]
-        return _page("stores", stores, "store", None)
+        warnings = explain_no_stores(prefix, None)
+        return _page("stores", stores, "store", None, **{"warnings": warnings} if warnings else {})
 
     def list_streams(self, store: str = "", prefix: str = "", after: str = "") -> str:
         """List a store's streams by name, with their versions and numbers of events."""

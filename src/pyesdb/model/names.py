@@ -133,6 +133,11 @@ def check_store_id(store_id: object) -> str:
     )
 
 
+def is_store_id_prefix(text: str) -> bool:
+    """Whether a store id can begin with this text."""
+    return not text or bool(_STORE_ID.match(text))
+
+
 def check_template_name(name: object) -> str:
     """Check that a template's name follows the rules for store ids; raises InvalidConfig."""
     try:

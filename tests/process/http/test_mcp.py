@@ -79,6 +79,7 @@ def test_the_command_serves_read_only_tools_on_stdio(data: Path) -> None:
 
 def test_the_list_tools_return_stores_types_and_subscriptions(call: Call) -> None:
     assert [row["store"] for row in call("list_stores", after="default")["stores"]] == ["large"]
+    assert "no wildcards" in call("list_stores", prefix="l*")["warnings"][0]
     assert [row["stream"] for row in call("list_streams")["streams"]] == ['["a"]', "order-1"]
     types = call("list_event_types")["types"]
     assert [(row["type"], row["example"]["position"]) for row in types] == [

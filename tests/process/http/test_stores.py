@@ -43,6 +43,8 @@ def test_stores_are_listed_by_prefix_and_tags(api: Api, root: Shop) -> None:
     api.db.store("list-b").append("s", NewEvent("E"))
     found = root.get("/stores", tag=["eu", "b"], figures="true")
     assert (found["total"], found["stores"][0]["figures"]["events"]) == (1, 1)
+    assert "warnings" not in found
+    assert "no wildcards" in root.get("/stores", prefix="list-*")["warnings"][0]
     page = root.get("/stores", limit=1)["next"]
     problem(root.send("GET", "/stores", page=page, prefix="list-"), 400)
 

@@ -7,6 +7,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
 
 from pyesdb.api.aio.store import AsyncStore
+from pyesdb.api.empty_selections import warn_of_no_stores
 from pyesdb.api.sync.database import Database
 from pyesdb.api.typed import resolve_selector, resolve_types
 from pyesdb.model.calls import administration as a
@@ -15,7 +16,7 @@ from pyesdb.model.config import StoreChanges, StoreConfig, StoreSettings
 from pyesdb.model.context_metadata import to_context
 from pyesdb.model.docstrings import documented_like
 from pyesdb.model.events import RecordedEvent
-from pyesdb.model.names import check_store_id
+from pyesdb.model.names import check_store_id, check_tags
 from pyesdb.model.results import BackupInfo, StoreInfo, StoreStats, StoreStatus, TrashedStore
 from pyesdb.model.selectors import Selector
 from pyesdb.runtime.telemetry.spans import call_span
@@ -94,7 +95,11 @@ class AsyncDatabase:
         self, *, prefix: str | None = None, tags: Iterable[str] | None = None, system: bool = False
     ) -> dict[str, StoreInfo]:
         """See `Database.list_stores`."""
-        return await self._administer(a.ListStores(prefix, tags, system))
+        tags = None if tags is None else check_tags(tags)
+        stores = await self._administer(a.ListStores(prefix, tags, system))
+        if not stores:
+            warn_of_no_stores(prefix, tags, system=system)
+        return stores
 
     async def get_store_status(self, store_id: str) -> StoreStatus:
         """See `Database.get_store_status`."""

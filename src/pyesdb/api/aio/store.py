@@ -15,6 +15,7 @@ from pyesdb.api.aio.events import AsyncEvents, AsyncLoaded
 from pyesdb.api.aio.follower import AsyncFollower
 from pyesdb.api.binding import Binding
 from pyesdb.api.consuming.consumer import ConsumerSteps
+from pyesdb.api.empty_selections import FAR, warn_of_far_start
 from pyesdb.api.following import FollowState, check_not_past, is_past
 from pyesdb.api.requests import PARKED_PAGE, UNCHANGED, UnparkSteps
 from pyesdb.api.sync.store import Store
@@ -152,6 +153,12 @@ class AsyncStore:
 
     # -- persistent subscriptions
 
+    async def _describe_started(self, name: str) -> SubscriptionInfo:
+        info = await self.subscription_info(name)
+        if info.position > FAR:
+            warn_of_far_start(self.id, info.position, await self._ask(q.Head()), name)
+        return info
+
     async def _resolve_start(self, after: int | datetime | Literal["end"]) -> int | Literal["end"]:
         if not isinstance(after, datetime):
             return after
@@ -184,7 +191,7 @@ class AsyncStore:
                 replaces=replaces,
             )
         )
-        return await self.subscription_info(name)
+        return await self._describe_started(name)
 
     async def update_subscription(
         self,
@@ -210,7 +217,7 @@ class AsyncStore:
     ) -> SubscriptionInfo:
         """See `Store.reset_subscription`."""
         await self._submit(requests.reset_subscription(name, await self._resolve_start(after)))
-        return await self.subscription_info(name)
+        return await self._describe_started(name)
 
     async def subscriptions(self) -> list[SubscriptionInfo]:
         """See `Store.subscriptions`."""
@@ -232,6 +239,8 @@ class AsyncStore:
         async def start() -> ConsumerSteps:
             store = await self._store()
             row = await store.ask(q.SubscriptionToConsume(name))
+            if row.cursor > FAR:
+                warn_of_far_start(self.id, row.cursor, await store.ask(q.Head()), name)
             return ConsumerSteps(
                 store, name, row, share, has_task_ended, self._database.check, hidden=hidden_flag
             )
@@ -404,7 +413,10 @@ class AsyncStore:
         store, request = await self._store(), query()
         with call_span(request, self.id, peer=self._database):
             read = store.read(request)
-            return read, await read.begin()
+            page = await read.begin()
+        if isinstance(request, q.ReadAll) and request.after - read.head > FAR:
+            warn_of_far_start(self.id, request.after, await store.ask(q.Head()))
+        return read, page
 
     async def version(self, stream: str) -> StreamVersion:
         """See `Store.version`."""
@@ -631,6 +643,7 @@ class AsyncStore:
                 await store.catch_up(store.timeout_s)
                 head = await store.ask(q.Head())
                 check_not_past(after, head, store.store_id)
+            warn_of_far_start(self.id, first or 0, head)
             return store, FollowState(
                 store, first, selector, head, system=all_streams, hidden=hidden_flag
             )

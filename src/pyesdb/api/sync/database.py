@@ -6,6 +6,7 @@ from os import PathLike
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
 
+from pyesdb.api.empty_selections import warn_of_no_stores
 from pyesdb.api.sync.store import Store
 from pyesdb.api.typed import resolve_selector, resolve_types
 from pyesdb.model.calls import administration as a
@@ -13,7 +14,7 @@ from pyesdb.model.checks import check_bool, check_int
 from pyesdb.model.config import StoreChanges, StoreConfig, StoreSettings
 from pyesdb.model.context_metadata import to_context
 from pyesdb.model.events import RecordedEvent
-from pyesdb.model.names import check_store_id
+from pyesdb.model.names import check_store_id, check_tags
 from pyesdb.model.results import BackupInfo, StoreInfo, StoreStats, StoreStatus, TrashedStore
 from pyesdb.model.selectors import Selector
 from pyesdb.runtime.telemetry.spans import call_span
@@ -170,7 +171,11 @@ class Database:
         Returns:
             The stores by id, sorted.
         """
-        return self._administer(a.ListStores(prefix, tags, system))
+        tags = None if tags is None else check_tags(tags)
+        stores = self._administer(a.ListStores(prefix, tags, system))
+        if not stores:
+            warn_of_no_stores(prefix, tags, system=system)
+        return stores
 
     def get_store_status(self, store_id: str) -> StoreStatus:
         """Return a store's lifecycle state.

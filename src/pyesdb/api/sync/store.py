@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from pyesdb.api import appending, requests
 from pyesdb.api.binding import Binding
+from pyesdb.api.empty_selections import FAR, warn_of_far_start
 from pyesdb.api.following import FollowState, check_not_past, is_past
 from pyesdb.api.requests import PARKED_PAGE, UNCHANGED, UnparkSteps
 from pyesdb.api.sync.events import Events, Loaded
@@ -151,6 +152,12 @@ class Store:
 
     # -- persistent subscriptions
 
+    def _describe_started(self, name: str) -> SubscriptionInfo:
+        info = self.subscription_info(name)
+        if info.position > FAR:
+            warn_of_far_start(self.id, info.position, self._ask(q.Head()), name)
+        return info
+
     def _resolve_start(self, after: int | datetime | Literal["end"]) -> int | Literal["end"]:
         if not isinstance(after, datetime):
             return after
@@ -206,7 +213,7 @@ class Store:
                 replaces=replaces,
             )
         )
-        return self.subscription_info(name)
+        return self._describe_started(name)
 
     def update_subscription(
         self,
@@ -261,7 +268,7 @@ class Store:
             SubscriptionNotFound: No subscription has this name.
         """
         self._submit(requests.reset_subscription(name, self._resolve_start(after)))
-        return self.subscription_info(name)
+        return self._describe_started(name)
 
     def subscriptions(self) -> list[SubscriptionInfo]:
         """Return all persistent subscriptions, sorted by name."""
@@ -303,6 +310,8 @@ class Store:
         self._database.check_writable()
         store = self._store()
         row = store.ask(q.SubscriptionToConsume(name))
+        if row.cursor > FAR:
+            warn_of_far_start(self.id, row.cursor, store.ask(q.Head()), name)
         steps = ConsumerSteps(
             store, name, row, share, has_thread_ended, self._database.check, hidden=hidden_flag
         )
@@ -602,8 +611,12 @@ class Store:
         )
         if OPENTELEMETRY in modules and is_in_span():
             with call_span(query, self.id, peer=self._database):
-                return Events(self._store().read(query), self._owner)
-        return Events(self._store().read(query), self._owner)
+                events = Events(self._store().read(query), self._owner)
+        else:
+            events = Events(self._store().read(query), self._owner)
+        if after > FAR and after - events.head > FAR:  # `before` may have lowered that head
+            warn_of_far_start(self.id, after, self._ask(q.Head()))
+        return events
 
     def version(self, stream: str) -> StreamVersion:
         """Return a stream's last version, or NO_STREAM if it is missing, deleted or tombstoned.
@@ -1086,6 +1099,7 @@ class Store:
             store.catch_up(store.timeout_s)
             head = store.ask(q.Head())
             check_not_past(after, head, store.store_id)
+        warn_of_far_start(self.id, start or 0, head)
         state = FollowState(store, start, selector, head, system=system, hidden=hidden_flag)
         return Follower(store, state, self._database.check, self._owner)
 

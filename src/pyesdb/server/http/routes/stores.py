@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Annotated, Any, get_type_hints
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
+from pyesdb.api.empty_selections import explain_no_stores
 from pyesdb.config.settings import TABLE
 from pyesdb.model import limits
 from pyesdb.model.calls import administration as a
@@ -191,6 +192,9 @@ class StoreList(msgspec.Struct):
     stores: list[StoreSummary]
     total: Annotated[int, doc("How many stores match, on all pages.")]
     next: paging.Next
+    warnings: Annotated[list[str], doc("The likely reasons why no store matches.")] | UnsetType = (
+        UNSET
+    )
 
 
 def _to_api_summary(row: m.StoreRow, *, figures: bool) -> StoreSummary:
@@ -212,7 +216,8 @@ async def list_stores(request: Request, query: StoresQuery) -> StoreList:
     list_request = m.ListStoreRows(prefix=prefix, tags=query.tag, after=after, limit=query.limit)
     page = await request.handle.administer(list_request)
     stores = [_to_api_summary(row, figures=query.figures) for row in page.stores]
-    return StoreList(stores, page.total, pages.next(page.next))
+    warnings = [] if page.total else explain_no_stores(prefix, query.tag)
+    return StoreList(stores, page.total, pages.next(page.next), warnings or UNSET)
 
 
 @routes.add("GET", STORE, right="read")
