@@ -1,6 +1,6 @@
 """A store's registered types. The `types` package is imported only if a store uses types."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, Protocol, TypeVar, cast
 
 from pyesdb.model.appends import EventEncoder
@@ -26,6 +26,10 @@ class Types(EventEncoder, BodyDecoder, Protocol):
 
     def names_of(self, cls: type) -> list[str]:
         """Return the event types that are read as this class. Raises InvalidSelector."""
+        ...
+
+    def other_names(self, names: Collection[str]) -> set[str]:
+        """Return the further event types that are read as the same classes as `names`."""
         ...
 
     def select(self, selector: Selector) -> Selector:

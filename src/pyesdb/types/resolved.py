@@ -1,7 +1,7 @@
 """`ResolvedTypes`: the registered types of a handle. They never change."""
 
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Any
 from uuid import UUID
 
@@ -82,6 +82,11 @@ class ResolvedTypes:
                 "stand for its subclasses. Add it to the EventTypes before you use them."
             )
         return self._names[cls]
+
+    def other_names(self, names: Collection[str]) -> set[str]:
+        """Return the further event types that are read as the same classes as `names`."""
+        classes = {self._by_name[name].cls for name in names if name in self._by_name}
+        return {name for cls in classes for name in self._names[cls]}.difference(names)
 
     def select(self, selector: Selector) -> Selector:
         """Replace a selector's classes by their names. Warn once if it omits a class's name."""

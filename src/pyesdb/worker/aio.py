@@ -1,7 +1,7 @@
 """`AsyncWorker`: runs the turns in tasks of the caller's event loop."""
 
 import asyncio
-from collections.abc import Coroutine, Iterable
+from collections.abc import Coroutine, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
 from functools import partial
 from os import PathLike
@@ -15,6 +15,7 @@ from pyesdb.platform.sockets import new_loop_for_drivers
 from pyesdb.projections import AsyncProjection
 from pyesdb.projections.target import Target
 from pyesdb.runtime.concurrency.signals import AsyncWaiter
+from pyesdb.worker.accepting import accept_losses
 from pyesdb.worker.all_stores import OnProgress
 from pyesdb.worker.base import BaseWorker
 from pyesdb.worker.lag import list_behind, list_frozen, total_lag
@@ -97,6 +98,18 @@ class AsyncWorker(BaseWorker):
         async with self._open_database(database) as db:
             return await list_behind(self, name, db, on_progress)
 
+    async def accept_loss(
+        self,
+        name: str,
+        database: Source = None,
+        *,
+        store_id: str | Sequence[str] | None = None,
+        on_progress: OnProgress | None = None,
+    ) -> list[str]:
+        """See `Worker.accept_loss`."""
+        async with self._open_database(database) as db:
+            return await accept_losses(self, name, db, store_id, on_progress)
+
     async def frozen_stores(self, database: Source = None) -> list[str]:
         """See `Worker.frozen_stores`."""
         async with self._open_database(database) as db:
@@ -134,12 +147,17 @@ class AsyncWorker(BaseWorker):
                         group.create_task(loop)
 
 
-def run_in_loop(call: Coroutine[object, None, T] | T) -> T:
-    """Run an AsyncWorker's coroutine for the command line. A Worker's result is returned as is."""
-    if not asyncio.iscoroutine(call):
-        return cast("T", call)
-    try:
-        with asyncio.Runner(loop_factory=new_loop_for_drivers) as runner:
-            return runner.run(call)
-    finally:
+class CommandLoop:
+    """The event loop of one command, because a driver's connections may belong to one loop."""
+
+    def __init__(self) -> None:
+        self._runner = asyncio.Runner(loop_factory=new_loop_for_drivers)  # creates it at first use
+
+    def run(self, call: Coroutine[object, None, T] | T) -> T:
+        """Run an AsyncWorker's coroutine. A Worker's result is returned as is."""
+        return self._runner.run(call) if asyncio.iscoroutine(call) else cast("T", call)
+
+    def close(self) -> None:
+        """Cancel the remaining tasks, and close the loop."""
+        self._runner.close()
         asyncio.set_event_loop(None)

@@ -103,6 +103,7 @@ class _EitherProjection(Protocol):
 
     def status(self, store: EitherStore, to: Target) -> _Status: ...
     def rebuild(self, store: EitherStore, to: Target) -> _Status: ...
+    def accept_loss(self, store_id: str, into: Target) -> bool | Awaitable[bool]: ...
 
 
 @dataclass(frozen=True)
@@ -126,6 +127,11 @@ class ProjectionPlan:
         """Rebuild a store, which must belong to the same API as the projection."""
         projection = self.projection.resuming() if is_set_up else self.projection
         return await result_of(cast("_EitherProjection", projection).rebuild(store, target))
+
+    async def accept_loss(self, store_id: str) -> bool:
+        """Clear a store's loss. Return False if it has none."""
+        projection = cast("_EitherProjection", self.projection)
+        return await result_of(projection.accept_loss(store_id, self.into(store_id)))
 
 
 Plan = ConsumerPlan | ProjectionPlan

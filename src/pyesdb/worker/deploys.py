@@ -1,22 +1,21 @@
 """Applies a changed declaration to the stores, and detects a takeover by a later release."""
 
+from contextlib import nullcontext
 from datetime import datetime
-from typing import cast
 
 from pyesdb.api import requests
 from pyesdb.api.for_workers import EitherStore, store_backend, store_types
 from pyesdb.api.typed import Types
-from pyesdb.model.calls.outcomes import Done
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import SubscriptionAlreadyExists, SubscriptionNotFound
 from pyesdb.model.formats.encoding import key_to_scalar
-from pyesdb.model.selectors import ClassSelector, Clause, Selector, find_added_types, select
+from pyesdb.model.selectors import ClassSelector, Clause, Selector, find_added_types
 from pyesdb.model.subscriptions import SubscriptionInfo, check_settings
 from pyesdb.projections import ProjectionSuperseded
 from pyesdb.runtime.concurrency.blocking import result_of
 from pyesdb.runtime.telemetry.clock import now_us
-from pyesdb.runtime.telemetry.log import worker_logger as logger
 from pyesdb.worker.declaration import ConsumerPlan
+from pyesdb.worker.skips import recording_skips
 
 
 def is_superseded(error: BaseException) -> bool:
@@ -32,19 +31,22 @@ async def ensure_subscription(plan: ConsumerPlan, store: EitherStore) -> None:
     It reads the subscription first, so that a restart causes no writes.
     """
     info = await find_subscription(store, plan.name)
-    if info is None or [name for name in plan.replaces if await find_subscription(store, name)]:
+    replaced = [old for name in plan.replaces if (old := await find_subscription(store, name))]
+    if info is None or replaced:
         after = plan.after  # can be in the future only if a subscription is replaced
-        call = store.save_subscription(
-            plan.name,
-            plan.select,
-            after=min(after, to_datetime(now_us())) if isinstance(after, datetime) else after,
-            replaces=plan.replaces,
-            exist_ok=True,
-            **plan.settings,
-        )
-        info = await result_of(call)
-    if new_names := _compare_selectors(plan, store, info):
-        await widen_subscription(plan, store, new_names)
+        async with recording_skips(plan, store, replaced[0]) if replaced else nullcontext():
+            call = store.save_subscription(
+                plan.name,
+                plan.select,
+                after=min(after, to_datetime(now_us())) if isinstance(after, datetime) else after,
+                replaces=plan.replaces,
+                exist_ok=True,
+                **plan.settings,
+            )
+            info = await result_of(call)
+    if _compare_selectors(plan, store, info):
+        async with recording_skips(plan, store, info):
+            await widen_subscription(plan, store)
     if not check_settings(plan.settings).items() <= check_settings(info.settings).items():
         await result_of(store.update_subscription(plan.name, **plan.settings))
 
@@ -127,12 +129,10 @@ def find_gained_names(plan: ConsumerPlan, store: EitherStore, info: Subscription
     return set()
 
 
-async def widen_subscription(plan: ConsumerPlan, store: EitherStore, new_names: set[str]) -> None:
+async def widen_subscription(plan: ConsumerPlan, store: EitherStore) -> None:
     """Add the new names of the selected classes to a subscription's selector."""
     backend = await result_of(store_backend(store))
-    outcome = await result_of(backend.submit(requests.widen_subscription(plan.name, plan.select)))
-    # not `info.position`, because the previous release has continued since it was read
-    await _warn_if_skipped(plan, store, new_names, cast(Done, outcome).value)
+    await result_of(backend.submit(requests.widen_subscription(plan.name, plan.select)))
 
 
 def _has_same_classes(declared: ClassSelector, types: Types, stored: Selector) -> bool:
@@ -144,24 +144,6 @@ def _has_same_classes(declared: ClassSelector, types: Types, stored: Selector) -
         return [name for name in names if name in stored_names] or names
 
     return set(declared.resolve(earlier_names).clauses) == set(stored.clauses)
-
-
-async def _warn_if_skipped(
-    plan: ConsumerPlan, store: EitherStore, new_names: set[str], position: int
-) -> None:
-    """Warn if the subscription has already passed an event that it selects now."""
-    selector = plan.select & select.event_type(*new_names)
-    events = store.plain().read_all(select=selector, before=position + 1, limit=1)
-    if (event := await result_of(events.first())) is not None:
-        logger.warning(
-            "Consumer %r of store %r now also selects %s, but continues after position %d. It "
-            "will not get the earlier events of these types. The first is at position %d.",
-            plan.name,
-            store.id,
-            _quote(new_names),
-            position,
-            event.position,
-        )
 
 
 def _quote(names: set[str]) -> str:

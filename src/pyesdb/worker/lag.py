@@ -2,6 +2,7 @@
 
 from datetime import datetime
 
+from pyesdb.api.empty_selections import FAR, explain_far_start, warn_of_no_stores
 from pyesdb.api.for_workers import EitherDatabase, EitherStore, get_watched_backend, store_backend
 from pyesdb.api.sync.store import Store
 from pyesdb.model.calls import queries as q
@@ -11,25 +12,26 @@ from pyesdb.model.checks import check_progress
 from pyesdb.model.durations import to_us
 from pyesdb.model.errors import HistoryChanged, RequestError, SubscriptionAlreadyExists
 from pyesdb.model.losses import REBUILDABLE
-from pyesdb.model.subscriptions import ParkedEvent
+from pyesdb.model.subscriptions import ParkedEvent, SubscriptionInfo
 from pyesdb.projections import ProjectionStatus
 from pyesdb.projections.failures import describe_error
 from pyesdb.runtime.concurrency.blocking import result_of
 from pyesdb.worker.all_stores import OnProgress, StoreWalk
 from pyesdb.worker.declaration import ConsumerPlan, Declaration, Plan, ProjectionPlan
 from pyesdb.worker.deploys import find_subscription, inspect_subscription
+from pyesdb.worker.skips import describe_skip, find_first_skipped, read_skips
 from pyesdb.worker.status import StoreLag
 
 
 async def total_lag(declaration: Declaration, name: object, database: EitherDatabase) -> int:
     """See `Worker.lag`."""
     declaration = declaration.resolved(database)
-    plan, states = _find_plan(declaration, name), await _list_states(declaration, database)
+    plan, states = find_plan(declaration, name), await list_states(declaration, database)
     total = 0
 
     async def add(store: EitherStore) -> None:
         nonlocal total
-        entry = await _measure(store, plan, is_frozen=False)
+        entry = await measure(store, plan, is_frozen=False)
         total += (entry.lag or 0) if entry else 0
 
     running = [store_id for store_id, state in states.items() if state == "running"]
@@ -45,11 +47,11 @@ async def list_behind(
     """See `Worker.behind`."""
     check_progress(on_progress)
     declaration = declaration.resolved(database)
-    plan, states = _find_plan(declaration, name), await _list_states(declaration, database)
+    plan, states = find_plan(declaration, name), await list_states(declaration, database)
     entries: list[StoreLag] = []
 
     async def add(store: EitherStore) -> None:
-        if entry := await _measure(store, plan, is_frozen=states[store.id] == "frozen"):
+        if entry := await measure(store, plan, is_frozen=states[store.id] == "frozen"):
             entries.append(entry)
 
     errors = await StoreWalk(declaration, database, plan).run(
@@ -64,7 +66,7 @@ async def list_behind(
 
 async def list_frozen(declaration: Declaration, database: EitherDatabase) -> list[str]:
     """See `Worker.frozen_stores`."""
-    states = await _list_states(declaration, database)
+    states = await list_states(declaration, database)
     return [store_id for store_id, state in states.items() if state == "frozen"]
 
 
@@ -89,7 +91,8 @@ def needs_rebuild(entry: StoreLag) -> bool:
     return entry.outdated or (entry.version is None and entry.loss != "scavenged")
 
 
-def _find_plan(declaration: Declaration, name: object) -> Plan:
+def find_plan(declaration: Declaration, name: object) -> Plan:
+    """Return the consumer or the projection with this name. Raises RequestError."""
     if not isinstance(name, str) or name not in declaration.plans:
         raise RequestError(
             f"This worker has no consumer or projection named {name!r:.60}. It has: "
@@ -98,32 +101,60 @@ def _find_plan(declaration: Declaration, name: object) -> Plan:
     return declaration.plans[name]
 
 
-async def _list_states(declaration: Declaration, database: EitherDatabase) -> dict[str, str]:
+async def list_states(declaration: Declaration, database: EitherDatabase) -> dict[str, str]:
     """Return "running" or "frozen" for each of the worker's stores, sorted by id."""
     request = ChangedStores(declaration.prefix, declaration.tags, b"")
     report = await result_of(get_watched_backend(database).administer(request))
-    return dict(sorted((s.store_id, s.state) for s in report.stores if s.state != "gone"))
+    states = dict[str, str](
+        sorted((s.store_id, s.state) for s in report.stores if s.state != "gone")
+    )
+    if not states:
+        warn_of_no_stores(declaration.prefix, declaration.tags)
+    return states
 
 
-async def _measure(store: EitherStore, plan: Plan, *, is_frozen: bool) -> StoreLag | None:
+async def measure(store: EitherStore, plan: Plan, *, is_frozen: bool) -> StoreLag | None:
     """Return None if a store is up to date. A frozen store has no lag, but may need a rebuild."""
     if isinstance(plan, ProjectionPlan):
         status = await plan.status(store)
         return to_store_lag(status, plan.projection.version, is_frozen=is_frozen)
-    return None if is_frozen else await _measure_consumer(store, plan)
+    return await _measure_consumer(store, plan, is_frozen=is_frozen)
 
 
-async def _measure_consumer(store: EitherStore, plan: ConsumerPlan) -> StoreLag | None:
+async def _measure_consumer(
+    store: EitherStore, plan: ConsumerPlan, *, is_frozen: bool
+) -> StoreLag | None:
     error = None
     try:
         info = await inspect_subscription(plan, store)
     except SubscriptionAlreadyExists as refusal:
         error, info = describe_error(refusal), await find_subscription(store, plan.name)
+    skipped = info and await _describe_skips(store, plan, info, predicts=not (error or is_frozen))
+    if is_frozen:
+        return StoreLag(store.id, plan.name, 0, error=skipped, loss="skipped") if skipped else None
     lag = await _lag_before_start(store, plan) if info is None else info.lag + info.in_flight
+    if info is not None and info.position > FAR and error is None:
+        progress = await result_of((await result_of(store_backend(store))).ask(q.Progress()))
+        error = explain_far_start(store.id, info.position, progress.position, info.name)
     if info is not None and info.parked and error is None:
         for first in await _read_first_parked(store, info.name):
             error = f"{info.parked:,} parked, the first at {first.event.position}: {first.reason}"
+    if skipped:
+        text = f"{skipped} {error}" if error else skipped
+        return StoreLag(store.id, plan.name, lag, error=text, loss="skipped")
     return StoreLag(store.id, plan.name, lag, error=error) if lag or error else None
+
+
+async def _describe_skips(
+    store: EitherStore, plan: ConsumerPlan, info: SubscriptionInfo, *, predicts: bool
+) -> str | None:
+    """Describe the recorded loss, or else the loss that a worker of this release would record."""
+    if positions := [skip.first for skip in await read_skips(plan, store, info.name) if skip.first]:
+        return describe_skip(plan, store.id, min(positions), is_recorded=True)
+    if not predicts:
+        return None
+    first = await find_first_skipped(plan, store, info.name, info.select, info.position)
+    return None if first is None else describe_skip(plan, store.id, first, is_recorded=False)
 
 
 async def _read_first_parked(store: EitherStore, name: str) -> list[ParkedEvent]:

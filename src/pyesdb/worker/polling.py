@@ -15,18 +15,21 @@ from msgspec.structs import replace
 from pyesdb.api import requests
 from pyesdb.api.consuming.claims import Steps, run_steps
 from pyesdb.api.consuming.consumer import ConsumerSteps
+from pyesdb.api.empty_selections import FAR, warn_of_far_start
 from pyesdb.api.for_workers import EitherBackend
 from pyesdb.model import commands as c
 from pyesdb.model.calls import queries as q
 from pyesdb.model.calls.feeds import FedSubscription
 from pyesdb.model.errors import SubscriptionRemoved
 from pyesdb.model.ids import uuid7_bytes
+from pyesdb.model.subscriptions import GENERATION
 from pyesdb.runtime.concurrency.blocking import result_of
 from pyesdb.runtime.concurrency.signals import EitherWaiter
 from pyesdb.worker.deploys import ensure_subscription
 from pyesdb.worker.fed_claims import FedClaims, FeedState
 from pyesdb.worker.jobs import ConsumerJob
 from pyesdb.worker.schedule import AWAY_MAX
+from pyesdb.worker.skips import settle_skips
 from pyesdb.worker.stores import TenantStores
 
 T = TypeVar("T")
@@ -62,6 +65,8 @@ class Poller:
         await self.store_settlements(job)
         if self._stranded:
             await self._close_stranded(job, store)
+        if job.loss and job.row:  # before the poll, which would hide a reset
+            await self._update_loss(job)
         consumer = job.consumer = job.consumer or await self._open_consumer(job, store)
         pause_s = await self._stores.pause_if_lagging(job)
         had_settlements = any(consumer.in_flight.pending_acks())
@@ -89,6 +94,11 @@ class Poller:
                 row = await result_of(store.ask(q.SubscriptionToConsume(plan.name)))
             if set(row.select.clauses) != set(plan.select.clauses):  # it was just widened
                 raise SubscriptionRemoved(f"The selector of {plan.name!r} has just changed.")
+            if row.cursor > FAR:
+                head = (await self._stores.progress(job.tenant)).position
+                warn_of_far_start(store.store_id, row.cursor, head, plan.name)
+            if row.number >= GENERATION or job.loss:
+                await self._update_loss(job)
             row = job.row = row._replace(select=plan.select)  # equal, and shared by all stores
         size, window = plan.batch or 1, row.kept.window
         consumer = ConsumerSteps(
@@ -103,6 +113,10 @@ class Poller:
         )
         consumer.page.set_unit(plan.events_at_once)
         return consumer
+
+    async def _update_loss(self, job: ConsumerJob) -> None:
+        has_loss = await settle_skips(job.plan, self._stores.open(job.tenant))
+        job.loss = "skipped" if has_loss else None
 
     def _return_to_feed(self, job: ConsumerJob, consumer: ConsumerSteps, *, is_slow: bool) -> None:
         """Let the feed claim the next events, unless a slow call blocks one of the streams."""

@@ -19,6 +19,7 @@ from pyesdb.worker.all_stores import OnProgress, StoreWalk, combine_errors
 from pyesdb.worker.declaration import ConsumerPlan, Declaration
 from pyesdb.worker.deploys import find_subscription
 from pyesdb.worker.lag import list_frozen
+from pyesdb.worker.skips import list_records
 
 _CONNECTED = "running", "silent"
 _UNSEEN_IN_DIRECTORY = (
@@ -64,9 +65,12 @@ async def remove_subscriptions(
             infos[store.id] = info
 
     async def remove(store: EitherStore) -> None:
+        records = await list_records(store, name)
         with suppress(SubscriptionNotFound):
             await result_of(store.remove_subscription(name))
             removed.append(store.id)
+        for record in records:
+            await result_of(store.remove_subscription(record.name, missing_ok=True))
 
     errors = await walk.run(store_ids, inspect, keep_going=True, label="The check")
     if not infos and not errors:

@@ -1,6 +1,6 @@
 """`Worker`: runs the turns on a pool of threads."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from os import PathLike
@@ -13,6 +13,7 @@ from pyesdb.projections import Projection
 from pyesdb.projections.target import Target
 from pyesdb.runtime.concurrency.blocking import finish
 from pyesdb.runtime.concurrency.signals import SyncWaiter
+from pyesdb.worker.accepting import accept_losses
 from pyesdb.worker.all_stores import OnProgress
 from pyesdb.worker.base import BaseWorker
 from pyesdb.worker.lag import list_behind, list_frozen, total_lag
@@ -124,6 +125,7 @@ class Worker(BaseWorker):
             keep_going: Continue after a store has failed. The rebuild still ends if a server that
                 the stores share is unreachable.
             outdated: Rebuild only the stores that `behind` lists as outdated or without a version.
+                A store with the loss "scavenged" must be outdated.
 
         Returns:
             Without `store_id`, the stores that are gone, but still have a checkpoint in a rebuilt
@@ -160,11 +162,11 @@ class Worker(BaseWorker):
     ) -> list[StoreLag]:
         """List the stores in which the consumer or projection `name` is not up to date, by id.
 
-        Such a store has a lag, an error, or rows that a lower or an unknown version has built. A
-        consumer that does not match its subscription is listed with an error. A frozen store is
-        listed only for a projection's error or version. Like `lag`, this reads every store, and
-        needs no running worker. It raises an error only if the database is missing, or a server
-        that stores share is unreachable.
+        Such a store has a lag, an error, a loss, or rows that a lower or an unknown version has
+        built. A consumer that does not match its subscription is listed with an error. A frozen
+        store is listed only for a loss, or for a projection's error or version. Like `lag`, this
+        reads every store, and needs no running worker. It raises an error only if the database is
+        missing, or a server that stores share is unreachable.
 
         Args:
             name: The name of a consumer or a projection of this worker.
@@ -173,6 +175,37 @@ class Worker(BaseWorker):
         """
         with self._open_database(database) as db:
             return finish(list_behind(self, name, db, on_progress))
+
+    def accept_loss(
+        self,
+        name: str,
+        database: Source = None,
+        *,
+        store_id: str | Sequence[str] | None = None,
+        on_progress: OnProgress | None = None,
+    ) -> list[str]:
+        """Accept that the consumer or projection `name` lacks events, so that `behind` is clear.
+
+        This ends the losses "table", "scavenged" and "skipped". It changes no rows, and delivers
+        no events. Workers may keep running.
+
+        Args:
+            name: The name of a consumer or a projection of this worker.
+            database: Overrides the worker's database: an open database, or a target for `open`.
+            store_id: Accept the loss only in this store, or in these stores.
+            on_progress: Called with (stores done, stores total).
+
+        Returns:
+            The ids of the stores whose loss was accepted.
+
+        Raises:
+            ConflictError: The store `store_id` needs a rebuild, or the consumer's new selector is
+                not deployed there yet.
+            SomeStoresFailed: Names such stores, and those that have failed, unless `store_id` is a
+                single id. The other stores are done.
+        """
+        with self._open_database(database) as db:
+            return finish(accept_losses(self, name, db, store_id, on_progress))
 
     def frozen_stores(self, database: Source = None) -> list[str]:
         """List the frozen stores with this worker's prefix and tags. Their lag is not measured.

@@ -438,6 +438,8 @@ def test_the_command_removes_a_consumer(local: Harness, command: Command) -> Non
         "--json",
         "--status --rebuild x",
         "--status --listen 1",
+        "--outdated --accept-loss x",
+        "--accept-loss x --rebuild x",
     ],
 )
 def test_an_option_without_effect_is_refused(command: Command, options: str) -> None:

@@ -38,7 +38,7 @@ def report(monkeypatch: pytest.MonkeyPatch, **fields: Any) -> None:
     ("loss", "remedy", "rebuilt"),
     [
         ("checkpoints", "--rebuild counts --outdated", 2),
-        ("table", "--accept-loss counts", 2),
+        ("table", "use --accept-loss", 2),
         ("scavenged", "--accept-loss counts", 0),
     ],
 )

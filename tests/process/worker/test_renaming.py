@@ -126,10 +126,10 @@ def test_an_event_that_is_skipped_just_before_the_widening_is_reported(
     old.run_until_idle()
     follow = deploys.widen_subscription
 
-    async def skip_first(*arguments: Any) -> bool:
+    async def skip_first(*arguments: Any) -> None:
         store.append("s", [NewEvent("New"), NewEvent("Old")])
         old.run_until_idle()
-        return await follow(*arguments)
+        await follow(*arguments)
 
     monkeypatch.setattr(deploys, "widen_subscription", skip_first)
     new, by_new = release(local, Issued, "New", "Old")

@@ -8,7 +8,7 @@ import signal
 import sys
 from collections import Counter
 from collections.abc import Generator, Mapping
-from contextlib import ExitStack, contextmanager, nullcontext
+from contextlib import ExitStack, closing, contextmanager, nullcontext
 from typing import TYPE_CHECKING
 
 import click
@@ -22,29 +22,27 @@ from pyesdb.cli.output.progress import progress
 from pyesdb.cli.preloading import preload
 from pyesdb.config.serve_table import LOG_LEVELS
 from pyesdb.model.access import mask_secrets
-from pyesdb.model.losses import LossKind
+from pyesdb.model.losses import ACCEPTABLE, LossKind, explain_loss
 
 if TYPE_CHECKING:
     from pyesdb.runtime.telemetry.log_output import Form
     from pyesdb.worker import AsyncWorker, Worker
     from pyesdb.worker import StoreLag as Entry
+    from pyesdb.worker.aio import CommandLoop
 
-_TASKS = "--listen", "--status", "--rebuild", "--remove-consumer"
+_TASKS = "--listen", "--status", "--rebuild", "--accept-loss", "--remove-consumer"
 _LISTED_STORES_MAX = 10
-_TASK_OF_OPTION = {
-    "--store": "--rebuild",
-    "--outdated": "--rebuild",
-    "--discard-pending": "--remove-consumer",
-    "--yes": "--remove-consumer",
-    "--json": "--status",
+_TASKS_OF_OPTION = {
+    "--store": ["--rebuild", "--accept-loss"],
+    "--outdated": ["--rebuild"],
+    "--discard-pending": ["--remove-consumer"],
+    "--yes": ["--remove-consumer", "--accept-loss"],
+    "--json": ["--status"],
 }
-_REMEDIES: Mapping[LossKind, str] = {
-    "checkpoints": "The projection has stopped there until --rebuild {name} --outdated.",
-    "history": "The projection has stopped there until --rebuild {name} --outdated.",
-    "table": "--rebuild {name} --outdated fills the table again. If you do not need its earlier "
-    "rows, run --accept-loss {name}.",
-    "scavenged": "No rebuild brings these events back. --accept-loss {name} keeps the rows as they "
-    "are. --rebuild {name} --store ID keeps only what the remaining events give.",
+_OTHER_REMEDIES = {
+    "table": " If you do not need these rows, use --accept-loss.",
+    "scavenged": " To keep only what the remaining events give, use --rebuild with --store.",
+    "skipped": " To deliver them, use `pyesdb sub reset` with the position above.",
 }
 
 
@@ -64,7 +62,14 @@ class StoreLag(Document):
 @click.argument("name", metavar="MODULE:NAME")
 @click.option("--status", is_flag=True, help="List the stores that are not up to date, then exit.")
 @click.option("--rebuild", metavar="PROJECTION", help="Rebuild it for all stores, then exit.")
-@click.option("--store", "store_id", metavar="ID", help="With --rebuild: only this store.")
+@click.option(
+    "--accept-loss",
+    metavar="NAME",
+    help="Accept that a projection or a consumer lacks the events that --status names, then exit.",
+)
+@click.option(
+    "--store", "store_id", metavar="ID", help="With --rebuild or --accept-loss: only this store."
+)
 @click.option(
     "--outdated", is_flag=True, help="With --rebuild: only the stores that --status advises."
 )
@@ -78,7 +83,9 @@ class StoreLag(Document):
     is_flag=True,
     help="With --remove-consumer: also drop its deferred and parked events.",
 )
-@click.option("--yes", is_flag=True, help="With --remove-consumer: do not ask for confirmation.")
+@click.option(
+    "--yes", is_flag=True, help="With --accept-loss or --remove-consumer: do not ask first."
+)
 @click.option(
     "--listen",
     metavar="[HOST:]PORT",
@@ -103,6 +110,7 @@ def work(
     *,
     status: bool,
     rebuild: str | None,
+    accept_loss: str | None,
     store_id: str | None,
     outdated: bool,
     remove_consumer: str | None,
@@ -119,10 +127,10 @@ def work(
     SIGTERM or Ctrl-C, the worker finishes the events in flight and exits.
 
     --status needs no running worker, and exits with 1 for an error, a loss or outdated rows.
-    --rebuild and --remove-consumer continue past a failing store, and then fail.
+    --rebuild, --accept-loss and --remove-consumer continue past a failing store, and then fail.
     """
     from pyesdb.platform.resources import raise_descriptor_limit
-    from pyesdb.worker.aio import run_in_loop
+    from pyesdb.worker.aio import CommandLoop
     from pyesdb.worker.running import stop_on_signal
 
     _check_options(
@@ -130,6 +138,7 @@ def work(
             "--listen": listen is not None,
             "--status": status,
             "--rebuild": rebuild is not None,
+            "--accept-loss": accept_loss is not None,
             "--remove-consumer": remove_consumer is not None,
             "--store": store_id is not None,
             "--outdated": outdated,
@@ -144,19 +153,26 @@ def work(
     worker = _import_worker(name)
     worker.name = worker.name or name
     target = settings.url or settings.data
-    is_task = rebuild is not None or remove_consumer is not None
-    click.get_current_context().with_resource(_log_to_stderr(form, log_level, is_task=is_task))
+    is_task = any(task is not None for task in (rebuild, remove_consumer, accept_loss))
+    context = click.get_current_context()
+    context.with_resource(_log_to_stderr(form, log_level, is_task=is_task))
+    loop = context.with_resource(closing(CommandLoop()))
     if status:
-        return _print_status(worker, target)
+        context.with_resource(failures.print_selection_warnings())
+        return _print_status(loop, worker, target)
     if rebuild is not None:
-        _rebuild(worker, target, rebuild, store_id, outdated=outdated)
+        _rebuild(loop, worker, target, rebuild, store_id, outdated=outdated)
+    elif accept_loss is not None:
+        _accept_loss(loop, worker, target, accept_loss, store_id, yes=yes)
     elif remove_consumer is not None:
-        _remove_consumer(worker, target, remove_consumer, discard_pending=discard_pending, yes=yes)
+        _remove_consumer(
+            loop, worker, target, remove_consumer, discard_pending=discard_pending, yes=yes
+        )
     else:
         preload("projections", "worker")
         probes = nullcontext() if listen is None else _serve_probes(worker, listen)
         with probes, stop_on_signal(signal.SIGINT, worker.stop):
-            run_in_loop(worker.run(target))
+            loop.run(worker.run(target))
     return exits.OK
 
 
@@ -164,14 +180,12 @@ def _check_options(is_given: Mapping[str, bool]) -> None:
     tasks = [option for option in _TASKS if is_given[option]]
     if len(tasks) > 1:
         raise click.UsageError(f"{tasks[0]} cannot be combined with {tasks[1]}.")
-    for option, task in _TASK_OF_OPTION.items():
-        if is_given[option] and not is_given[task]:
-            raise click.UsageError(f"{option} needs {task}.")
+    for option, needed in _TASKS_OF_OPTION.items():
+        if is_given[option] and not any(is_given[task] for task in needed):
+            raise click.UsageError(f"{option} needs {' or '.join(needed)}.")
 
 
-def _print_status(worker: "Worker | AsyncWorker", target: str | None) -> int:
-    from pyesdb.worker.aio import run_in_loop
-
+def _print_status(loop: "CommandLoop", worker: "Worker | AsyncWorker", target: str | None) -> int:
     count = 0
 
     def on_progress(done: int, total: int) -> None:
@@ -181,8 +195,8 @@ def _print_status(worker: "Worker | AsyncWorker", target: str | None) -> int:
 
     with _report_outages(), progress("checking") as bar:
         calls = (worker.behind(name, target, on_progress=on_progress) for name in worker.plans)
-        entries = [entry for call in calls for entry in run_in_loop(call)]
-        frozen = run_in_loop(worker.frozen_stores(target))
+        entries = [entry for call in calls for entry in loop.run(call)]
+        frozen = loop.run(worker.frozen_stores(target))
     if current().json:
         for entry in entries:
             show.line(StoreLag.of(entry, store=entry.store_id))
@@ -229,15 +243,15 @@ def _print_remedies(entries: "list[Entry]") -> None:
             "whose rows are outdated or have an unknown version.",
             err=True,
         )
-    for (name, loss), count in Counter((entry.name, entry.loss) for entry in entries).items():
-        if loss in _REMEDIES:
-            remedy = _REMEDIES[loss].format(name=name)
-            click.echo(
-                f'{name} has the loss "{loss}" in {text.plural(count, "store")}. {remedy}', err=True
-            )
+    losses = Counter((entry.name, entry.loss) for entry in entries if entry.loss)
+    for (name, loss), count in losses.items():
+        remedy = explain_loss(loss, name).text + _OTHER_REMEDIES.get(loss, "")
+        line = f'{name} has the loss "{loss}" in {text.plural(count, "store")}. {remedy}'
+        click.echo(line, err=True)
 
 
 def _rebuild(
+    loop: "CommandLoop",
     worker: "Worker | AsyncWorker",
     target: str | None,
     name: str,
@@ -245,8 +259,6 @@ def _rebuild(
     *,
     outdated: bool,
 ) -> None:
-    from pyesdb.worker.aio import run_in_loop
-
     count = 0
 
     def on_progress(done: int, total: int) -> None:
@@ -272,7 +284,7 @@ def _rebuild(
             keep_going=store_id is None,
             outdated=outdated,
         )
-        missing_stores = run_in_loop(call)
+        missing_stores = loop.run(call)
     has_count = outdated or not count  # a wrong prefix or database must not look like a rebuild
     stores = text.plural(count, "store")
     click.echo(f"rebuilt {name} for {stores}" if has_count else f"rebuilt {name}")
@@ -284,7 +296,38 @@ def _rebuild(
         )
 
 
+def _accept_loss(
+    loop: "CommandLoop",
+    worker: "Worker | AsyncWorker",
+    target: str | None,
+    name: str,
+    store_id: str | None,
+    *,
+    yes: bool,
+) -> None:
+    with _report_outages(), progress("checking") as bar:
+        entries = loop.run(worker.behind(name, target, on_progress=bar.at))
+    entries = [entry for entry in entries if entry.loss or entry.lag is None]
+    entries = [entry for entry in entries if store_id in (None, entry.store_id)]
+    if entries:
+        _print_entries(worker, entries)
+    if count := sum(entry.loss in ACCEPTABLE for entry in entries):
+        show.confirm(
+            f"Accept the loss of {name} in {text.plural(count, 'store')}? What is missing stays "
+            "missing, and is no longer reported.",
+            yes=yes,
+        )
+    # only the listed stores, because another store may have had a loss since the question
+    chosen = [entry.store_id for entry in entries] if store_id is None else store_id
+    advice = f"--status shows the remedy for each store, such as --rebuild {name} --outdated."
+    with _report_failed_stores(advice), _report_outages(), progress(f"accepting {name}") as bar:
+        accepted = loop.run(worker.accept_loss(name, target, store_id=chosen, on_progress=bar.at))
+    stores = f"{text.plural(len(accepted), 'store')}: {', '.join(accepted)}"
+    click.echo(f"accepted the loss of {name} in {stores}" if accepted else f"{name} has no loss")
+
+
 def _remove_consumer(
+    loop: "CommandLoop",
     worker: "Worker | AsyncWorker",
     target: str | None,
     name: str,
@@ -292,7 +335,6 @@ def _remove_consumer(
     discard_pending: bool,
     yes: bool,
 ) -> None:
-    from pyesdb.worker.aio import run_in_loop
     from pyesdb.worker.retiring import check_retired
 
     check_retired(worker, name)
@@ -307,7 +349,7 @@ def _remove_consumer(
         call = worker.remove_consumer(
             name, target, on_progress=bar.at, discard_pending=discard_pending
         )
-        removed = run_in_loop(call)
+        removed = loop.run(call)
     click.echo(f"removed {name} from {text.plural(len(removed), 'store')}")
 
 

@@ -222,6 +222,9 @@ SELECT reason FROM delivery WHERE subscription = ? AND position = ?;
 -- name: subscription_names
 SELECT name FROM subscription ORDER BY name;
 
+-- name: subscription_created
+SELECT created FROM subscription WHERE id = ?;
+
 -- name: subscription_holders
 SELECT count(*), count(DISTINCT consumer), min(due) FROM delivery
 WHERE subscription = ? AND state = 1;

@@ -304,6 +304,15 @@ class SubscriptionNamed(Query[SubscriptionInfo], frozen=True):
     name: str
 
 
+class SubscriptionCreated(Query[int], frozen=True):
+    """When a subscription, or the first that it replaces, was created (microseconds).
+
+    Raises SubscriptionNotFound.
+    """
+
+    name: str
+
+
 class ParkedEvents(Query[list[ParkedEvent]], frozen=True):
     """The next parked events of a subscription after a position; raises SubscriptionNotFound."""
 

@@ -27,6 +27,7 @@ from pyesdb.engine.store.reading.read import (
     stream_fields,
 )
 from pyesdb.engine.store.reading.subscriptions import (
+    creation_time,
     list_subscriptions,
     subscription,
     subscription_row,
@@ -279,6 +280,7 @@ _ANSWERS: dict[type, _Answer] = {
     q.LastChange: lambda reader, _, __, ___: last_touched(reader),
     q.SubscriptionNamed: lambda reader, _, __, query: subscription(reader, query.name),
     q.SubscriptionToConsume: lambda reader, _, __, query: to_consume(reader, query.name),
+    q.SubscriptionCreated: lambda reader, _, __, query: creation_time(reader, query.name),
     q.Subscriptions: lambda reader, _, __, ___: list_subscriptions(reader),
     q.ParkedEvents: lambda reader, store, _, query: parked_events(
         reader, store, query.name, query.after, query.limit

@@ -38,6 +38,12 @@ def to_consume(reader: Reader, name: str) -> q.SubscriptionRow:
     return row._replace(number=row.kept.number(row.number), kept=row.kept.to_consumer_settings())
 
 
+def creation_time(reader: Reader, name: str) -> int:
+    """Return when a subscription was created (microseconds). Raises SubscriptionNotFound."""
+    with reader.transaction():
+        return reader.all("subscription_created", subscription_row(reader, name).number)[0][0]
+
+
 def describe(reader: Reader, name: str, row: q.SubscriptionRow) -> SubscriptionInfo:
     """Return a subscription's settings and statistics, in the transaction that read `row`."""
     number, select, rules, cursor = row
