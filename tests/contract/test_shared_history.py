@@ -9,6 +9,7 @@ import pytest
 
 import pyesdb
 from pyesdb import Cursor, HistoryChanged, SharedHistory
+from pyesdb.api import requests
 from tests.support.contract.tools import new_events
 
 
@@ -109,8 +110,9 @@ def refusal(store: Any, cursor: Cursor) -> HistoryChanged:
 
 
 def test_a_cursor_within_the_shared_history_gets_a_successor(
-    db: Any, acme: Any, backup: Path
+    db: Any, acme: Any, backup: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(requests, "COMMON_INCARNATION_MAX", 0)  # in-process clusters begin at 1
     cursors = [event.cursor for event in acme.read("s")]
     restored = replace_store(db, backup)
     restored.append("s", new_events(4))

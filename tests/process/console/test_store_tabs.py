@@ -67,6 +67,15 @@ def test_a_wrong_setting_is_refused(
     assert store.info().config.origin(name) == "default"
 
 
+def test_the_settings_of_a_copy_name_its_source(
+    admin: Browser, db: pyesdb.Database, store: pyesdb.Store
+) -> None:
+    store.append("s", pyesdb.NewEvent("E"))
+    copy = db.copy_store(store.id, f"{store.id}-copy")
+    expected = f"{store.id} (incarnation {store.info().incarnation}) up to position 1"
+    assert expected in admin.get(f"/stores/{copy.id}/settings").text
+
+
 def test_a_store_can_be_frozen_and_thawed(admin: Browser, store: pyesdb.Store, base: str) -> None:
     page = admin.act(admin.get(f"{base}/settings").link("Freeze"))
     assert store.info().status == "frozen"

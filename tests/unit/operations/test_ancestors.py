@@ -62,6 +62,9 @@ def test_databases_with_equal_incarnations_are_not_confused(tmp_path: Path) -> N
         info, cursor = source.info(), next(other.read("s")).cursor
         assert cursor.incarnation == info.incarnation
         one.backup_store("acme", tmp_path / "backup")
+        two.backup_store("acme", tmp_path / "own")
+        two.remove_store("acme")
+        two.restore_backup(tmp_path / "own")
         two.remove_store("acme")
         restored = two.restore_backup(tmp_path / "backup")
         assert [shared.created for shared in restored.info().continues] == [info.created]
