@@ -4,6 +4,7 @@ A loss is a state, not an error: it lasts until a rebuild, or until an operator 
 """
 
 import shlex
+from collections.abc import Sequence
 from typing import Literal, NamedTuple
 
 LossKind = Literal["checkpoints", "history", "table", "scavenged", "skipped"]
@@ -61,8 +62,10 @@ class Explanation(NamedTuple):
         return f"{self.cause} {self.purpose}, run `{self.command}`."
 
 
-def explain_loss(kind: str, name: str) -> Explanation:
+def explain_loss(kind: str, name: str, store_ids: Sequence[str]) -> Explanation:
     """Explain a consumer's or a projection's loss. A later version may report any `kind`."""
     cause, purpose, options = _EXPLANATIONS.get(kind, _UNKNOWN)
     options = options.format(name=shlex.quote(name))
+    if kind in ACCEPTABLE - REBUILDABLE and len(store_ids) == 1:
+        options += f" --store {store_ids[0]}"  # do not accept the losses of other stores
     return Explanation(cause, purpose, f"pyesdb work MODULE:NAME {options}")

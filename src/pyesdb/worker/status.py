@@ -32,7 +32,7 @@ class Loss:
     @property
     def remedy(self) -> str:
         """What has happened, and the command that ends this state."""
-        return explain_loss(self.kind, self.name).text
+        return explain_loss(self.kind, self.name, [self.store_id]).text
 
 
 @dataclass(frozen=True)

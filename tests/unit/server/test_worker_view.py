@@ -116,8 +116,9 @@ def test_a_released_client_gets_only_the_states_that_it_can_decode() -> None:
 
 
 def test_a_remedy_quotes_the_name_and_has_advice_for_an_unknown_kind() -> None:
-    assert explain_loss("skipped", "a; {b}").command.endswith("--accept-loss 'a; {b}'")
-    assert explain_loss("novel", "counts").command.endswith("--status")
+    assert explain_loss("skipped", "a; {b}", ["t", "u"]).command.endswith("-loss 'a; {b}'")
+    assert explain_loss("scavenged", "a", ["t"]).command.endswith("--accept-loss a --store t")
+    assert explain_loss("novel", "counts", ["t"]).command.endswith("--status")
 
 
 @pytest.mark.parametrize(

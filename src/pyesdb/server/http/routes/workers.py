@@ -115,7 +115,7 @@ def _to_api_worker(row: m.WorkerRow) -> Worker:
 
 
 def _to_api_loss(row: m.LossRow) -> WorkerLoss:
-    remedy = explain_loss(row.kind, row.name).text
+    remedy = explain_loss(row.kind, row.name, row.store_ids).text
     return WorkerLoss(row.kind, remedy, row.name, row.stores, row.store_ids)
 
 
@@ -191,7 +191,9 @@ class ProjectionList(msgspec.Struct):
 
 
 def _to_api_projection(row: m.ProjectionRow) -> Projection:
-    failure = None
+    failure = loss = None
+    if row.loss:
+        loss = Loss(row.loss, explain_loss(row.loss, row.name, [row.store_id]).text)
     if row.failure is not None:
         event = row.failure.event
         fields = (event.position, event.type, event.stream or None) if event else (None, None, None)
@@ -207,7 +209,7 @@ def _to_api_projection(row: m.ProjectionRow) -> Projection:
         waiting_since=row.waiting_since,
         failure=failure,
         worker=row.worker_id,
-        loss=Loss(row.loss, explain_loss(row.loss, row.name).text) if row.loss else None,
+        loss=loss,
     )
 
 
