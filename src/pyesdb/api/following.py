@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from msgspec import UNSET, UnsetType
 
 from pyesdb.api.backend import RunningStore
+from pyesdb.api.removal_count import RemovalCount
 from pyesdb.api.server_outage import OutageLogger
 from pyesdb.model.calls import queries as q
 from pyesdb.model.errors import HistoryChanged
@@ -62,6 +63,7 @@ class FollowState:
         self._page_size = _FIRST_PAGE
         self._events: Sequence[RecordedEvent] = ()
         self._next_index = 0
+        self.removals: RemovalCount | None = None
         store.changes.head.on_read(head)
         self.outage = OutageLogger(store, f"A follower of store {store.store_id!r}")
 
@@ -96,13 +98,17 @@ class FollowState:
 
         Only `put` advances the position, so a failed query is repeated for the same range.
         """
-        query = q.Examine(self.scanned, self._selector, self._system, self._page_size, self._hidden)
+        options = self._system, self._page_size, self._hidden
+        counts_removed = UNSET if self.removals is None else True
+        query = q.Examine(self.scanned, self._selector, *options, counts_removed)
         return query, self.store.changes.failures
 
     def put(self, examined: q.Examined, failures: int) -> None:
         """Record a query's result, which may be empty even if more events follow (`is_behind`)."""
         self.store.changes.head.on_read(examined.position)
         self.outage.on_answer()
+        if self.removals is not None:
+            self.removals.add(examined)
         # Make no calls below, so that no signal handler can interrupt these assignments.
         self._events = examined.events
         self._next_index = 0

@@ -23,7 +23,12 @@ stores only through the public API (`import pyesdb`), like a user's program.
 from typing import TYPE_CHECKING
 from typing import Any as _Any
 
-from pyesdb.projections.errors import HandlerFailed, ProjectionGap, ProjectionSuperseded
+from pyesdb.projections.errors import (
+    CheckpointsLost,
+    HandlerFailed,
+    ProjectionGap,
+    ProjectionSuperseded,
+)
 from pyesdb.projections.projection import Projection, Projector
 from pyesdb.projections.status import ProjectionStatus
 
@@ -49,6 +54,7 @@ del TYPE_CHECKING
 __all__ = [
     "AsyncProjection",
     "AsyncProjector",
+    "CheckpointsLost",
     "HandlerFailed",
     "Projection",
     "ProjectionGap",

@@ -1,4 +1,4 @@
-"""Read model operations that need no store: running hooks, reading checkpoints, and `forget`."""
+"""Read model operations that need no store: running hooks, reading checkpoints, `forget`."""
 
 import os
 import time
@@ -11,6 +11,7 @@ from pyesdb.platform.forks import leak
 from pyesdb.projections.checkpoint import Checkpoint, CheckpointRow, new_owner
 from pyesdb.projections.checks import CheckpointChecks
 from pyesdb.projections.declaration import BaseProjection
+from pyesdb.projections.dropped_tables import DropCheck
 from pyesdb.projections.failures import FailureKind, to_failure
 from pyesdb.projections.handlers import HandlerRunner
 from pyesdb.projections.readmodel import ReadModel, is_lock_timeout, pause
@@ -53,6 +54,7 @@ class ModelAccess:
         self._pid = os.getpid()
         self._checkpoint = Checkpoint(model, declared.name, store_id, new_owner())
         self._checks = CheckpointChecks(declared, store_id)
+        self._drops = DropCheck(model, self._checkpoint, declared.name)
         self._handlers = HandlerRunner(declared, model)
         self.stopped = False
 
@@ -87,16 +89,52 @@ class ModelAccess:
 
     async def forget(self) -> bool:
         """Delete the store's rows and its checkpoint. Returns False if there is no checkpoint."""
-        store_id = self._store_id
-        if not isinstance(store_id, str) or not store_id or not store_id.isprintable():  # pyright: ignore[reportUnnecessaryIsInstance]
-            raise pyesdb.InvalidStoreId(f"forget takes the id of a store, not {store_id!r:.60}.")
+        self._check_store_id("forget")
         self._declared.reset_hook()  # raises RequestError if there is none
-        if await self._run(self._read_checkpoint()) is None:  # so that no file or table is created
-            return False
+        if not await self._run(self._open_and_select(self._may_have_rows)):
+            return False  # so that no file or table is created
         try:
             return await self._run(self._forget())
         finally:
             await self.close()
+
+    async def accept_loss(self) -> bool:
+        """Clear the losses in the store's checkpoint. Returns False if it has none."""
+        self._check_store_id("accept_loss")
+        row = await self._run(self._read_checkpoint())
+        if row is None or row.losses.kind is None:
+            return False
+        try:
+            return await self._run(self._accept_loss())
+        finally:
+            await self.close()
+
+    def _check_store_id(self, method: str) -> None:
+        store_id = self._store_id
+        if not isinstance(store_id, str) or not store_id or not store_id.isprintable():  # pyright: ignore[reportUnnecessaryIsInstance]
+            raise pyesdb.InvalidStoreId(f"{method} takes the id of a store, not {store_id!r:.60}.")
+
+    async def _may_have_rows(self) -> bool:
+        """Whether the store has a checkpoint, or the checkpoints were dropped without the rows."""
+        if await self._checkpoint.read() is not None:
+            return True
+        await self._drops.inspect()
+        return self._drops.is_orphaned
+
+    async def _accept_loss(self) -> bool:
+        model = self._model
+        await model.open(reading=False)
+        if not await self._shield(model.begin(lambda: self.stopped)):
+            return False
+        try:
+            row = await self._checkpoint.read(lock=True)
+            if row is not None:
+                await self._checkpoint.record_losses(row.losses.accepted())
+            committed = await self._shield(model.commit(lambda: self.stopped))
+        except BaseException:
+            await self._shield(model.rollback())
+            raise
+        return bool(row and row.losses.kind and committed)
 
     async def _forget(self) -> bool:
         model, checkpoint = self._model, self._checkpoint
@@ -109,16 +147,19 @@ class ModelAccess:
         if not await self._shield(model.begin(lambda: self.stopped)):
             return False
         try:
-            row = await checkpoint.read(lock=True)
+            row, has_rows = await checkpoint.read(lock=True), True
             if row is not None:
                 self._checks.check_version(row.release)  # a later version may have more tables
                 await self._run_reset()
                 await checkpoint.delete()
+                await self._drops.unlist_if_unused()
+            elif has_rows := await self._may_have_rows():
+                await self._run_reset()
             committed = await self._shield(model.commit(lambda: self.stopped))
         except BaseException:
             await self._shield(model.rollback())
             raise
-        return bool(row and committed)
+        return bool(has_rows and committed)
 
     # -- the checkpoint
 

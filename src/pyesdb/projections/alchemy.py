@@ -7,13 +7,14 @@ On SQLite, BEGIN, COMMIT and ROLLBACK are sent as statements, because SQLAlchemy
 transaction whose commit failed, and the drivers' own methods differ.
 """
 
+import re
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextlib import contextmanager, suppress
-from functools import cache
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
 import pyesdb
-from pyesdb.projections import locks, postgres, sqlite
+from pyesdb.projections import locks, postgres, sqlite, timeouts
 from pyesdb.projections.readmodel import (
     IN_USE,
     POSTGRES,
@@ -33,6 +34,13 @@ if TYPE_CHECKING:
 
 _TRANSACTION_ID = "SELECT txid_current()"
 _BEGIN, _COMMIT, _ROLLBACK = "BEGIN IMMEDIATE", "COMMIT", "ROLLBACK"
+_WRITE = re.compile(
+    r"""\b(?:INTO|(?<!DO )UPDATE(?:\s+OR\s+\w+)?|DELETE\s+FROM)\s+(?:main\.)?"""
+    r"""((?:"[^"]*")+|`[^`]*`|\[[^]]*]|\w+)""",
+    re.IGNORECASE,
+)
+"""Finds the tables that a statement for SQLite writes to. An authorizer would be exact, but would
+replace the authorizer that the application has set on its engine's connections."""
 HINT = (
     "a handler must not end the transaction: the projection commits it together with its checkpoint"
 )
@@ -44,12 +52,16 @@ class AlchemyModel(ReadModel):
     def __init__(self, target: Any, *, is_async: bool) -> None:
         self.blocking = not is_async
         self._target = target
+        self.can_reconnect = hasattr(target, "connect")
         self._connection: Any = None
         self._sync_connection: Any = None
         """The synchronous connection that underlies `_connection`."""
         self._transaction: Any = None
         self._lock: locks.FileLock | None = None
         self._key: int | None = None
+        self._keepalives: dict[str, object] = {}
+        """The settings of a PostgreSQL connection before it took the lock."""
+        self._written_tables: set[str] = set()
         self._is_guarding = False
         self._engine_begins = False
         """Whether the engine begins SQLite's transactions itself, as SQLAlchemy recommends."""
@@ -72,7 +84,7 @@ class AlchemyModel(ReadModel):
 
     async def open(self, *, reading: bool) -> None:
         """See `ReadModel.open`."""
-        if hasattr(self._target, "connect"):
+        if self.can_reconnect:
             self._connection = await resolve(self._target.connect())
         elif self._target.in_transaction():
             raise pyesdb.RequestError(IN_USE)
@@ -87,8 +99,29 @@ class AlchemyModel(ReadModel):
     def _install_guards(self) -> None:
         from sqlalchemy import event
 
-        event.listen(self._sync_connection, "commit", self._refuse_transaction_end)
-        event.listen(self._sync_connection, "rollback", self._refuse_transaction_end)
+        for name, listener in self._list_listeners():
+            event.listen(self._sync_connection, name, listener)
+
+    def _list_listeners(self) -> list[tuple[str, Callable[..., None]]]:
+        listeners: list[tuple[str, Callable[..., None]]] = [
+            (name, self._refuse_transaction_end) for name in ("commit", "rollback")
+        ]
+        if self.dialect is SQLITE:
+            listeners.append(("after_cursor_execute", self._record_writes))
+        return listeners
+
+    def _record_writes(self, _connection: Any, _cursor: Any, statement: str, *_: Any) -> None:
+        self._written_tables.update(_find_written_tables(statement))
+
+    def forget_writes(self) -> None:
+        """See `ReadModel.forget_writes`."""
+        self._written_tables.clear()
+
+    async def list_writes(self) -> set[str]:
+        """See `ReadModel.list_writes`."""
+        if self.dialect is SQLITE:
+            return self._written_tables
+        return {name for (name,) in await self.fetch_all(postgres.WRITTEN_TABLES)}
 
     def _refuse_transaction_end(self, _: object) -> None:
         if self._is_guarding:
@@ -112,13 +145,15 @@ class AlchemyModel(ReadModel):
         try:
             if self._transaction is not None:  # an interrupt came between two steps
                 await self.rollback()
-            for name in ("commit", "rollback"):
-                if event.contains(self._sync_connection, name, self._refuse_transaction_end):
-                    event.remove(self._sync_connection, name, self._refuse_transaction_end)
+            for name, listener in self._list_listeners():
+                if event.contains(self._sync_connection, name, listener):
+                    event.remove(self._sync_connection, name, listener)
             is_usable = not (self._interrupted or connection.invalidated or connection.closed)
             if self._key is not None and is_usable:
                 in_callers_transaction = connection.in_transaction()
                 await resolve(connection.execute(_text_clause(postgres.UNLOCK), {"key": self._key}))
+                if self._keepalives:
+                    await self.fetch(timeouts.RESTORE_KEEPALIVES, **self._keepalives)
                 if not in_callers_transaction:
                     await resolve(connection.commit())
         except SQLAlchemyError:  # a lost connection has no lock any more
@@ -206,6 +241,7 @@ class AlchemyModel(ReadModel):
     async def _lock_session(self, key: int) -> bool:
         is_taken = await postgres.try_lock(self.fetch, key, blocking=self.blocking)
         self._key = key if is_taken else None
+        self._keepalives = await postgres.set_keepalives(self.fetch) if is_taken else {}
         await resolve(self._connection.commit())
         return is_taken
 
@@ -367,7 +403,12 @@ def _sqlite_path(connection: Any) -> str:
         cursor.close()
 
 
-@cache
+@lru_cache(maxsize=256)
+def _find_written_tables(statement: str) -> tuple[str, ...]:
+    return tuple(name.strip('"`[]').replace('""', '"') for name in _WRITE.findall(statement))
+
+
+@lru_cache(maxsize=256)
 def _text_clause(statement: str) -> "TextClause":
     from sqlalchemy import text
 

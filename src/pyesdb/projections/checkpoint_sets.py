@@ -13,6 +13,7 @@ from pyesdb.projections.checkpoint import (
     SELECT_ROWS,
     TABLE,
     CheckpointRow,
+    Handled,
     Layout,
     fill_layout,
     to_row,
@@ -28,19 +29,19 @@ _FREE_ROWS = f"""store = ANY(ARRAY(
     SELECT id FROM unnest({_STORES}, CAST(string_to_array(:keys, chr(10)) AS bigint[]))
     AS wanted (id, key) WHERE pg_try_advisory_xact_lock(key)
 )) ORDER BY store FOR UPDATE SKIP LOCKED"""
-_LOCK_MANY = SELECT_ROWS + _FREE_ROWS
-_LOCK_AND_LIMIT_WAITS = f"{SELECT_ROWS} ({POSTGRES.limit_lock_waits}) IS NOT NULL AND {_FREE_ROWS}"
+_LIMIT_WAITS = f"({POSTGRES.limit_lock_waits}) IS NOT NULL"
 _MOVE_ONE = f"""
-UPDATE {TABLE} SET position = :after, owner = :owner{{clear}}
+UPDATE {TABLE} SET position = :after, owner = :owner{{moved}}
 WHERE name = :name AND store = :store AND owner = :previous AND position = :position"""
 _MOVE_MANY = f"""
-UPDATE {TABLE} SET position = moved.after, owner = :owner{{clear}}
+UPDATE {TABLE} SET position = moved.after, owner = :owner{{moved}}
 FROM unnest(
     {_STORES},
     string_to_array(:owners, chr(10)),
     CAST(string_to_array(:positions, chr(10)) AS bigint[]),
-    CAST(string_to_array(:afters, chr(10)) AS bigint[])
-) AS moved (id, previous, before, after)
+    CAST(string_to_array(:afters, chr(10)) AS bigint[]),
+    string_to_array(:handled, chr(10))
+) AS moved (id, previous, before, after, last_handled)
 WHERE name = :name AND store = ANY({_STORES})
 AND store = moved.id AND owner = moved.previous AND position = moved.before"""
 
@@ -51,6 +52,11 @@ class Move(msgspec.Struct, frozen=True):
     store_id: str
     row: CheckpointRow
     after: int
+    handled: Handled
+
+    def encode_handled(self) -> str:
+        """Encode the column `handled`."""
+        return self.handled.encode(self.row.history, self.after)
 
 
 class CheckpointSet:
@@ -90,18 +96,22 @@ class CheckpointSet:
         return _to_rows(await model.fetch_all(query, name=name, stores=_join_lines(store_ids)))
 
     async def try_lock(
-        self, schema: str, name: str, store_ids: Sequence[str], wait_s: float | None
+        self, schema: str, name: str, store_ids: Sequence[str], wait_s: float | None, guard: str
     ) -> Rows:
         """In PostgreSQL: return the checkpoints whose projector lock and row were both free.
 
-        Both stay locked until the transaction ends. `wait_s` limits its later waits for locks.
+        Both stay locked until the transaction ends. `wait_s` limits its later waits for locks. For
+        `guard`, see `timeouts.guard`.
         """
         if not await self._has_table():
             return {}
         keys = _join_lines([locks.lock_key(schema, name, store_id) for store_id in store_ids])
-        query, values = _LOCK_MANY, {"name": name, "stores": _join_lines(store_ids), "keys": keys}
+        values = {"name": name, "stores": _join_lines(store_ids), "keys": keys}
+        conditions = [guard]
         if wait_s is not None:
-            query, values["wait"] = _LOCK_AND_LIMIT_WAITS, f"{round(wait_s * 1000)}ms"
+            conditions.append(_LIMIT_WAITS)
+            values["wait"] = f"{round(wait_s * 1000)}ms"
+        query = SELECT_ROWS + " AND ".join([*conditions, _FREE_ROWS])
         return _to_rows(await self._model.fetch_all(fill_layout(query, self.layout), **values))
 
     async def advance(self, name: str, owner: str, moves: Sequence[Move]) -> bool:
@@ -117,16 +127,18 @@ class CheckpointSet:
                     previous=move.row.owner,
                     position=move.row.position,
                     after=move.after,
+                    handled=move.encode_handled(),
                 )
         elif moves:
             row_count = await model.execute(
-                fill_layout(_MOVE_MANY, self.layout),
+                fill_layout(_MOVE_MANY, self.layout, "moved.last_handled"),
                 name=name,
                 owner=owner,
                 stores=_join_lines([move.store_id for move in moves]),
                 owners=_join_lines([move.row.owner for move in moves]),
                 positions=_join_lines([move.row.position for move in moves]),
                 afters=_join_lines([move.after for move in moves]),
+                handled=_join_lines([move.encode_handled() for move in moves]),
             )
         return row_count == len(moves)
 

@@ -2,12 +2,14 @@
 
 from collections.abc import Callable
 
+from msgspec.structs import replace
+
 import pyesdb
 from pyesdb.projections.checkpoint import CheckpointRow, History, Release
 from pyesdb.projections.declaration import BaseProjection
 from pyesdb.projections.errors import ProjectionGap, ProjectionSuperseded
 from pyesdb.projections.origin import Origin, read_batch
-from pyesdb.projections.selections import Absence, find_absence
+from pyesdb.projections.selections import Absence, Use, find_absence
 
 LAGGING_S = 0.05
 """The pause while a node lacks events that were already projected."""
@@ -25,13 +27,58 @@ class CheckpointChecks:
     def _label(self) -> str:
         return f"The checkpoint of projection {self._name!r} of store {self._store_id!r}"
 
-    def check_history(self, row: CheckpointRow, history: History) -> None:
-        """Raise HistoryChanged if the checkpoint belongs to another history."""
-        if row.history != history:
+    def check_history(self, row: CheckpointRow, history: History) -> CheckpointRow:
+        """Return the checkpoint as it continues in this history. Raises HistoryChanged.
+
+        A restored store continues a checkpoint if it has every event that was handled.
+        """
+        if row.history == history:
+            return row
+        shared = dict(history.continues).get(row.history)
+        if shared is None:
             raise pyesdb.HistoryChanged(
                 f"{self._label} belongs to another history of the store (it was restored, copied "
                 "or created again): rebuild() the projection."
             )
+        if row.handled.position > shared:
+            raise pyesdb.HistoryChanged(
+                f"{self._label} covers events up to position {row.handled.position}, but the store "
+                f"was restored with the events up to {shared}: rebuild() the projection."
+            )
+        self.check_replaced(row)
+        position = min(row.position, shared)
+        uses = tuple(
+            Use(use.selection, use.until and min(use.until, position)) for use in row.release.uses
+        )
+        release = replace(row.release, uses=uses)
+        losses = replace(row.losses, start=min(row.losses.start, shared))
+        return replace(
+            row, history=history, position=position, release=release, losses=losses, failure=None
+        )
+
+    async def find_lost_events(
+        self, origin: Origin, row: CheckpointRow
+    ) -> pyesdb.HistoryChanged | None:
+        """Return an error if the store lacks events that the checkpoint covers."""
+        head = await self.find_head(origin, row.history, row.position)
+        if isinstance(head, pyesdb.HistoryChanged):
+            return head
+        return await self.find_replaced_event(origin, row)
+
+    async def find_replaced_event(
+        self, origin: Origin, row: CheckpointRow
+    ) -> pyesdb.HistoryChanged | None:
+        """Return an error if the store has another event in place of the last handled one.
+
+        That happens if an older copy of the directory has grown past the checkpoint.
+        """
+        handled = row.handled
+        if not handled.id or await origin.read_id(handled.position) in (None, handled.id):
+            return None
+        return pyesdb.HistoryChanged(
+            f"{self._label} has handled another event at position {handled.position} than the "
+            "store has now: the store was replaced by an older copy, so rebuild() the projection."
+        )
 
     async def check_head(self, origin: Origin, history: History, position: int) -> int:
         """Return the store's head. Raises HistoryChanged if the checkpoint is past the head."""
@@ -61,14 +108,14 @@ class CheckpointChecks:
             )
 
     def check_replaced(self, row: CheckpointRow, lost_row: CheckpointRow | None = None) -> None:
-        """Raise HistoryChanged until a rebuild has replaced a checkpoint that was past the head.
+        """Raise HistoryChanged until a rebuild has replaced a checkpoint of lost events.
 
-        `lost_row` is a row that this process found past the head, but perhaps failed to mark.
+        `lost_row` is such a row that this process has found, but perhaps failed to mark.
         """
         if row.is_lost or row == lost_row:
             raise pyesdb.HistoryChanged(
-                f"{self._label} is at {row.position}, which was past the store's end: the store "
-                "has lost events that were projected, so rebuild() the projection."
+                f"{self._label} is at {row.position}, but the store has lost events that were "
+                "projected, so rebuild() the projection."
             )
 
     def check_version(self, release: Release) -> None:

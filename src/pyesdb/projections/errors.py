@@ -29,6 +29,13 @@ class ProjectionGap(pyesdb.ConflictError):
     position: int
 
 
+class CheckpointsLost(pyesdb.ConflictError):
+    """The read model has the projection's rows, but its checkpoints were dropped. Rebuild it."""
+
+    projection: str
+    store: str
+
+
 def handler_error(
     projection: str, event: pyesdb.RecordedEvent, error: BaseException, hint: str
 ) -> HandlerFailed:

@@ -9,13 +9,14 @@ from typing import Literal
 import msgspec
 
 import pyesdb
+from pyesdb.model.access import mask_secrets
 from pyesdb.projections.errors import HandlerFailed
 
 ERROR_CHARS = 2_000
 """Longer error messages are truncated, because the row is read in each transaction."""
 
 FailureKind = Literal["events", "setup", "lost"]
-"""A batch has failed; `setup` has failed; or the checkpoint was past the store's end."""
+"""A batch has failed; `setup` has failed; or the store lacks events that were projected."""
 
 
 class KnownFailure(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -45,8 +46,9 @@ def encode_failure(failure: KnownFailure | None) -> str | None:
 
 
 def describe_error(error: BaseException) -> str:
-    """Return the type and the text of an error, without lone surrogates."""
-    return f"{type(error).__name__}: {error}"[:ERROR_CHARS].encode(errors="replace").decode()
+    """Return the type and the text of an error, without secrets or lone surrogates."""
+    text = mask_secrets(f"{type(error).__name__}: {error}")
+    return text[:ERROR_CHARS].encode(errors="replace").decode()
 
 
 def to_failure(kind: FailureKind, error: BaseException, position: int, owner: str) -> KnownFailure:

@@ -6,17 +6,17 @@ take any checkpoint between two transactions.
 
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import TypeVar
 
 import msgspec
 
-from pyesdb.projections import locks, postgres
+from pyesdb.projections import locks, postgres, timeouts
 from pyesdb.projections.checkpoint_sets import CheckpointSet, Rows
+from pyesdb.projections.model_watch import ModelWatch
 from pyesdb.projections.readmodel import SQLITE, ReadModel
-from pyesdb.projections.sqlite import is_busy
+from pyesdb.projections.sqlite import SqliteModel, is_busy, read_inode
 from pyesdb.projections.target import Target, read_model
+from pyesdb.projections.written_tables import WrittenTables
 
-T = TypeVar("T")
 Stopped = Callable[[], bool]
 
 
@@ -33,8 +33,14 @@ class OpenModel:
     After a transaction, call `end`. After an error, call `close`.
     """
 
-    def __init__(self, target: Target, *, is_async: bool) -> None:
+    def __init__(self, target: Target, watch: ModelWatch, *, is_async: bool) -> None:
         self._target = target
+        self._watch = watch
+        self._round: int | None = None
+        """The watch's round in which this connection has last read the stamp."""
+        self._written: dict[str, WrittenTables] = {}
+        self.idle_s: float | None = None
+        """Set this before a transaction that takes locks; see `timeouts.guard`."""
         self._is_async = is_async
         self._model: ReadModel | None = None
         self._checkpoints: CheckpointSet | None = None
@@ -42,6 +48,8 @@ class OpenModel:
         self._locks: locks.TransactionLocks | None = None
         self._in_transaction = False
         self._has_timed_out = False
+        self.has_lost_connection = False
+        """Whether the last transaction ended because the server had closed its connection."""
         self.is_reachable = True
         """False if the last attempt to connect has failed. That failure affects all stores."""
 
@@ -58,7 +66,12 @@ class OpenModel:
         self._checkpoints = self._checkpoints or CheckpointSet(self.model)
         return self._checkpoints
 
+    def written_tables(self, name: str) -> WrittenTables:
+        """Return the observer of a projection's writes on this connection."""
+        return self._written.get(name) or self._written.setdefault(name, WrittenTables(name))
+
     async def _connect(self) -> None:
+        self.has_lost_connection = False
         try:
             await self._open()
         except BaseException:  # not set earlier, because the previous user may still read it
@@ -70,13 +83,14 @@ class OpenModel:
         if self._model is not None:
             await self._model.borrow_connection()
         else:
+            self._watch.on_opening()
             self._model = model = read_model(self._target, is_async=self._is_async, stays_open=True)
             await model.open(reading=False)
             self._scope = await model.find_lock_scope()
             if model.dialect is SQLITE and self._scope:
                 self._locks = locks.TransactionLocks(self._scope)
 
-    async def _start(self, first_step: Callable[[], Awaitable[T]]) -> T:
+    async def _start(self, first_step: Callable[[], Awaitable[LockedRows]]) -> LockedRows:
         """Connect, and run the first statements of a transaction.
 
         Since the last transaction, the file may have been replaced, the connection lost, or the
@@ -85,10 +99,26 @@ class OpenModel:
         if self._model is not None:
             await self._connect()
             with suppress(Exception):
-                return await first_step()
+                return await self._check_stamp(await first_step())
             await self.close()
         await self._connect()
-        return await first_step()
+        return await self._check_stamp(await first_step())
+
+    async def _check_stamp(self, rows: LockedRows) -> LockedRows:
+        """Read the stamp on a new connection and after each slow check, and pass on the rows."""
+        watch_round = self._watch.round
+        is_readable = self._in_transaction and (rows.rows or not rows.busy)
+        if self._round != watch_round and is_readable:
+            model, self._round = self.model, watch_round
+            inode = read_inode(self._scope) if model.dialect is SQLITE else None
+            self._watch.compare((inode, *await model.fetch(model.dialect.stamp)))
+            self._written.clear()  # the marker may have gone back too
+            self.checkpoints.recheck_layout()
+        return rows
+
+    @property
+    def _guard(self) -> str:
+        return timeouts.guard(self.idle_s if self.model.can_reconnect else None)
 
     async def _begin(self, stopped: Stopped, *, reading: bool = False) -> bool:
         self._in_transaction = await self.model.begin(stopped, reading=reading)
@@ -147,7 +177,7 @@ class OpenModel:
         """Lock the checkpoints that are free, in the open transaction."""
         if self.model.dialect is SQLITE:  # the transaction has locked the whole file
             return LockedRows(await self.checkpoints.read(name, store_ids), frozenset())
-        rows = await self.checkpoints.try_lock(self._scope, name, store_ids, wait_s)
+        rows = await self.checkpoints.try_lock(self._scope, name, store_ids, wait_s, self._guard)
         skipped = [store_id for store_id in store_ids if store_id not in rows]
         busy_rows = await self.checkpoints.read(name, skipped) if skipped else {}
         return LockedRows(rows | busy_rows, frozenset(busy_rows))
@@ -165,7 +195,8 @@ class OpenModel:
                 return LockedRows(rows or {}, frozenset(store_ids))
             if model.dialect is not SQLITE:
                 key = locks.lock_key(self._scope, name, store_id)
-                if not (await model.fetch(postgres.TRY_TRANSACTION_LOCK, key=key))[0]:
+                statement = f"{postgres.TRY_TRANSACTION_LOCK}, {self._guard}"
+                if not (await model.fetch(statement, key=key))[0]:
                     rows = await self.checkpoints.read(name, store_ids)
                     return LockedRows(rows, frozenset(store_ids))
             return LockedRows({}, frozenset())
@@ -176,6 +207,8 @@ class OpenModel:
         """See `ReadModel.commit`."""
         is_committed = await self.model.commit(stopped)
         self._in_transaction = False
+        if not is_committed:
+            self._written.clear()
         return is_committed
 
     async def end(self) -> None:
@@ -198,13 +231,19 @@ class OpenModel:
         if self._model is None:
             return
         model, file = self._model, self._locks
+        had_other_writer = True
         try:
+            self.has_lost_connection = self._in_transaction and bool(model.connection_error(None))
             await self._roll_back()
+            had_other_writer = isinstance(model, SqliteModel) and model.has_other_writer()
         finally:
-            self._model = self._checkpoints = self._locks = None
+            self._model = self._checkpoints = self._locks = self._round = None
+            self._written.clear()
             self._has_timed_out = False
             try:
                 await model.close()
             finally:
                 if file is not None:
                     file.close()
+                if self._watch.path:
+                    self._watch.on_closed(had_other_writer=had_other_writer)

@@ -3,10 +3,12 @@
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Protocol, cast
 
 import pyesdb
+from pyesdb.api.removal_count import count_removals
 from pyesdb.projections.checkpoint import History
+from pyesdb.projections.losses import NOTHING_REMOVED, Removed
 from pyesdb.projections.readmodel import pause
 from pyesdb.runtime.concurrency.blocking import result_of
 
@@ -39,7 +41,11 @@ class Origin:
     async def history(self) -> History:
         """Return the history to which the store's positions belong."""
         info = await result_of(self._store.info())
-        return History(info.incarnation, info.created.isoformat())
+        continues = tuple(
+            (History(shared.incarnation, shared.created.isoformat()), shared.position)
+            for shared in info.continues
+        )
+        return History(info.incarnation, info.created.isoformat(), continues)
 
     async def head(self) -> int:
         """Return the store's last position."""
@@ -49,14 +55,26 @@ class Origin:
         """See `Store.stats`."""
         return await result_of(self._store.stats())
 
-    async def find_removed(self, after: int, upto: int) -> set[int]:
-        """Return the positions past `after` and up to `upto` that no longer have an event."""
-        events = self._store.plain().read_all(after=after, before=upto + 1, system=True)
+    async def read_id(self, position: int) -> str | None:
+        """Return the id of an event, or None if it was scavenged or has not reached this node."""
+        events = self._store.plain().read_all(after=position - 1, before=position + 1, limit=1)
+        event = await result_of(events.first())
+        return event and event.id.hex
+
+    async def read_removed(self, after: int, batch: "ProjectionBatch") -> Removed:
+        """Count the events that a batch lacks, for a server of 0.3.0. This reads all its events."""
+        stats = await self.stats()
+        total = stats.position - stats.events
+        if not total or len(batch.events) >= batch.upto - after:
+            return Removed(0, total)
+        events = self._store.plain().read_all(after=after, before=batch.upto + 1, system=True)
+        selected, count = {event.position for event in batch.events}, len(batch.events)
         if isinstance(events, Iterable):
-            stored = {event.position for event in events}
+            count += sum(event.position not in selected for event in events)
         else:
-            stored = {event.position async for event in events}
-        return set(range(after + 1, min(upto, events.head) + 1)) - stored  # a replica may lag
+            async for event in events:
+                count += event.position not in selected
+        return Removed(max(0, min(batch.upto, events.head) - after - count), total)
 
     def plain(self) -> "Origin":
         """See `Store.plain`."""
@@ -83,6 +101,30 @@ class ProjectionBatch:
 
     events: list[pyesdb.RecordedEvent]
     upto: int
+    removed: Removed = NOTHING_REMOVED
+
+
+class BatchReader:
+    """Reads a projection's batches from a new follower, and counts the events that they lack."""
+
+    def __init__(self, origin: Origin, feed: Feed) -> None:
+        self.feed = feed
+        self._origin = origin
+        self._removals = count_removals(cast("pyesdb.Follower", feed))
+
+    async def read(
+        self,
+        limit: int,
+        timeout: float,
+        ends_batch: Callable[[pyesdb.PyesdbError], bool] | None = None,
+    ) -> ProjectionBatch:
+        """See `read_batch`."""
+        after, removals = self.feed.position, self._removals
+        batch = await read_batch(self.feed, limit, timeout, ends_batch)
+        removed = Removed(removals.take(batch.upto), removals.total)
+        if removed.total is None and batch.upto > after:
+            removed = await self._origin.read_removed(after, batch)
+        return ProjectionBatch(batch.events, batch.upto, removed)
 
 
 async def read_batch(

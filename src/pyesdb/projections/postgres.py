@@ -10,12 +10,12 @@ import re
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from functools import cache
+from functools import lru_cache
 from types import ModuleType
 from typing import Any
 
 import pyesdb
-from pyesdb.projections import locks
+from pyesdb.projections import locks, timeouts
 from pyesdb.projections.readmodel import IN_USE, POSTGRES, ReadModel, Row, iter_causes, pause
 from pyesdb.projections.sessions import LockSession, check_alive, get_session, plain_cursor
 from pyesdb.runtime.concurrency.blocking import enter_context, exit_context, resolve
@@ -30,6 +30,13 @@ SCHEMA = "SELECT current_schema()"
 TRY_LOCK = "SELECT pg_try_advisory_lock(:key)"
 UNLOCK = "SELECT pg_advisory_unlock(:key)"
 TRY_TRANSACTION_LOCK = "SELECT pg_try_advisory_xact_lock(:key)"
+WRITTEN_TABLES = """
+SELECT CAST(CAST(coalesce(pg_partition_root(c.oid), c.oid) AS regclass) AS text)
+FROM pg_locks l JOIN pg_class c ON c.oid = l.relation
+WHERE l.pid = pg_backend_pid() AND l.mode = 'RowExclusiveLock' AND c.relkind IN ('r', 'p')
+AND c.relpersistence <> 't' AND c.relnamespace <> CAST('pg_catalog' AS regnamespace)
+AND (c.relispartition OR NOT EXISTS (SELECT FROM pg_inherits WHERE inhrelid = c.oid))"""
+"""Each write locks its table until the transaction ends. A partition counts as its parent."""
 
 RELEASE_S = 5.0
 """How long a server may take to notice a closed connection and to release its lock."""
@@ -63,7 +70,14 @@ async def try_lock(fetch: Callable[..., Awaitable[Row]], key: int, *, blocking: 
     return True
 
 
-@cache
+async def set_keepalives(fetch: Callable[..., Awaitable[Row]]) -> dict[str, object]:
+    """Set the keepalives of a session with a lock. Returns the values for `RESTORE_KEEPALIVES`."""
+    previous = await fetch(timeouts.READ_KEEPALIVES)
+    await fetch(timeouts.SET_KEEPALIVES)
+    return {f"value{index}": value for index, value in enumerate(previous)}
+
+
+@lru_cache(maxsize=256)
 def _to_psycopg(statement: str) -> str:
     """Convert a statement to psycopg's placeholders."""
     return re.sub(r":(\w+)", r"%(\1)s", statement)
@@ -77,9 +91,12 @@ class PostgresModel(ReadModel):
     def __init__(self, target: Any, *, is_async: bool) -> None:
         self.blocking = not is_async
         self._target = target
+        self.can_reconnect = isinstance(target, str) or self._is_pool
         self._connection: Any = None
         self._transaction: Any = None
         self._key: int | None = None
+        self._keepalives: dict[str, object] = {}
+        """The settings of `_connection` before it took the lock."""
         self._session: LockSession | None = None
         self._lock_connection: Any = None
         """The shared connection that holds the lock. None if `_connection` holds the lock."""
@@ -171,6 +188,9 @@ class PostgresModel(ReadModel):
                 await self.rollback()
             if self._key is not None and self._session is None:
                 await self._run_standalone(UNLOCK, key=self._key)
+            if values := self._keepalives:
+                self._keepalives = {}
+                await self._run_standalone(timeouts.RESTORE_KEEPALIVES, **values)
         except driver().Error:
             return False
         return not self._interrupted
@@ -211,6 +231,8 @@ class PostgresModel(ReadModel):
             return self._lock_connection is not None
         is_taken = await try_lock(self._run_standalone, key, blocking=self.blocking)
         self._key = key if is_taken else None
+        if is_taken:
+            self._keepalives = await set_keepalives(self._run_standalone)
         return is_taken
 
     def _session_key(self) -> object:
@@ -293,13 +315,16 @@ class PostgresModel(ReadModel):
         await resolve(cursor.execute(_to_psycopg(statement), values))
         return await resolve(cursor.fetchall())
 
+    async def list_writes(self) -> set[str]:
+        """See `ReadModel.list_writes`."""
+        return {name for (name,) in await self.fetch_all(WRITTEN_TABLES)}
+
     def connection_error(self, error: BaseException | None) -> BaseException | None:
         """See `ReadModel.connection_error`."""
         if not self._connection.closed:
             return None
-        driver_errors = (
-            cause for cause in iter_causes(error) if isinstance(cause, driver().OperationalError)
-        )
+        kinds = driver().OperationalError, driver().errors.IdleInTransactionSessionTimeout
+        driver_errors = (cause for cause in iter_causes(error) if isinstance(cause, kinds))
         return next(driver_errors, None) or driver().OperationalError("the connection was lost")
 
     def transaction_problem(self) -> str:

@@ -9,21 +9,28 @@ import logging
 import time
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 from datetime import timedelta
 from typing import TypeVar
 
 import pyesdb
 from pyesdb.projections.access import ModelAccess, StepRunner
-from pyesdb.projections.checkpoint import CheckpointRow, History, Release
+from pyesdb.projections.checkpoint import CheckpointRow, Handled, History, Release
 from pyesdb.projections.declaration import BaseProjection
-from pyesdb.projections.errors import HandlerFailed, ProjectionGap, ProjectionSuperseded
+from pyesdb.projections.errors import (
+    CheckpointsLost,
+    HandlerFailed,
+    ProjectionGap,
+    ProjectionSuperseded,
+)
 from pyesdb.projections.failures import describe_error
-from pyesdb.projections.origin import Feed, Origin, ProjectionBatch, read_batch
+from pyesdb.projections.losses import NO_LOSSES, Losses, Removed
+from pyesdb.projections.origin import BatchReader, Feed, Origin, ProjectionBatch
 from pyesdb.projections.readmodel import POSTGRES, ReadModel, is_lock_timeout, is_retryable_conflict
-from pyesdb.projections.removals import RemovalCheck
 from pyesdb.projections.selections import switch_selection
 from pyesdb.projections.setups import SetupAttempts
 from pyesdb.projections.status import ProjectionStatus
+from pyesdb.projections.written_tables import WrittenTables
 from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.concurrency.blocking import result_of, run_inline
 from pyesdb.runtime.telemetry.log import log_done
@@ -75,7 +82,10 @@ class ProjectorCall(ModelAccess):
         self._position = 0
         self._built: int | None = None
         self._feed: Feed | None = None
-        self._removals = RemovalCheck()
+        self._handled = Handled(0)
+        self._losses = NO_LOSSES
+        """As last read. Another process may record or accept a loss."""
+        self._written = WrittenTables(self._name)
 
     def stop(self) -> None:
         """Stop after the current batch. Can be called from any thread or signal handler."""
@@ -115,8 +125,8 @@ class ProjectorCall(ModelAccess):
     async def _follow(self) -> None:
         await self._take_over_release()
         wait = Backoff(IDLE_S, IDLE_MAX_S)
-        self._removals.is_behind = True
         async with self._open_feed(self._position) as feed:
+            reader = BatchReader(self._origin, feed)
             # logged here only, because catch_up may be called every second
             log.info(
                 "Projection %r of %r continues at %d.", self._name, self._origin.id, self._position
@@ -124,14 +134,11 @@ class ProjectorCall(ModelAccess):
             while not self.stopped:
                 if self._model.dialect is POSTGRES and feed.caught_up:
                     await self._shield(self._model.release_connection(idle=wait.pause_s > IDLE_S))
-                batch = await read_batch(feed, self._declared.batch, wait.take(), _is_unreachable)
+                batch = await reader.read(self._declared.batch, wait.take(), _is_unreachable)
                 if batch.upto > self._position:
                     wait.reset()
                 self._model.check_file()
-                is_at_head = feed.caught_up
-                self._removals.is_behind |= not is_at_head
                 await self._store_batch(batch)
-                self._removals.is_behind = not is_at_head
 
     @bookkeeping
     async def catch_up(self, on_progress: OnProgress | None) -> ProjectionStatus:
@@ -159,8 +166,9 @@ class ProjectorCall(ModelAccess):
             head = stats.position
             await self._run(self._begin_rebuild())
             try:
+                self._losses = Losses(start=head, excused=head - stats.events)
                 await self._replay(head, on_progress)
-                await self._run(self._checkpoint.advance(self._position, head, self._history))
+                await self._run(self._finish_rebuild(head))
                 committed = await self._run(self._shield(self._model.commit(lambda: self.stopped)))
             except BaseException:
                 await self._run(self._shield(self._model.rollback()))
@@ -187,13 +195,19 @@ class ProjectorCall(ModelAccess):
     @bookkeeping
     async def status(self) -> ProjectionStatus:
         """The progress of the projection. The read model is not changed."""
-        row = await self._run(self._read_checkpoint())
+        row, dropped, statements = await self._run(self._open_and_select(self._inspect))
         history = await self._origin.history()
         if row is None:
-            return ProjectionStatus(self._name, self._origin.id, 0, await self._origin.head(), "")
-        self._checks.check_history(row, history)
+            head = await self._origin.head()
+            status = ProjectionStatus(self._name, self._origin.id, 0, head, "")
+            if refusal := self._drops.find_refusal(self._origin.id, history, head):
+                return replace(status, error=describe_error(refusal), loss="checkpoints")
+            return status
+        row = self._checks.check_history(row, history)
         head = await self._checks.check_head(self._origin, history, row.position)
         self._checks.check_replaced(row)
+        if replaced := await self._checks.find_replaced_event(self._origin, row):
+            raise replaced
         gap = await self._checks.find_gap(self._origin, row, 0, row.position, lambda: False)
         missed, error = None, row.failure.error if row.failure else None
         if isinstance(gap, ProjectionGap):
@@ -204,7 +218,24 @@ class ProjectorCall(ModelAccess):
         except ProjectionSuperseded as refusal:
             superseded_by, error = refusal.version, error or describe_error(refusal)
         progress = self._name, self._origin.id, row.position, head, row.owner
-        return ProjectionStatus(*progress, row.built, missed, error, superseded_by)
+        losses = row.losses.with_tables(dropped) if row.handled.position else row.losses
+        errors = [error, losses.describe(self._name, self._origin.id)]
+        if statements and (stats := await self._origin.stats()).events < stats.position:
+            errors.append(
+                f"Projection {self._name!r} cannot record whether it has missed scavenged events. "
+                f"Run this as the table's owner: {statements}"
+            )
+        error = " ".join(filter(None, errors)) or None
+        return ProjectionStatus(*progress, row.built, missed, error, superseded_by, losses.kind)
+
+    async def _inspect(self) -> tuple[CheckpointRow | None, list[str], str]:
+        """Return the row, the dropped tables, and the statements that add missing columns."""
+        row = await self._checkpoint.read()
+        if row is None:
+            await self._drops.inspect()
+            return None, [], ""
+        dropped = await self._drops.find_changed_tables()
+        return row, dropped, await self._checkpoint.find_missing_columns()
 
     @bookkeeping
     async def wait_for(self, position: int | None, timeout: pyesdb.Duration) -> None:
@@ -227,7 +258,7 @@ class ProjectorCall(ModelAccess):
             if row is None or row.release != gap_release:
                 gap = None
             if row is not None:
-                self._checks.check_history(row, self._history)
+                row = self._checks.check_history(row, self._history)
                 self._checks.check_replaced(row)
                 if gap is None and row.position >= needed:
                     missing = await self._find_first_missing(row.position, position)
@@ -308,21 +339,27 @@ class ProjectorCall(ModelAccess):
             return await (self._retry_outages(call) if waits else call())
 
         self._history = await call_store(self._origin.history)
+        head = await call_store(self._origin.head)
         try:
-            await self._run(self._open(rebuilding=rebuilding))
-            if not rebuilding:  # read the head after the checkpoint, which may just have moved
-                await call_store(self._check_head)
+            row = await self._run(self._open(head, rebuilding=rebuilding))
+            if row is not None:
+                self._continue_from(row)
+                if not rebuilding:
+                    await call_store(lambda: self._refuse_lost_events(row))
             yield
         finally:
             await self.close()
 
-    async def _check_head(self) -> None:
-        head = await self._checks.find_head(self._origin, self._history, self._position)
-        if isinstance(head, pyesdb.HistoryChanged):
-            await self._run(self._record_failure("lost", head, self._position))
-            raise head
+    def _continue_from(self, row: CheckpointRow) -> None:
+        self._position, self._handled, self._losses = row.position, row.handled, row.losses
 
-    async def _open(self, *, rebuilding: bool) -> None:
+    async def _refuse_lost_events(self, row: CheckpointRow) -> None:
+        """Read the head after the checkpoint, which may just have moved."""
+        if error := await self._checks.find_lost_events(self._origin, row):
+            await self._run(self._record_failure("lost", error, self._position))
+            raise error
+
+    async def _open(self, head: int, *, rebuilding: bool) -> CheckpointRow | None:
         model, checkpoint = self._model, self._checkpoint
         await model.open(reading=False)
         has_lock = await self._shield(model.lock(self._name, self._origin.id))
@@ -331,52 +368,78 @@ class ProjectorCall(ModelAccess):
         attempts = SetupAttempts()
         while await self._shield(model.begin(lambda: self.stopped)):
             try:
-                row = await self._set_up_and_take(attempts, rebuilding=rebuilding)
+                row = await self._set_up_and_take(attempts, head, rebuilding=rebuilding)
                 await self._shield(model.commit(lambda: self.stopped))
             except BaseException as error:
                 await self._shield(model.rollback())
                 if not is_lock_timeout(error):
                     raise
             else:
-                self._position = 0 if row is None else row.position
-                return
+                if isinstance(row, CheckpointsLost):
+                    raise row
+                return row
             attempts.on_timeout(self._name)
             await self._pause_until(attempts.not_before)
             if self.stopped:
                 break
         row = await self._select_checkpoint()
-        self._position = 0 if row is None else row.position
+        return row and self._checks.check_history(row, row.history if rebuilding else self._history)
 
     async def _set_up_and_take(
-        self, attempts: SetupAttempts, *, rebuilding: bool
-    ) -> CheckpointRow | None:
-        """Run `setup` and take the checkpoint, in the open transaction. Returns the old row."""
-        checkpoint = self._checkpoint
+        self, attempts: SetupAttempts, head: int, *, rebuilding: bool
+    ) -> CheckpointRow | CheckpointsLost | None:
+        """Run `setup` and take the checkpoint, in the open transaction. Returns the old row.
+
+        A refusal is returned, because the marker's record of it must be committed.
+        """
+        checkpoint, drops = self._checkpoint, self._drops
+        await checkpoint.set_keepalives()
         row = await checkpoint.read(lock=True) if self._declared.resumes else None
+        refusal = None
         if needs_setup := row is None:
             await checkpoint.lock_schema()
             await attempts.limit_waits(self._model)
             await checkpoint.create_table(self._declared.version)
             row = await checkpoint.read(lock=not rebuilding)
+            await drops.inspect()
+            refusal = None if row else drops.find_refusal(self._origin.id, self._history, head)
+        if refusal and not rebuilding:
+            await drops.save()
+            return refusal
         # a new store shares the tables of the other stores, so their release applies
         release = row.release if row else await checkpoint.newest_release()
-        if rebuilding:
-            self._setup_error = await self._try_setup() if needs_setup else None
-        else:
+        if not rebuilding:
             self._checks.check_version(release)
-            if needs_setup:
+        if needs_setup:
+            await drops.before_setup()
+            if rebuilding:
+                self._setup_error = await self._try_setup()
+            else:
                 await self._handlers.run_setup()
+            if await drops.after_setup() and row:
+                row = await checkpoint.read()
+            await drops.save(adds_store=not (row or refusal))
         self._built = self._declared.version if row is None else row.built
-        if row is None:
+        if row is None and not refusal:  # orphaned rows get a checkpoint only with their rebuild
             await checkpoint.take_ownership(self._history, None)
             await self._record_release(release, 0)
-        elif not rebuilding:  # a rebuild takes the checkpoint in its own transaction
-            self._checks.check_history(row, self._history)
-            self._checks.check_replaced(row)
+            self._losses = Losses(start=head)
+            await checkpoint.record_losses(self._losses)
+        elif row and not rebuilding:  # a rebuild takes the checkpoint in its own transaction
+            row = await self._take_row(row)
+        return row
+
+    async def _take_row(self, stored: CheckpointRow) -> CheckpointRow:
+        checkpoint = self._checkpoint
+        row = self._checks.check_history(stored, self._history)
+        self._checks.check_replaced(row)
+        if row is stored:
             await checkpoint.take_ownership(self._history, row)
-            if row.failure is not None and row.failure.kind == "setup":
-                await checkpoint.record_failure(None)
-            self._previous_release = release if checkpoint.records_releases else None
+        else:
+            await checkpoint.move_to_history(stored, row)
+        if row.failure is not None and row.failure.kind == "setup":
+            await checkpoint.record_failure(None)
+        self._previous_release = row.release if checkpoint.records_releases else None
         return row
 
     async def _reclaim(self) -> bool:
@@ -393,14 +456,13 @@ class ProjectorCall(ModelAccess):
             if row is None or not row.owner.startswith(REBUILD_PREFIX):
                 await self._shield(model.rollback())
                 return False
-            self._checks.check_history(row, self._history)
             self._checks.check_version(row.release)
-            await self._checkpoint.take_ownership(self._history, row)
+            row = await self._take_row(row)
             await self._shield(model.commit(lambda: False))
         except BaseException:
             await self._shield(model.rollback())
             raise
-        self._position, self._previous_release = row.position, row.release
+        self._continue_from(row)
         self._built = row.built
         return True
 
@@ -452,8 +514,9 @@ class ProjectorCall(ModelAccess):
     async def _catch_up(self, on_progress: OnProgress | None) -> ProjectionStatus:
         head = await self._origin.head()
         async with self._open_feed(self._position) as feed:
+            reader = BatchReader(self._origin, feed)
             while self._position < head and not self.stopped:
-                batch = await read_batch(feed, self._declared.batch, 0)
+                batch = await reader.read(self._declared.batch, 0)
                 await self._store_batch(batch)
                 _report_progress(on_progress, self._position, head)
                 if not batch.events and feed.caught_up:
@@ -462,20 +525,21 @@ class ProjectorCall(ModelAccess):
 
     def _build_status(self, head: int) -> ProjectionStatus:
         head = max(head, self._position)
-        return ProjectionStatus(
-            self._name, self._origin.id, self._position, head, self._checkpoint.owner, self._built
-        )
+        progress = self._name, self._origin.id, self._position, head, self._checkpoint.owner
+        error = self._losses.describe(self._name, self._origin.id)
+        return ProjectionStatus(*progress, self._built, error=error, loss=self._losses.kind)
 
     async def _replay(self, head: int, on_progress: OnProgress | None) -> None:
         """Handle all selected events up to `head` in the open transaction."""
         async with self._open_feed(0) as feed:
-            examined = 0
+            examined, reader = 0, BatchReader(self._origin, feed)
             while examined < head:
                 if self.stopped:
                     raise self._rebuild_stopped_error()
-                batch = await read_batch(feed, self._declared.batch, 0)
+                batch = await reader.read(self._declared.batch, 0)
                 events = [event for event in batch.events if event.position <= head]
                 await self._run(self._handle_replayed(events))
+                self._losses = self._losses.after_batch(examined, batch.upto, batch.removed)
                 examined = batch.upto
                 _report_progress(on_progress, examined, head)
                 if not batch.events and feed.caught_up:
@@ -490,11 +554,8 @@ class ProjectorCall(ModelAccess):
 
     async def _store_batch(self, batch: ProjectionBatch) -> None:
         """Store a batch in one transaction, unless it has neither events nor a new position."""
-        after = self._position
-        if batch.events or batch.upto > after:
+        if batch.events or batch.upto > self._position:
             await self._run(self._transact(batch))
-            if self._removals.is_behind and not self.stopped:
-                await self._removals.run(self._name, self._origin, after, batch)
 
     async def _transact(self, batch: ProjectionBatch) -> None:
         for retries_left in reversed(range(ATTEMPTS_MAX)):
@@ -516,33 +577,53 @@ class ProjectorCall(ModelAccess):
             return
         try:
             await self._checkpoint.lock_row(self._position)
+            self._written.watch(model, batch.events)
             await self._handlers.handle(batch.events)
-            await self._checkpoint.advance(self._position, batch.upto, self._history)
+            losses = await self._record_removed(batch.upto, batch.removed)
+            handled = self._handled.after_batch(batch.events)
+            await self._checkpoint.advance(self._position, batch.upto, self._history, handled)
+            await self._written.record(model)
             committed = await self._shield(model.commit(lambda: self.stopped))
         except BaseException:
+            self._written = WrittenTables(self._name)
             await self._shield(model.rollback())
             raise
         if committed:
-            self._position = batch.upto
+            self._position, self._handled, self._losses = batch.upto, handled, losses
+
+    async def _record_removed(self, upto: int, removed: Removed) -> Losses:
+        checkpoint, losses = self._checkpoint, self._losses
+        if (removed.passed or losses.start) and (row := await checkpoint.read()):
+            losses = row.losses
+        return await checkpoint.record_removed(losses, self._position, upto, removed)
 
     async def _begin_rebuild(self) -> None:
         model = self._model
         if self.stopped or not await self._shield(model.begin(lambda: self.stopped)):
             raise self._rebuild_stopped_error()
         try:
+            await self._checkpoint.set_keepalives()
             row = await self._checkpoint.read(lock=True)  # as the running projector has left it
             await self._checkpoint.take_ownership(self._history, row)
             self._position = 0 if row is None else row.position
             self._built = self._declared.version
             await self._record_release(row.release if row else Release(), 0)
             await self._empty_tables()
+            self._handled, self._written = Handled(0), WrittenTables(self._name)
         except BaseException:
             await self._shield(model.rollback())
             raise
 
     async def _handle_replayed(self, events: list[pyesdb.RecordedEvent]) -> None:
+        self._written.watch(self._model, events)
         with process_span(self._name, events):
             await self._handlers.handle(events)
+        self._handled = self._handled.after_batch(events)
+
+    async def _finish_rebuild(self, head: int) -> None:
+        await self._checkpoint.advance(self._position, head, self._history, self._handled)
+        await self._checkpoint.record_losses(self._losses)
+        await self._written.record(self._model)
 
     async def _empty_tables(self) -> None:
         """Run `reset`, and then `setup` if `setup` has failed on the previous tables."""

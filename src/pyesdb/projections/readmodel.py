@@ -5,6 +5,8 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
+from pyesdb.projections import timeouts
+
 IN_USE = "The connection has an open transaction: commit or roll it back."
 PAUSE_S = 0.01
 Row = Sequence[Any]
@@ -21,30 +23,40 @@ class Dialect:
     """Returns whether this user may add columns to that table."""
     join_texts: str
     """The SQL aggregate that concatenates strings with a separator."""
+    stamp: str
+    """Returns values that change if the database is restored or replaced."""
     lock_row: str = ""
     """The clause that makes a SELECT lock its row, after waiting for other writers."""
     lock_schema: str = ""
     """Prevents other projections from creating tables until the transaction ends."""
     limit_lock_waits: str = ""
     """Makes later statements of the transaction fail if they wait longer than `:wait`."""
+    with_keepalives: str = ""
+    """Appended to a condition, it ends the transaction soon after this machine has vanished."""
 
 
 SQLITE = Dialect(
     has_table="SELECT (instr(sql, 'selections') > 0) + (instr(sql, 'failure') > 0) "
+    "+ (instr(sql, 'losses') > 0) "
     "FROM sqlite_master WHERE type = 'table' AND name = 'pyesdb_checkpoint'",
     may_alter="SELECT 1",
     join_texts="group_concat",
+    stamp="PRAGMA schema_version",  # the backup API changes it, too
 )
 POSTGRES = Dialect(
     has_table="SELECT (SELECT count(*) FROM pg_attribute "
-    "WHERE attrelid = to_regclass('pyesdb_checkpoint') AND attname IN ('selections', 'failure')) "
+    "WHERE attrelid = to_regclass('pyesdb_checkpoint') "
+    "AND attname IN ('selections', 'failure', 'losses')) "
     "WHERE to_regclass('pyesdb_checkpoint') IS NOT NULL",
     may_alter="SELECT pg_has_role(relowner, 'USAGE') FROM pg_class "
     "WHERE oid = to_regclass('pyesdb_checkpoint')",
     join_texts="string_agg",
+    stamp="SELECT pg_postmaster_start_time(), "
+    "pg_relation_filenode(to_regclass('pyesdb_checkpoint'))",
     lock_row=" FOR UPDATE",
     lock_schema="SELECT pg_advisory_xact_lock(3489274010291457)",
     limit_lock_waits="SELECT set_config('lock_timeout', :wait, true)",
+    with_keepalives=f" AND {timeouts.guard(None)}",
 )
 
 
@@ -58,6 +70,8 @@ class ReadModel(Protocol):
     dialect: Dialect
     blocking: bool
     """True if this model's methods block, so the async API must run them on a thread."""
+    can_reconnect: bool = True
+    """False if the target is the application's own connection."""
 
     @property
     def tx(self) -> Any:
@@ -129,6 +143,18 @@ class ReadModel(Protocol):
 
     async def fetch_all(self, statement: str, **values: object) -> Sequence[Row]:
         """Run a query with named parameters, and return its rows."""
+        ...
+
+    def forget_writes(self) -> None:
+        """Leave the tables that were written so far out of `list_writes`."""
+        return
+
+    def expect_new_writes(self) -> None:
+        """Make `list_writes` include statements that this connection has run before."""
+        return
+
+    async def list_writes(self) -> set[str]:
+        """Return the tables that the transaction has written to. Other names may be included."""
         ...
 
     def connection_error(self, error: BaseException | None) -> BaseException | None:

@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import Any
 
 from pyesdb.platform.mutexes import new_lock
-from pyesdb.projections import inherited
+from pyesdb.projections import inherited, timeouts
 from pyesdb.runtime.concurrency.blocking import resolve
 
 _TRY_LOCK, _UNLOCK = "SELECT pg_try_advisory_lock(%s)", "SELECT pg_advisory_unlock(%s)"
@@ -70,6 +70,8 @@ class LockSession:
             connection = self._connection
         if connection is not new_connection:
             await resolve(new_connection.close())
+        else:
+            await _fetch_value(connection, timeouts.SET_KEEPALIVES)
         return connection
 
     async def free(self, key: int, owner: object) -> None:

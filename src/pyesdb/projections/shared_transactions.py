@@ -14,13 +14,15 @@ import logging
 import time
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from enum import Enum, auto
 from typing import TypeVar
 
 import msgspec
+from msgspec.structs import replace
 
 import pyesdb
+from pyesdb.projections import timeouts
 from pyesdb.projections.checkpoint import (
     Checkpoint,
     CheckpointRow,
@@ -32,15 +34,17 @@ from pyesdb.projections.checkpoint import (
 from pyesdb.projections.checkpoint_sets import Move
 from pyesdb.projections.checks import CheckpointChecks
 from pyesdb.projections.declaration import BaseProjection
+from pyesdb.projections.dropped_tables import DropCheck
 from pyesdb.projections.errors import HandlerFailed
 from pyesdb.projections.failures import FailureKind, is_worth_recording, to_failure
 from pyesdb.projections.handlers import HandlerRunner, SlowStoreError
+from pyesdb.projections.losses import NO_LOSSES, NOTHING_REMOVED, Losses, Removed
 from pyesdb.projections.model_cache import ModelCache, ModelInUseError, ModelKey
+from pyesdb.projections.model_watch import ModelWatch
 from pyesdb.projections.open_model import LockedRows, OpenModel
-from pyesdb.projections.origin import BATCH_BYTES, Feed, Origin, ProjectionBatch, read_batch
+from pyesdb.projections.origin import BATCH_BYTES, BatchReader, Origin
 from pyesdb.projections.projector import ATTEMPTS_MAX
 from pyesdb.projections.readmodel import is_lock_timeout, is_retryable_conflict
-from pyesdb.projections.removals import RemovalCheck
 from pyesdb.projections.selections import switch_selection
 from pyesdb.projections.setups import SetupAttempts, may_need_setup
 from pyesdb.projections.target import Target
@@ -97,7 +101,25 @@ class StoreProgress:
     """A checkpoint that was past the head. It stays invalid when new events reach its position."""
     built: int | None = None
     """The version that has built the store's rows, as last read. None: unknown."""
-    removals: RemovalCheck = field(default_factory=RemovalCheck)
+    losses: Losses = NO_LOSSES
+    """As last read."""
+    highest_position: int = 0
+    """If the checkpoint is lower, the read model has gone back."""
+    is_verified: bool = False
+    """Whether the store still had the last handled event, since the worker last connected."""
+    idle_factor: int = 1
+    """Multiplies `timeouts.IDLE_S` after PostgreSQL has ended a slow handler's transaction."""
+
+    def after_failure(self) -> "StoreProgress":
+        """Return the state in which the next turn checks everything."""
+        return StoreProgress(
+            self.history,
+            lost_row=self.lost_row,
+            built=self.built,
+            losses=self.losses,
+            highest_position=self.highest_position,
+            idle_factor=self.idle_factor,
+        )
 
 
 class Step(Enum):
@@ -110,6 +132,8 @@ class Step(Enum):
     PROJECT = auto()
     CHECK_HEAD = auto()
     """The checkpoint is past the head: the head is outdated, or the store has lost events."""
+    CHECK_EVENT = auto()
+    """Check that the store still has the last handled event."""
     DONE = auto()
     BUSY = auto()
     LAGGING = auto()
@@ -129,6 +153,7 @@ class _Window(msgspec.Struct, frozen=True):
     after: int
     upto: int
     events: Sequence[pyesdb.RecordedEvent]
+    removed: Removed = NOTHING_REMOVED
 
 
 _NO_EVENTS = _Window(0, 0, ())
@@ -151,7 +176,7 @@ class StoreTurn:
     is_alone: bool = False
     """Whether the store needs its own transaction, because a shared one has failed."""
     window: _Window = _NO_EVENTS
-    feed: Feed | None = None
+    reader: BatchReader | None = None
     _origin: Origin | None = None
 
     @property
@@ -162,10 +187,11 @@ class StoreTurn:
 
     def continue_at(self, position: int) -> None:
         """Choose the next step for a checkpoint at this position."""
-        self.progress.position = position
+        self.progress.position = self.progress.highest_position = position
         window = self.window
+        if position > window.after and window.removed.passed:
+            self.window = window = _NO_EVENTS  # its count is true only for the whole window
         if position >= self.change.head:
-            self.progress.removals.is_behind = False
             self.step = Step.DONE if position == self.change.head else Step.CHECK_HEAD
         elif window.after <= position < window.upto:
             self.step = Step.PROJECT
@@ -174,6 +200,14 @@ class StoreTurn:
                 self.window = _Window(position, window.upto, unhandled)
         else:
             self.step = Step.READ_BACKLOG
+
+    def continue_from(self, row: CheckpointRow | None) -> None:
+        """Choose the next step for a checkpoint that this release may continue, or a new one."""
+        self.continue_at(row.position if row else 0)
+        if row is None or not row.handled.id:
+            self.progress.is_verified = True
+        elif not self.progress.is_verified and self.step is not Step.CHECK_HEAD:
+            self.step = Step.CHECK_EVENT
 
     def fail(self, error: Error) -> None:
         """End this store's turn with an error."""
@@ -216,6 +250,7 @@ class ProjectionTurn:
         models: ModelCache,
         key: ModelKey,
         target: Target,
+        watch: ModelWatch,
         turn_s: float,
     ) -> None:
         self._projection = projection
@@ -224,12 +259,15 @@ class ProjectionTurn:
         self._models = models
         self._key = key
         self._target = target
+        self._watch = watch
         self._turn_s = turn_s
         self._deadline = time.monotonic() + turn_s
         self._feeds: AsyncExitStack | None = None
         self._opened: OpenModel | None = None
-        self._unchecked: list[tuple[StoreTurn, int, ProjectionBatch]] = []
-        """Committed batches of backlogs, each with its previous checkpoint; see `RemovalCheck`."""
+        self._idle_factor = 1
+        """See `StoreProgress.idle_factor`. It applies to the current step."""
+        self._has_new_losses = False
+        """Whether `setup` has recorded a loss, also in the checkpoints of other stores."""
         self._has_progressed = False
         """The time limit applies only after some progress, or a slow store would make none."""
         self._stopped = False
@@ -259,6 +297,8 @@ class ProjectionTurn:
                 if store.failure_kind is not None:
                     await self._record_failure(store, store.failure_kind)
         finally:
+            if self._has_new_losses:
+                self._watch.on_change(self._watch)
             if self._feeds is not None:
                 await self._feeds.aclose()
 
@@ -273,6 +313,8 @@ class ProjectionTurn:
             store.step = Step.TAKE_OVER
         elif progress.was_busy:  # try the lock first, to avoid reading a backlog needlessly
             store.step = Step.PROJECT
+        elif self._name in self._watch.unchecked or not progress.is_verified:
+            store.step = Step.READ_CHECKPOINT
         elif position == head:
             store.step = Step.DONE
         elif position is not None and position < change.after and progress.is_owner:
@@ -295,15 +337,12 @@ class ProjectionTurn:
         if step in (Step.PROJECT, Step.READ_BACKLOG):
             if batch := self._fill_batch(stores):
                 await self._attempt(batch, self._retry_conflicts(batch))
-                while self._unchecked and not self._stopped:
-                    store, after, committed = self._unchecked.pop()
-                    await store.progress.removals.run(self._name, store.origin, after, committed)
         elif step is Step.READ_CHECKPOINT:
             await self._attempt(stores, self._read_checkpoints(stores))
         elif step is Step.TAKE_OVER:
             await self._attempt([first], self._take_over(first))
         else:
-            await self._attempt([first], self._check_head(first))
+            await self._attempt([first], self._check_store(first))
 
     # -- failures
 
@@ -311,7 +350,8 @@ class ProjectionTurn:
         self, stores: Sequence[StoreTurn], step: Coroutine[object, None, None]
     ) -> None:
         """Run a step. If it fails, fail the store that caused it, or separate the stores."""
-        self._opened = None
+        self._opened, start = None, time.monotonic()
+        self._idle_factor = max([store.progress.idle_factor for store in stores])
         try:
             await step
         except (pyesdb.DatabaseClosed, pyesdb.Forked):
@@ -324,7 +364,34 @@ class ProjectionTurn:
                 raise
             self._assign_failure(stores, error)
         except Exception as error:  # noqa: BLE001  (the worker reports it)
-            self._assign_failure(stores, error)
+            if self._has_timed_out(error, time.monotonic() - start):
+                self._double_idle_limit(stores)
+            else:
+                self._assign_failure(stores, error)
+
+    @property
+    def _idle_s(self) -> float:
+        return timeouts.IDLE_S * self._idle_factor
+
+    def _has_timed_out(self, error: Exception, duration_s: float) -> bool:
+        """Whether PostgreSQL has probably ended the transaction because it was idle."""
+        return (
+            self._key.kind == "postgres"
+            and self._idle_s <= duration_s < timeouts.IDLE_MAX_S
+            and self._opened is not None
+            and self._opened.has_lost_connection
+            and not isinstance(error, SlowStoreError)
+        )
+
+    def _double_idle_limit(self, stores: Sequence[StoreTurn]) -> None:
+        self._has_progressed = True
+        for store in stores:
+            store.is_alone, store.progress.idle_factor = True, 2 * self._idle_factor
+        log.warning(
+            "A transaction of projection %r has lost its connection after more than %g s. It is "
+            "repeated, and may then be idle for twice as long. Check for a slow handler.",
+            *(self._name, self._idle_s),
+        )
 
     def _assign_failure(self, stores: Sequence[StoreTurn], error: Error) -> None:
         self._has_progressed = True
@@ -359,9 +426,7 @@ class ProjectionTurn:
         async def record(opened: OpenModel) -> None:
             locked = await opened.lock(self._name, [store_id], lambda: True)
             if not locked.busy and locked.rows.get(store_id) == row:
-                checkpoint = Checkpoint(opened.model, self._name, store_id, row.owner)
-                checkpoint.layout = opened.checkpoints.layout
-                await checkpoint.record_failure(failure)
+                await self._open_checkpoint(opened, store_id).record_failure(failure)
                 await opened.commit(lambda: True)
 
         is_reachable = self._opened is None or self._opened.is_reachable
@@ -378,19 +443,32 @@ class ProjectionTurn:
 
     async def _transact(self, transaction: Callable[[OpenModel], Coroutine[object, None, T]]) -> T:
         def start(opened: OpenModel) -> Coroutine[object, None, T]:
-            self._opened = opened
+            self._opened, opened.idle_s = opened, self._idle_s
             return transaction(opened)
 
-        return await self._models.use(self._key, self._target, start, self)
+        return await self._models.use(self._key, self._target, self._watch, start, self)
+
+    def _open_checkpoint(self, opened: OpenModel, store_id: str) -> Checkpoint:
+        owner, layout = self._projection.owner, opened.checkpoints.layout
+        return Checkpoint(opened.model, self._name, store_id, owner, layout)
+
+    def _record_row(self, store: StoreTurn, row: CheckpointRow | None) -> None:
+        """Cache a checkpoint that was just read, and notice if it has gone back."""
+        progress, store.row = store.progress, row
+        progress.built, progress.losses = (row.built, row.losses) if row else (None, NO_LOSSES)
+        if (row.position if row else 0) < progress.highest_position:
+            progress.highest_position = 0
+            self._watch.on_change(self._watch)
 
     def _accept(self, store: StoreTurn, locked: LockedRows) -> CheckpointRow | None:
         """Choose a store's next step. Return its checkpoint if this release may continue it."""
         store_id, progress = store.change.store_id, store.progress
-        row = store.row = locked.rows.get(store_id)
-        progress.built = None if row is None else row.built
+        row = locked.rows.get(store_id)
         if store_id in locked.busy:
+            store.row, progress.built = row, row and row.built
             self._leave_busy(store, row)
             return None
+        self._record_row(store, row)
         progress.was_busy = False
         progress.is_owner = row is not None and row.owner == self._projection.owner
         if row is None:
@@ -398,7 +476,7 @@ class ProjectionTurn:
         elif row.failure is not None and row.failure.kind in ("setup", "lost"):
             pass  # another process has recorded a failure that only TAKE_OVER checks again
         elif row.history == progress.history and (progress.is_owner or self._is_current(row)):
-            store.continue_at(row.position)
+            store.continue_from(row)
             return row
         store.step, progress.position = Step.TAKE_OVER, None
         return None
@@ -416,14 +494,31 @@ class ProjectionTurn:
             rows = await opened.read(self._name, store_ids, self._is_overdue)
             for store in stores:
                 self._accept(store, rows)
+            if self._name in self._watch.unchecked and not rows.busy:
+                self._watch.unchecked.discard(self._name)
+                await self._check_tables(opened, stores[0])
 
         await self._transact(read)
 
-    async def _check_head(self, store: StoreTurn) -> None:
+    async def _check_tables(self, opened: OpenModel, store: StoreTurn) -> None:
+        """Run `setup` if a table was dropped. No handler would notice that in a quiet store."""
+        checkpoint = self._open_checkpoint(opened, store.change.store_id)
+        if await DropCheck(opened.model, checkpoint, self._name).find_changed_tables():
+            self._projection.setups.setdefault(self._key, SetupAttempts()).done_for = None
+            store.step, store.progress.is_set_up = Step.TAKE_OVER, False
+
+    async def _check_store(self, store: StoreTurn) -> None:
+        """Fail if the store has lost events that the checkpoint covers."""
         checks, progress = CheckpointChecks(self._declared, store.change.store_id), store.progress
         position, progress.position = progress.position or 0, None
-        await _refuse_lost_events(store, checks, position)
-        store.step, progress.position, self._has_progressed = Step.DONE, position, True
+        if store.step is Step.CHECK_HEAD:
+            await _refuse_lost_events(store, checks, position)
+        if not progress.is_verified and store.row is not None:
+            _refuse(store, await checks.find_replaced_event(store.origin, store.row))
+            progress.is_verified = True
+        store.continue_at(position)
+        if store.step in (Step.CHECK_HEAD, Step.DONE):
+            store.step, self._has_progressed = Step.DONE, True
 
     # -- taking over
 
@@ -447,7 +542,7 @@ class ProjectionTurn:
                 self._leave_busy(store, None)
                 return None
 
-        if not progress.is_set_up and time.monotonic() < attempts.not_before:
+        if attempts.done_for is None and time.monotonic() < attempts.not_before:
             self._leave_busy(store, None)
         elif (row := await take()) is not None:
             origin, history = store.origin, progress.history
@@ -464,15 +559,19 @@ class ProjectionTurn:
             self._has_progressed = True
 
     async def _prepare_setup(
-        self, opened: OpenModel, checkpoint: Checkpoint, attempts: SetupAttempts
+        self, opened: OpenModel, store_id: str, attempts: SetupAttempts
     ) -> bool:
-        """Return whether this read model needs `setup`. If so, create its checkpoint table."""
-        done_for = attempts.done_for
+        """Return whether `setup` must run. If so, create the checkpoint table.
+
+        It runs once for the read model, and before each store's first checkpoint.
+        """
+        done_for, checkpoint = attempts.done_for, self._open_checkpoint(opened, store_id)
         opened.checkpoints.layout = Layout.POSITIONS  # the table may be gone
-        if done_for is not None and await opened.checkpoints.read(self._name, [done_for]):
+        rows = await opened.checkpoints.read(self._name, [store_id, done_for or store_id])
+        if store_id in rows and done_for in rows:
             return False
         await checkpoint.lock_schema()  # another turn may finish its attempt meanwhile
-        if attempts.done_for not in (done_for, None):
+        if store_id in rows and attempts.done_for not in (done_for, None):
             return False
         if time.monotonic() < attempts.not_before:
             raise ModelInUseError
@@ -484,53 +583,99 @@ class ProjectionTurn:
         self, opened: OpenModel, store: StoreTurn, checks: CheckpointChecks, attempts: SetupAttempts
     ) -> CheckpointRow | None:
         """Run `setup`, and record this release. Returns the row if a gap must be checked first."""
-        store_id, progress, declared = store.change.store_id, store.progress, self._declared
+        store_id, progress = store.change.store_id, store.progress
         locked = await opened.lock_store(self._name, store_id, self._is_overdue)
-        checkpoint = Checkpoint(opened.model, self._name, store_id, self._projection.owner)
         needs_setup = False
         if not locked.busy:
             # before the row's lock, because this may alter the table
             needs_setup = not progress.is_set_up and await self._prepare_setup(
-                opened, checkpoint, attempts
+                opened, store_id, attempts
             )
             opened.checkpoints.recheck_layout()
             locked = await opened.lock_rows(self._name, [store_id])
-        row = store.row = locked.rows.get(store_id)
-        if locked.busy or (row is None and progress.is_set_up):
+        row = locked.rows.get(store_id)
+        if locked.busy or (row is None and not needs_setup):
             self._accept(store, locked)
             return None
-        checkpoint.layout = opened.checkpoints.layout
-        progress.built = declared.version if row is None else row.built
+        self._record_row(store, row)
+        checkpoint = self._open_checkpoint(opened, store_id)
         # a new store shares the tables of the other stores, so their release applies
         release = row.release if row else await checkpoint.newest_release()
         checks.check_version(release)
         if needs_setup:
-            await HandlerRunner(declared, opened.model).run_setup()
-        position, has_gap = 0 if row is None else row.position, False
-        if row is not None:
-            checks.check_history(row, progress.history)
-            checks.check_replaced(row, progress.lost_row)
-            if row.failure is not None and row.failure.kind == "setup":
-                await checkpoint.record_failure(None)
-        is_taking = row is None or not self._is_current(row)
-        if row is not None and is_taking:
-            has_gap = checks.may_have_gap(release, _gapless_position(progress, row), position)
-        if is_taking and not has_gap:
-            await checkpoint.take_ownership(progress.history, row)
-            uses = switch_selection(release.uses, self._projection.selection, position)
-            await checkpoint.record_release(declared.version, uses, progress.built)
+            await self._run_setup(opened, store, checkpoint)
+        if store.row is None:
+            await self._create_row(store, checkpoint, release)
+            is_taking, has_gap = True, False
+        else:
+            row = await self._continue_row(store, store.row, checkpoint, checks)
+            is_taking, release = not self._is_current(row), row.release
+            after = _gapless_position(progress, row)
+            has_gap = is_taking and checks.may_have_gap(release, after, row.position)
+            if is_taking and not has_gap:
+                await checkpoint.take_ownership(progress.history, row)
+                await self._record_release(store, checkpoint, release, row.position)
         if not await opened.commit(lambda: self._stopped):
             return None
         progress.is_set_up, progress.was_busy = True, False
         if needs_setup:
             attempts.on_success(store_id)
+            self._watch.round += 1  # the marker may have changed
         if has_gap:
             return row
         progress.is_owner, progress.gap_check = is_taking, None
-        store.continue_at(position)
-        if is_taking and store.step is Step.CHECK_HEAD:  # a loss is recorded for the changed row
-            store.step = Step.READ_CHECKPOINT
+        store.continue_from(row)
+        if is_taking and store.step in (Step.CHECK_HEAD, Step.CHECK_EVENT):
+            store.step = Step.READ_CHECKPOINT  # a loss is recorded for the changed row
         return None
+
+    async def _run_setup(self, opened: OpenModel, store: StoreTurn, checkpoint: Checkpoint) -> None:
+        """Raises CheckpointsLost if the store has no checkpoint, but may have rows."""
+        change, drops = store.change, DropCheck(opened.model, checkpoint, self._name)
+        await drops.inspect()
+        refusal = drops.find_refusal(change.store_id, change.history, change.head)
+        if refusal and store.row is None:
+            await drops.save()
+            await opened.commit(lambda: self._stopped)
+            raise refusal
+        await drops.before_setup()
+        await HandlerRunner(self._declared, opened.model).run_setup()
+        if await drops.after_setup():
+            store.row, self._has_new_losses = await checkpoint.read(), True
+        await drops.save(adds_store=store.row is None)
+
+    async def _create_row(self, store: StoreTurn, checkpoint: Checkpoint, release: Release) -> None:
+        progress = store.progress
+        progress.built, progress.losses = self._declared.version, Losses(start=store.change.head)
+        await checkpoint.take_ownership(progress.history, None)
+        await self._record_release(store, checkpoint, release, 0)
+        if progress.losses.start:
+            await checkpoint.record_losses(progress.losses)
+
+    async def _record_release(
+        self, store: StoreTurn, checkpoint: Checkpoint, previous: Release, position: int
+    ) -> None:
+        uses = switch_selection(previous.uses, self._projection.selection, position)
+        await checkpoint.record_release(self._declared.version, uses, store.progress.built)
+
+    async def _continue_row(
+        self,
+        store: StoreTurn,
+        stored: CheckpointRow,
+        checkpoint: Checkpoint,
+        checks: CheckpointChecks,
+    ) -> CheckpointRow:
+        """Check the locked row against the store's history, and return it as it is stored then."""
+        row = checks.check_history(stored, store.progress.history)
+        checks.check_replaced(row, store.progress.lost_row)
+        if row is not stored:
+            await checkpoint.move_to_history(stored, row)
+            row = replace(row, owner=checkpoint.owner)
+        elif row.failure is not None and row.failure.kind == "setup":
+            await checkpoint.record_failure(None)
+            row = replace(row, failure=None)
+        store.row, store.progress.losses = row, row.losses
+        return row
 
     # -- events
 
@@ -551,17 +696,17 @@ class ProjectionTurn:
     async def _read_backlog(self, store: StoreTurn) -> None:
         """Read one batch. It ends at `head`, so the next change can continue without a read."""
         position, head = store.progress.position or 0, store.change.head
-        feed = store.feed
-        if feed is None or feed.position != position:
+        reader = store.reader
+        if reader is None or reader.feed.position != position:
             self._feeds = self._feeds or AsyncExitStack()
             cursor = pyesdb.Cursor(store.progress.history.incarnation, position)
             follower = store.origin.follow(self._projection.selector, cursor)
-            store.feed = feed = await self._feeds.enter_async_context(follower)
-        batch = await read_batch(feed, self._declared.batch, 0)
+            feed = await self._feeds.enter_async_context(follower)
+            store.reader = reader = BatchReader(store.origin, feed)
+        batch = await reader.read(self._declared.batch, 0)
         if batch.upto > position:
-            store.progress.removals.is_behind |= batch.upto < head
             events = [event for event in batch.events if event.position <= head]
-            store.window = _Window(position, min(batch.upto, head), events)
+            store.window = _Window(position, min(batch.upto, head), events, batch.removed)
             store.step = Step.PROJECT
         else:
             store.step, self._has_progressed = Step.LAGGING, True
@@ -593,8 +738,9 @@ class ProjectionTurn:
         wait_s = BLOCKED_S if len(stores) > 1 and self._key.kind == "postgres" else None
         locked = await opened.lock(self._name, store_ids, self._is_overdue, wait_s)
         handlers, limit = HandlerRunner(self._declared, opened.model), self._declared.batch
-        start = time.monotonic()
+        start, written = time.monotonic(), opened.written_tables(self._name)
         moves: dict[StoreTurn, Move] = {}
+        losses: dict[StoreTurn, Losses] = {}
         for store in stores:
             if moves and (self._stopped or time.monotonic() >= start + self._turn_s):
                 break
@@ -607,37 +753,52 @@ class ProjectionTurn:
             handlers_start = time.monotonic()
             if wait_s:  # a handler that takes this long may have caught the lock's timeout
                 handlers.deadline = handlers_start + wait_s
+            written.watch(opened.model, events)
             with process_span(self._name, events):
                 await handlers.handle(events)
             if events and self._key.kind == "postgres":  # SQLite has only one writer
                 store.progress.is_slow = time.monotonic() - handlers_start >= self._turn_s
-            moves[store] = Move(store.change.store_id, row, upto)
+            store_id, removed = store.change.store_id, store.window.removed
+            if removed.passed or row.losses.start:
+                record = self._open_checkpoint(opened, store_id).record_removed
+                losses[store] = await record(row.losses, row.position, upto, removed)
+            moves[store] = Move(store_id, row, upto, row.handled.after_batch(events))
         if not moves:
             return
         if not await opened.checkpoints.advance(
             self._name, self._projection.owner, [*moves.values()]
         ):
-            checkpoint = Checkpoint(opened.model, self._name, store_ids[0], self._projection.owner)
+            checkpoint = self._open_checkpoint(opened, store_ids[0])
             raise checkpoint.busy_error("another projector changed its checkpoint")
+        await written.record(opened.model)
         if await opened.commit(lambda: self._stopped):
-            now = time.monotonic()
-            for store, move in moves.items():
-                store.progress.is_owner, store.progress.served_at = True, now
-                store.is_alone = False
-                if store.feed is not None and store.progress.removals.is_behind:
-                    events = [e for e in store.window.events if e.position <= move.after]
-                    committed = ProjectionBatch(events, move.after)
-                    self._unchecked.append((store, store.window.after, committed))
-                store.continue_at(move.after)
-            self._has_progressed = True
-            self._projection.on_batch(now - start)
+            self._on_committed(moves, losses, start)
+
+    def _on_committed(
+        self, moves: dict[StoreTurn, Move], losses: dict[StoreTurn, Losses], start: float
+    ) -> None:
+        now = time.monotonic()
+        for store, move in moves.items():
+            progress = store.progress
+            progress.is_owner, progress.served_at, store.is_alone = True, now, False
+            progress.losses = losses.get(store, progress.losses)
+            if now - start < timeouts.IDLE_S:
+                progress.idle_factor = 1
+            store.continue_at(move.after)
+            self._watch.sentinels[self._name] = move.store_id
+        self._has_progressed = True
+        self._projection.on_batch(now - start)
 
 
 async def _refuse_lost_events(store: StoreTurn, checks: CheckpointChecks, position: int) -> None:
     head = await checks.find_head(store.origin, store.progress.history, position)
-    if isinstance(head, pyesdb.HistoryChanged):
+    _refuse(store, head if isinstance(head, pyesdb.HistoryChanged) else None)
+
+
+def _refuse(store: StoreTurn, error: pyesdb.HistoryChanged | None) -> None:
+    if error is not None:
         store.progress.lost_row, store.failure_kind = store.row, "lost"
-        raise head
+        raise error
 
 
 def _gapless_position(progress: StoreProgress, row: CheckpointRow) -> int:

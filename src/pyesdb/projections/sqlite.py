@@ -83,13 +83,13 @@ class FileIdentity:
 
     def __init__(self, file: str = "") -> None:
         self._file = file
-        self._inode = _inode(file) if file else None
+        self._inode = read_inode(file) if file else None
 
     def is_replaced(self) -> bool:
         """Whether the file has been replaced or removed."""
         if not self._file:
             return False
-        inode = _inode(self._file)
+        inode = read_inode(self._file)
         if self._inode is None:  # SQLite creates the file at its first write
             self._inode = inode
         return inode != self._inode
@@ -140,9 +140,9 @@ def _remove_stale_index(path: str) -> None:
     if not _is_empty(path):
         return
     name = f"{os.path.realpath(path)}-shm"
-    index = _inode(name)
+    index = read_inode(name)
     # checked again, because another process may be creating the database, and then its index
-    if index is not None and _is_empty(path) and _inode(name) == index:
+    if index is not None and _is_empty(path) and read_inode(name) == index:
         with suppress(OSError):
             remove_file(name)
 
@@ -154,7 +154,8 @@ def _is_empty(file: str) -> bool:
         return isinstance(error, FileNotFoundError)
 
 
-def _inode(file: str) -> tuple[int, int] | None:
+def read_inode(file: str) -> tuple[int, int] | None:
+    """Return a file's device and inode, or None if it is missing."""
     try:
         stat = os.stat(file)
     except OSError:
@@ -179,12 +180,14 @@ class SqliteModel(ReadModel):
         self._has_refused = False
         self._written_schemas: set[str] = set()
         """Attached databases that statements of handlers write to."""
+        self._written_tables: set[str] = set()
         self._is_set_up = isinstance(target, sqlite3.Connection)
         self._stays_open = stays_open
         self._path = ""
         self._reader_warning = ReaderWarning()
         self._file_identity = FileIdentity()
         self._wal: WriteAheadLog | None = None
+        self._data_version: object = None
 
     @property
     def tx(self) -> sqlite3.Connection:
@@ -199,18 +202,45 @@ class SqliteModel(ReadModel):
             self._connection = _check_usable(self._target)
         else:
             self._connection = _connect(self._target, reading=reading)
+            self._data_version = self._read_data_version() if self._stays_open else None
         # a reader must not replace the authorizer of a projector on the same connection
         if not reading:
             self._connection.set_authorizer(self._authorize)
             self._has_authorizer = True
 
+    def _read_data_version(self) -> object:
+        with suppress(sqlite3.Error):
+            return self.tx.execute("PRAGMA data_version").fetchall()[0][0]
+        return None
+
+    def has_other_writer(self) -> bool:
+        """Whether another connection may have changed the file since it was opened here."""
+        if self._data_version is None or self._connection is None:
+            return True
+        self.tx.row_factory = None
+        return self._file_identity.is_replaced() or self._read_data_version() != self._data_version
+
     def _authorize(self, action: int, *details: object) -> int:
         if self._is_guarding and action == sqlite3.SQLITE_TRANSACTION:
             self._has_refused = True
             return sqlite3.SQLITE_DENY
-        if action in _WRITING and details[2] not in {"main", "temp"}:
+        if action in _WRITING and details[2] == "main":
+            self._written_tables.add(str(details[0]))
+        elif action in _WRITING and details[2] != "temp":
             self._written_schemas.add(str(details[2]))
         return sqlite3.SQLITE_OK
+
+    def forget_writes(self) -> None:
+        """See `ReadModel.forget_writes`."""
+        self._written_tables.clear()
+
+    def expect_new_writes(self) -> None:
+        """After an authorizer is set, SQLite prepares and authorizes cached statements again."""
+        self.tx.set_authorizer(self._authorize)
+
+    async def list_writes(self) -> set[str]:
+        """See `ReadModel.list_writes`."""
+        return self._written_tables
 
     async def close(self) -> None:
         """See `ReadModel.close`."""

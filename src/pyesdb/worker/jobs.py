@@ -165,6 +165,8 @@ class ProjectionJob(_BaseJob):
     """The version that has built the store's rows, as last read."""
     target_digest: bytes = b""
     """Identifies the read model of the last turn in the reports."""
+    history: History | None = None
+    """The tenant's `history` in the last turn."""
     must_reread: bool = False
     """Whether the next turn reads the checkpoint, even if the store has no new event."""
     reported_failure: w.ProjectionFailure | None = None

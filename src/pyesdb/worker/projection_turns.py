@@ -5,8 +5,10 @@ from functools import partial
 from math import inf
 from typing import NamedTuple
 
-from pyesdb.model.errors import DatabaseClosed, Forked
+from pyesdb.model.errors import DatabaseClosed, Forked, HistoryChanged
+from pyesdb.model.losses import LossKind
 from pyesdb.platform.mutexes import new_lock
+from pyesdb.projections import CheckpointsLost
 from pyesdb.projections.shared_transactions import StoreChange
 from pyesdb.runtime.telemetry.spans import bookkeeping
 from pyesdb.worker import schedule
@@ -88,6 +90,9 @@ class ProjectionTurns:
             head = (await self._stores.progress(tenant)).position
             job.must_poll = job.must_poll or pause_s < inf
         history, open_store = await self._stores.history(tenant), partial(self._stores.open, tenant)
+        if history is not job.history:  # it is read again after a reconnect
+            job.history = history
+            self._projecting.forget_checkpoint(job.plan.name, tenant.store_id, verify=True)
         with self._feed.mutex:
             if head > events.head:
                 self._feed.event_bytes += events.skip_to(head)
@@ -100,6 +105,7 @@ class ProjectionTurns:
         if outcome.position is not None:
             job.checkpoint = outcome.position
             job.built_by = self._projecting.built_version(job.plan.name, job.tenant.store_id)
+        job.loss = self._find_loss(job, outcome)
         if outcome.error is not None and not outcome.blocked:
             return self._fail(job, outcome.error)
         with self._feed.mutex:
@@ -111,6 +117,15 @@ class ProjectionTurns:
             self._counters.count_failure(job.plan.name)
             record_failure(job, outcome.error)
         return JobResult(time.monotonic() + min(outcome.wait_s, pause_s), outcome.blocked)
+
+    def _find_loss(self, job: ProjectionJob, outcome: TurnResult) -> LossKind | None:
+        if isinstance(outcome.error, CheckpointsLost):
+            return "checkpoints"
+        if isinstance(outcome.error, HistoryChanged) and job.failure is not None:
+            return "history"  # not at the first failure, which an outdated handle may have caused
+        if outcome.position is None and job.loss in ("checkpoints", "history"):
+            return job.loss  # this turn has not got as far
+        return self._projecting.find_loss(job.plan.name, job.tenant.store_id)
 
     def _fail(self, job: ProjectionJob, error: Exception) -> JobResult:
         job.must_poll, job.model = True, None

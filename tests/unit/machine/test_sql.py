@@ -158,6 +158,7 @@ INDEXES = {
     "all_backwards": "INTEGER PRIMARY KEY",
     "created_at": "INTEGER PRIMARY KEY",
     "id_at": "INTEGER PRIMARY KEY",
+    "count_between": "INTEGER PRIMARY KEY",
     "version_behind": "event_by_stream",
     "event_created": "event_by_stream",
     "records": "PRIMARY KEY",

@@ -37,19 +37,22 @@ def holding(kit: Kit, statement: str) -> Generator[None]:
 
 
 @on(*SHARED)
-def test_setup_runs_once_until_a_table_is_missing(workers: Workers) -> None:
+def test_setup_runs_for_each_new_store_and_if_a_table_is_missing(workers: Workers) -> None:
     kit, calls = workers.kit, list[int]()
     worker = workers.new(counting_setups(kit, calls))
     worker.start("abc")
     kit.call(kit.call(kit.db.store, "c").append, "c", NewEvent("Counted", {}))
     for _ in range(2):
         assert worker.run(worker.change("c"))[0].error
-    assert len(calls) == 1
+    assert len(calls) == 3
     kit.change("DROP TABLE totals")
     change = worker.append("b", 1)
     assert worker.run(change)[0].error
     worker.finish(change)
-    assert (len(calls), kit.totals()) == (2, {"b": (1, 1)})
+    assert (len(calls), kit.totals()) == (4, {"b": (1, 1)})
+    restarted = workers.new(counting_setups(kit, calls))
+    restarted.finish(restarted.change("a"), restarted.change("b"))
+    assert len(calls) == 5
 
 
 def test_setup_runs_in_each_read_model(workers: Workers) -> None:

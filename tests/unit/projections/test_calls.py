@@ -540,12 +540,13 @@ def test_rows_and_checkpoint_agree_at_every_commit(lite: Kit) -> None:
 # -- histories
 
 
-def test_a_copy_under_the_same_id_is_another_history(lite: Kit, tmp_path: Path) -> None:
+def test_an_older_copy_under_the_same_id_is_another_history(lite: Kit, tmp_path: Path) -> None:
     """In another database, where the store may even have the same incarnation."""
     made = lite.projection()
     lite.append("a", 1)
-    made.catch_up(lite.store, lite.target)
     lite.db.backup_store("s", tmp_path / "backup")
+    lite.append("a", 2)
+    made.catch_up(lite.store, lite.target)
     with pyesdb.open(tmp_path / "elsewhere", durability="os") as db:
         store = db.restore_backup(tmp_path / "backup")
         store.append("a", NewEvent("Counted", {"n": 5}))

@@ -45,7 +45,7 @@ def gap_of(kit: Kit, projection: Any) -> int:
 
 
 def restore_released_table(kit: Kit) -> None:
-    for column in "version", "selections", "built", "failure":
+    for column in "version", "selections", "built", "failure", "handled", "losses":
         kit.change(f"ALTER TABLE pyesdb_checkpoint DROP COLUMN {column}")
 
 

@@ -118,7 +118,8 @@ def test_an_idle_worker_does_not_touch_the_checkpoint_of_another_worker(workers:
         first.finish(first.append("a", 1))
         rows = workers.kit.rows("SELECT * FROM pyesdb_checkpoint")
         second.finish(second.change("a"))
-        assert (workers.kit.rows("SELECT * FROM pyesdb_checkpoint"), second.opened) == (rows, [])
+        assert workers.kit.rows("SELECT * FROM pyesdb_checkpoint") == rows
+        assert second.opened == ["a"]  # once, for the id of the last handled event
 
 
 def test_only_selected_events_up_to_the_head_are_handled(workers: Workers) -> None:

@@ -25,7 +25,7 @@ def wait_for(kit: Kit, projection: Any, position: int, timeout: float = 0) -> No
 
 
 def restore_table_of_0_2_0(kit: Kit) -> None:
-    for column in "built", "failure":
+    for column in "built", "failure", "handled", "losses":
         kit.change(f"ALTER TABLE pyesdb_checkpoint DROP COLUMN {column}")
 
 

@@ -72,6 +72,9 @@ FROM event WHERE position IN (?);
 -- name: id_at
 SELECT id FROM event WHERE position = ?;
 
+-- name: count_between
+SELECT count(*) FROM event WHERE position > ? AND position < ?;
+
 -- name: created_at
 SELECT position, created FROM event WHERE position <= ? ORDER BY position DESC LIMIT 1;
 

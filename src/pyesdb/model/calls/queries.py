@@ -139,6 +139,15 @@ class ContinueRead(Query[Page], frozen=True):
     """Whether the answer may be a `ColumnPage`. An older server ignores this field."""
 
 
+class Removed(msgspec.Struct, frozen=True, array_like=True):
+    """The positions of a follower's scan whose events a scavenge has removed."""
+
+    total: int
+    """The number of removed events in the whole store."""
+    gaps: list[tuple[int, int]]
+    """A position, and the number of removed events between it and the scan's next event or end."""
+
+
 class Examined(msgspec.Struct, frozen=True):
     """The result of one scan by a follower."""
 
@@ -151,6 +160,8 @@ class Examined(msgspec.Struct, frozen=True):
     """The size of the next scan, in rows."""
     scanned_id: bytes = b""
     """The id of the event at `scanned`, if a selector has left that event out."""
+    removed: Removed | None = None
+    """Set if the query has `counts_removed`, unless an older server has answered."""
 
 
 class Examine(Query[Examined], frozen=True):
@@ -165,6 +176,7 @@ class Examine(Query[Examined], frozen=True):
     system: bool
     page: int
     hidden: bool | UnsetType = UNSET
+    counts_removed: bool | UnsetType = UNSET
 
 
 class Columns(msgspec.Struct, frozen=True):

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import timedelta
-from itertools import islice
+from itertools import islice, pairwise
 from operator import itemgetter
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
@@ -24,6 +24,7 @@ from pyesdb.engine.sqlite.statements import Row, statement
 from pyesdb.engine.store.reader import NameCache, Reader
 from pyesdb.engine.store.reading.columns import JoinedPage, NoColumnsError, join_at
 from pyesdb.engine.store.reading.plan import SelectorPlan
+from pyesdb.engine.store.reading.progress import read_last_state
 from pyesdb.model.calls import queries as q
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.error_text import advice
@@ -660,7 +661,22 @@ def read_for_follower(reader: Reader, source: Source, query: q.Examine) -> q.Exa
     is_left_out = is_selective and not (events and events[-1].position == scanned)
     rows = reader.all("id_at", scanned) if is_left_out else []
     last_id = rows[0][0] if rows else b""
-    return q.Examined(events, scanned, read.store_head, read._page_rows, last_id)  # pyright: ignore[reportPrivateUsage]
+    removed = _count_removed(reader, query.after, events, scanned) if query.counts_removed else None
+    return q.Examined(events, scanned, read.store_head, read._page_rows, last_id, removed)  # pyright: ignore[reportPrivateUsage]
+
+
+def _count_removed(
+    reader: Reader, after: int, events: list[RecordedEvent], scanned: int
+) -> q.Removed:
+    """Count the missing positions around a scan's events. Positions are consecutive."""
+    gaps: list[tuple[int, int]] = []
+    counters = read_last_state(reader)
+    if total := counters.position - counters.events:
+        for low, high in pairwise([after, *(event.position for event in events), scanned + 1]):
+            count = high - low - 1
+            if count and (count := count - reader.all("count_between", low, high)[0][0]):
+                gaps.append((low, count))
+    return q.Removed(total, gaps)
 
 
 def stream_fields(stream: str, row: Row) -> dict[str, Any]:

@@ -1,0 +1,37 @@
+"""Counts the removed events that a follower passes, so that a projection knows what it missed."""
+
+from typing import TYPE_CHECKING
+
+from pyesdb.model.calls import queries as q
+
+if TYPE_CHECKING:
+    from pyesdb.api.aio.follower import AsyncFollower
+    from pyesdb.api.sync.follower import Follower
+
+
+class RemovalCount:
+    """The removed events in the positions that one follower has examined."""
+
+    def __init__(self) -> None:
+        self.total: int | None = 0
+        """The store's removed events at the last fetch. None: the server does not count them."""
+        self._gaps: list[tuple[int, int]] = []
+
+    def add(self, examined: q.Examined) -> None:
+        """Record a query's result. A server may have truncated it after counting."""
+        removed = examined.removed
+        self.total = None if removed is None else removed.total
+        if removed is not None:
+            self._gaps += [gap for gap in removed.gaps if gap[0] < examined.scanned]
+
+    def take(self, position: int) -> int:
+        """Count the removed events since the last call, up to the follower's position."""
+        passed = sum([count for after, count in self._gaps if after < position])
+        self._gaps = [gap for gap in self._gaps if gap[0] >= position]
+        return passed
+
+
+def count_removals(follower: "Follower | AsyncFollower") -> RemovalCount:
+    """Make a follower count the removed events that it passes. It must not have fetched yet."""
+    follower._follow.removals = removals = RemovalCount()  # pyright: ignore[reportPrivateUsage]
+    return removals

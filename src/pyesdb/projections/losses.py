@@ -1,0 +1,103 @@
+"""What a store's rows lack. The checkpoint records it, until a rebuild or `accept_loss`.
+
+A build may begin on a store that was scavenged before, which is no loss. The store knows how many
+events it has removed, but not when. So a build is excused for that number, and each removed event
+that it passes uses up one. This module performs no I/O.
+"""
+
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from pyesdb.model.losses import LossKind
+
+
+class Removed(NamedTuple):
+    """How many events a scavenge had removed when a batch was read."""
+
+    passed: int = 0
+    """In the batch's positions."""
+    total: int | None = None
+    """In the whole store. None if the events did not come from a read."""
+
+
+NOTHING_REMOVED = Removed()
+
+
+class Losses(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The column `losses` of a checkpoint."""
+
+    tables: tuple[str, ...] = ()
+    """The tables that were dropped and created again."""
+    scavenged: tuple[int, int] | None = None
+    """The first and the last position of the batches that lacked scavenged events."""
+    start: int = 0
+    """The store's head when the build began. 0 once the checkpoint has reached it."""
+    excused: int | None = None
+    """How many events up to `start` were gone when the build began, and are still to be passed."""
+
+    @property
+    def kind(self) -> LossKind | None:
+        """The most serious loss."""
+        return "table" if self.tables else "scavenged" if self.scavenged else None
+
+    def after_batch(self, after: int, upto: int, removed: Removed) -> "Losses":
+        """Return the losses once the checkpoint has moved from `after` to `upto`."""
+        if not (removed.passed or self.start):
+            return self
+        excused = removed.total if self.excused is None else self.excused
+        scavenged = self.scavenged
+        if removed.passed > ((excused or 0) if after < self.start else 0):
+            scavenged = scavenged[0] if scavenged else after + 1, upto
+        if upto >= self.start:
+            return Losses(self.tables, scavenged)
+        remaining = excused and max(0, excused - removed.passed)
+        return Losses(self.tables, scavenged, self.start, remaining)
+
+    def with_tables(self, tables: Iterable[str]) -> "Losses":
+        """Add tables that were created again."""
+        return replace(self, tables=tuple(sorted({*self.tables, *tables})))
+
+    def accepted(self) -> "Losses":
+        """Return the state after an operator has accepted the losses."""
+        return replace(self, tables=(), scavenged=None)
+
+    def describe(self, name: str, store_id: str) -> str | None:
+        """Say what was lost, and what to do."""
+        sentences: list[str] = []
+        if self.tables:
+            sentences.append(
+                f"Projection {name!r} lacks the rows of store {store_id!r} that were in the "
+                f"dropped {describe_tables(self.tables)}. Rebuild the projection, or accept the "
+                "loss."
+            )
+        if self.scavenged:
+            sentences.append(
+                f"Projection {name!r} of store {store_id!r} may have missed events: a scavenge had "
+                f"removed events of the positions {self.scavenged[0]} to {self.scavenged[1]} "
+                "before they were projected. No rebuild can bring them back. Check the rows, then "
+                "accept the loss."
+            )
+        return " ".join(sentences) or None
+
+
+NO_LOSSES = Losses()
+_decode = msgspec.json.Decoder(Losses).decode
+
+
+def decode_losses(text: str | None) -> Losses:
+    """Decode the column `losses`."""
+    return _decode(text) if text else NO_LOSSES
+
+
+def encode_losses(losses: Losses) -> str | None:
+    """Encode the column `losses`."""
+    return None if losses == NO_LOSSES else msgspec.json.encode(losses).decode()
+
+
+def describe_tables(tables: Sequence[str]) -> str:
+    """Name the first tables, for a message."""
+    names = ", ".join(tables[:5]) + ", ..." * (len(tables) > 5)
+    return f"table{'s' * (len(tables) > 1)} {names}"
