@@ -172,6 +172,12 @@ class ProjectionJob(_BaseJob):
     reported_failure: w.ProjectionFailure | None = None
     """The failure as it is reported to the server. Valid while `failure` is set."""
 
+    @property
+    def awaits_operator(self) -> bool:
+        """Whether the rows need a rebuild or an acceptance, neither of which changes the store."""
+        is_outdated = self.built_by is not None and self.built_by < self.plan.projection.version
+        return is_outdated or self.loss is not None
+
 
 Job = ConsumerJob | ProjectionJob
 

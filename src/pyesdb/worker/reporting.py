@@ -52,12 +52,15 @@ class Reporter:
         """The changes for the next report. None: the worker no longer serves the store."""
         self._compared_at = -inf
         self._next_check = inf
+        self._may_have_problems = True
         self._reread_offset = 0
         self._has_rereads = False
         """Whether turns were queued to reread checkpoints. They start only after a `Pull`."""
 
     def on_turn_end(self, job: Job) -> None:
         """Mark a job's store. Thread-safe."""
+        if isinstance(job, ProjectionJob) and (job.awaits_operator or job.lags_since < inf):
+            self._may_have_problems = True
         if not self._is_active:
             return
         self._marked_ids[job.tenant.store_id] = None
@@ -110,13 +113,18 @@ class Reporter:
         return w.WorkerReport(None, stores, removed_ids) if changes else None
 
     def _check_projections(self, now: float) -> None:
+        if not self._may_have_problems and self._schedule.is_idle():
+            return  # an idle worker does not visit its stores
         outdated: list[ProjectionJob] = []
+        self._may_have_problems = False  # first, so that no later turn is missed
         for tenant in self._schedule.tenants():
             for job in tenant.projections:
                 if job.lags_since <= now - WAITING_S:
                     self._marked_ids[tenant.store_id] = None
-                elif job.built_by is not None and job.built_by < job.plan.projection.version:
+                elif job.awaits_operator:
                     outdated.append(job)
+                if job.awaits_operator or job.lags_since < inf:
+                    self._may_have_problems = True
         start = self._reread_offset if self._reread_offset < len(outdated) else 0
         jobs, self._reread_offset = outdated[start : start + REREADS_MAX], start + REREADS_MAX
         for job in jobs:

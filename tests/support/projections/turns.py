@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from pyesdb import NewEvent
-from pyesdb.projections.checkpoint import History
+from pyesdb.projections.origin import Origin
 from pyesdb.projections.shared_transactions import StoreChange
 from pyesdb.runtime.concurrency.blocking import finish
 from pyesdb.worker.declaration import ProjectionPlan
@@ -50,13 +50,13 @@ class Turns:
         """The store at its head. With `after`, the change has all events after that position."""
         kit = self.kit
         store = kit.call(kit.db.store, store_id)
-        info, head = kit.call(store.info), kit.call(store.stats).position
+        history, head = self.call(Origin(store).history), kit.call(store.stats).position
         events = []
         if after is not None:
             events = kit.call(lambda: store.read_all(after=after, system=True).to_list())
         return StoreChange(
             store_id,
-            History(info.incarnation, info.created.isoformat()),
+            history,
             head,
             head if after is None else after,
             events,
