@@ -243,10 +243,10 @@ def _print_remedies(entries: "list[Entry]") -> None:
             "whose rows are outdated or have an unknown version.",
             err=True,
         )
-    losses = Counter((entry.name, entry.loss) for entry in entries if entry.loss)
-    for (name, loss), count in losses.items():
-        remedy = explain_loss(loss, name).text + _OTHER_REMEDIES.get(loss, "")
-        line = f'{name} has the loss "{loss}" in {text.plural(count, "store")}. {remedy}'
+    for name, loss in dict.fromkeys((entry.name, entry.loss) for entry in entries if entry.loss):
+        ids = [entry.store_id for entry in entries if (entry.name, entry.loss) == (name, loss)]
+        remedy = explain_loss(loss, name, ids).text + _OTHER_REMEDIES.get(loss, "")
+        line = f'{name} has the loss "{loss}" in {text.plural(len(ids), "store")}. {remedy}'
         click.echo(line, err=True)
 
 
