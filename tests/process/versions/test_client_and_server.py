@@ -27,12 +27,23 @@ from pyesdb.worker import Worker
 from tests.support.cluster.ports import free_ports
 from tests.support.contract.newer_calls import NEWER_CALLS
 from tests.support.operation_examples import EXAMPLES
-from tests.support.versions.fixtures import LATEST, Process, Raised, Sources, Start, rare, slow
+from tests.support.versions.fixtures import (
+    LATEST,
+    OLDER,
+    Process,
+    Raised,
+    Sources,
+    Start,
+    rare,
+    slow,
+)
 from tests.support.worker import school
 
 PAIRS = [
     (LATEST, "today"),
     ("today", LATEST),
+    rare("c22b414e", "today"),
+    rare("today", "c22b414e"),
     rare("4356f45f", "today"),
     rare("today", "4356f45f"),
 ]
@@ -192,6 +203,8 @@ def test_a_long_read_works_between_releases_with_and_without_columnar_pages(
     [
         (LATEST, LATEST),
         slow(LATEST, "today"),
+        rare("c22b414e", "c22b414e"),
+        rare("c22b414e", "today"),
         rare("4356f45f", "4356f45f"),
         rare("a22f5762", "a22f5762"),
         rare("a22f5762", "today"),
@@ -227,7 +240,7 @@ def test_a_follower_continues_across_an_upgrade_and_a_downgrade_of_its_server(
         server.kill()
 
 
-@pytest.mark.parametrize("release", [LATEST, rare("4356f45f"), rare("a22f5762")])
+@pytest.mark.parametrize("release", [LATEST, *map(rare, OLDER[1:])])
 def test_no_metric_was_removed(
     server: Server, connect: Callable[[str], Process], release: str
 ) -> None:
@@ -286,7 +299,7 @@ add_token(db, 'shop', stores=['shop'], may=['read'], expires=datetime(2400, 1, 1
 """
 
 
-@pytest.mark.parametrize(("client_version", "server_version"), PAIRS[:2])
+@pytest.mark.parametrize(("client_version", "server_version"), PAIRS[:4])
 def test_the_calls_that_0_2_0_added_work_between_releases(
     server: Server, connect: Callable[[str], Process], client_version: str, server_version: str
 ) -> None:
@@ -297,6 +310,27 @@ def test_the_calls_that_0_2_0_added_work_between_releases(
     assert client("[info.name for info in store.subscriptions()]") == ["new"]
     assert client("store.consume('new').get(60).type") == "B"
     assert client("[t.expires and t.expires.year for t in tokens(db)]") == [None, 2400]
+
+
+RECOVER_AND_STAMP = """
+store = db.create_store('shop')
+db.store('shop', metadata={'user': 'ada'}).append('s', [NewEvent('E'), NewEvent('E')])
+store.delete_stream('s')
+store.recover_stream('s')
+db.copy_store('shop', 'copied', frozen=True)
+"""
+
+
+@pytest.mark.parametrize(("client_version", "server_version"), [slow(*pair) for pair in PAIRS[:2]])
+def test_the_calls_that_0_3_0_added_work_between_releases(
+    server: Server, connect: Callable[[str], Process], client_version: str, server_version: str
+) -> None:
+    server.start(server_version)
+    client = connect(client_version)
+    client(RECOVER_AND_STAMP)
+    assert client("[event.metadata['user'] for event in store.read('s')]") == ["ada", "ada"]
+    with pytest.raises(Raised, match=r"^StoreFrozen:"):
+        client("db.store('copied').append('s', NewEvent('E'))")
 
 
 WORKER = """
@@ -318,13 +352,25 @@ worker.projection(confirmed, into=MODEL)
 """
 
 
-@pytest.mark.parametrize("server_version", ["today", slow(LATEST)])
+@pytest.mark.parametrize(
+    ("release", "server_version"),
+    [
+        (LATEST, "today"),
+        slow(LATEST, LATEST),
+        rare("c22b414e", "today"),
+        rare("c22b414e", "c22b414e"),
+    ],
+)
 def test_workers_of_both_releases_continue_each_others_work(
-    server: Server, connect: Callable[[str], Process], tmp_path: Path, server_version: str
+    server: Server,
+    connect: Callable[[str], Process],
+    tmp_path: Path,
+    release: str,
+    server_version: str,
 ) -> None:
     """Each worker continues the other's subscription and read model, and repeats no event."""
     server.start(server_version)
-    workers, model = [connect(LATEST), connect("today")], tmp_path / "read.db"
+    workers, model = [connect(release), connect("today")], tmp_path / "read.db"
     for worker in workers:
         worker(f"URL, MODEL = {server.url()!r}, {str(model)!r}" + WORKER)
     bookings = [f"booking-{number}" for number in range(4)]
@@ -474,7 +520,7 @@ def test_a_released_server_refuses_expiring_tokens_instead_of_making_them_perman
         assert [token.expires for token in before] == [None, None]
 
 
-@pytest.mark.parametrize("release", [slow(LATEST), rare("4356f45f"), rare("a22f5762")])
+@pytest.mark.parametrize("release", [slow(LATEST), *map(rare, OLDER[1:])])
 def test_a_released_client_lists_rotates_and_uses_expiring_tokens(
     server: Server, connect: Callable[[str], Process], release: str
 ) -> None:

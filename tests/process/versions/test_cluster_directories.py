@@ -25,7 +25,7 @@ from tests.support.cluster.writer import Writer
 from tests.support.kurrent.overlapping import post_numbers
 from tests.support.server.api import Shop, ok, positions, problem
 from tests.support.server.http import http_client
-from tests.support.versions.fixtures import LATEST, Sources, Start, rare, slow
+from tests.support.versions.fixtures import LATEST, PREVIOUS_FORMAT, Sources, Start, rare, slow
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.usefixtures("program"), pytest.mark.timeout(400)]
@@ -163,7 +163,7 @@ def forward_to_a_released_node(cluster: Mixed) -> None:
             assert shop.send("DELETE", "", purge="true").is_success
 
 
-@pytest.mark.parametrize("release", [LATEST, slow("a22f5762"), rare("4356f45f")])
+@pytest.mark.parametrize("release", [LATEST, slow("a22f5762"), rare("4356f45f"), rare("c22b414e")])
 def test_all_nodes_are_stopped_and_upgraded(cluster: Mixed, release: str) -> None:
     with pyesdb.open(cluster.url("a"), timeout=60) as db:
         cursor = db.store("released-a").read("s").to_list()[0].cursor
@@ -197,19 +197,22 @@ def test_all_nodes_are_stopped_and_upgraded(cluster: Mixed, release: str) -> Non
         pytest.param(["PYESDB_MAX_AWAKE_STORES=0"], id="sleeping", marks=pytest.mark.release),
     ],
 )
-def test_the_latest_release_is_upgraded_node_by_node_under_load(cluster: Mixed) -> None:
+@pytest.mark.parametrize("release", [LATEST, rare(PREVIOUS_FORMAT)])
+def test_a_release_is_upgraded_node_by_node_under_load(cluster: Mixed, release: str) -> None:
     """Node a is rolled back once. No append fails, and no acknowledged event is lost."""
-    before = cluster.machine()
+    before, is_older = cluster.machine(), release == PREVIOUS_FORMAT
+    assert (before != MACHINE_VERSION) == is_older
     writer = Writer(cluster.address("abc"))
     try:
         wait_for_appends(writer)
-        for version, name in ("today", "a"), ("today", "b"), (LATEST, "a"), ("today", "c"):
+        for version, name in ("today", "a"), ("today", "b"), (release, "a"), ("today", "c"):
             cluster.run(version, name)
             cluster.write(f"with-{version}-{name}")
             wait_for_appends(writer)
-        assert run_here("cluster", "upgrade", "--url", cluster.url("b")).code == 4
+        upgrade = run_here("cluster", "upgrade", "--url", cluster.url("b"))
+        assert upgrade.code == (4 if is_older else 0)
         cluster.run("today", "a")
-        assert cluster.machine() == before != MACHINE_VERSION
+        assert cluster.machine() == before
         cluster.wait_for("upgrade")
         assert cluster.machine() == MACHINE_VERSION
         cluster.write("upgraded")
@@ -219,15 +222,17 @@ def test_the_latest_release_is_upgraded_node_by_node_under_load(cluster: Mixed) 
     cluster.check()
     cluster.check_appends_of(writer)
 
-    cluster.running.pop("c").stop()
-    released = cluster.begin("c", wrapper=cluster.wrapper(LATEST))
-    assert released.process.wait() != 0
-    assert "NewerFormat" in released.said
+    if is_older:
+        cluster.running.pop("c").stop()
+        released = cluster.begin("c", wrapper=cluster.wrapper(release))
+        assert released.process.wait() != 0
+        assert "NewerFormat" in released.said
 
 
 @pytest.mark.release
-def test_a_cluster_and_its_backups_can_be_downgraded_to_the_latest_release(
-    cluster: Mixed, start: Start, tmp_path: Path
+@pytest.mark.parametrize("release", [LATEST, PREVIOUS_FORMAT])
+def test_a_cluster_and_its_backups_can_be_downgraded_to_a_release(
+    cluster: Mixed, start: Start, tmp_path: Path, release: str
 ) -> None:
     """Until `cluster upgrade`, today's nodes write only what the release can read."""
     backup, url = str(tmp_path / "backup"), (tmp_path / "bucket").as_uri()
@@ -236,7 +241,7 @@ def test_a_cluster_and_its_backups_can_be_downgraded_to_the_latest_release(
     cluster.write("today")
     with pyesdb.open(cluster.url("a"), timeout=60) as db:
         db.backup_store("today-a", backup)
-    process, types = start(LATEST), cluster.written["today-a"]
+    process, types = start(release), cluster.written["today-a"]
     process("from pyesdb.operations import restore_store")
 
     def restored(call: str) -> list[str]:
@@ -254,13 +259,13 @@ def test_a_cluster_and_its_backups_can_be_downgraded_to_the_latest_release(
     until(is_shipped)
     assert restored(f"db.restore_backup({backup!r})") == types
     assert restored(f"restore_store(db, 'today-a', url={url!r})") == types
-    cluster.run(LATEST, "abc")
+    cluster.run(release, "abc")
     cluster.write("returned")
     cluster.check()
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("release", [LATEST, "a22f5762"])
+@pytest.mark.parametrize("release", [LATEST, "c22b414e", "a22f5762"])
 def test_nodes_are_upgraded_one_by_one_and_one_is_downgraded(cluster: Mixed, release: str) -> None:
     for version, name in ("today", "a"), ("today", "b"), ("today", "c"), (release, "b"):
         cluster.run(version, name)

@@ -24,8 +24,8 @@ def test_the_documented_programs_of_a_release_still_run(
     for page in shown:
         if page.stem not in {*NEEDS, "encryption"}:
             with subtests.test(page=str(page.relative_to(released))):
-                folder = tmp_path / page.stem
-                folder.mkdir()
+                folder = tmp_path / page.relative_to(released).with_suffix("")
+                folder.mkdir(parents=True)
                 script = folder / f"page-{page.stem}.py"
                 script.write_text(program(page), "utf-8")
                 run(script)

@@ -1,4 +1,4 @@
-"""A worker of 0.2.0 projects into the same read model as today's shared transactions."""
+"""A released worker projects into the same read model as today's shared transactions."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.support.projections.fixtures import postgres  # noqa: F401
 from tests.support.projections.kits import TABLE, UPSERT
 from tests.support.projections.turns import Workers, on, workers  # noqa: F401
 from tests.support.server.tools import serving
-from tests.support.versions.fixtures import LATEST, Start
+from tests.support.versions.fixtures import LATEST, Start, rare
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -35,8 +35,9 @@ thread.start()
 
 
 @on("sqlite", "psycopg")
-def test_both_releases_fill_one_read_model(start: Start, workers: Workers) -> None:  # noqa: F811
-    released, today, kit = start(LATEST), workers.new(), workers.kit
+@pytest.mark.parametrize("release", [LATEST, rare("c22b414e")])
+def test_both_releases_fill_one_read_model(start: Start, workers: Workers, release: str) -> None:  # noqa: F811
+    released, today, kit = start(release), workers.new(), workers.kit
     store_ids, upsert = ["t-a", "t-b", "t-c"], UPSERT
     for name in ("stream", "store", "n") if kit.schema else ():
         upsert = upsert.replace(f":{name}", f"%({name})s")
@@ -62,7 +63,7 @@ def test_both_releases_fill_one_read_model(start: Start, workers: Workers) -> No
 
 @on("sqlite", "psycopg")
 def test_columns_are_added_while_a_released_worker_runs(start: Start, workers: Workers) -> None:  # noqa: F811
-    released, today, kit = start(LATEST), workers.new(), workers.kit
+    released, today, kit = start("c22b414e"), workers.new(), workers.kit
     upsert = UPSERT
     for name in ("stream", "store", "n") if kit.schema else ():
         upsert = upsert.replace(f":{name}", f"%({name})s")

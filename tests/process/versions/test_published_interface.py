@@ -22,7 +22,7 @@ CHANGED = {
         for fact in (".in_turn: ", ".in_turn: turn", ".in_turn: turn@1", ": in_turn", ": turn")
     ),
 }
-"""What has changed on purpose. CHANGELOG.md lists each case."""
+"""What has changed on purpose, before the latest release. CHANGELOG.md lists each case."""
 
 
 @pytest.mark.parametrize("release", RELEASES[1:])
@@ -33,7 +33,8 @@ def test_the_interface_has_every_name_of_the_release(sources: Sources, release: 
 
 
 @pytest.mark.parametrize(
-    ("release", "unlisted"), [(LATEST, ()), rare("4356f45f", ("worker",)), rare("a22f5762", ())]
+    ("release", "unlisted"),
+    [(LATEST, ()), rare("c22b414e", ()), rare("4356f45f", ("worker",)), rare("a22f5762", ())],
 )
 def test_modules_commands_settings_and_json_have_every_name_of_the_release(
     sources: Sources, release: str, unlisted: tuple[str, ...]
@@ -52,11 +53,11 @@ def test_modules_commands_settings_and_json_have_every_name_of_the_release(
     )
     assert "command cluster status:" in before
     lost = published.lost(published.read(before), published.facts())
-    assert [fact for fact in lost if fact not in CHANGED] == []
+    assert [fact for fact in lost if release == LATEST or fact not in CHANGED] == []
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("release", OLDER)
+@pytest.mark.parametrize("release", OLDER[:3])
 def test_the_changelog_lists_which_releases_have_serve_and_mcp(
     sources: Sources, release: str
 ) -> None:

@@ -14,7 +14,7 @@ from pyesdb.operations.cluster import upgrade
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster.fixtures import cluster, program  # noqa: F401  (fixtures)
 from tests.support.cluster.serving import Cluster, wait_until_healthy
-from tests.support.versions.fixtures import LATEST, TODAY, Sources
+from tests.support.versions.fixtures import LATEST, TODAY, Sources, rare
 from tests.support.worker.processes import wait_for
 from tests.support.worker.seeded import rules
 from tests.support.worker.seeded.scenario import Scenario
@@ -40,17 +40,24 @@ def test_a_released_worker_works_alone_and_beside_a_current_one(
     assert {record.process for record in records if record.kind == "done"} == {released.name}
 
 
-def test_a_running_worker_begins_to_use_the_feed_when_its_server_is_upgraded(
+@pytest.mark.parametrize(("release", "has_feed"), [(LATEST, True), rare("c22b414e", False)])
+def test_a_running_worker_uses_the_feed_after_its_server_is_upgraded(
     tmp_path: Path,
     server_site: ServerSite,  # noqa: F811
     sources: Sources,
+    release: str,
+    has_feed: bool,
 ) -> None:
     server = server_site.server
-    server.sources = sources(LATEST)
+    server.sources = sources(release)
     server_site.start()
     scenario = Scenario(tmp_path, server_site, "upgrade")
     with scenario.running():
-        assert rules.fed_share(scenario.run_round(["lose_answers"])) == 0
+        records = scenario.run_round(["lose_answers"])
+        if has_feed:
+            scenario.check_that_the_feed_claims()
+        else:
+            assert rules.fed_share(records) == 0
         server.stop()
         server.sources = TODAY
         server.start()
@@ -58,13 +65,16 @@ def test_a_running_worker_begins_to_use_the_feed_when_its_server_is_upgraded(
 
 
 @pytest.mark.release
+@pytest.mark.parametrize(("release", "has_feed"), [(LATEST, True), ("c22b414e", False)])
 def test_workers_run_while_a_released_cluster_is_upgraded(
     tmp_path: Path,
     cluster: Cluster,  # noqa: F811
     sources: Sources,
+    release: str,
+    has_feed: bool,
 ) -> None:
-    """A released node could not apply an entry with `ClaimNew`, so `verify` would fail."""
-    wrapper = ["env", f"PYTHONPATH={sources(LATEST)}"]
+    """A node without the feed could not apply an entry with `ClaimNew`, so `verify` would fail."""
+    wrapper = ["env", f"PYTHONPATH={sources(release)}"]
     nodes = {name: cluster.begin(name, wrapper=wrapper) for name in "abc"}
     for node in nodes.values():
         node.wait_until_ready()
@@ -84,7 +94,8 @@ def test_workers_run_while_a_released_cluster_is_upgraded(
         for indexes in (0, 1), (2,):
             for index in indexes:
                 upgrade_node(index)
-            assert rules.fed_share(scenario.run_round(["cut_connections"])) == 0
+            records = scenario.run_round(["cut_connections"])
+            assert has_feed or rules.fed_share(records) == 0
             verify()
         upgrade(scenario.db)
         scenario.check_that_the_feed_claims()

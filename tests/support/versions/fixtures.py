@@ -28,11 +28,13 @@ from tests.support.unpacking import unpack
 ROOT = Path(__file__).parents[3]
 TODAY = Path(pyesdb.__file__).parents[1]
 """The sources under test, which may be those of a mutant."""
-OLDER = "1a16b51", "a22f5762", "4356f45f"
-"""They write the formats 1, 2 and 3. The first has no server, and only the last has HTTP routes."""
-LATEST = "c22b414e"
-"""Version 0.2.0. It writes format 4, and is the first release with buckets."""
+OLDER = "1a16b51", "a22f5762", "4356f45f", "c22b414e"
+"""They write the formats 1 to 4. The second adds the server, the third HTTP, the fourth buckets."""
+LATEST = "efccb35e"
+"""Version 0.3.0. It writes format 5, as the current code does."""
 RELEASES = *OLDER, LATEST
+PREVIOUS_FORMAT = OLDER[-1]
+"""The newest release whose directories and clusters need an upgrade."""
 
 
 def slow(*values: str) -> Any:
@@ -51,7 +53,7 @@ LATEST_FIRST = [LATEST, *map(rare, OLDER)]
 
 def surface_of(release: str) -> str:
     """The folder in which a release describes its public interface."""
-    return "tests/surface" if release in ("1a16b51", "a22f5762") else "tests/support/surface"
+    return "tests/surface" if release in OLDER[:2] else "tests/support/surface"
 
 
 class Raised(Exception):
@@ -118,7 +120,7 @@ def sources(tmp_path_factory: pytest.TempPathFactory) -> Sources:
         if version == "today":
             return TODAY
         paths = "src", "docs", "README.md", "pyproject.toml", "tests/__init__.py"
-        support = "tests/support" if version == LATEST else surface_of(version)
+        support = "tests/support" if version in RELEASES[3:] else surface_of(version)
         command = ["git", "archive", version, *paths, support]
         try:
             archive = subprocess.check_output(command, cwd=ROOT)
