@@ -220,6 +220,8 @@ class ProjectorCall(ModelAccess):
         progress = self._name, self._origin.id, row.position, head, row.owner
         losses = row.losses.with_tables(dropped) if row.handled.position else row.losses
         errors = [error, losses.describe(self._name, self._origin.id)]
+        if losses != row.losses:
+            errors.append("If the projection no longer needs the table, its next start ends this.")
         if statements and (stats := await self._origin.stats()).events < stats.position:
             errors.append(
                 f"Projection {self._name!r} cannot record whether it has missed scavenged events. "
@@ -621,6 +623,11 @@ class ProjectorCall(ModelAccess):
         self._handled = self._handled.after_batch(events)
 
     async def _finish_rebuild(self, head: int) -> None:
+        if await self._drops.find_changed_tables():  # `reset` may drop and create tables
+            await self._drops.inspect()
+            await self._drops.before_setup()
+            await self._drops.after_setup()
+            await self._drops.save()
         await self._checkpoint.advance(self._position, head, self._history, self._handled)
         await self._checkpoint.record_losses(self._losses)
         await self._written.record(self._model)

@@ -2,7 +2,7 @@
 
 In PostgreSQL, even ADD COLUMN IF NOT EXISTS needs an exclusive lock. While it waits for a long
 transaction, all later queries of that table wait too. So `setup` waits only briefly, and a worker
-runs it once for each read model.
+runs it only once for each read model, and for each new store.
 """
 
 import logging
