@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import signal
 import threading
+from dataclasses import make_dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -191,3 +192,30 @@ def test_a_worker_continues_when_its_node_is_killed(cluster: Cluster, tmp_path: 
                 for store in stores:
                     store.append("s", NewEvent("E"))
                 rig.until(partial(is_handled, count))
+
+
+def test_skipped_events_are_recorded_and_accepted_through_different_nodes(served: Served) -> None:
+    def release(node: int, *names: str) -> Worker:
+        types = pyesdb.EventTypes()
+        for name in names:
+            types.add(issued, name=name)
+        worker = Worker(served.url(node), types=types, prefix="t-")
+        worker.consumer("mails", issued, after="end")(lambda *_: None)
+        return worker
+
+    issued = make_dataclass("Issued", [])
+    overview(served.nodes).upgrade()
+    with pyesdb.open(served.url(1), timeout=60) as db:
+        rig, store = Harness(db, None, Path(), is_async=False), store_elsewhere(served, db)
+        old, new = release(1, "Old"), release(0, "New", "Old")
+        store.append("s", NewEvent("New"))
+        old.run_until_idle()
+        store.append("s", [NewEvent("New"), NewEvent("Old")])
+        old.run_until_idle()
+        with rig.running(new):
+            rig.until(lambda: new.status().losses)
+            served.nodes.catch_up()
+            other = release(2, "New", "Old")
+            assert ["position 2." in (e.error or "") for e in other.behind("mails")] == [True]
+            assert other.accept_loss("mails") == [store.id]
+            rig.until(lambda: not new.status().losses)

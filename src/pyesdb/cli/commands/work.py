@@ -207,7 +207,7 @@ def _print_status(loop: "CommandLoop", worker: "Worker | AsyncWorker", target: s
             click.echo(f"all stores {'that are not frozen ' * bool(frozen)}are up to date")
     else:
         _print_entries(worker, entries)
-        _print_remedies(entries)
+        _print_remedies(entries, frozen)
     if frozen:
         more = ", ..." * (len(frozen) > _LISTED_STORES_MAX)
         note = (
@@ -233,9 +233,17 @@ def _print_entries(worker: "Worker | AsyncWorker", entries: "list[Entry]") -> No
     show.print_table(("name", "store", "lag", "version", "loss", "error"), rows)
 
 
-def _print_remedies(entries: "list[Entry]") -> None:
+def _print_remedies(entries: "list[Entry]", frozen: list[str]) -> None:
     from pyesdb.worker.lag import needs_rebuild
 
+    left_out = [e for e in entries if e.loss == "checkpoints" and e.store_id in frozen]
+    for entry in left_out:
+        click.echo(
+            f"--outdated leaves out the frozen store {entry.store_id}. Unless it is a copy of "
+            f"another store, use --rebuild {entry.name} --store {entry.store_id}.",
+            err=True,
+        )
+    entries = [entry for entry in entries if entry not in left_out]
     rebuilds = Counter(entry.name for entry in entries if needs_rebuild(entry))
     for name in dict.fromkeys(entry.name for entry in entries if entry.outdated):
         click.echo(
