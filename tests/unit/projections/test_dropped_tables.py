@@ -1,0 +1,238 @@
+"""Rows and checkpoints that were separated are refused or reported, and never count twice."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from pyesdb.projections import CheckpointsLost, HandlerFailed, Projection
+from tests.support.projections.kits import TABLE, Kit
+from tests.support.projections.turns import Turns, Workers, on
+
+DROP_CHECKPOINTS = "DROP TABLE pyesdb_checkpoint"
+KINDS = on("sqlite", "alchemy-sqlite", "psycopg", "async-psycopg-pool", "alchemy-postgres")
+
+
+def status(kit: Kit, store_id: str, projection: Any = None) -> Any:
+    store = kit.call(kit.db.store, store_id)
+    return kit.call((projection or kit.projection()).status, store, kit.target)
+
+
+def rebuild(kit: Kit, store_id: str, projection: Any = None) -> None:
+    kit.call((projection or kit.projection()).rebuild, kit.call(kit.db.store, store_id), kit.target)
+
+
+def fill(workers: Workers, store_ids: str, projection: Any = None) -> Turns:
+    turns = workers.new(projection)
+    turns.start(store_ids)
+    turns.finish(*[turns.append(store_id, 1) for store_id in store_ids])
+    return turns
+
+
+def is_refused(workers: Workers, store_id: str) -> bool:
+    turns = workers.new()
+    [result] = turns.run(turns.change(store_id))
+    return isinstance(result.error, CheckpointsLost)
+
+
+# -- dropped checkpoints
+
+
+def test_a_projector_stops_if_the_checkpoints_were_dropped(kit: Kit) -> None:
+    kit.append("a", 1)
+    kit.catch_up(kit.projection())
+    kit.change(DROP_CHECKPOINTS)
+    for _ in range(2):
+        assert kit.status(kit.projection()).loss == "checkpoints"
+        with pytest.raises(CheckpointsLost, match="table totals"):
+            kit.catch_up(kit.projection())
+    kit.rebuild(kit.projection())
+    assert (kit.status(kit.projection()).error, kit.totals()) == (None, {"a": (1, 1)})
+
+
+@KINDS
+@pytest.mark.parametrize("statement", [DROP_CHECKPOINTS, "DELETE FROM pyesdb_checkpoint"])
+def test_each_older_store_stays_refused_until_its_own_rebuild(
+    workers: Workers, statement: str
+) -> None:
+    kit, running = workers.kit, fill(workers, "ab")
+    kit.change(statement)
+    assert isinstance(running.run(running.append("a", 1))[0].error, CheckpointsLost)
+    fill(workers, "c")
+    rebuild(kit, "a")
+    assert [is_refused(workers, store_id) for store_id in "abcs"] == [False, True, False, False]
+    assert [status(kit, store_id).loss for store_id in "abc"] == [None, "checkpoints", None]
+    assert kit.totals() == {"a": (2, 2), "b": (1, 1), "c": (1, 1)}
+
+
+def test_a_second_drop_also_refuses_the_stores_that_are_new_since_the_first(
+    workers: Workers,
+) -> None:
+    fill(workers, "a")
+    workers.kit.change(DROP_CHECKPOINTS)
+    assert is_refused(workers, "a")
+    fill(workers, "b")
+    workers.kit.change(DROP_CHECKPOINTS)
+    assert is_refused(workers, "b")
+
+
+def test_a_failed_rebuild_leaves_the_store_refused(workers: Workers) -> None:
+    kit, broken = workers.kit, workers.calling(lambda *_: 1 / 0)
+    broken.reset(kit.projection().reset_hook()[0])
+    fill(workers, "a")
+    kit.change(DROP_CHECKPOINTS)
+    with pytest.raises(HandlerFailed):
+        rebuild(kit, "a", broken)
+    assert is_refused(workers, "a")
+
+
+@KINDS
+@pytest.mark.parametrize("statement", ["DROP TABLE totals", "DELETE FROM totals"])
+def test_without_checkpoints_and_rows_the_projection_starts_afresh(
+    workers: Workers, statement: str
+) -> None:
+    kit = workers.kit
+    fill(workers, "ab")
+    kit.change("CREATE TABLE users AS SELECT 1 AS id")  # no handler has written to it
+    kit.change(DROP_CHECKPOINTS)
+    if statement.startswith("DELETE"):
+        assert is_refused(workers, "a")
+    kit.change(statement)
+    turns = workers.new()
+    turns.finish(turns.change("a"), turns.change("b"))
+    assert (kit.totals(), status(kit, "a").error) == (dict.fromkeys("ab", (1, 1)), None)
+
+
+def test_forget_deletes_the_rows_of_a_store_whose_checkpoint_was_dropped(workers: Workers) -> None:
+    kit = workers.kit
+    fill(workers, "ab")
+    kit.change(DROP_CHECKPOINTS)
+    assert kit.projection().forget("a", kit.target)
+    assert (kit.totals(), is_refused(workers, "b")) == ({"b": (1, 1)}, True)
+
+
+def test_rows_that_remain_after_the_last_store_is_forgotten_are_no_loss(workers: Workers) -> None:
+    kit = workers.kit
+    fill(workers, "a")
+    kit.change("INSERT INTO totals VALUES ('all', '', 0, 0)")
+    assert kit.projection().forget("a", kit.target)
+    assert not is_refused(workers, "a")
+
+
+def test_projections_with_the_same_statement_each_list_its_table(workers: Workers) -> None:
+    """SQLite does not authorize a cached statement again."""
+    kit, first = workers.kit, fill(workers, "a")
+    second = workers.new(kit.projection("other"))
+    second.turns.models = first.turns.models
+    second.finish(second.change("a"))
+    kit.change(DROP_CHECKPOINTS)
+    assert status(kit, "a", kit.projection("other")).loss == "checkpoints"
+
+
+@KINDS
+def test_unusual_names_stay_text(workers: Workers) -> None:
+    kit, table = workers.kit, '"It\'s ""[Odd]"" ü"'
+    projection = type(kit.projection())("100% :odd ' \\ {x} ü")
+    projection.setup(kit.hook(f"CREATE TABLE IF NOT EXISTS {table} (n INT)"))
+    projection.on("Counted")(kit.handler(f"INSERT INTO {table} VALUES (1)", lambda _: {}))
+    fill(workers, "a", projection)
+    kit.change(DROP_CHECKPOINTS)
+    assert status(kit, "a", projection).loss == "checkpoints"
+
+
+# -- dropped tables
+
+
+@KINDS
+def test_a_table_that_is_created_again_is_a_loss_of_each_store_with_events(
+    workers: Workers,
+) -> None:
+    kit, turns = workers.kit, fill(workers, "abc")
+    turns.start("d")
+    turns.finish(turns.append("d", 1, type="Other"))
+    kit.change("DROP TABLE totals")
+    assert status(kit, "a").loss == "table"
+    restarted = workers.new()
+    restarted.finish(restarted.append("a", 2))
+    assert [status(kit, store_id).loss for store_id in "abcd"] == ["table"] * 3 + [None]
+    rebuild(kit, "a")
+    assert kit.call(kit.projection().accept_loss, "b", kit.target)
+    assert [status(kit, store_id).loss for store_id in "abc"] == [None, None, "table"]
+    assert kit.totals() == {"a": (3, 2)}
+
+
+def test_a_projector_reports_a_table_that_was_created_again(kit: Kit) -> None:
+    kit.append("a", 1)
+    kit.catch_up(kit.projection())
+    kit.change("DROP TABLE totals")
+    assert kit.catch_up(kit.projection()).loss == "table"
+
+
+def test_a_rebuild_that_creates_the_table_leaves_a_loss_only_in_the_other_stores(
+    workers: Workers,
+) -> None:
+    kit = workers.kit
+    fill(workers, "ab")
+    kit.change("DROP TABLE totals")
+    rebuild(kit, "a")
+    assert [status(kit, store_id).loss for store_id in "ab"] == [None, "table"]
+
+
+def test_a_setup_that_replaces_its_table_causes_a_loss(workers: Workers) -> None:
+    kit, projection = workers.kit, workers.kit.projection()
+    fill(workers, "a")
+    projection.setup(lambda tx: [tx.execute(text) for text in ("DROP TABLE totals", TABLE)])
+    turns = workers.new(projection)
+    turns.finish(turns.change("a"))
+    assert status(kit, "a").loss == "table"
+
+
+def test_the_setup_of_another_projection_may_create_the_table(workers: Workers) -> None:
+    kit = workers.kit
+    fill(workers, "a")
+    kit.change("DROP TABLE totals")
+    kit.catch_up(kit.projection("other"))
+    assert status(kit, "a").loss == "table"
+
+
+def test_a_new_table_and_a_retired_table_are_no_loss_until_that_one_returns(
+    workers: Workers,
+) -> None:
+    kit, renamed = workers.kit, Projection("totals")
+    fill(workers, "a")
+    renamed.setup(lambda tx: tx.execute("CREATE TABLE IF NOT EXISTS sums (n)"))
+    renamed.on("Counted")(lambda tx, _: tx.execute("INSERT INTO sums VALUES (1)"))
+    kit.change("DROP TABLE totals")
+    kit.catch_up(renamed)
+    assert status(kit, "a", renamed).error is None
+    kit.change(TABLE)
+    kit.catch_up(renamed)
+    assert status(kit, "a", renamed).loss == "table"
+
+
+def test_a_reset_that_replaces_the_tables_is_no_loss(lite: Kit) -> None:
+    lite.append("a", 1)
+    lite.catch_up(lite.projection())
+    renamed = Projection("totals")
+    renamed.setup(lambda tx: tx.execute("CREATE TABLE IF NOT EXISTS sums (n)"))
+    renamed.reset(lambda tx: tx.execute("DROP TABLE totals"))
+    renamed.on("Counted")(lambda tx, _: tx.execute("INSERT INTO sums VALUES (1)"))
+    lite.rebuild(renamed)
+    assert lite.status(renamed).error is None
+
+
+@on("psycopg")
+def test_the_marker_lists_a_partitioned_table_and_no_temporary_one(workers: Workers) -> None:
+    kit, projection = workers.kit, Projection("p")
+    kit.change("CREATE TABLE sums (n INT) PARTITION BY LIST (n)")
+    kit.change("CREATE TABLE sums_1 PARTITION OF sums FOR VALUES IN (1)")
+
+    @projection.on("Counted")
+    def add(tx: Any, _event: Any) -> None:
+        tx.execute("CREATE TEMP TABLE staged (n INT) ON COMMIT DROP")
+        tx.execute("INSERT INTO staged VALUES (1); INSERT INTO sums_1 SELECT n FROM staged")
+
+    fill(workers, "a", projection)
+    [(text,)] = kit.rows("SELECT obj_description('pyesdb_tables'::regclass)")
+    assert text.startswith('[["p",[["sums"],')

@@ -1,0 +1,147 @@
+"""A checkpoint continues in a restored store, unless it has handled an event that is lost."""
+
+from __future__ import annotations
+
+import shutil
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb.projections import ProjectionGap
+from tests.support.projections.kits import Kit
+from tests.support.projections.turns import Workers, on
+
+HOW = pytest.mark.parametrize("how", ["catch_up", "worker"])
+
+
+def back_up(kit: Kit, name: str = "backup") -> None:
+    kit.call(kit.db.backup_store, "s", kit.folder / name)
+
+
+def restore(kit: Kit, name: str = "backup") -> None:
+    kit.call(kit.db.remove_store, "s")
+    kit.store = kit.call(kit.db.restore_backup, kit.folder / name)
+
+
+def catch_up(workers: Workers, how: str, projection: Any = None) -> None:
+    if how == "catch_up":
+        workers.kit.catch_up(projection or workers.kit.projection())
+    else:
+        turns = workers.new(projection)
+        if error := turns.run(turns.change("s"))[0].error:
+            raise error
+
+
+def assert_refused(workers: Workers, how: str) -> None:
+    kit, totals = workers.kit, workers.kit.totals()
+    with pytest.raises(pyesdb.HistoryChanged):
+        kit.status(kit.projection())
+    with pytest.raises(pyesdb.HistoryChanged):
+        catch_up(workers, how)
+    assert kit.totals() == totals
+
+
+@on("sqlite", "async-sqlite", "psycopg")
+@HOW
+def test_a_checkpoint_continues_after_several_restores(workers: Workers, how: str) -> None:
+    kit = workers.kit
+    kit.append("a", 1)
+    catch_up(workers, how)
+    for name in "first", "second":
+        kit.append("a", 2)
+        back_up(kit, name)
+        restore(kit, name)
+    assert kit.status(kit.projection()).lag == 2
+    kit.call(kit.projection().wait_for, kit.store, kit.target, 1, timeout=0)
+    catch_up(workers, how)
+    assert (kit.totals(), kit.status(kit.projection()).error) == ({"a": (5, 3)}, None)
+
+
+@HOW
+def test_a_checkpoint_that_has_only_examined_lost_events_is_set_back(
+    workers: Workers, how: str
+) -> None:
+    kit = workers.kit
+    kit.append("a", 1)
+    back_up(kit)
+    catch_up(workers, how)
+    kit.append("a", 1, 1, type="Other")
+    catch_up(workers, how)
+    restore(kit)
+    position = kit.append("a", 2).position
+    with pytest.raises(pyesdb.DeadlineExceeded):
+        kit.projection().wait_for(kit.store, kit.target, position, timeout=0)
+    catch_up(workers, how)
+    assert (kit.totals(), kit.checkpoint()) == ({"a": (3, 2)}, [2])
+
+
+@HOW
+def test_a_checkpoint_that_has_handled_a_lost_event_needs_a_rebuild(
+    workers: Workers, how: str
+) -> None:
+    kit = workers.kit
+    kit.append("a", 1)
+    back_up(kit)
+    kit.append("a", 2)
+    catch_up(workers, how)
+    kit.call(kit.store.delete_stream, "a")
+    restore(kit)
+    kit.append("gone", 4, 4)
+    kit.call(kit.store.delete_stream, "gone")
+    kit.call(kit.store.scavenge)  # so that no id can be compared
+    assert_refused(workers, how)
+    kit.rebuild(kit.projection())
+    assert kit.totals() == {"a": (1, 1)}
+
+
+def test_the_last_handled_event_counts_only_for_its_own_checkpoint(workers: Workers) -> None:
+    kit = workers.kit
+    kit.append("a", 1)
+    back_up(kit)
+    catch_up(workers, "worker")
+    kit.append("a", 2)
+    kit.change("UPDATE pyesdb_checkpoint SET position = 2")  # as a worker of 0.3.0 does
+    kit.append("a", 1, type="Other")
+    catch_up(workers, "worker")
+    restore(kit)
+    assert_refused(workers, "worker")
+
+
+def test_a_release_that_returns_checks_the_events_past_the_shared_history(lite: Kit) -> None:
+    wider = lite.projection()
+    wider.on("Added")(wider.handler("Counted"))
+    back_up(lite)
+    lite.append("a", 1, 1, type="Other")
+    lite.catch_up(wider)
+    lite.catch_up(lite.projection())
+    restore(lite)
+    lite.append("a", 1, type="Added")
+    lite.catch_up(lite.projection())
+    with pytest.raises(ProjectionGap):
+        lite.catch_up(wider)
+
+
+@HOW
+def test_an_older_copy_that_has_grown_past_the_checkpoint_is_refused(
+    workers: Workers, how: str
+) -> None:
+    kit, data, copy = workers.kit, workers.kit.folder / "data", workers.kit.folder / "copy"
+
+    def reopen(path: Any) -> None:
+        kit.db = pyesdb.open(path, durability="os")
+        kit.store = kit.db.store("s")
+
+    kit.append("a", 1)
+    kit.db.close()
+    shutil.copytree(data, copy)
+    reopen(data)
+    kit.append("a", 2)
+    catch_up(workers, how)
+    kit.db.close()
+    reopen(copy)
+    kit.append("a", 4, 8)
+    assert_refused(workers, how)
+    kit.store.delete_stream("a")
+    kit.store.scavenge()
+    assert_refused(workers, how)
