@@ -14,11 +14,8 @@ import logging
 import time
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack, suppress
-from dataclasses import dataclass
-from enum import Enum, auto
 from typing import TypeVar
 
-import msgspec
 from msgspec.structs import replace
 
 import pyesdb
@@ -26,7 +23,6 @@ from pyesdb.projections import timeouts
 from pyesdb.projections.checkpoint import (
     Checkpoint,
     CheckpointRow,
-    History,
     Layout,
     Release,
     new_owner,
@@ -36,25 +32,31 @@ from pyesdb.projections.checks import CheckpointChecks
 from pyesdb.projections.declaration import BaseProjection
 from pyesdb.projections.dropped_tables import DropCheck
 from pyesdb.projections.errors import HandlerFailed
-from pyesdb.projections.failures import FailureKind, is_worth_recording, to_failure
+from pyesdb.projections.failures import FailureKind, to_failure
 from pyesdb.projections.handlers import HandlerRunner, SlowStoreError
-from pyesdb.projections.losses import NO_LOSSES, NOTHING_REMOVED, Losses, Removed
+from pyesdb.projections.losses import NO_LOSSES, Losses
 from pyesdb.projections.model_cache import ModelCache, ModelInUseError, ModelKey
 from pyesdb.projections.model_watch import ModelWatch
 from pyesdb.projections.open_model import LockedRows, OpenModel
-from pyesdb.projections.origin import BATCH_BYTES, BatchReader, Origin
+from pyesdb.projections.origin import BATCH_BYTES, BatchReader
 from pyesdb.projections.projector import ATTEMPTS_MAX
 from pyesdb.projections.readmodel import is_lock_timeout, is_retryable_conflict
 from pyesdb.projections.selections import switch_selection
 from pyesdb.projections.setups import SetupAttempts, may_need_setup
+from pyesdb.projections.store_turns import (
+    FINAL_STEPS,
+    Error,
+    Step,
+    StoreProgress,
+    StoreTurn,
+    Window,
+)
 from pyesdb.projections.target import Target
 from pyesdb.runtime.telemetry.spans import process_span
 
 log = logging.getLogger(__name__)
 
 T = TypeVar("T")
-Error = Exception | asyncio.CancelledError
-"""A handler raises CancelledError if it awaits a task that was cancelled."""
 
 STORES_MAX = 100
 """The maximum stores per transaction. PostgreSQL's lock table has 64 entries per connection."""
@@ -64,156 +66,6 @@ rows for different stores would deadlock repeatedly, and each deadlock takes a s
 BLOCKED_S = 1.2
 """A store leaves a shared transaction in PostgreSQL if its handlers take this long. This
 exceeds the second after which PostgreSQL reports a deadlock."""
-
-
-@dataclass(slots=True)
-class StoreChange:
-    """A store's head and cached events at the start of a turn."""
-
-    store_id: str
-    history: History
-    head: int
-    """The store's last position. Another process may have written a later checkpoint."""
-    after: int
-    """`events` has every selected event after this position and up to `head`, and maybe others."""
-    events: Sequence[pyesdb.RecordedEvent]
-    open_store: Callable[[], pyesdb.Store | pyesdb.AsyncStore]
-    """Returns the handle without I/O. Needed only for a backlog, or to check a checkpoint."""
-
-
-@dataclass(slots=True)
-class StoreProgress:
-    """The state of one projection and store that a worker keeps between turns."""
-
-    history: History
-    is_set_up: bool = False
-    position: int | None = None
-    """The checkpoint's position when this release last validated it."""
-    is_owner: bool = False
-    """Whether this worker wrote `position`. If not, another writer has probably advanced it."""
-    was_busy: bool = False
-    is_slow: bool = False
-    """Whether its last batch in PostgreSQL took a whole turn. If so, it shares no turn."""
-    gap_check: tuple[Release, int] | None = None
-    """Another release in the checkpoint, and the position up to which it has skipped nothing."""
-    served_at: float = 0.0
-    lost_row: CheckpointRow | None = None
-    """A checkpoint that was past the head. It stays invalid when new events reach its position."""
-    built: int | None = None
-    """The version that has built the store's rows, as last read. None: unknown."""
-    losses: Losses = NO_LOSSES
-    """As last read."""
-    highest_position: int = 0
-    """If the checkpoint is lower, the read model has gone back."""
-    is_verified: bool = False
-    """Whether the store still had the last handled event, since the worker last connected."""
-    idle_factor: int = 1
-    """Multiplies `timeouts.IDLE_S` after PostgreSQL has ended a slow handler's transaction."""
-
-    def after_failure(self) -> "StoreProgress":
-        """Return the state in which the next turn checks everything."""
-        return StoreProgress(
-            self.history,
-            lost_row=self.lost_row,
-            built=self.built,
-            losses=self.losses,
-            highest_position=self.highest_position,
-            idle_factor=self.idle_factor,
-        )
-
-
-class Step(Enum):
-    """The next step of a store's projection. The steps from `DONE` on end its turn."""
-
-    TAKE_OVER = auto()
-    """Run `setup`, create the checkpoint, or check another release's checkpoint."""
-    READ_CHECKPOINT = auto()
-    READ_BACKLOG = auto()
-    PROJECT = auto()
-    CHECK_HEAD = auto()
-    """The checkpoint is past the head: the head is outdated, or the store has lost events."""
-    CHECK_EVENT = auto()
-    """Check that the store still has the last handled event."""
-    DONE = auto()
-    BUSY = auto()
-    LAGGING = auto()
-    """The node that was read does not have the head yet."""
-    POSTPONED = auto()
-    """The store would delay the other stores, and needs its own turn."""
-    FAILED = auto()
-
-
-_FINAL_STEPS = Step.DONE, Step.BUSY, Step.LAGGING, Step.POSTPONED, Step.FAILED
-_FAILURE_KINDS: dict[Step, FailureKind] = {Step.TAKE_OVER: "setup", Step.PROJECT: "events"}
-
-
-class _Window(msgspec.Struct, frozen=True):
-    """The selected events after one position and up to another."""
-
-    after: int
-    upto: int
-    events: Sequence[pyesdb.RecordedEvent]
-    removed: Removed = NOTHING_REMOVED
-
-
-_NO_EVENTS = _Window(0, 0, ())
-
-
-@dataclass(eq=False, slots=True)
-class StoreTurn:
-    """One store's part of a turn."""
-
-    change: StoreChange
-    progress: StoreProgress
-    step: Step = Step.TAKE_OVER
-    error: Error | None = None
-    failure_kind: FailureKind | None = None
-    """Set if `error` is to be recorded in the checkpoint."""
-    busy_row: CheckpointRow | None = None
-    """The checkpoint of a busy store, if it exists and could be read."""
-    row: CheckpointRow | None = None
-    """The checkpoint as this turn has last read it."""
-    is_alone: bool = False
-    """Whether the store needs its own transaction, because a shared one has failed."""
-    window: _Window = _NO_EVENTS
-    reader: BatchReader | None = None
-    _origin: Origin | None = None
-
-    @property
-    def origin(self) -> Origin:
-        """The store, which is opened at the first use."""
-        self._origin = self._origin or Origin(self.change.open_store())
-        return self._origin
-
-    def continue_at(self, position: int) -> None:
-        """Choose the next step for a checkpoint at this position."""
-        self.progress.position = self.progress.highest_position = position
-        window = self.window
-        if position > window.after and window.removed.passed:
-            self.window = window = _NO_EVENTS  # its count is true only for the whole window
-        if position >= self.change.head:
-            self.step = Step.DONE if position == self.change.head else Step.CHECK_HEAD
-        elif window.after <= position < window.upto:
-            self.step = Step.PROJECT
-            if position > window.after:
-                unhandled = [event for event in window.events if event.position > position]
-                self.window = _Window(position, window.upto, unhandled)
-        else:
-            self.step = Step.READ_BACKLOG
-
-    def continue_from(self, row: CheckpointRow | None) -> None:
-        """Choose the next step for a checkpoint that this release may continue, or a new one."""
-        self.continue_at(row.position if row else 0)
-        if row is None or not row.handled.id:
-            self.progress.is_verified = True
-        elif not self.progress.is_verified and self.step is not Step.CHECK_HEAD:
-            self.step = Step.CHECK_EVENT
-
-    def fail(self, error: Error) -> None:
-        """End this store's turn with an error."""
-        if is_worth_recording(error):
-            self.failure_kind = _FAILURE_KINDS.get(self.step)
-        self.step, self.error = Step.FAILED, error
 
 
 class WorkerProjection:
@@ -287,7 +139,7 @@ class ProjectionTurn:
         for store in stores:
             self._plan_first_step(store)
         try:
-            while pending := [store for store in stores if store.step not in _FINAL_STEPS]:
+            while pending := [store for store in stores if store.step not in FINAL_STEPS]:
                 if self._stopped or (self._has_progressed and self._is_overdue()):
                     break
                 if len(pending) > 1:
@@ -308,7 +160,7 @@ class ProjectionTurn:
         if change.after < head:
             handles = self._projection.handles
             events = [e for e in change.events if change.after < e.position <= head and handles(e)]
-            store.window = _Window(change.after, head, events)
+            store.window = Window(change.after, head, events)
         if not progress.is_set_up:
             store.step = Step.TAKE_OVER
         elif progress.was_busy:  # try the lock first, to avoid reading a backlog needlessly
@@ -706,7 +558,7 @@ class ProjectionTurn:
         batch = await reader.read(self._declared.batch, 0)
         if batch.upto > position:
             events = [event for event in batch.events if event.position <= head]
-            store.window = _Window(position, min(batch.upto, head), events, batch.removed)
+            store.window = Window(position, min(batch.upto, head), events, batch.removed)
             store.step = Step.PROJECT
         else:
             store.step, self._has_progressed = Step.LAGGING, True

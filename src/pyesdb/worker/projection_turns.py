@@ -9,7 +9,7 @@ from pyesdb.model.errors import DatabaseClosed, Forked, HistoryChanged
 from pyesdb.model.losses import LossKind
 from pyesdb.platform.mutexes import new_lock
 from pyesdb.projections import CheckpointsLost
-from pyesdb.projections.shared_transactions import StoreChange
+from pyesdb.projections.store_turns import StoreChange
 from pyesdb.runtime.telemetry.spans import bookkeeping
 from pyesdb.worker import schedule
 from pyesdb.worker.fed_claims import FeedState

@@ -12,7 +12,7 @@ import pytest
 
 from pyesdb import NewEvent
 from pyesdb.projections.origin import Origin
-from pyesdb.projections.shared_transactions import StoreChange
+from pyesdb.projections.store_turns import StoreChange
 from pyesdb.runtime.concurrency.blocking import finish
 from pyesdb.worker.declaration import ProjectionPlan
 from pyesdb.worker.metrics import RunCounters
