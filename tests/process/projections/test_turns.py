@@ -75,7 +75,7 @@ import resource, sys
 resource.setrlimit(resource.RLIMIT_NOFILE, (1024, 1024))
 from pyesdb.projections import Projection
 from pyesdb.projections.checkpoint import History
-from pyesdb.projections.shared_transactions import StoreChange
+from pyesdb.projections.store_turns import StoreChange
 from pyesdb.runtime.concurrency.blocking import finish
 from pyesdb.worker.declaration import ProjectionPlan
 from pyesdb.worker.metrics import RunCounters

@@ -16,7 +16,7 @@ from typing import Any
 import pyesdb
 from pyesdb.projections import Projection, shared_transactions
 from pyesdb.projections.checkpoint import History
-from pyesdb.projections.shared_transactions import StoreChange
+from pyesdb.projections.store_turns import StoreChange
 from pyesdb.runtime.concurrency.blocking import finish
 from pyesdb.worker.declaration import ProjectionPlan
 from pyesdb.worker.metrics import RunCounters

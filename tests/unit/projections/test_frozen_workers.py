@@ -93,3 +93,27 @@ def test_rebuilds_projectors_and_own_connections_have_no_idle_limit(workers: Wor
         worker = workers.new(projection)
         worker.finish(worker.append("s", 1))
     assert set(limits) == {"0"}
+
+
+@on("psycopg", "psycopg-connection", "alchemy-postgres")
+def test_each_transaction_and_lock_of_a_projector_has_keepalives(workers: Workers) -> None:
+    """A Unix socket shows no values, but the source of the setting."""
+    kit, sources = workers.kit, list[str]()
+
+    def record(tx: Any, _event: Any = None) -> None:
+        query = "SELECT source FROM pg_settings WHERE name = 'tcp_keepalives_idle'"
+        sources.append(kit.run_sql(tx, query).fetchone()[0])
+
+    kit.catch_up(kit.projection())
+    projection = workers.calling(record)
+    projection.setup(record)
+    projection.reset(kit.projection().reset_hook()[0])
+    kit.append("s", 1)
+    kit.catch_up(projection)
+    kit.rebuild(projection)
+    assert sources == ["session"] * 4
+    with kit.running(projector := projection.projector(kit.store, kit.target)) as run:
+        kit.until(lambda: len(sources) == 5, run)
+        if session := getattr(projector._call._model, "_lock_connection", None):
+            record(session)
+    assert set(sources) == {"session"}

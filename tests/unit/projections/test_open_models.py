@@ -18,6 +18,7 @@ import pyesdb
 from pyesdb.projections import model_cache
 from tests.support.projections.kits import LONGEST_S
 from tests.support.projections.turns import POSTGRES, SHARED, Turns, Workers, on
+from tests.support.waiting import until
 
 
 def is_open(file: Path) -> bool:
@@ -306,3 +307,58 @@ def test_idle_files_are_closed_early_one_at_a_time(
         worker.call(worker.turns.models.close_idle)
         assert opened("ab") == "b"
     assert worker.turns.models.next_close_time() > time.monotonic()
+
+
+@on("psycopg-pool")
+@pytest.mark.parametrize("how", ["restart", "reload"])
+def test_the_stamp_shows_a_failover_or_a_restore_of_postgresql(
+    workers: Workers, postgres: Any, how: str
+) -> None:
+    kit, worker = workers.kit, workers.new()
+    worker.start("a")
+    worker.finish(worker.append("a", 1))
+    [watch] = worker.turns.watches.values()
+
+    def check() -> bool:
+        worker.turns.changed.clear()
+        assert watch.start_check()
+        worker.turns.forget_checkpoint("totals", "a")
+        until(lambda: worker.run(worker.change("a"))[0].error is None)
+        return watch in worker.turns.changed
+
+    assert not check()
+    if how == "restart":
+        with postgres.stopped():
+            pass
+    else:
+        kit.change(
+            "CREATE TABLE dump AS TABLE pyesdb_checkpoint; TRUNCATE pyesdb_checkpoint; "
+            "INSERT INTO pyesdb_checkpoint TABLE dump"
+        )
+    assert check()
+
+
+def test_a_checkpoint_that_has_gone_back_marks_its_read_model_as_changed(workers: Workers) -> None:
+    worker = workers.new()
+    worker.start("a")
+    worker.finish(worker.append("a", 1))
+    worker.turns.changed.clear()
+    workers.kit.change("UPDATE pyesdb_checkpoint SET position = 0")
+    worker.finish(worker.append("a", 1))
+    assert worker.turns.changed
+
+
+@pytest.mark.parametrize("is_open", [False, True])
+def test_a_file_needs_a_check_only_after_another_connection_has_written(
+    workers: Workers, is_open: bool
+) -> None:
+    worker = workers.new()
+    worker.start("a")
+    [(key, watch)] = worker.turns.watches.items()
+    worker.call(worker.turns.models.drop, key)
+    assert not watch.start_check()
+    if is_open:
+        worker.finish(worker.append("a", 1))
+    workers.kit.change("CREATE TABLE other (n)")
+    worker.call(worker.turns.models.drop, key)
+    assert watch.start_check()

@@ -145,3 +145,13 @@ def test_an_older_copy_that_has_grown_past_the_checkpoint_is_refused(
     kit.store.delete_stream("a")
     kit.store.scavenge()
     assert_refused(workers, how)
+
+
+def test_a_worker_compares_the_id_only_at_first_and_after_a_reconnect(workers: Workers) -> None:
+    kit, turns = workers.kit, workers.new()
+    turns.finish(turns.append("s", 1))
+    kit.change("UPDATE pyesdb_checkpoint SET handled = substr(handled, 1, length(handled) - 1)")
+    turns.turns.forget_checkpoint("totals", "s")
+    turns.finish(turns.change("s"))
+    turns.turns.forget_checkpoint("totals", "s", verify=True)
+    assert isinstance(turns.run(turns.change("s"))[0].error, pyesdb.HistoryChanged)
