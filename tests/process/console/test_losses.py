@@ -113,7 +113,7 @@ def shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Shop]:
 
 
 def check_pages(browser: Browser, shop: Shop, name: str, command: str) -> None:
-    """Check the pages in both themes. Their pictures stay in the test's folder."""
+    """Check the pages in both themes. `-o tmp_path_retention_policy=all` keeps the pictures."""
     pages = {
         "overview": "/",
         "workers": "/workers",

@@ -127,3 +127,19 @@ def test_probes_are_answered_despite_silent_connections(
         assert probe(port, "/health/live")[0] == 503
         with pytest.raises(pyesdb.RequestError, match="cannot listen"):
             stack.enter_context(probes.serving(local.worker(), "127.0.0.1", port))
+
+
+def test_the_reason_of_a_failed_event_has_no_password(local: Harness) -> None:
+    def fail(*_: object) -> None:
+        raise ValueError("smtp://ada:secret@mail")
+
+    store, worker = local.db.create_store("t-1"), local.worker()
+    store.append("s", NewEvent("E"))
+    store.save_subscription("own", select.everything, max_retries=0)
+    worker.consumer("notes", select.everything, max_retries=0)(fail)
+    with store.consume("own") as consumer:
+        consumer.run(lambda event: (consumer.stop(), fail(event)))
+    with local.running(worker):
+        local.until(lambda: worker.status().failures)
+    reasons = [parked.reason for name in ("own", "notes") for parked in store.parked(name)]
+    assert reasons == ["ValueError: smtp://***@mail"] * 2
