@@ -8,6 +8,7 @@ Invariants:
 
 import time
 from collections.abc import Sequence
+from typing import Protocol
 
 from msgspec import UNSET, UnsetType
 
@@ -137,3 +138,14 @@ class FollowState:
     def lag(self) -> int:
         """The number of positions between `position` and the head known to this process."""
         return max(0, self.store.changes.head.position - self.position)
+
+
+class _StartedFollower(Protocol):
+    @property
+    def _follow(self) -> FollowState: ...
+
+
+def count_removals(follower: _StartedFollower) -> RemovalCount:
+    """Make a follower count the removed events that it passes. It must not have fetched yet."""
+    follower._follow.removals = removals = RemovalCount()  # pyright: ignore[reportPrivateUsage]
+    return removals

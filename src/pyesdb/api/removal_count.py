@@ -1,12 +1,6 @@
 """Counts the removed events that a follower passes, so that a projection knows what it missed."""
 
-from typing import TYPE_CHECKING
-
 from pyesdb.model.calls import queries as q
-
-if TYPE_CHECKING:
-    from pyesdb.api.aio.follower import AsyncFollower
-    from pyesdb.api.sync.follower import Follower
 
 
 class RemovalCount:
@@ -29,9 +23,3 @@ class RemovalCount:
         passed = sum([count for after, count in self._gaps if after < position])
         self._gaps = [gap for gap in self._gaps if gap[0] >= position]
         return passed
-
-
-def count_removals(follower: "Follower | AsyncFollower") -> RemovalCount:
-    """Make a follower count the removed events that it passes. It must not have fetched yet."""
-    follower._follow.removals = removals = RemovalCount()  # pyright: ignore[reportPrivateUsage]
-    return removals

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Protocol, cast
 
 import pyesdb
-from pyesdb.api.removal_count import count_removals
+from pyesdb.api.following import count_removals
 from pyesdb.projections.checkpoint import History
 from pyesdb.projections.losses import NOTHING_REMOVED, Removed
 from pyesdb.projections.readmodel import pause

@@ -326,6 +326,7 @@ class SqliteModel(ReadModel):
         A power cut may lose the newest transactions with their checkpoints; their events are then
         projected again.
         """
+        is_unchanged = self._stays_open and not self.has_other_writer()
         try:
             self.tx.execute("PRAGMA journal_mode = WAL").fetchall()
             self.tx.execute("PRAGMA synchronous = NORMAL").fetchall()
@@ -337,6 +338,8 @@ class SqliteModel(ReadModel):
                 raise _unusable_error(self._target, error) from error
             self._reader_warning.warn_once()
             raise
+        if is_unchanged:  # a change of the journal mode counts as another connection's write
+            self._data_version = self._read_data_version()
         self._wal = WriteAheadLog(self._path)
         self._is_set_up = True
 
