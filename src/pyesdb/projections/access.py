@@ -119,7 +119,8 @@ class ModelAccess:
         if await self._checkpoint.read() is not None:
             return True
         await self._drops.inspect()
-        return self._drops.is_orphaned
+        takes_store = self._declared.reset_hook()[1]  # or it might delete another store's rows
+        return takes_store and self._drops.is_orphaned
 
     async def _accept_loss(self) -> bool:
         model = self._model
@@ -150,9 +151,10 @@ class ModelAccess:
             row, has_rows = await checkpoint.read(lock=True), True
             if row is not None:
                 self._checks.check_version(row.release)  # a later version may have more tables
+                changed_tables = await self._drops.find_changed_tables()
                 await self._run_reset()
                 await checkpoint.delete()
-                await self._drops.unlist_if_unused()
+                await self._drops.after_forget(changed_tables)
             elif has_rows := await self._may_have_rows():
                 await self._run_reset()
             committed = await self._shield(model.commit(lambda: self.stopped))
@@ -225,7 +227,7 @@ class ModelAccess:
 
     async def _run_reset(self) -> None:
         reset, takes_store = self._declared.reset_hook()
-        if not takes_store and len(await self._checkpoint.stores()) > 1:
+        if not takes_store and set(await self._checkpoint.stores()) - {self._store_id}:
             raise pyesdb.RequestError(
                 f"Several stores feed projection {self._name!r}: its `reset` must take the "
                 "store's id, and remove only the rows of that store."

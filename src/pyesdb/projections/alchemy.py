@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 import pyesdb
 from pyesdb.projections import locks, postgres, sqlite, timeouts
+from pyesdb.projections.marker import WRITTEN_TABLES
 from pyesdb.projections.readmodel import (
     IN_USE,
     POSTGRES,
@@ -121,7 +122,7 @@ class AlchemyModel(ReadModel):
         """See `ReadModel.list_writes`."""
         if self.dialect is SQLITE:
             return self._written_tables
-        return {name for (name,) in await self.fetch_all(postgres.WRITTEN_TABLES)}
+        return {name for (name,) in await self.fetch_all(WRITTEN_TABLES)}
 
     def _refuse_transaction_end(self, _: object) -> None:
         if self._is_guarding:

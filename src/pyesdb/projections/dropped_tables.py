@@ -8,10 +8,11 @@ import logging
 
 from msgspec.structs import replace
 
+import pyesdb
 from pyesdb.projections.checkpoint import TABLE, Checkpoint, History
 from pyesdb.projections.errors import CheckpointsLost
 from pyesdb.projections.losses import describe_tables
-from pyesdb.projections.marker import Listing, Listings, Marker
+from pyesdb.projections.marker import VIEW, Listing, Listings, Marker, Table
 from pyesdb.projections.readmodel import ReadModel
 from pyesdb.runtime.telemetry.clock import now_us
 
@@ -28,14 +29,17 @@ class DropCheck:
         self._stored: Listings = {}
         self._listings: Listings = {}
         self._missing: set[str] = set()
-        self._filled: set[str] = set()
+        self._filled: dict[str, Table] = {}
         """The state of the tables before `setup`."""
+        self.drops = 0
+        """`Listing.drops`, as `find_changed_tables` has read it."""
 
     # -- without a change
 
     async def find_changed_tables(self) -> list[str]:
         """Return this projection's tables that were dropped or have returned since `setup` ran."""
         listing = (await self._marker.read()).get(self._name, Listing())
+        self.drops = listing.drops
         missing = listing.tables - (await self._marker.find_existing(listing.tables)).keys()
         return sorted(missing ^ listing.missing)
 
@@ -46,13 +50,19 @@ class DropCheck:
             has_checkpoints = await self._checkpoint.has_any(name)
             if has_checkpoints and not listing.orphaned_at:
                 self._listings[name] = listing
-            elif not await self._marker.find_filled(listing.tables):
+            elif not await self._find_filled(listing):
                 if has_checkpoints:  # otherwise the projection starts afresh
-                    self._listings[name] = Listing(listing.tables, listing.missing)
+                    self._listings[name] = replace(listing, orphaned_at=0.0)
             elif not has_checkpoints and (listing.has_new_stores or not listing.orphaned_at):
-                self._listings[name] = Listing(listing.tables, listing.missing, now_us() / 1e6)
+                self._listings[name] = replace(
+                    listing, orphaned_at=now_us() / 1e6, has_new_stores=False
+                )
             else:
                 self._listings[name] = listing
+
+    async def _find_filled(self, listing: Listing) -> dict[str, Table]:
+        tables = await self._marker.find_existing(listing.tables)
+        return {name: table for name, table in tables.items() if await self._marker.has_rows(table)}
 
     @property
     def is_orphaned(self) -> bool:
@@ -78,17 +88,21 @@ class DropCheck:
         """Record the state of the tables."""
         tables = {table for listing in self._listings.values() for table in listing.tables}
         self._missing = tables - (await self._marker.find_existing(tables)).keys()
-        own = self._listings.get(self._name, Listing())
-        self._filled = await self._marker.find_filled(own.tables)
+        self._filled = await self._find_filled(self._listings.get(self._name, Listing()))
 
     async def after_setup(self) -> bool:
         """Record the loss of each table that was created again. Returns whether there is one."""
-        marker, has_losses = self._marker, False
-        still_missing = self._missing - (await marker.find_existing(self._missing)).keys()
-        emptied = self._filled - await marker.find_filled(self._filled)
-        still_missing |= emptied - (await marker.find_existing(emptied)).keys()
+        marker, has_losses, gone = self._marker, False, set(self._missing)
+        existing = await marker.find_existing([*self._missing, *self._filled])
+        for table_name, before in self._filled.items():
+            table = existing.get(table_name)
+            # in PostgreSQL, a handler of another store may have deleted the last row meanwhile
+            is_same = before.identity and table and table.identity == before.identity
+            if not (is_same or (table and await marker.has_rows(table))):
+                gone.add(table_name)
+        still_missing = gone - existing.keys()
         for name, listing in self._listings.items():
-            dropped = listing.tables & (self._missing | emptied | listing.missing)
+            dropped = listing.tables & (gone | listing.missing)
             if recreated := set(dropped - still_missing):
                 await self._checkpoint.record_dropped_tables(name, recreated)
                 has_losses = True
@@ -98,15 +112,22 @@ class DropCheck:
                 )
             # only its own `setup` can show that a projection no longer needs a table
             missing = (dropped if name == self._name else listing.missing) & still_missing
-            self._listings[name] = replace(listing, missing=missing)
+            self._listings[name] = replace(
+                listing, missing=missing, drops=listing.drops + len(recreated)
+            )
         return has_losses
 
-    async def save(self, *, adds_store: bool = False) -> None:
-        """Write the changes to the marker. `adds_store`: a store gets its first checkpoint."""
-        own = self._listings.get(self._name)
+    async def save(self, *, adds_store: bool = False) -> bool:
+        """Write any changes to the marker. `adds_store`: a store gets its first checkpoint.
+
+        Returns whether there were changes.
+        """
+        own, stored = self._listings.get(self._name), self._stored.get(self._name, Listing())
         if adds_store and own and own.orphaned_at:
             self._listings[self._name] = replace(own, has_new_stores=True)
-        if self._listings != self._stored and await self._marker.lock():
+        if self._listings == self._stored:
+            return False
+        if await self._marker.lock():
             listings = await self._marker.read()  # a batch may have added tables meanwhile
             for name in self._stored.keys() & listings.keys():
                 if listing := self._listings.get(name):
@@ -114,11 +135,25 @@ class DropCheck:
                 else:
                     del listings[name]
             await self._marker.write(listings)
+        elif own and own.orphaned_at > stored.orphaned_at:  # one checkpoint would hide the drop
+            raise pyesdb.RequestError(
+                f"The checkpoints of projection {self._name!r} were dropped, and this database "
+                f"user may not record that in the view {VIEW}. Rebuild the projection as the "
+                "view's owner, or make this user its owner."
+            )
+        return True
 
-    async def unlist_if_unused(self) -> None:
-        """After `forget`: rows that belong to no store must not look like rows of a lost one."""
-        if await self._checkpoint.has_any(self._name) or not await self._marker.lock():
-            return
-        listings = await self._marker.read()
-        if (listing := listings.pop(self._name, None)) and not listing.orphaned_at:
+    async def after_forget(self, changed_before: list[str]) -> None:
+        """Unlist the tables that `reset` has dropped, and all tables after the last store.
+
+        Rows that belong to no store would look like rows whose checkpoints were dropped.
+        """
+        dropped = set(await self.find_changed_tables()).difference(changed_before)
+        is_unused = not await self._checkpoint.has_any(self._name)
+        if (dropped or is_unused) and await self._marker.lock():
+            listings = await self._marker.read()
+            if (listing := listings.pop(self._name, None)) is None:
+                return
+            if listing.orphaned_at or not is_unused:
+                listings[self._name] = replace(listing, tables=listing.tables - dropped)
             await self._marker.write(listings)

@@ -30,6 +30,17 @@ class Listing(msgspec.Struct, frozen=True, array_like=True):
     """When the rows were found without checkpoints (Unix time). Older stores need a rebuild."""
     has_new_stores: bool = False
     """Whether a store has got its first checkpoint since then, without a rebuild."""
+    drops: int = 0
+    """How often a table was created again. Other workers then read the losses of their stores."""
+
+
+class Table(NamedTuple):
+    """A listed table that exists."""
+
+    spelling: str | None
+    """Its name in a query. None if this user cannot read all its rows."""
+    identity: str | None
+    """In PostgreSQL, this changes if the table is truncated or created again."""
 
 
 Listings = dict[str, Listing]
@@ -38,28 +49,43 @@ Listings = dict[str, Listing]
 
 class _Statements(NamedTuple):
     read: str
-    write: tuple[str, ...]
     find_tables: str
-    """Returns each name of `:names` that is a table, and how a query must spell it, or NULL."""
+    """Returns each name of `:names` that is a table, with the fields of `Table`."""
 
 
-_VIEW_OID = f"to_regclass(quote_ident(current_schema()) || '.{VIEW}')"
+_HOME = """coalesce(
+    (SELECT relnamespace FROM pg_class WHERE oid = to_regclass('pyesdb_checkpoint')),
+    (SELECT oid FROM pg_namespace WHERE nspname = current_schema()))"""
+"""The checkpoints' schema. Names are relative to it, because a handler may set search_path."""
+_FROM_VIEW = f"FROM pg_class WHERE relname = '{VIEW}' AND relkind = 'v' AND relnamespace = {_HOME}"
 _LOCK = f"""
 SELECT pg_advisory_xact_lock(3489274010291458), coalesce(
-    (SELECT pg_has_role(relowner, 'USAGE') FROM pg_class WHERE oid = {_VIEW_OID}),
-    has_schema_privilege(current_schema(), 'CREATE'))"""
+    (SELECT pg_has_role(relowner, 'USAGE') {_FROM_VIEW}),
+    has_schema_privilege({_HOME}, 'CREATE'))"""
+_FIND_VIEW = f"SELECT CAST(CAST({_HOME} AS regnamespace) AS text), EXISTS (SELECT {_FROM_VIEW})"
+WRITTEN_TABLES = f"""
+SELECT CASE WHEN n.oid = {_HOME} THEN '' ELSE quote_ident(n.nspname) || '.' END
+    || quote_ident(c.relname)
+FROM pg_locks l JOIN pg_class c ON c.oid = coalesce(pg_partition_root(l.relation), l.relation)
+JOIN pg_namespace n ON n.oid = c.relnamespace
+WHERE l.pid = pg_backend_pid() AND l.mode = 'RowExclusiveLock' AND c.relkind IN ('r', 'p')
+AND c.relpersistence <> 't' AND n.nspname <> 'pg_catalog'
+AND NOT EXISTS (SELECT FROM pg_inherits WHERE inhrelid = c.oid)"""
+"""Each write locks its table until the transaction ends. A partition counts as its parent."""
 _POSTGRES = _Statements(
-    f"SELECT obj_description({_VIEW_OID}, 'pg_class')",
-    (f"CREATE VIEW {VIEW} AS SELECT 1 AS see_comment", f"COMMENT ON VIEW {VIEW} IS '{{}}'"),
-    """SELECT name, CASE WHEN has_table_privilege(to_regclass(name), 'SELECT')
-        THEN CAST(to_regclass(name) AS text) END
-    FROM unnest(string_to_array(:names, chr(10))) AS name WHERE to_regclass(name) IS NOT NULL""",
+    f"SELECT obj_description(oid, 'pg_class') {_FROM_VIEW}",
+    f"""SELECT listed, CASE WHEN has_schema_privilege(n.oid, 'USAGE')
+        AND has_table_privilege(c.oid, 'SELECT') AND NOT row_security_active(c.oid)
+        THEN CAST(CAST(c.oid AS regclass) AS text) END, c.oid || ' ' || c.relfilenode
+    FROM unnest(string_to_array(:names, chr(10))) AS listed, parse_ident(listed) AS parts,
+        pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+    WHERE c.relname = CAST(parts[cardinality(parts)] AS name)
+    AND CASE cardinality(parts) WHEN 1 THEN n.oid = {_HOME} ELSE n.nspname = parts[1] END""",
 )
 _SQLITE = _Statements(
     f"SELECT sql FROM sqlite_master WHERE type = 'view' AND name = '{VIEW}'",
-    (f"DROP VIEW IF EXISTS {VIEW}", f"CREATE VIEW {VIEW} AS SELECT '{{}}' AS listings"),
     # not a virtual table's own tables, which have rows even if it is empty
-    """SELECT lower(name), '"' || replace(name, '"', '""') || '"' FROM sqlite_master t
+    """SELECT lower(name), '"' || replace(name, '"', '""') || '"', NULL FROM sqlite_master t
     WHERE type = 'table'
     AND instr(char(10) || :names || char(10), char(10) || lower(name) || char(10))
     AND NOT EXISTS (SELECT 1 FROM sqlite_master v
@@ -91,11 +117,18 @@ class Marker:
 
     async def write(self, listings: Listings) -> None:
         """Replace the listings. Call `lock`, and then `read`, first."""
-        model, (prepare, write) = self._model, self._sql.write
-        if model.dialect is SQLITE or (await model.fetch(f"SELECT {_VIEW_OID} IS NULL"))[0]:
-            await model.execute(prepare)
+        model = self._model
         text = msgspec.json.encode(list(listings.items()), order="deterministic").decode()
-        await model.execute(write.format(_SPECIAL.sub(lambda c: f"\\u{ord(c[0]):04x}", text)))
+        text = _SPECIAL.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
+        if model.dialect is SQLITE:
+            await model.execute(f"DROP VIEW IF EXISTS {VIEW}")
+            await model.execute(f"CREATE VIEW {VIEW} AS SELECT '{text}' AS listings")
+            return
+        schema, exists = await model.fetch(_FIND_VIEW)
+        view = VIEW if _SPECIAL.search(schema) else f"{schema}.{VIEW}"
+        if not exists:
+            await model.execute(f"CREATE VIEW {view} AS SELECT 1 AS see_comment")
+        await model.execute(f"COMMENT ON VIEW {view} IS '{text}'")
 
     def normalize(self, names: Iterable[str]) -> set[str]:
         """Return written tables as the marker spells them, without the tables that it omits."""
@@ -104,17 +137,14 @@ class Marker:
         omitted = re.compile(r"^(pyesdb_checkpoint$|sqlite_)|[:%\n]")
         return {name for name in names if not omitted.search(name)}
 
-    async def find_existing(self, names: Iterable[str]) -> dict[str, str | None]:
-        """Return the tables that exist, each with its spelling in SQL if this user may read it."""
+    async def find_existing(self, names: Iterable[str]) -> dict[str, Table]:
+        """Return the tables that exist."""
         if not (lines := "\n".join(names)):
             return {}
         rows = await self._model.fetch_all(self._sql.find_tables, names=lines)
-        return {row[0]: row[1] for row in rows}
+        return {row[0]: Table(*row[1:]) for row in rows}
 
-    async def find_filled(self, names: Iterable[str]) -> set[str]:
-        """Return the tables that have a row, or that this user may not read."""
-        filled: set[str] = set()
-        for name, spelling in (await self.find_existing(names)).items():
-            if spelling is None or await self._model.fetch(f"SELECT 1 FROM {spelling} LIMIT 1"):
-                filled.add(name)
-        return filled
+    async def has_rows(self, table: Table) -> bool:
+        """Whether a table has a row, or may have one that this user cannot read."""
+        spelling = table.spelling
+        return not spelling or bool(await self._model.fetch(f"SELECT 1 FROM {spelling} LIMIT 1"))

@@ -26,6 +26,9 @@ class ModelWatch:
     """The store that each projection has advanced last, because a restore takes it back first."""
     unchecked: set[str] = field(default_factory=set[str])
     """The projections whose next turn compares the marker with the tables."""
+    drops: dict[str, int] = field(default_factory=dict[str, int])
+    """Each projection's `Listing.drops` at the last such comparison."""
+    _has_advanced: bool = False
     _stamp: object = None
     _closed_state: object = None
     """The state of the file when it was closed. None while it is open."""
@@ -36,6 +39,10 @@ class ModelWatch:
         previous, self._stamp = self._stamp, stamp
         if previous is not None and previous != stamp:
             self.on_change(self)
+
+    def on_advance(self, name: str, store_id: str) -> None:
+        """Record that a checkpoint has just moved."""
+        self.sentinels[name], self._has_advanced = store_id, True
 
     def on_opening(self) -> None:
         """Call this before the file is opened."""
@@ -50,8 +57,13 @@ class ModelWatch:
     def start_check(self) -> bool:
         """Return whether a check needs a transaction: not in a file that only this worker wrote."""
         self.round += 1
-        needs_transaction, self._has_other_writer = self._has_other_writer, False
-        return needs_transaction or not self.path or self._is_changed_while_closed()
+        if not self.path:
+            return True
+        is_changed = self._has_other_writer or self._is_changed_while_closed()
+        self._has_other_writer = False
+        if is_changed and not self._has_advanced:  # `cp` may keep the stamp and any one checkpoint
+            self.on_change(self)
+        return is_changed
 
     def _is_changed_while_closed(self) -> bool:
         state = self._closed_state

@@ -44,6 +44,7 @@ class Origin:
         continues = tuple(
             (History(shared.incarnation, shared.created.isoformat()), shared.position)
             for shared in info.continues
+            if shared.store_id == self.id  # a copy of another store has no rows yet
         )
         return History(info.incarnation, info.created.isoformat(), continues)
 

@@ -16,6 +16,7 @@ from typing import Any
 
 import pyesdb
 from pyesdb.projections import locks, timeouts
+from pyesdb.projections.marker import WRITTEN_TABLES
 from pyesdb.projections.readmodel import IN_USE, POSTGRES, ReadModel, Row, iter_causes, pause
 from pyesdb.projections.sessions import LockSession, check_alive, get_session, plain_cursor
 from pyesdb.runtime.concurrency.blocking import enter_context, exit_context, resolve
@@ -30,13 +31,6 @@ SCHEMA = "SELECT current_schema()"
 TRY_LOCK = "SELECT pg_try_advisory_lock(:key)"
 UNLOCK = "SELECT pg_advisory_unlock(:key)"
 TRY_TRANSACTION_LOCK = "SELECT pg_try_advisory_xact_lock(:key)"
-WRITTEN_TABLES = """
-SELECT CAST(CAST(coalesce(pg_partition_root(c.oid), c.oid) AS regclass) AS text)
-FROM pg_locks l JOIN pg_class c ON c.oid = l.relation
-WHERE l.pid = pg_backend_pid() AND l.mode = 'RowExclusiveLock' AND c.relkind IN ('r', 'p')
-AND c.relpersistence <> 't' AND c.relnamespace <> CAST('pg_catalog' AS regnamespace)
-AND (c.relispartition OR NOT EXISTS (SELECT FROM pg_inherits WHERE inhrelid = c.oid))"""
-"""Each write locks its table until the transaction ends. A partition counts as its parent."""
 
 RELEASE_S = 5.0
 """How long a server may take to notice a closed connection and to release its lock."""

@@ -311,6 +311,8 @@ class ProjectionTurn:
         if (row.position if row else 0) < progress.highest_position:
             progress.highest_position = 0
             self._watch.on_change(self._watch)
+        elif row and row.position > progress.highest_position > 0:  # by another worker
+            self._watch.on_advance(self._name, store.change.store_id)
 
     def _accept(self, store: StoreTurn, locked: LockedRows) -> CheckpointRow | None:
         """Choose a store's next step. Return its checkpoint if this release may continue it."""
@@ -355,9 +357,13 @@ class ProjectionTurn:
     async def _check_tables(self, opened: OpenModel, store: StoreTurn) -> None:
         """Run `setup` if a table was dropped. No handler would notice that in a quiet store."""
         checkpoint = self._open_checkpoint(opened, store.change.store_id)
-        if await DropCheck(opened.model, checkpoint, self._name).find_changed_tables():
+        check = DropCheck(opened.model, checkpoint, self._name)
+        if await check.find_changed_tables():
             self._projection.setups.setdefault(self._key, SetupAttempts()).done_for = None
             store.step, store.progress.is_set_up = Step.TAKE_OVER, False
+        if check.drops != self._watch.drops.get(self._name, 0):
+            self._watch.drops[self._name] = check.drops
+            self._watch.on_change(self._watch)
 
     async def _check_store(self, store: StoreTurn) -> None:
         """Fail if the store has lost events that the checkpoint covers."""
@@ -472,7 +478,6 @@ class ProjectionTurn:
         progress.is_set_up, progress.was_busy = True, False
         if needs_setup:
             attempts.on_success(store_id)
-            self._watch.round += 1  # the marker may have changed
         if has_gap:
             return row
         progress.is_owner, progress.gap_check = is_taking, None
@@ -494,7 +499,8 @@ class ProjectionTurn:
         await HandlerRunner(self._declared, opened.model).run_setup()
         if await drops.after_setup():
             store.row, self._has_new_losses = await checkpoint.read(), True
-        await drops.save(adds_store=store.row is None)
+        if await drops.save(adds_store=store.row is None):
+            self._watch.round += 1  # so that the written tables are listed again
 
     async def _create_row(self, store: StoreTurn, checkpoint: Checkpoint, release: Release) -> None:
         progress = store.progress
@@ -637,7 +643,7 @@ class ProjectionTurn:
             if now - start < timeouts.IDLE_S:
                 progress.idle_factor = 1
             store.continue_at(move.after)
-            self._watch.sentinels[self._name] = move.store_id
+            self._watch.on_advance(self._name, move.store_id)
         self._has_progressed = True
         self._projection.on_batch(now - start)
 

@@ -48,8 +48,13 @@ async def accept_losses(
             )
         if isinstance(plan, ConsumerPlan):
             await _accept_skips(plan, store)
-        elif not await plan.accept_loss(store.id):  # a rebuild has just ended the loss
-            return
+        elif not await plan.accept_loss(store.id):
+            if (await plan.status(store)).loss is None:  # a rebuild has just ended the loss
+                return
+            raise ConflictError(
+                f"The loss of store {store.id!r} cannot be accepted yet, because the setup of "
+                f"projection {name!r} has not run since its table was dropped. Start a worker."
+            )
         accepted.append(store.id)
         summary.add(store.id)
 

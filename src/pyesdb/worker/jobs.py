@@ -167,6 +167,9 @@ class ProjectionJob(_BaseJob):
     """Identifies the read model of the last turn in the reports."""
     history: History | None = None
     """The tenant's `history` in the last turn."""
+    was_refused: bool = False
+    """Whether the last turn raised HistoryChanged. Only a second one is a failure, because another
+    worker may have moved the checkpoint to a restored store that this one has not seen yet."""
     must_reread: bool = False
     """Whether the next turn reads the checkpoint, even if the store has no new event."""
     reported_failure: w.ProjectionFailure | None = None

@@ -100,7 +100,11 @@ class ProjectionTurns:
         return StoreChange(tenant.store_id, history, *cached, open_store), pause_s
 
     def _apply_result(self, job: ProjectionJob, outcome: TurnResult, pause_s: float) -> JobResult:
-        job.model = outcome.model
+        is_refused, was_refused = isinstance(outcome.error, HistoryChanged), job.was_refused
+        job.model, job.was_refused = outcome.model, is_refused
+        if is_refused and not was_refused:
+            self._fail(job, None)
+            return JobResult(time.monotonic())
         job.target_digest = self._projecting.get_target_digest(job.plan.name, job.tenant.store_id)
         if outcome.position is not None:
             job.checkpoint = outcome.position
@@ -121,13 +125,13 @@ class ProjectionTurns:
     def _find_loss(self, job: ProjectionJob, outcome: TurnResult) -> LossKind | None:
         if isinstance(outcome.error, CheckpointsLost):
             return "checkpoints"
-        if isinstance(outcome.error, HistoryChanged) and job.failure is not None:
-            return "history"  # not at the first failure, which an outdated handle may have caused
+        if isinstance(outcome.error, HistoryChanged):
+            return "history"
         if outcome.position is None and job.loss in ("checkpoints", "history"):
             return job.loss  # this turn has not got as far
         return self._projecting.find_loss(job.plan.name, job.tenant.store_id)
 
-    def _fail(self, job: ProjectionJob, error: Exception) -> JobResult:
+    def _fail(self, job: ProjectionJob, error: Exception | None) -> JobResult:
         job.must_poll, job.model = True, None
         self._stores.drop_handle(job.tenant)
         with self._feed.mutex:

@@ -2,7 +2,7 @@
 
 from pyesdb.api.for_workers import EitherDatabase, EitherStore
 from pyesdb.model.checks import check_bool, check_progress
-from pyesdb.model.errors import RequestError
+from pyesdb.model.errors import HistoryChanged, RequestError
 from pyesdb.model.names import check_store_id
 from pyesdb.projections import ProjectionSuperseded
 from pyesdb.projections.target import Target
@@ -37,7 +37,8 @@ async def rebuild_stores(
     skipped, check_errors = await _find_unprojected(walk, plan, frozen, keep_going=keep_going)
     selected = [id_ for id_ in store_ids if id_ not in skipped and id_ not in check_errors]
     if outdated:
-        selected = await _select_outdated(walk, plan, selected)
+        selected, errors = await _select_outdated(walk, plan, selected, keep_going=keep_going)
+        check_errors |= errors
     checkpoints = set[str]()
     last_target: Target = None
     """The read model of the previous store, if its rebuild has succeeded."""
@@ -98,23 +99,28 @@ async def _find_unprojected(
 
 
 async def _select_outdated(
-    walk: StoreWalk, plan: ProjectionPlan, store_ids: list[str]
-) -> list[str]:
-    """Return the stores that are not known to be up to date. Raises ProjectionSuperseded.
+    walk: StoreWalk, plan: ProjectionPlan, store_ids: list[str], *, keep_going: bool
+) -> tuple[list[str], dict[str, Exception]]:
+    """Return the stores that need a rebuild, and the errors. Raises ProjectionSuperseded.
 
-    A store whose status cannot be read is included. Its rebuild repairs it, or reports the error.
+    A store whose status cannot be read is not rebuilt, which might destroy totals for no reason.
     """
-    current_ids, superseded, version = set[str](), dict[str, int](), plan.projection.version
+    outdated_ids, superseded, version = list[str](), dict[str, int](), plan.projection.version
 
     async def check(store: EitherStore) -> None:
-        status = await plan.status(store)
+        try:
+            status = await plan.status(store)
+        except HistoryChanged:
+            outdated_ids.append(store.id)
+            return
         if status.superseded_by is not None:
             superseded[store.id] = status.superseded_by
         entry = to_store_lag(status, version, is_frozen=False)
-        if entry is None or not needs_rebuild(entry):
-            current_ids.add(store.id)
+        if entry is not None and needs_rebuild(entry):
+            outdated_ids.append(store.id)
 
-    await walk.run(store_ids, check, keep_going=True, label="The search for outdated stores")
+    label = "The search for outdated stores"
+    errors = await walk.run(store_ids, check, keep_going=keep_going, label=label)
     for store_id, higher_version in superseded.items():
         raise ProjectionSuperseded(
             f"Projection {plan.name!r} has version {version}, but version {higher_version} has run "
@@ -124,7 +130,7 @@ async def _select_outdated(
             store=store_id,
             version=higher_version,
         )
-    return [store_id for store_id in store_ids if store_id not in current_ids]
+    return outdated_ids, errors
 
 
 async def _list_served_stores(

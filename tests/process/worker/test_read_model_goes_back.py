@@ -13,6 +13,7 @@ import pytest
 
 from pyesdb import NewEvent
 from pyesdb.projections import model_cache
+from pyesdb.projections.checkpoint import History
 from pyesdb.projections.sqlite import SqliteModel
 from pyesdb.worker import model_checks
 from pyesdb.worker.model_checks import ModelChecks
@@ -171,3 +172,15 @@ def test_a_check_reads_one_checkpoint_of_an_engine(
         copy(local.folder / "old.db", local.folder / "read.db")
         wait_for_count(local, 2)
     engine.dispose()
+
+
+def test_an_outdated_history_is_read_again_before_it_is_a_failure(
+    local: Harness, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Another worker may have moved the checkpoint to a restored store."""
+    with projecting(local) as worker:
+        local.until(worker._run.schedule.is_idle)
+        worker._run.schedule.find("t-a").history = History(1, "2026-01-01T00:00:00+00:00")
+        local.db.store("t-a").append("s", NewEvent("E"))
+        local.until(lambda: counted(local.folder / "read.db", "t-a")[0] == 3)
+    assert not [text for text in caplog.messages if "rebuild" in text]

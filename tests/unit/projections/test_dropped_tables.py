@@ -6,7 +6,9 @@ from typing import Any
 
 import pytest
 
+import pyesdb
 from pyesdb.projections import CheckpointsLost, HandlerFailed, Projection
+from pyesdb.worker import Worker
 from tests.support.projections.kits import TABLE, Kit
 from tests.support.projections.turns import Turns, Workers, on
 
@@ -125,6 +127,7 @@ def test_projections_with_the_same_statement_each_list_its_table(workers: Worker
     kit, first = workers.kit, fill(workers, "a")
     second = workers.new(kit.projection("other"))
     second.turns.models = first.turns.models
+    first.finish(first.append("a", 1))  # after the marker's change of the schema
     second.finish(second.change("a"))
     kit.change(DROP_CHECKPOINTS)
     assert status(kit, "a", kit.projection("other")).loss == "checkpoints"
@@ -236,3 +239,136 @@ def test_the_marker_lists_a_partitioned_table_and_no_temporary_one(workers: Work
     fill(workers, "a", projection)
     [(text,)] = kit.rows("SELECT obj_description('pyesdb_tables'::regclass)")
     assert text.startswith('[["p",[["sums"],')
+
+
+def test_a_copy_of_a_store_is_new_after_dropped_checkpoints(workers: Workers) -> None:
+    fill(workers, "a")
+    workers.kit.change(DROP_CHECKPOINTS)
+    assert is_refused(workers, "a")
+    workers.kit.db.copy_store("a", "copy")
+    assert not is_refused(workers, "copy")
+
+
+def test_a_reset_for_one_store_never_runs_for_another_one(workers: Workers) -> None:
+    kit, projection = workers.kit, workers.kit.projection()
+    projection.reset(kit.hook("DELETE FROM totals"))
+    fill(workers, "ab")
+    kit.change(DROP_CHECKPOINTS)
+    assert not projection.forget("unknown", kit.target)
+    rebuild(kit, "a", projection)
+    with pytest.raises(pyesdb.RequestError, match="Several stores"):
+        rebuild(kit, "b", projection)
+    assert kit.totals() == {"a": (1, 1)}
+
+
+def test_a_table_that_forget_drops_is_no_loss_of_the_other_stores(workers: Workers) -> None:
+    projection = Projection("totals")
+    projection.reset(lambda tx, store_id: tx.execute(f"DROP TABLE of_{store_id}"))
+
+    @projection.on("Counted")
+    def add(tx: Any, event: Any) -> None:
+        tx.execute(f"CREATE TABLE IF NOT EXISTS of_{event.store} (n)")
+        tx.execute(f"INSERT INTO of_{event.store} VALUES (1)")
+
+    fill(workers, "ab", projection)
+    assert projection.forget("a", workers.kit.target)
+    assert status(workers.kit, "b", projection).error is None
+
+
+def test_a_table_that_is_still_missing_cannot_be_accepted(workers: Workers) -> None:
+    fill(workers, "a")
+    workers.kit.change("DROP TABLE totals")
+    worker = Worker(workers.kit.db)
+    worker.projection(workers.kit.projection(), into=workers.kit.target)
+    with pytest.raises(pyesdb.ConflictError, match="Start a worker"):
+        worker.accept_loss("totals", store_id="a")
+
+
+def test_a_store_whose_status_fails_is_not_rebuilt_as_outdated(
+    workers: Workers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    kit, worker = workers.kit, Worker(workers.kit.db, prefix="a")
+    fill(workers, "a")
+    kit.change("UPDATE totals SET n = 30")
+    worker.projection(kit.projection(), into=kit.target)
+    monkeypatch.setattr(Projection, "status", lambda *_: 1 / 0)
+    with pytest.raises(ZeroDivisionError):
+        worker.rebuild("totals", outdated=True)
+    assert kit.totals() == {"a": (30, 1)}
+
+
+# -- roles and schemas of PostgreSQL
+
+
+def use_other_role(kit: Kit, tables: str) -> None:
+    role = kit.schema
+    kit.change(
+        f"CREATE ROLE {role} LOGIN; GRANT ALL ON SCHEMA {role} TO {role}; "
+        f"GRANT ALL ON {tables} TO {role}"
+    )
+    kit.target = kit.url.replace("postgres@", f"{role}@")
+
+
+@on("psycopg")
+@pytest.mark.parametrize("is_lenient", [False, True])
+def test_a_table_with_row_level_security_counts_as_filled(
+    workers: Workers, is_lenient: bool
+) -> None:
+    kit = workers.kit
+    kit.change(
+        f"{TABLE}; ALTER TABLE totals ENABLE ROW LEVEL SECURITY; "
+        f"CREATE POLICY own ON totals USING (store = current_setting('app.tenant', {is_lenient}))"
+    )
+    use_other_role(kit, "totals")
+    projection = workers.calling(lambda tx, _: tx.execute("SET LOCAL app.tenant = 's'"))
+    kit.append("a", 1)
+    for _ in range(2):
+        assert kit.catch_up(projection).loss is None
+    kit.change(DROP_CHECKPOINTS)
+    assert is_refused(workers, "s")
+
+
+@on("psycopg")
+def test_a_handler_may_write_to_its_tenants_schema(workers: Workers) -> None:
+    kit, schema = workers.kit, f"{workers.kit.schema}_a"
+    kit.change(f"CREATE SCHEMA {schema}; SET search_path = {schema}; {TABLE}")
+    path = f"SET LOCAL search_path = {schema}, {kit.schema}"
+    fill(workers, "a", workers.calling(lambda tx, _: tx.execute(path)))
+    use_other_role(kit, "pyesdb_checkpoint")  # which may not use that schema
+    assert status(kit, "a").error is None
+    kit.change(DROP_CHECKPOINTS)
+    assert status(kit, "a").loss == "checkpoints"
+
+
+@on("psycopg")
+def test_a_user_who_cannot_record_the_drop_creates_no_checkpoint(workers: Workers) -> None:
+    fill(workers, "ab")
+    workers.kit.change(DROP_CHECKPOINTS)
+    use_other_role(workers.kit, "totals")
+    with pytest.raises(pyesdb.RequestError, match="view's owner"):
+        rebuild(workers.kit, "a")
+    assert status(workers.kit, "b").loss == "checkpoints"
+
+
+@on("psycopg")
+@pytest.mark.parametrize("loss", [None, "table"])
+def test_only_its_own_setup_empties_a_table(workers: Workers, loss: str | None) -> None:
+    kit, projection = workers.kit, workers.kit.projection()
+    fill(workers, "a")
+    projection.setup(
+        lambda tx: tx.execute("TRUNCATE totals") if loss else kit.change("DELETE FROM totals")
+    )
+    kit.catch_up(projection)
+    assert status(kit, "a").loss == loss
+
+
+@on("psycopg")
+def test_a_check_notices_a_loss_that_another_process_has_recorded(workers: Workers) -> None:
+    kit, turns = workers.kit, fill(workers, "ab")
+    [watch] = turns.turns.watches.values()
+    kit.change("DROP TABLE totals")
+    rebuild(kit, "a")
+    turns.turns.changed.clear()
+    watch.unchecked.add("totals")
+    turns.finish(turns.change("a"))
+    assert turns.turns.changed

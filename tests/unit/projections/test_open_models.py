@@ -326,6 +326,7 @@ def test_the_stamp_shows_a_failover_or_a_restore_of_postgresql(
         until(lambda: worker.run(worker.change("a"))[0].error is None)
         return watch in worker.turns.changed
 
+    check()  # the first stamp was read before the table existed
     assert not check()
     if how == "restart":
         with postgres.stopped():
@@ -361,4 +362,6 @@ def test_a_file_needs_a_check_only_after_another_connection_has_written(
         worker.finish(worker.append("a", 1))
     workers.kit.change("CREATE TABLE other (n)")
     worker.call(worker.turns.models.drop, key)
+    worker.turns.changed.clear()
     assert watch.start_check()
+    assert bool(worker.turns.changed) != is_open  # no store is known to go back first
