@@ -32,7 +32,7 @@ class Tally:
             tx.execute(f"DELETE FROM tally WHERE store = {mark}", (store_id,))
 
         @tally.on("Counted")
-        def insert(tx: Any, event: pyesdb.Event) -> None:
+        def insert(tx: Any, event: pyesdb.RecordedEvent) -> None:
             row = event.store, event.json(), self._name
             tx.execute(f"INSERT INTO tally VALUES ({mark}, {mark}, {mark})", row)
 
