@@ -56,15 +56,21 @@ class Server:
             )
 
 
-@pytest.fixture(scope="session")
-def postgres() -> Iterator[Server]:
+def require_postgres() -> None:
     from benchmarks.peers import postgres as peer
-    from benchmarks.sides import Missing
 
     if peer.version() is None:
         absent("postgresql", "PostgreSQL is not installed: apt-get install postgresql")
     if importlib.util.find_spec("psycopg") is None:
         absent("postgresql", "psycopg is not installed")
+
+
+@pytest.fixture(scope="session")
+def postgres() -> Iterator[Server]:
+    from benchmarks.peers import postgres as peer
+    from benchmarks.sides import Missing
+
+    require_postgres()
     # not below pytest's directories: root's server runs as another user, who may not look there
     root = os.environ.get("PYTEST_DEBUG_TEMPROOT")
     with tempfile.TemporaryDirectory(prefix="tests-pg-", dir=root) as folder:
