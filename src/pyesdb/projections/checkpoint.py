@@ -233,6 +233,10 @@ class Checkpoint:
         row = await self._model.fetch(fill_layout(READ_ONE, self.layout) + suffix, **self._key)
         return None if row is None else to_row(row)
 
+    async def lacks_columns(self) -> bool:
+        """Whether an earlier release has created the table. This does not lock the table."""
+        return await self._has_table() and self.layout != Layout.COMPLETE
+
     async def lock_schema(self) -> None:
         """Keep other projections from creating tables until this transaction ends.
 

@@ -374,7 +374,7 @@ class ProjectorCall(ModelAccess):
                 await self._shield(model.commit(lambda: self.stopped))
             except BaseException as error:
                 await self._shield(model.rollback())
-                if not is_lock_timeout(error):
+                if not (is_lock_timeout(error) or is_retryable_conflict(error)):
                     raise
             else:
                 if isinstance(row, CheckpointsLost):

@@ -394,7 +394,7 @@ class ProjectionTurn:
                     lambda opened: self._set_up_and_take(opened, store, checks, attempts)
                 )
             except Exception as error:
-                if not is_lock_timeout(error):
+                if not (is_lock_timeout(error) or is_retryable_conflict(error)):
                     raise
                 attempts.on_timeout(self._name)
                 self._leave_busy(store, None)
@@ -424,6 +424,8 @@ class ProjectionTurn:
         It runs once for the read model, and before each store's first checkpoint.
         """
         done_for, checkpoint = attempts.done_for, self._open_checkpoint(opened, store_id)
+        if await checkpoint.lacks_columns():  # a reader would deadlock with the turn that adds them
+            await checkpoint.lock_schema()
         opened.checkpoints.layout = Layout.POSITIONS  # the table may be gone
         rows = await opened.checkpoints.read(self._name, [store_id, done_for or store_id])
         if store_id in rows and done_for in rows:
