@@ -34,7 +34,7 @@ log = logging.getLogger(__name__)
 TABLE = "pyesdb_checkpoint"
 
 _CREATE = f"""
-CREATE TABLE {TABLE} (
+CREATE TABLE IF NOT EXISTS {TABLE} (
     name TEXT NOT NULL,
     store TEXT NOT NULL,
     incarnation BIGINT NOT NULL,
@@ -259,6 +259,9 @@ class Checkpoint:
         model = self._model
         if not await self._has_table():
             await model.execute(_CREATE)
+            await self._has_table()  # PostgreSQL's cache may have hidden a table that is new
+        if problem := await self.find_missing_key():
+            raise pyesdb.RequestError(problem)
         if not (missing := await self.find_missing_columns()):
             for statement in ADD_COLUMNS[2 * self.layout :]:
                 await model.execute(statement)
@@ -319,6 +322,17 @@ class Checkpoint:
         if self.layout is Layout.COMPLETE or (await model.fetch(model.dialect.may_alter))[0]:
             return ""
         return "; ".join(ADD_COLUMNS[2 * self.layout :])
+
+    async def find_missing_key(self) -> str:
+        """Return an error message if the table has no key. pg_restore adds it after all rows."""
+        has_key = self._model.dialect.has_key
+        if not has_key or (await self._model.fetch(f"SELECT {has_key}"))[0]:
+            return ""
+        return (
+            f"The table {TABLE} has no primary key, so projection {self._name!r} waits. If a "
+            "restore of the read model is running, let it finish. Otherwise drop that table, and "
+            "rebuild the projection."
+        )
 
     async def has_any(self, name: str) -> bool:
         """Whether a projection has a checkpoint for any store."""

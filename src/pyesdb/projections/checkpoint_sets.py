@@ -107,7 +107,7 @@ class CheckpointSet:
             return {}
         keys = _join_lines([locks.lock_key(schema, name, store_id) for store_id in store_ids])
         values = {"name": name, "stores": _join_lines(store_ids), "keys": keys}
-        conditions = [guard]
+        conditions = [guard, POSTGRES.has_key]
         if wait_s is not None:
             conditions.append(_LIMIT_WAITS)
             values["wait"] = f"{round(wait_s * 1000)}ms"

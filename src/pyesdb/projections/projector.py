@@ -233,6 +233,8 @@ class ProjectorCall(ModelAccess):
     async def _inspect(self) -> tuple[CheckpointRow | None, list[str], str]:
         """Return the row, the dropped tables, and the statements that add missing columns."""
         row = await self._checkpoint.read()
+        if self._checkpoint.layout and (problem := await self._checkpoint.find_missing_key()):
+            raise pyesdb.RequestError(problem)
         if row is None:
             await self._drops.inspect()
             return None, [], ""

@@ -31,6 +31,8 @@ class Dialect:
     """Prevents other projections from creating tables until the transaction ends."""
     limit_lock_waits: str = ""
     """Makes later statements of the transaction fail if they wait longer than `:wait`."""
+    has_key: str = ""
+    """A condition: the checkpoint table has its primary key."""
     with_keepalives: str = ""
     """Appended to a condition, it ends the transaction soon after this machine has vanished."""
 
@@ -56,6 +58,8 @@ POSTGRES = Dialect(
     lock_row=" FOR UPDATE",
     lock_schema="SELECT pg_advisory_xact_lock(3489274010291457)",
     limit_lock_waits="SELECT set_config('lock_timeout', :wait, true)",
+    has_key="EXISTS (SELECT FROM pg_index "
+    "WHERE indrelid = to_regclass('pyesdb_checkpoint') AND indisunique)",
     with_keepalives=f" AND {timeouts.guard(None)}",
 )
 

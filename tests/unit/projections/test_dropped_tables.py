@@ -372,3 +372,26 @@ def test_a_check_notices_a_loss_that_another_process_has_recorded(workers: Worke
     watch.unchecked.add("totals")
     turns.finish(turns.change("a"))
     assert turns.turns.changed
+
+
+@on("psycopg")
+def test_nothing_is_projected_while_pg_restore_loads_the_tables(workers: Workers) -> None:
+    kit, turns = workers.kit, fill(workers, "ab")
+    kit.change(
+        "ALTER TABLE pyesdb_checkpoint DROP CONSTRAINT pyesdb_checkpoint_pkey; TRUNCATE totals; "
+        "CREATE TABLE dump AS TABLE pyesdb_checkpoint; "
+        "DELETE FROM pyesdb_checkpoint WHERE store = 'b'"
+    )
+    changes = turns.append("a", 1), turns.append("b", 1)
+    loaded, missing = turns.run(*changes)
+    assert (loaded.blocked, "no primary key" in str(missing.error)) == (True, True)
+    with pytest.raises(pyesdb.RequestError, match="no primary key"):
+        status(kit, "a")
+    assert kit.totals() == {}
+    kit.change(
+        "INSERT INTO pyesdb_checkpoint SELECT * FROM dump WHERE store = 'b'; "
+        "INSERT INTO totals VALUES ('a', 'a', 1, 1), ('b', 'b', 1, 1); "
+        "ALTER TABLE pyesdb_checkpoint ADD PRIMARY KEY (name, store)"
+    )
+    turns.finish(*changes)
+    assert kit.totals() == dict.fromkeys("ab", (2, 2))
