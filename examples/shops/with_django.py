@@ -161,6 +161,11 @@ def placed(tx, event):
     )
 
 
+@totals.reset
+def clear(tx, tenant):
+    tx.execute("DELETE FROM orders_totals WHERE tenant = ?", (tenant,))
+
+
 # -- orders/management/commands/deliver.py
 
 worker = Worker(prefix="tenant-")

@@ -18,7 +18,6 @@ from pyesdb.platform.mutexes import new_lock
 from pyesdb.platform.resources import get_descriptor_limit, get_memory_limit, return_free_memory
 from pyesdb.projections import sqlite
 from pyesdb.projections.declaration import Stoppable
-from pyesdb.projections.model_watch import ModelWatch
 from pyesdb.projections.open_model import OpenModel
 from pyesdb.projections.steps import SERVER_S, ShieldedSteps, ThreadedSteps
 from pyesdb.projections.target import Target
@@ -148,7 +147,6 @@ class ModelCache:
         self,
         key: ModelKey,
         target: Target,
-        watch: ModelWatch,
         transaction: Callable[[OpenModel], Coroutine[object, None, T]],
         caller: Stoppable,
     ) -> T:
@@ -156,7 +154,7 @@ class ModelCache:
 
         If the task is cancelled meanwhile, `caller` is stopped. Raises ModelInUseError.
         """
-        entry = self._acquire(key, target, watch)
+        entry = self._acquire(key, target)
         try:
             return await self._run(key, self._transact(entry, transaction), caller)
         finally:
@@ -200,7 +198,7 @@ class ModelCache:
         except Exception as error:  # noqa: BLE001  (it must not hide the error of a transaction)
             log.warning("A read model could not be closed: %s", error)
 
-    def _acquire(self, key: ModelKey, target: Target, watch: ModelWatch) -> _Entry:
+    def _acquire(self, key: ModelKey, target: Target) -> _Entry:
         with self._mutex:
             entries = self._entries.setdefault(key, [])
             for entry in entries:
@@ -208,7 +206,7 @@ class ModelCache:
                     self._idle(key).close_times.pop(entry, None)
                     break
             else:
-                entry = _Entry(key, OpenModel(target, watch, is_async=self._is_async))
+                entry = _Entry(key, OpenModel(target, is_async=self._is_async))
                 entries.append(entry)
             entry.users += 1
             return entry

@@ -33,14 +33,14 @@ class OpenModel:
     After a transaction, call `end`. After an error, call `close`.
     """
 
-    def __init__(self, target: Target, watch: ModelWatch, *, is_async: bool) -> None:
+    def __init__(self, target: Target, *, is_async: bool) -> None:
         self._target = target
-        self._watch = watch
+        self.watch = ModelWatch(lambda _: None)
+        self.idle_s: float | None = None
+        """Each transaction sets the read model's watch, and its own limit (`timeouts.guard`)."""
         self._round: int | None = None
         """The watch's round in which this connection has last read the stamp."""
         self._written: dict[str, WrittenTables] = {}
-        self.idle_s: float | None = None
-        """Set this before a transaction that takes locks; see `timeouts.guard`."""
         self._is_async = is_async
         self._model: ReadModel | None = None
         self._checkpoints: CheckpointSet | None = None
@@ -83,7 +83,7 @@ class OpenModel:
         if self._model is not None:
             await self._model.borrow_connection()
         else:
-            self._watch.on_opening()
+            self.watch.on_opening()
             self._model = model = read_model(self._target, is_async=self._is_async, stays_open=True)
             await model.open(reading=False)
             self._scope = await model.find_lock_scope()
@@ -106,12 +106,12 @@ class OpenModel:
 
     async def _check_stamp(self, rows: LockedRows) -> LockedRows:
         """Read the stamp on a new connection and after each slow check, and pass on the rows."""
-        watch_round = self._watch.round
+        watch_round = self.watch.round
         is_readable = self._in_transaction and (rows.rows or not rows.busy)
         if self._round != watch_round and is_readable:
             model, self._round = self.model, watch_round
             inode = read_inode(self._scope) if model.dialect is SQLITE else None
-            self._watch.compare((inode, *await model.fetch(model.dialect.stamp)))
+            self.watch.compare((inode, *await model.fetch(model.dialect.stamp)))
             self._written.clear()  # the marker may have gone back too
             self.checkpoints.recheck_layout()
         return rows
@@ -245,5 +245,5 @@ class OpenModel:
             finally:
                 if file is not None:
                     file.close()
-                if self._watch.path:
-                    self._watch.on_closed(had_other_writer=had_other_writer)
+                if self.watch.path:
+                    self.watch.on_closed(had_other_writer=had_other_writer)

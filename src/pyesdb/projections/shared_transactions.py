@@ -295,10 +295,10 @@ class ProjectionTurn:
 
     async def _transact(self, transaction: Callable[[OpenModel], Coroutine[object, None, T]]) -> T:
         def start(opened: OpenModel) -> Coroutine[object, None, T]:
-            self._opened, opened.idle_s = opened, self._idle_s
+            self._opened, opened.watch, opened.idle_s = opened, self._watch, self._idle_s
             return transaction(opened)
 
-        return await self._models.use(self._key, self._target, self._watch, start, self)
+        return await self._models.use(self._key, self._target, start, self)
 
     def _open_checkpoint(self, opened: OpenModel, store_id: str) -> Checkpoint:
         owner, layout = self._projection.owner, opened.checkpoints.layout

@@ -365,3 +365,18 @@ def test_a_file_needs_a_check_only_after_another_connection_has_written(
     worker.turns.changed.clear()
     assert watch.start_check()
     assert bool(worker.turns.changed) != is_open  # no store is known to go back first
+
+
+def test_a_store_may_be_dropped_while_its_turn_is_being_prepared(workers: Workers) -> None:
+    """The last turn of another projection drops the state of all projections of a removed store."""
+    kit, removed = workers.kit, list[str]()
+
+    def into(store_id: str) -> Any:
+        while store_id == "b" and removed:
+            worker.call(worker.turns.drop_store, removed.pop())
+        return kit.folder / f"{store_id}.db"
+
+    worker = workers.new(into=into)
+    worker.start("ab")
+    removed.append("a")
+    worker.finish(worker.append("a", 1), worker.append("b", 1))
