@@ -86,7 +86,7 @@ nothing.on("E")(print)
 plan = ProjectionPlan("nothing", nothing, "{}.db".format, 0)
 turns = Projecting(is_async=False, counters=RunCounters(["nothing"]))
 for number in range(int(sys.argv[1])):
-    change = StoreChange(f"t-{number}", History(number, "2026-01-01T00:00:00+00:00"), 1, 0, (), sys.exit)
+    change = StoreChange(f"t-{number}", History(number, "2026-01-01"), 1, 0, (), sys.exit)
     [result] = finish(turns.run(plan, [change], 600))
     assert (result.error, result.position) == (None, 1), result
 spare = [open(sys.executable, "rb") for _ in range(700)]
