@@ -9,6 +9,7 @@ import argparse
 import sys
 import tempfile
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
@@ -26,8 +27,12 @@ RATE_MIN = 0.95
 
 def _compare_rates(running: dict[str, sides.Application], rounds: int, seconds: float) -> bool:
     case = Case("journey", "events/s")
-    rates = {who: partial(app.rate, sides.JOURNEY, seconds) for who, app in running.items()}
-    alternate(case, dict(rates), rounds)
+
+    def rate(application: sides.Application) -> float:
+        application.warm_up()  # its worker closes read models while the other has its turn
+        return application.rate(sides.JOURNEY, seconds)
+
+    alternate(case, {who: partial(rate, app) for who, app in running.items()}, rounds)
     now, then = case.samples[NOW], case.samples[THEN]
     ratios = sorted(a / b for a, b in zip(now, then, strict=True))
     print(
@@ -61,14 +66,19 @@ def main() -> int:
     parser.add_argument("--idle", type=float, default=60.0, help="seconds of the idle measurement")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="bench-") as name, ExitStack() as stack:
-        folder, running = Path(name).resolve(), dict[str, sides.Application]()
+        folder = Path(name).resolve()
         folder.chmod(0o755)  # PostgreSQL may run as another user
+
+        def start(who: str, source: Path) -> sides.Application:
+            deployment = sides.Deployment(options.tenants, source, has_postgres=options.postgres)
+            return stack.enter_context(sides.ours(folder / who, deployment))
+
         try:
-            for who, source in {NOW: CURRENT, THEN: extract(options.commit, folder)}.items():
-                deployment = sides.Deployment(
-                    options.tenants, source, has_postgres=options.postgres
+            sources = {NOW: CURRENT, THEN: extract(options.commit, folder)}
+            with ThreadPoolExecutor() as pool:
+                running = dict(
+                    zip(sources, pool.map(start, sources, sources.values()), strict=True)
                 )
-                running[who] = stack.enter_context(sides.ours(folder / who, deployment))
         except Missing as reason:
             raise SystemExit(str(reason)) from None
         is_fast = _compare_rates(running, options.rounds, options.seconds)

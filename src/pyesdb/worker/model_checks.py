@@ -15,7 +15,7 @@ from pyesdb.worker.projecting import Projecting
 from pyesdb.worker.schedule import Schedule
 
 CHECK_S = 15.0
-MODELS_MAX, TRANSACTIONS_MAX = 500, 8
+MODELS_MAX, TRANSACTIONS_MAX = 100, 8
 """A check covers this many read models, and the next check continues with the others. An unchanged
 file costs two system calls, and any other read model costs a transaction."""
 
