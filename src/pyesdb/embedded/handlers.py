@@ -78,7 +78,7 @@ HANDLERS: tuple[Handler[Any], ...] = (
     *(Handler[Any](kind, _refuse_without_server) for kind in _SAMPLED),
     Handler(a.ListClients, lambda _, __: []),
     Handler(m.ListNodeWorkers, _list_workers),
-    Handler(m.ListHolds, lambda context, request: list_holds(context.node, request)),
+    Handler(a.ListHolds, lambda context, request: list_holds(context.node, request)),
     Handler(a.DescribeServer, _describe_server),
     Handler(a.VerifyCatalog, _verify_catalog),
     Handler(a.ListCopies, lambda context, request: list_copies(context.node, request)),

@@ -34,8 +34,7 @@ from pyesdb.engine.node.trash import clean_catalog_replica
 from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.reading import progress
-from pyesdb.model.calls.administration import DescribeServer, EraseTraces
-from pyesdb.model.calls.monitoring import ListHolds
+from pyesdb.model.calls.administration import DescribeServer, EraseTraces, ListHolds
 from pyesdb.model.errors import AccessDenied, DatabaseClosed, PyesdbError, Unavailable
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.names import SYSTEM

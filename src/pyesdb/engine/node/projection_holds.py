@@ -12,7 +12,7 @@ from pyesdb.engine.node.node import Node
 from pyesdb.engine.store import leftovers
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model import commands as c
-from pyesdb.model.calls.monitoring import ListHolds
+from pyesdb.model.calls.administration import ListHolds
 from pyesdb.model.ids import uuid7_bytes
 
 WAIT_S = 5.0

@@ -190,6 +190,16 @@ class ChangedStores(Request[StoreReport], frozen=True):
     cursor: bytes
 
 
+class ListHolds(Request[list[tuple[str, int]]], frozen=True):
+    """A request from a scavenge for the projections that hold a store, with their checkpoints."""
+
+    CHANGES = False
+
+    store_id: str
+    incarnation: int
+    tags: frozenset[str]
+
+
 class Pull(Request[Pulled | None], frozen=True):
     """Fetch the changes of all of a worker's stores. The answer is None for an unknown feed.
 

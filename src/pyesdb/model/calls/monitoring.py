@@ -333,16 +333,6 @@ class ListNodeWorkers(Request[NodeWorkers], frozen=True):
     store_ids: tuple[str, ...] | None = None
 
 
-class ListHolds(Request[list[tuple[str, int]]], frozen=True):
-    """A request from a scavenge for the projections that hold a store, with their checkpoints."""
-
-    CHANGES = False
-
-    store_id: str
-    incarnation: int
-    tags: frozenset[str]
-
-
 # -- the server
 
 

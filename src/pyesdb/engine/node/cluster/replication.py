@@ -11,8 +11,7 @@ from pyesdb.engine.log.encoding import PLAIN, BatchCodec
 from pyesdb.engine.log.periods import FIRST, LogRecord, Period, Progress
 from pyesdb.engine.node.catalog.nodes import PlacementRules
 from pyesdb.engine.store.runtime import StoreRuntime
-from pyesdb.model.calls.administration import EraseTraces
-from pyesdb.model.calls.monitoring import ListHolds
+from pyesdb.model.calls.administration import EraseTraces, ListHolds
 from pyesdb.model.errors import PyesdbError, StoreStarting
 from pyesdb.model.results import CopyState
 

@@ -9,7 +9,7 @@ import time
 from math import inf
 
 from pyesdb.engine.node.watching.feed import Feed
-from pyesdb.model.calls.monitoring import ListHolds
+from pyesdb.model.calls.administration import ListHolds
 from pyesdb.model.calls.worker_reports import ProjectionProgress, ServedStore, WorkerIdentity
 
 STUCK_S = 60.0

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from pyesdb.engine.node.watching.feed import Feed
 from pyesdb.engine.node.watching.holds import WorkerHolds
-from pyesdb.model.calls.monitoring import ListHolds
+from pyesdb.model.calls.administration import ListHolds
 from pyesdb.model.calls.worker_reports import (
     NodeWorkers,
     ProjectionProgress,
