@@ -108,6 +108,7 @@ from pyesdb.model.states import ExpectedVersion, StreamState, StreamVersion
 from pyesdb.model.subscriptions import (
     DeliveredEvent,
     ParkedEvent,
+    Retry,
     SubscriptionInfo,
     SubscriptionSettings,
     TypedEvent,
@@ -236,6 +237,7 @@ __all__ = [
     "RedactionPreview",
     "RedactionResult",
     "RequestError",
+    "Retry",
     "ScavengeResult",
     "Selector",
     "ServerSettings",

@@ -186,8 +186,9 @@ class Tools:
         return _page("events", [*map(_to_row, page.events)], "position", page.next, head=page.head)
 
     def list_subscriptions(self, store: str = "", after: str = "") -> str:
-        """List a store's persistent subscriptions with their lag, and why events were parked.
+        """List a store's persistent subscriptions with their lag, and why events have failed.
 
+        `retries` has the first events that are being retried, each with its last error.
         `parked_reasons` has the most frequent reasons, with the first and last position of each.
         """
         page = self._ask(store, b.SubscriptionStates(after=after))

@@ -22,6 +22,8 @@ LOST, LATE = "the consumer was lost", "not acknowledged in time"
 """The reasons that a store gives for an attempt that no consumer has settled."""
 REPLACES_MAX = 16
 """One call can replace at most this many names, because every reader of the store loads them."""
+RETRIES_LISTED, RETRIES_COUNTED = 20, 1000
+"""How many retries a `SubscriptionInfo` lists and counts. Workers and samplers read it often."""
 
 
 class SubscriptionSettings(TypedDict, total=False):
@@ -89,6 +91,22 @@ class Kept(Rules, frozen=True):
         return Rules(**fields)
 
 
+class Retry(msgspec.Struct, frozen=True):
+    """An event that has failed, and that its subscription delivers again."""
+
+    position: int
+    stream: str
+    type: str
+    attempt: int
+    """The number of the running or next attempt. It does not grow while attempts do not count."""
+    reason: str
+    """Why the last attempt failed, with tokens and passwords masked."""
+    in_flight: bool
+    """Whether a consumer holds the event now."""
+    due: datetime | None
+    """The earliest time of the next attempt. None if the event is in flight, or has no delay."""
+
+
 class SubscriptionInfo(msgspec.Struct, frozen=True):
     """The state of a persistent subscription."""
 
@@ -115,6 +133,11 @@ class SubscriptionInfo(msgspec.Struct, frozen=True):
     stopped or cannot keep up."""
     custom: Mapping[str, Any] = {}
     """Your own metadata."""
+    retrying: int = 0
+    """The number of events that are being retried, up to 1,000. Events that wait for an earlier
+    event of their stream do not count. A server older than 0.4.0 reports no retries."""
+    retries: tuple[Retry, ...] = ()
+    """The first 20 of the counted events, by position."""
 
 
 class ParkedEvent(msgspec.Struct, frozen=True):

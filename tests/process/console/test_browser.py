@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import csv
+import math
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import partial
@@ -22,6 +24,7 @@ from pyesdb.server.console.routes import ACTIONS, PAGES
 from tests.support.server.chromium import DESKTOP, PHONE, Tab, chromium, tab
 from tests.support.server.http import HttpServer
 from tests.support.waiting import until
+from tests.support.worker.harness import Harness
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Route
@@ -532,3 +535,36 @@ def test_a_link_from_another_site_needs_no_second_login(
     other.get_by_text("Link").click()
     other.get_by_role("link", name="Continue").click()
     other.get_by_role("heading", name=store.id).wait_for()
+
+
+@pytest.mark.parametrize(
+    "limit_s",
+    [
+        pytest.param(math.inf, marks=pytest.mark.slow),
+        pytest.param(10, marks=[pytest.mark.release, pytest.mark.timed]),
+    ],
+)
+def test_an_open_page_names_the_error_of_a_consumer_in_an_outage(
+    user: Tab, db: pyesdb.Database, store: pyesdb.Store, tmp_path: Path, limit_s: float
+) -> None:
+    harness, is_back = Harness(db, db, tmp_path, is_async=False), threading.Event()
+    worker = harness.worker(prefix=store.id)
+
+    @worker.consumer("mail", select.everything)
+    def send(_: pyesdb.Store, event: pyesdb.DeliveredEvent) -> None:
+        if not is_back.is_set():
+            raise ConnectionError(f"smtp://ann:s3cret@mail refused {MARKUP}")
+
+    store.save_subscription("mail", select.everything)
+    user.open(f"/stores/{store.id}/subscription?name=mail")
+    with harness.running(worker):
+        start = time.monotonic()
+        store.append("order-1", NewEvent("Placed"))
+        error = user.see("#retry-1 code").inner_text()
+        assert time.monotonic() - start < limit_s
+        assert error == f"ConnectionError: smtp://***@mail refused {MARKUP}"
+        assert user.findings() == []
+        user.page.set_viewport_size(PHONE)
+        assert user.overflow() == []
+        is_back.set()
+        user.page.locator("#retry-1").wait_for(state="detached")

@@ -177,3 +177,44 @@ def test_a_reader_has_no_controls_and_is_refused(
             path = f"{base}/subscription/{action}?name=mail"
             assert (reader.get(path).status, reader.post(path, form).status) == (403, 403)
     assert store.subscriptions() == before
+
+
+def test_only_the_readers_of_a_store_see_the_error_of_a_retry(
+    server: HttpServer, db: pyesdb.Database, store: pyesdb.Store
+) -> None:
+    store.save_subscription("mail", select.everything)
+    store.append(MARKUP, NewEvent("Placed", {}))
+    with store.consume("mail") as consumer:
+        consumer.nack(next(consumer), reason=f"refused {MARKUP}", delay=timedelta(hours=2.5))
+    address = f"/stores/{store.id}/subscription?name=mail"
+    token = operations.add_token(db, f"{store.id}-reader", stores=[store.id], may=["read"])
+    with browser(server.port, token) as reader:
+        retry = reader.get(address).one("#retry-1")
+        assert (retry.one("code").text, retry.one("b").text) == (
+            f"refused {MARKUP}",
+            "Attempt 2 in 2 h",
+        )
+        assert reader.get(retry.link(MARKUP)).one("h1").text == MARKUP
+        assert "Placed" in reader.get(retry.link("Placed at 1")).one("#panel").text
+    other = operations.add_token(db, f"{store.id}-other", stores=["other"], may=["manage"])
+    writer = operations.add_token(db, f"{store.id}-writer", stores=[store.id], may=["write"])
+    for token in (other, writer):
+        with browser(server.port, token) as stranger:
+            page = stranger.get(address)
+            assert (page.status, "refused" in page.text) == (403, False)
+
+
+def test_a_stream_shows_its_pending_deadlines(admin: Browser, store: pyesdb.Store) -> None:
+    store.save_subscription(MARKUP, select.everything)
+    store.append("order-1", [NewEvent("Placed", {})] * 12)
+    address = f"/stores/{store.id}/stream?name=order-1"
+    assert admin.get(address).one("#deadlines").text == ""
+    with store.consume(MARKUP) as consumer:
+        for hours in range(12, 0, -1):
+            consumer.defer(next(consumer), until=timedelta(hours=hours + 0.5))
+    deadlines = admin.get(address).one("#deadlines")
+    assert "10 of 12" in deadlines.one(".part").text
+    first = deadlines.one("tbody").all("tr")[0]
+    name, event, due = (cell.text for cell in first.all("td"))
+    assert (name, event, due.endswith("in 1 h")) == (MARKUP, "Placed at 12", True)
+    assert admin.get(first.link(MARKUP)).one("h1").text == MARKUP

@@ -413,3 +413,12 @@ def test_a_subscription_takes_custom_metadata_and_exclusive_creation(shop: Shop)
     problem(mailer.send("PATCH", "", {"custom": 3}), 400, "invalid_event")
     problem(mailer.send("PATCH", "", {"custom": {"a": "x" * 20_000}}), 413, "limit_exceeded")
     assert ok(mailer.send("PATCH", "", {"custom": None}))["custom"] == {}
+
+
+def test_a_subscription_lists_its_retries(shop: Shop) -> None:
+    mailer = Mailer(shop, "ab")
+    mailer.settle(mailer.claim(), nack=[{"position": 2, "reason": "<b>", "delay": 3600}])
+    count, (retry,) = mailer.figures("retrying", "retries")
+    assert datetime.fromisoformat(retry.pop("due")) > datetime.now(UTC) + timedelta(minutes=30)
+    assert (count, retry["position"], retry["attempt"], retry["reason"]) == (1, 2, 2, "<b>")
+    assert (retry["stream"], retry["in_flight"]) == ("b", False)

@@ -560,3 +560,25 @@ def test_backups_by_a_released_client_omit_expiring_tokens(
     assert [token.name for token in record.catalog.tokens or ()] == ["root"]
     with pytest.raises(Raised, match=r"^NewerFormat:"):
         client(f"catalog_record.read(Path({str(tmp_path / 'new')!r}), {database!r})")
+
+
+FAILING = """
+store = db.store()
+store.append('a', NewEvent('E'))
+store.save_subscription('mail', pyesdb.select.everything)
+with store.consume('mail') as consumer:
+    consumer.nack(next(consumer), reason='down', delay=3600)
+"""
+
+
+@pytest.mark.parametrize(("version", "expected"), [("today", (1, ["down"])), slow(LATEST, (0, []))])
+def test_only_a_current_server_lists_the_retries_of_a_released_consumer(
+    server: Server, connect: Callable[[str], Process], version: str, expected: object
+) -> None:
+    server.start(version)
+    released = connect(LATEST)
+    released(FAILING)
+    assert released("store.subscription_info('mail').lag") == 1
+    with pyesdb.open(server.url(), timeout=60) as db:
+        info = db.store().subscription_info("mail")
+    assert (info.retrying, [retry.reason for retry in info.retries]) == expected

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -159,3 +160,57 @@ def test_lag_in_time_is_the_age_of_the_oldest_selected_event(
         assert waiting() == [first, None]
         consumer.ack(event)
     assert waiting() == [second, None]
+
+
+def test_retries_are_listed_and_counted_up_to_their_limits(store: Any, ask: Any) -> None:
+    store.save_subscription("billing", select.everything, order="none", window=3000)
+    store.append("s", [NewEvent("E")] * 1100)
+    store.append("s", [NewEvent("E")] * 1100)
+    for failures, count in ((25, 25), (1100, 1000)):
+        with store.consume("billing") as consumer:  # its other events return to the queue
+            for event in [next(consumer) for _ in range(2100)][:failures]:
+                consumer.nack(event, reason="down", delay=3600)
+        info = ask(b.SubscriptionStates("billing")).subscriptions[0].info
+        assert (info.retrying, len(info.retries)) == (count, 20)
+        positions = [retry.position for retry in info.retries]
+        assert positions == sorted(positions)
+
+
+def test_a_page_of_subscriptions_counts_the_size_of_their_errors(store: Any, ask: Any) -> None:
+    store.append("s", [NewEvent("E")] * 20)
+    for name in "abcdefghi":
+        store.save_subscription(name, select.everything, order="none")
+        with store.consume(name) as consumer:
+            for _ in range(20):
+                consumer.nack(next(consumer), reason="\N{BOMB}" * 2000, delay=3600)
+    assert ask(b.SubscriptionStates()).next == "g"
+
+
+def test_the_deadlines_of_a_stream_are_listed_by_time(store: Any, ask: Any, clock: Any) -> None:
+    for stream, kind in (("s", "Placed"), ("s", "Billed"), ("other", "Placed")):
+        store.append(stream, NewEvent(kind))
+    created = store.read("s").first().created
+    for name, hours in (("billing", (4, 1, 2)), ("mail", (3, 5, 2))):
+        store.save_subscription(name, select.everything)
+        with store.consume(name) as consumer:
+            for hour in hours:
+                consumer.defer(next(consumer), until=created + timedelta(hours=hour))
+    assert ask(b.DeadlinesOf("s", limit=2)) == b.DeadlineList(
+        [
+            b.PendingDeadline(2, "Billed", "billing", created + timedelta(hours=1)),
+            b.PendingDeadline(1, "Placed", "mail", created + timedelta(hours=3)),
+        ],
+        4,
+    )
+    assert ask(b.DeadlinesOf("missing")) == b.DeadlineList([], 0)
+
+    clock.move(minutes=90)
+    with store.consume("billing") as consumer:
+        assert next(consumer).position == 2
+    assert ask(b.DeadlinesOf("s")).deadlines[0] == b.PendingDeadline(2, "Billed", "billing", None)
+    with store.consume("billing") as consumer:
+        consumer.ack(next(consumer))
+    store.reset_subscription("mail", after="end")
+    assert [(one.position, one.subscription) for one in ask(b.DeadlinesOf("s")).deadlines] == [
+        (1, "billing")
+    ]

@@ -8,7 +8,9 @@ from typing import Any
 import pytest
 
 import pyesdb
+from pyesdb.cli import exits
 from pyesdb.cli.commands import sub
+from pyesdb.cli.output import text
 from tests.support.cli.fixtures import Shell, run_here
 
 
@@ -205,3 +207,76 @@ def test_custom_metadata_is_set_shown_and_cleared(filled: Shell) -> None:
     filled("sub", "update", "own", "--custom", "[1]", code=2)
     filled("sub", "update", "own", "--custom", "none")
     assert status(filled, "own")["custom"] == {}
+
+
+def test_retries_are_shown_as_text(filled: Shell) -> None:
+    reason = "down\x1b[2J\nposition 9"
+    assert "LAST ERROR" not in filled("sub", "status", "all").out
+    filled("sub", "update", "all", "--max-retries", "5")
+    with pyesdb.open(filled.data) as db, db.store().consume("all") as consumer:
+        consumer.nack(next(consumer), reason=reason, delay=3600)
+    with pyesdb.open(filled.data) as db:
+        due = db.store().subscription_info("all").retries[0].due
+    assert due is not None
+    retry = {"position": 1, "stream": "b", "type": "E", "attempt": 2, "reason": reason}
+    assert status(filled)["retries"] == [retry | {"in_flight": False, "due": due.isoformat()}]
+    for words in (("status", "all"), ("watch", "all", "--limit", "1")):
+        last_line = filled("sub", *words).out.splitlines()[-1]
+        assert text.printable(reason) in last_line
+        assert text.when(due) in last_line
+        assert "\x1b" not in last_line
+    assert filled("sub", "list").out.split()[-1] == "1"
+
+
+@pytest.fixture
+def tenants(shell: Shell) -> Shell:
+    """Stores with the subscription `mail` and some parked events, and `shop-new` without it."""
+    with pyesdb.open(shell.data, durability="os") as db:
+        db.create_store("shop-new")
+        for store_id, count in (("shop-1", 2), ("shop-2", 0), ("shop-3", 1), ("bank", 1)):
+            store = db.create_store(store_id, tags=["some"] if count == 1 else [])
+            store.append("a", [pyesdb.NewEvent("E")] * 2)
+            store.save_subscription("mail", pyesdb.select.everything, order="none")
+            with store.consume("mail") as consumer:
+                for _ in range(count):
+                    consumer.nack(next(consumer), "park")
+    return shell
+
+
+def replayed(shell: Shell, *filters: str, code: int = 0) -> dict[str, int]:
+    documents = shell("sub", "replay", "mail", "--all", *filters, "--json", code=code).documents
+    return {document["store"]: document["events"] for document in documents}
+
+
+def test_replay_applies_to_the_stores_with_a_prefix_or_a_tag(tenants: Shell) -> None:
+    tenants("store", "freeze", "shop-2")
+    assert replayed(tenants, "--prefix", "shop-") == {"shop-1": 2, "shop-2": 0, "shop-3": 1}
+    assert replayed(tenants, "--tag", "some") == {"shop-3": 0, "bank": 1}
+    assert (
+        "0 parked events of mail in bank."
+        in tenants("sub", "replay", "mail", "--all", "--prefix", "b").out
+    )
+
+
+def test_replay_continues_after_a_store_that_fails(tenants: Shell) -> None:
+    tenants("store", "freeze", "shop-1")
+    code = exits.exit_code(pyesdb.StoreFrozen(""))
+    assert replayed(tenants, "--prefix", "shop-", code=code) == {"shop-2": 0, "shop-3": 1}
+
+
+@pytest.mark.parametrize(
+    ("words", "code"),
+    [
+        (("mail", "--prefix", "shop-"), 2),
+        (("mail", "1", "--prefix", "shop-"), 2),
+        (("mail", "--all", "--prefix", ""), 2),
+        (("mail", "--all", "--prefix", "shop-", "--store", "bank"), 2),
+        (("mails", "--all", "--prefix", "shop-"), 3),
+        (("mail", "--all", "--prefix", "shop-*"), 3),
+    ],
+)
+def test_replay_refuses_a_selection_that_is_unclear_or_empty(
+    tenants: Shell, words: tuple[str, ...], code: int
+) -> None:
+    assert tenants("sub", "replay", *words, code=code).err
+    assert replayed(tenants, "--prefix", "shop-1") == {"shop-1": 2}

@@ -170,6 +170,8 @@ INDEXES = {
     "deliveries_in_flight": "COVERING INDEX delivery_in_flight (subscription=?)",
     "late_deliveries": "COVERING INDEX delivery_in_flight (subscription=? AND due<?)",
     "due_deliveries": "delivery_due (subscription=? AND due<?)",
+    "retried_positions": "delivery_due (subscription=?)",
+    "deferred_in_stream": "delivery_behind (subscription=? AND stream=? AND state>?)",
     "parked_deliveries": "delivery_parked (subscription=? AND position>?)",
     "waiting_run": "delivery_behind (subscription=? AND stream=? AND state=?)",
     "next_deferred": "delivery_deferred (subscription=? AND state=?)",

@@ -10,6 +10,7 @@ import click
 
 import pyesdb
 from pyesdb import select
+from pyesdb.cli.commands.store.selection import StoreSelection
 from pyesdb.cli.commands.sub_push import push
 from pyesdb.cli.options.completion import complete_subscription_names, one_of
 from pyesdb.cli.options.selection import build_selector, selection_options
@@ -159,6 +160,7 @@ def list_subscriptions() -> None:
     show.print_documents(
         map(_to_document, infos),
         "subscription", "position", "lag", "in_flight", "parked", "consumers", "deferred",
+        "retrying",
     )  # fmt: skip
 
 
@@ -166,13 +168,23 @@ def list_subscriptions() -> None:
 @name_argument
 @common_options
 def status(name: str) -> None:
-    """Print the settings and the position of a subscription."""
+    """Print a subscription's settings and position, and the events that are being retried."""
     with database(read_only=True) as db:
         info = db.store(current().store).subscription_info(name)
     document = _to_document(info)
     rows = show.fields_of(document)
-    settings = rows.pop("settings")
+    settings, _ = rows.pop("settings"), rows.pop("retries")
     show.print_list([document], ("field", "value"), [*rows.items(), *settings.items()])
+    if info.retries and not current().json:
+        click.echo()
+        show.print_table(
+            ("position", "stream", "type", "attempt", "due", "last error"),
+            [(r.position, r.stream, r.type, r.attempt, _due(r), r.reason) for r in info.retries],
+        )
+
+
+def _due(retry: pyesdb.Retry) -> str:
+    return "running" if retry.in_flight else formats.when(retry.due) if retry.due else "now"
 
 
 @sub.command(cls=show.JsonCommand, prints=Subscription)
@@ -203,10 +215,15 @@ def _print_progress(info: pyesdb.SubscriptionInfo, last: pyesdb.SubscriptionInfo
     delta = "" if last is None else f" ({info.position - last.position:+,})"
     oldest = "" if info.oldest_unacked is None else f", oldest {formats.when(info.oldest_unacked)}"
     due = "" if info.next_deferred is None else f", next due {formats.when(info.next_deferred)}"
-    click.echo(
+    retrying = f", retrying {info.retrying:,}" if info.retrying else ""
+    for retry in info.retries[:1]:
+        retrying += (
+            f" (event {retry.position}, attempt {retry.attempt} {_due(retry)}: {retry.reason})"
+        )
+    show.say(
         f"position {info.position:,}{delta}, lag {info.lag:,}, in flight {info.in_flight:,} "
         f"with {info.consumers} consumers{oldest}, parked {info.parked:,}, "
-        f"deferred {info.deferred:,}{due}"
+        f"deferred {info.deferred:,}{due}{retrying}"
     )
 
 
@@ -279,9 +296,25 @@ def parked(name: str, after: int, limit: int | None) -> None:
 @name_argument
 @positions_argument
 @click.option("--all", "everything", is_flag=True, help="All parked events.")
+@click.option("--prefix", help="With --all: in every store whose id starts with this.")
+@click.option(
+    "--tag",
+    "tags",
+    multiple=True,
+    help="With --all: in every store with this tag (repeatable: all).",
+)
 @common_options
-def replay(name: str, positions: Sequence[int], everything: bool) -> None:
-    """Deliver parked events again, in order, from attempt 1."""
+def replay(
+    name: str, positions: Sequence[int], everything: bool, prefix: str | None, tags: Sequence[str]
+) -> None:
+    """Deliver parked events again, in order, from attempt 1.
+
+    With --prefix or --tag, it prints a line for each store that has the subscription.
+    """
+    if prefix is not None or tags:
+        if positions or not everything or current().store is not None:
+            raise click.UsageError("--prefix and --tag need --all, and no POSITION or --store.")
+        click.get_current_context().exit(_replay_in_stores(name, StoreSelection((), prefix, tags)))
     selected_positions = _check_positions(positions, everything)
     with database() as db:
         count = db.store(current().store).replay_parked(name, selected_positions)
@@ -289,6 +322,33 @@ def replay(name: str, positions: Sequence[int], everything: bool) -> None:
         f"Requeued {formats.plural(count, 'parked event')} of {name}.",
         Unparked(subscription=name, events=count),
     )
+
+
+def _replay_in_stores(name: str, selection: StoreSelection) -> int:
+    """Replay in each store that has the subscription. Return the exit code of the first failure."""
+    is_found = False
+
+    def replay_in(store_id: str) -> None:
+        nonlocal is_found
+        store = db.store(store_id)
+        try:  # a store without parked events is not written to, so it may be frozen
+            count = store.subscription_info(name).parked and store.replay_parked(name)
+        except pyesdb.SubscriptionNotFound:
+            return
+        is_found = True
+        show.print_result(
+            f"Requeued {formats.plural(count, 'parked event')} of {name} in {store_id}.",
+            Unparked(subscription=name, events=count, store=store_id),
+        )
+
+    with database() as db:
+        code = selection.for_each(db, replay_in)
+    if not (is_found or code):
+        raise pyesdb.SubscriptionNotFound(
+            f"No selected store has the subscription {name!r}, so nothing was replayed. Check the "
+            "name and the filters."
+        )
+    return code
 
 
 @sub.command(cls=show.JsonCommand, prints=Unparked)

@@ -599,6 +599,8 @@ class Subscription(Document):
     oldest_unacked: datetime | None
     settings: Mapping[str, Any]
     custom: Mapping[str, Any]
+    retrying: int
+    retries: tuple[pyesdb.Retry, ...]
 
 
 class SubscriptionRemoved(Document):
@@ -642,6 +644,7 @@ class Unparked(Document):
 
     subscription: str
     events: int
+    store: OptionalField[str] = UNSET
 
 
 class Redacted(Document):

@@ -88,6 +88,23 @@ WHERE EXISTS (SELECT 1 FROM delivery WHERE subscription = sub.id AND position BE
     AND d.subscription = sub.id AND d.position IN (SELECT value FROM json_each(?1))
 LIMIT 10000;
 
+-- name: deferred_in_stream
+-- The second part finds deferred events that are queued again. Each part has its own limit, so that
+-- a long queue hides no deferred event.
+SELECT d.state, d.due, d.position, sub.name FROM (
+    SELECT * FROM (SELECT subscription, state, due, position, reason
+        FROM delivery INDEXED BY delivery_behind
+        WHERE subscription IN (SELECT id FROM subscription)
+            AND stream = (SELECT id FROM stream WHERE name = ?1) AND state <> 1 AND state >= 4
+        LIMIT ?2)
+    UNION ALL SELECT * FROM (SELECT subscription, state, due, position, reason
+        FROM delivery INDEXED BY delivery_behind
+        WHERE subscription IN (SELECT id FROM subscription)
+            AND stream = (SELECT id FROM stream WHERE name = ?1) AND state <> 1 AND state IN (0, 3)
+        LIMIT ?2)) d CROSS JOIN subscription sub ON sub.id = d.subscription
+WHERE d.reason = 'deferred'
+    AND NOT EXISTS (SELECT 1 FROM meta WHERE key = 'tidy deliveries ' || sub.id);
+
 -- name: count_blocked
 SELECT count(*) FROM (SELECT 1 FROM delivery INDEXED BY delivery_behind
     WHERE subscription = ? AND stream = ? AND state <> 1 AND state = 3 AND position > ? LIMIT ?);

@@ -237,6 +237,24 @@ SELECT count(*) FROM delivery INDEXED BY delivery_behind
 WHERE subscription = ?1 AND state <> 1 AND state IN (0, 3, 4)
     AND NOT EXISTS (SELECT 1 FROM meta WHERE key = 'tidy deliveries ' || ?1);
 
+-- name: retried_positions
+-- A retry has a delay, so it is among the queued events that are due last. A consumer need not give
+-- a reason, and an attempt need not count. An event in flight with attempt 0 was acknowledged late.
+SELECT position FROM (
+    SELECT position, attempt - 1 AS failures, reason FROM delivery INDEXED BY delivery_in_flight
+    WHERE subscription = ?1 AND state = 1 AND attempt > 0
+    UNION ALL SELECT * FROM (SELECT position, attempt, reason FROM delivery INDEXED BY delivery_due
+        WHERE subscription = ?1 AND state = 0
+            AND NOT EXISTS (SELECT 1 FROM meta WHERE key = 'tidy deliveries ' || ?1)
+        ORDER BY due DESC LIMIT ?2))
+WHERE reason <> 'deferred' AND (reason <> '' OR failures > 0);
+
+-- name: retried_event
+SELECT s.name, t.name, d.state, d.attempt, d.reason, d.due
+FROM delivery d JOIN event e ON e.position = d.position
+    JOIN stream s ON s.id = e.stream JOIN type t ON t.id = e.type
+WHERE d.subscription = ? AND d.position = ?;
+
 -- name: subscription_barred
 SELECT count(*) FROM (SELECT stream, min(position) AS first FROM delivery INDEXED BY delivery_parked
     WHERE subscription = ?1 AND state = 2 GROUP BY stream) p

@@ -23,6 +23,8 @@ PREVIEW_BYTES, PREVIEW_BYTES_MAX = 512, 64 << 10
 """The default and the largest `data_bytes`."""
 BLOCKED_MAX = 10_000
 """Counts of blocked events are capped at this value."""
+DEADLINES_MAX = 10_000
+"""`DeadlinesOf` examines at most this many deferred events."""
 WORDS_MAX = 20
 """The maximum number of words in one `TextSearch`."""
 
@@ -299,6 +301,31 @@ class DeliveriesOf(Query[list[Delivery]], frozen=True):
     """The deliveries of these events in all subscriptions. Parked events come first."""
 
     positions: tuple[int, ...]
+
+
+class PendingDeadline(msgspec.Struct, frozen=True):
+    """An event that a subscription has deferred, and has not delivered again."""
+
+    position: int
+    type: str
+    subscription: str
+    due: datetime | None
+    """None if the event is already queued again."""
+
+
+class DeadlineList(msgspec.Struct, frozen=True):
+    """The deadlines that are due first."""
+
+    deadlines: list[PendingDeadline]
+    total: int
+    """How many deadlines the stream has; at most DEADLINES_MAX."""
+
+
+class DeadlinesOf(Query[DeadlineList], frozen=True):
+    """The pending deadlines of a stream, in all subscriptions."""
+
+    stream: str
+    limit: int = 10
 
 
 class ParkedGroup(msgspec.Struct, frozen=True):

@@ -14,9 +14,10 @@ from jinja2.runtime import Context
 from starlette.responses import HTMLResponse
 
 from pyesdb.model import wording
-from pyesdb.model.calls.browsing import BLOCKED_MAX
+from pyesdb.model.calls.browsing import BLOCKED_MAX, DEADLINES_MAX
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.losses import explain_loss
+from pyesdb.model.subscriptions import RETRIES_COUNTED
 from pyesdb.server.console import charts, filter_line, formats, payloads
 from pyesdb.server.console.routes import View
 from pyesdb.server.console.visit import Visit
@@ -90,6 +91,8 @@ def _render(visit: Visit, view: View, extra: dict[str, object]) -> str:
     shared: dict[str, object] = {
         "contexts": contexts,
         "BLOCKED_MAX": BLOCKED_MAX,
+        "DEADLINES_MAX": DEADLINES_MAX,
+        "RETRIES_COUNTED": RETRIES_COUNTED,
         "visit": visit,
         "url": visit.url,
         "here": visit.here,

@@ -315,6 +315,7 @@ def _browsing_handlers() -> dict[type, _Answer]:
         b.SnapshotRows: _to_query_handler(lists.snapshot_rows),
         b.SubscriptionStates: _to_query_handler(deliveries.subscription_states),
         b.DeliveriesOf: _to_query_handler(deliveries.list_deliveries),
+        b.DeadlinesOf: _to_query_handler(deliveries.list_deadlines),
         b.ParkedGroups: _to_query_handler(deliveries.parked_groups),
         b.ParkedPositions: _to_query_handler(deliveries.parked_positions),
         b.ParkedPreviews: _to_query_handler(deliveries.parked_previews),

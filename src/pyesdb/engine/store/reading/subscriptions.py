@@ -1,18 +1,27 @@
 """The settings and statistics of persistent subscriptions."""
 
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from datetime import timedelta
 
-from pyesdb.engine.machine.subscriptions import RETIRED, decode_clauses, decode_rules
+from pyesdb.engine.machine.subscriptions import IN_FLIGHT, RETIRED, decode_clauses, decode_rules
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.progress import head
+from pyesdb.model.access import mask_secrets
 from pyesdb.model.calls import queries as q
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.error_text import advice
 from pyesdb.model.errors import SubscriptionNotFound
 from pyesdb.model.formats.encoding import decode_json
 from pyesdb.model.selectors import Selector
-from pyesdb.model.subscriptions import Kept, SubscriptionInfo, SubscriptionSettings
+from pyesdb.model.subscriptions import (
+    RETRIES_COUNTED,
+    RETRIES_LISTED,
+    Kept,
+    Retry,
+    SubscriptionInfo,
+    SubscriptionSettings,
+)
 
 
 def subscription_row(reader: Reader, name: str) -> q.SubscriptionRow:
@@ -54,6 +63,8 @@ def describe(reader: Reader, name: str, row: q.SubscriptionRow) -> SubscriptionI
         queued -= reader.all("subscription_barred", number)[0][0]
     deferred = reader.all("subscription_deferred", number)[0][0]
     until = reader.all("next_deferred", number)[0][0] if deferred else None
+    rows = reader.all("retried_positions", number, RETRIES_COUNTED) if in_flight or queued else []
+    positions = sorted(position for (position,) in rows)
     return SubscriptionInfo(
         name=name,
         select=select,
@@ -67,7 +78,26 @@ def describe(reader: Reader, name: str, row: q.SubscriptionRow) -> SubscriptionI
         deferred=deferred,
         next_deferred=None if until is None else to_datetime(until),
         custom=decode_json(rules.custom, "custom") if rules.custom else {},
+        retrying=min(len(positions), RETRIES_COUNTED),
+        retries=tuple(_iter_retries(reader, number, positions[:RETRIES_LISTED])),
     )
+
+
+def _iter_retries(reader: Reader, number: int, positions: Sequence[int]) -> Iterator[Retry]:
+    """Describe retried events. Older consumers and calls of `nack` store their reasons unmasked."""
+    for position in positions:
+        for row in reader.all("retried_event", number, position):
+            stream, type_, state, attempt, reason, due = row
+            in_flight = state == IN_FLIGHT
+            yield Retry(
+                position=position,
+                stream=stream,
+                type=type_,
+                attempt=attempt if in_flight else attempt + 1,
+                reason=mask_secrets(reason),
+                in_flight=in_flight,
+                due=None if in_flight or not due else to_datetime(due),
+            )
 
 
 def settings_of(kept: Kept) -> SubscriptionSettings:

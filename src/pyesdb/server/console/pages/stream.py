@@ -50,11 +50,12 @@ async def show_stream(visit: Visit) -> View:
         version = None  # too high for a version, so search the data for the number
     last = visit.number("to") if version is None else version
     line = visit.trimmed("q") if version is None else ""
-    store, previews, oldest, newest = await asyncio.gather(
+    store, previews, oldest, newest, pending = await asyncio.gather(
         visit.handle.administer(a.DescribeStore(visit.store_id)),
         attempt(_read_page(visit, name, line, last)),
         attempt(visit.ask(b.Previews(stream=name, limit=1, backwards=False))),
         attempt(visit.ask(b.Previews(stream=name, limit=1))),
+        attempt(visit.ask(b.DeadlinesOf(name))),
     )
     remember_store(visit)
 
@@ -91,6 +92,7 @@ async def show_stream(visit: Visit) -> View:
         is_newest=is_newest,
         days=[list(day) for _, day in groupby(entries, lambda entry: entry.when.date())],
         lanes=lanes,
+        pending=pending,
         span=_format_span(sorted(ends), visit.zone),
         clock=clock,
         code=visit.url("/stores/{store}/code", name=name, q=line, **bound),

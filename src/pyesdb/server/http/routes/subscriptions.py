@@ -88,6 +88,18 @@ class SubscriptionSettings(msgspec.Struct):
     on_poison: _OnPoison
 
 
+class Retry(msgspec.Struct):
+    """An event that has failed, and that its subscription delivers again."""
+
+    position: int
+    stream: str
+    type: str
+    attempt: Annotated[int, doc("The number of the running or next attempt.")]
+    reason: Annotated[str, doc("Why the last attempt failed, with tokens and passwords masked.")]
+    in_flight: Annotated[bool, doc("Whether a consumer holds the event now.")]
+    due: Annotated[Time | None, doc("When the delay ends. Null in flight, or without a delay.")]
+
+
 class Subscription(msgspec.Struct):
     """A persistent subscription."""
 
@@ -103,6 +115,8 @@ class Subscription(msgspec.Struct):
     consumers: Annotated[int, doc("How many consumers and leases hold events.")]
     oldest_unacked: Annotated[Time | None, doc("When the oldest event in flight was claimed.")]
     custom: JsonObject
+    retrying: Annotated[int, doc("The events that are being retried, up to 1,000.")]
+    retries: Annotated[list[Retry], doc("The first 20 of the counted events, by position.")]
 
 
 def _to_api_subscription(info: SubscriptionInfo) -> Subscription:
@@ -119,6 +133,8 @@ def _to_api_subscription(info: SubscriptionInfo) -> Subscription:
         info.consumers,
         info.oldest_unacked,
         metadata_json(encoding.encode(info.custom, "custom")),
+        info.retrying,
+        [Retry(*msgspec.structs.astuple(retry)) for retry in info.retries],
     )
 
 

@@ -5,7 +5,7 @@ from functools import cache
 from hashlib import blake2b
 
 from pyesdb.engine.machine import deferring
-from pyesdb.engine.machine.subscriptions import PARKED, decode_rules
+from pyesdb.engine.machine.subscriptions import DEFERRED, PARKED, decode_rules
 from pyesdb.engine.sqlite.statements import Row
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.browsing.bounds import Deadline, check_limit, page_of
@@ -81,7 +81,8 @@ def subscription_states(reader: Reader, query: b.SubscriptionStates) -> b.Subscr
             if states and (len(states) == limit or size > 1 << 20 or deadline.has_passed):
                 return b.SubscriptionPage(states, states[-1].info.name)
             states.append(subscription_state(reader, name))
-            size += len(states[-1].last_reason.encode())
+            reasons = [retry.reason for retry in states[-1].info.retries]
+            size += sum(len(reason.encode()) for reason in (states[-1].last_reason, *reasons))
     return b.SubscriptionPage(states, None)
 
 
@@ -104,6 +105,20 @@ def _to_delivery(reader: Reader, row: Row) -> b.Delivery:
         blocked = reader.all("count_blocked", number, stream, position, b.BLOCKED_MAX)[0][0]
     parked_at = to_datetime(due) if state == PARKED else None
     return b.Delivery(position, name, _STATES[int(state)], attempts, reason, parked_at, blocked)
+
+
+def list_deadlines(reader: Reader, query: b.DeadlinesOf) -> b.DeadlineList:
+    """Answer `DeadlinesOf`."""
+    limit = check_limit(query.limit)
+    with reader.transaction():
+        rows = reader.all("deferred_in_stream", query.stream, b.DEADLINES_MAX)
+        pending = sorted((due if state == DEFERRED else 0, *key) for state, due, *key in rows)
+        deadlines = [
+            b.PendingDeadline(position, type_, name, to_datetime(due) if due else None)
+            for due, position, name in pending[:limit]
+            for _, type_, *_ in reader.all("event_to_match", position, 0)
+        ]
+    return b.DeadlineList(deadlines, min(len(pending), b.DEADLINES_MAX))
 
 
 # -- parked events
