@@ -29,6 +29,7 @@ from pyesdb.projections.errors import (
     ProjectionGap,
     ProjectionSuperseded,
 )
+from pyesdb.projections.migration import migration_sql
 from pyesdb.projections.projection import Projection, Projector
 from pyesdb.projections.status import ProjectionStatus
 
@@ -61,4 +62,5 @@ __all__ = [
     "ProjectionStatus",
     "ProjectionSuperseded",
     "Projector",
+    "migration_sql",
 ]

@@ -33,7 +33,7 @@ log = logging.getLogger(__name__)
 
 TABLE = "pyesdb_checkpoint"
 
-_CREATE = f"""
+CREATE_TABLE = f"""
 CREATE TABLE IF NOT EXISTS {TABLE} (
     name TEXT NOT NULL,
     store TEXT NOT NULL,
@@ -258,7 +258,13 @@ class Checkpoint:
         """
         model = self._model
         if not await self._has_table():
-            await model.execute(_CREATE)
+            if not (await model.fetch(model.dialect.may_create))[0]:
+                raise pyesdb.RequestError(
+                    f"Projection {self._name!r} needs the table {TABLE}, which this database user "
+                    "may not create. Run the statements of pyesdb.projections.migration_sql(role) "
+                    "in a migration."
+                )
+            await model.execute(CREATE_TABLE)
             await self._has_table()  # PostgreSQL's cache may have hidden a table that is new
         if problem := await self.find_missing_key():
             raise pyesdb.RequestError(problem)

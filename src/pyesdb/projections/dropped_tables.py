@@ -139,7 +139,7 @@ class DropCheck:
             raise pyesdb.RequestError(
                 f"The checkpoints of projection {self._name!r} were dropped, and this database "
                 f"user may not record that in the view {VIEW}. Rebuild the projection as the "
-                "view's owner, or make this user its owner."
+                "view's owner, or run pyesdb.projections.migration_sql(role) in a migration."
             )
         return True
 

@@ -18,6 +18,9 @@ import msgspec
 from pyesdb.projections.readmodel import SQLITE, ReadModel
 
 VIEW = "pyesdb_tables"
+CREATE_VIEW = "CREATE OR REPLACE VIEW {} AS SELECT 1 AS see_comment"
+WRITER = "pyesdb_write_tables"
+"""A function that sets the comment for a user who does not own the view; see `migration`."""
 
 
 class Listing(msgspec.Struct, frozen=True, array_like=True):
@@ -58,11 +61,15 @@ _HOME = """coalesce(
     (SELECT oid FROM pg_namespace WHERE nspname = current_schema()))"""
 """The checkpoints' schema. Names are relative to it, because a handler may set search_path."""
 _FROM_VIEW = f"FROM pg_class WHERE relname = '{VIEW}' AND relkind = 'v' AND relnamespace = {_HOME}"
+_HAS_WRITER = f"""EXISTS (SELECT FROM pg_proc WHERE proname = '{WRITER}'
+    AND pronamespace = relnamespace AND proowner = relowner
+    AND has_function_privilege(oid, 'EXECUTE'))"""
 _LOCK = f"""
 SELECT pg_advisory_xact_lock(3489274010291458), coalesce(
-    (SELECT pg_has_role(relowner, 'USAGE') {_FROM_VIEW}),
+    (SELECT pg_has_role(relowner, 'USAGE') OR {_HAS_WRITER} {_FROM_VIEW}),
     has_schema_privilege({_HOME}, 'CREATE'))"""
-_FIND_VIEW = f"SELECT CAST(CAST({_HOME} AS regnamespace) AS text), EXISTS (SELECT {_FROM_VIEW})"
+_FIND_VIEW = f"""SELECT CAST(CAST({_HOME} AS regnamespace) AS text),
+    (SELECT pg_has_role(relowner, 'USAGE') {_FROM_VIEW})"""
 WRITTEN_TABLES = f"""
 SELECT CASE WHEN n.oid = {_HOME} THEN '' ELSE quote_ident(n.nspname) || '.' END
     || quote_ident(c.relname)
@@ -124,11 +131,14 @@ class Marker:
             await model.execute(f"DROP VIEW IF EXISTS {VIEW}")
             await model.execute(f"CREATE VIEW {VIEW} AS SELECT '{text}' AS listings")
             return
-        schema, exists = await model.fetch(_FIND_VIEW)
-        view = VIEW if _SPECIAL.search(schema) else f"{schema}.{VIEW}"
-        if not exists:
-            await model.execute(f"CREATE VIEW {view} AS SELECT 1 AS see_comment")
-        await model.execute(f"COMMENT ON VIEW {view} IS '{text}'")
+        schema, is_owner = await model.fetch(_FIND_VIEW)
+        prefix = "" if _SPECIAL.search(schema) else f"{schema}."
+        if is_owner is None:
+            await model.execute(CREATE_VIEW.format(prefix + VIEW))
+        if is_owner is False:
+            await model.fetch(f"SELECT {prefix}{WRITER}('{text}')")
+        else:
+            await model.execute(f"COMMENT ON VIEW {prefix}{VIEW} IS '{text}'")
 
     def normalize(self, names: Iterable[str]) -> set[str]:
         """Return written tables as the marker spells them, without the tables that it omits."""

@@ -19,8 +19,9 @@ class Dialect:
 
     has_table: str
     """Returns the checkpoint table's `Layout`; no row if the table is missing."""
+    may_create: str
     may_alter: str
-    """Returns whether this user may add columns to that table."""
+    """Return whether this user may create that table, and add columns to it."""
     join_texts: str
     """The SQL aggregate that concatenates strings with a separator."""
     stamp: str
@@ -41,6 +42,7 @@ SQLITE = Dialect(
     has_table="SELECT (instr(sql, 'selections') > 0) + (instr(sql, 'failure') > 0) "
     "+ (instr(sql, 'losses') > 0) "
     "FROM sqlite_master WHERE type = 'table' AND name = 'pyesdb_checkpoint'",
+    may_create="SELECT 1",
     may_alter="SELECT 1",
     join_texts="group_concat",
     stamp="PRAGMA schema_version",  # the backup API changes it, too
@@ -50,6 +52,8 @@ POSTGRES = Dialect(
     "WHERE attrelid = to_regclass('pyesdb_checkpoint') "
     "AND attname IN ('selections', 'failure', 'losses')) "
     "WHERE to_regclass('pyesdb_checkpoint') IS NOT NULL",
+    # without a current schema, the error of CREATE TABLE is the better one
+    may_create="SELECT coalesce(has_schema_privilege(current_schema(), 'CREATE'), true)",
     may_alter="SELECT pg_has_role(relowner, 'USAGE') FROM pg_class "
     "WHERE oid = to_regclass('pyesdb_checkpoint')",
     join_texts="string_agg",

@@ -35,8 +35,9 @@ def django_connection(target: str | Path) -> Generator[Any]:
     else:
         query = dict(parse_qsl(urlsplit(target).query))
         values = {
-            "ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "postgres",
-            "HOST": query["host"], "PORT": query["port"], "OPTIONS": {"options": query["options"]},
+            "ENGINE": "django.db.backends.postgresql", "NAME": "postgres",
+            "USER": urlsplit(target).username, "HOST": query["host"], "PORT": query["port"],
+            "OPTIONS": {"options": query["options"]},
         }  # fmt: skip
     alias, of_all_threads = f"read-model-{next(_numbers)}", set[Any]()
 
