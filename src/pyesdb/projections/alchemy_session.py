@@ -10,13 +10,13 @@ from typing import Any
 
 import pyesdb
 from pyesdb.projections.alchemy import AlchemyModel
+from pyesdb.projections.readmodel import has_class
 from pyesdb.runtime.concurrency.blocking import resolve
 
 
 def is_session_maker(target: object) -> bool:
     """True for a `sessionmaker` or an `async_sessionmaker`."""
-    kinds = {(cls.__module__.partition(".")[0], cls.__name__) for cls in type(target).__mro__}
-    return bool(kinds & {("sqlalchemy", "sessionmaker"), ("sqlalchemy", "async_sessionmaker")})
+    return has_class(target, "sqlalchemy", "sessionmaker", "async_sessionmaker")
 
 
 def get_bind(target: Any) -> Any:

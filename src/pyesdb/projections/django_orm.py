@@ -20,6 +20,7 @@ from pyesdb.projections.readmodel import (
     SQLITE,
     ReadModel,
     Row,
+    has_class,
     iter_causes,
     pause,
     unwrap_error,
@@ -33,8 +34,7 @@ _files = WeakKeyDictionary[Any, tuple[object, sqlite.FileIdentity]]()
 
 def is_django_connection(target: object) -> bool:
     """True for `django.db.connection`, and for an item of `django.db.connections`."""
-    kinds = {(cls.__module__.partition(".")[0], cls.__name__) for cls in type(target).__mro__}
-    return bool(kinds & {("django", "ConnectionProxy"), ("django", "BaseDatabaseWrapper")})
+    return has_class(target, "django", "ConnectionProxy", "BaseDatabaseWrapper")
 
 
 class DjangoModel(ReadModel):

@@ -5,24 +5,21 @@ Opening and closing a SQLite file costs several syncs, and far more CPU than a s
 
 import logging
 import os
-import sqlite3
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Coroutine, Hashable
+from collections.abc import Callable, Coroutine
 from contextlib import AsyncExitStack
 from math import inf
-from typing import Literal, NamedTuple, TypeVar
+from typing import TypeVar
 
 from pyesdb.platform.forks import leak
 from pyesdb.platform.mutexes import new_lock
 from pyesdb.platform.resources import get_descriptor_limit, get_memory_limit, return_free_memory
 from pyesdb.projections import sqlite
-from pyesdb.projections.alchemy_session import get_bind
 from pyesdb.projections.declaration import Stoppable
-from pyesdb.projections.django_orm import is_django_connection
 from pyesdb.projections.open_model import OpenModel
 from pyesdb.projections.steps import SERVER_S, ShieldedSteps, ThreadedSteps
-from pyesdb.projections.target import Target
+from pyesdb.projections.target import ModelKey, Target
 from pyesdb.runtime.concurrency.blocking import finish
 from pyesdb.runtime.concurrency.shrinking_pool import ShrinkingPool
 
@@ -45,8 +42,6 @@ FILES_MAX = 20_000
 """Each open file maps memory, and Linux allows 65,530 mappings."""
 CONNECTIONS_MAX = 8
 """At most this many connections to PostgreSQL stay idle, because each store may have an address."""
-TRANSACTIONS_MAX = 4
-"""More concurrent transactions in PostgreSQL would only make the batches smaller."""
 CLOSING_S = 0.1
 """One call of `close_idle` ends after this time, so that its thread is free for other work."""
 RETURN_MEMORY_AFTER = 64
@@ -54,38 +49,6 @@ RETURN_MEMORY_AFTER = 64
 CLOSING_THREADS = 16
 _THREADS_MAX = 1_000
 """This limit is never reached, because the worker's `concurrency` limits the transactions."""
-
-
-class ModelKey(NamedTuple):
-    """Identifies a target without opening it."""
-
-    identity: Hashable
-    kind: Literal["path", "sqlite", "postgres"]
-    """A SQLite file that is opened here, the application's SQLite object, or PostgreSQL."""
-    transactions_max: int = 1
-    """The maximum number of concurrent transactions that increases throughput."""
-
-
-def to_key(target: Target) -> ModelKey:
-    """Return the key of a target. An invalid target is reported when it is opened."""
-    if isinstance(target, str) and "://" in target:
-        return ModelKey(target, "postgres", TRANSACTIONS_MAX)
-    if isinstance(target, str):
-        return ModelKey(target, "path")
-    if hasattr(target, "__fspath__"):
-        return ModelKey(os.fspath(target), "path")
-    dialect = getattr(getattr(get_bind(target), "dialect", None), "name", "")
-    if is_django_connection(target):  # each thread has its own object
-        is_file, identity = target.vendor == "sqlite", ("django", target.alias)
-        return (
-            ModelKey(identity, "sqlite")
-            if is_file
-            else ModelKey(identity, "postgres", TRANSACTIONS_MAX)
-        )
-    if dialect == "sqlite" or isinstance(target, sqlite3.Connection):
-        return ModelKey(id(target), "sqlite")
-    connections = getattr(target, "max_size", None) or TRANSACTIONS_MAX
-    return ModelKey(id(target), "postgres", min(connections, TRANSACTIONS_MAX))
 
 
 def files_max() -> int:
@@ -144,7 +107,7 @@ class ModelCache:
         self._closed_count = 0
 
     def _idle(self, key: ModelKey) -> _IdleEntries:
-        return self._connections if key.kind == "postgres" else self._files
+        return self._files if key.dialect.is_file else self._connections
 
     def _is_forked(self) -> bool:
         if os.getpid() == self._pid:
@@ -173,10 +136,10 @@ class ModelCache:
     async def _run(
         self, key: ModelKey, step: Coroutine[object, None, T], caller: Stoppable | None
     ) -> T:
-        if not self._is_async or key.kind == "postgres":
+        if not (self._is_async and key.dialect.is_file):
             return await step
         # if aiosqlite is cancelled in a statement, it locks SQLite until it is garbage-collected
-        steps = ThreadedSteps(self._threads) if key.kind == "path" else ShieldedSteps(SERVER_S)
+        steps = ThreadedSteps(self._threads) if key.path else ShieldedSteps(SERVER_S)
         steps.caller = caller
         return await steps(step)
 
@@ -199,11 +162,7 @@ class ModelCache:
     async def _disconnect(self, entry: _Entry) -> None:
         step = entry.opened.close()
         try:
-            await (
-                ShieldedSteps(SERVER_S)(step)
-                if self._is_async and entry.key.kind != "path"
-                else step
-            )
+            await (ShieldedSteps(SERVER_S)(step) if self._is_async and not entry.key.path else step)
         except Exception as error:  # noqa: BLE001  (it must not hide the error of a transaction)
             log.warning("A read model could not be closed: %s", error)
 
@@ -211,7 +170,7 @@ class ModelCache:
         with self._mutex:
             entries = self._entries.setdefault(key, [])
             for entry in entries:
-                if key.kind == "path" or not entry.users:
+                if key.path or not entry.users:
                     self._idle(key).close_times.pop(entry, None)
                     break
             else:
@@ -301,11 +260,11 @@ class ModelCache:
         if self._is_forked():
             return
         entries = list(iter(lambda: self._remove_first(lambda _: True), None))
-        files = [entry for entry in entries if entry.key.kind == "path"]
+        files = [entry for entry in entries if entry.key.path]
         async with AsyncExitStack() as stack:  # a cancellation must not leave the others open
             stack.callback(self._threads.shutdown, wait=False)
             for entry in entries:
-                if entry.key.kind != "path":
+                if not entry.key.path:
                     stack.push_async_callback(self._close, entry)
             if files:
                 await self._run(files[0].key, self._close_files(files), None)

@@ -12,8 +12,8 @@ import msgspec
 from pyesdb.projections import locks, postgres, timeouts
 from pyesdb.projections.checkpoint_sets import CheckpointSet, Rows
 from pyesdb.projections.model_watch import ModelWatch
-from pyesdb.projections.readmodel import SQLITE, ReadModel, unwrap_error
-from pyesdb.projections.sqlite import SqliteModel, is_busy, read_inode
+from pyesdb.projections.readmodel import ReadModel, unwrap_error
+from pyesdb.projections.sqlite import is_busy, read_inode
 from pyesdb.projections.target import Target, read_model
 from pyesdb.projections.written_tables import WrittenTables
 
@@ -87,7 +87,7 @@ class OpenModel:
             self._model = model = read_model(self._target, is_async=self._is_async, stays_open=True)
             await model.open(reading=False)
             self._scope = await model.find_lock_scope()
-            if model.dialect is SQLITE and self._scope:
+            if model.dialect.is_file and self._scope:
                 self._locks = locks.TransactionLocks(self._scope)
 
     async def _start(self, first_step: Callable[[], Awaitable[LockedRows]]) -> LockedRows:
@@ -110,7 +110,7 @@ class OpenModel:
         is_readable = self._in_transaction and (rows.rows or not rows.busy)
         if self._round != watch_round and is_readable:
             model, self._round = self.model, watch_round
-            inode = read_inode(self._scope) if model.dialect is SQLITE else None
+            inode = read_inode(self._scope) if model.dialect.is_file else None
             self.watch.compare((inode, *await model.fetch(model.dialect.stamp)))
             self._written.clear()  # the marker may have gone back too
             self.checkpoints.recheck_layout()
@@ -175,7 +175,7 @@ class OpenModel:
         self, name: str, store_ids: Sequence[str], wait_s: float | None = None
     ) -> LockedRows:
         """Lock the checkpoints that are free, in the open transaction."""
-        if self.model.dialect is SQLITE:  # the transaction has locked the whole file
+        if self.model.dialect.has_one_writer:
             return LockedRows(await self.checkpoints.read(name, store_ids), frozenset())
         rows = await self.checkpoints.try_lock(self._scope, name, store_ids, wait_s, self._guard)
         skipped = [store_id for store_id in store_ids if store_id not in rows]
@@ -193,7 +193,7 @@ class OpenModel:
             if not self._lock_bytes(name, store_ids) or not await self._begin(stopped):
                 rows = await self._read_unlocked(name, store_ids, stopped)
                 return LockedRows(rows or {}, frozenset(store_ids))
-            if model.dialect is not SQLITE:
+            if not model.dialect.is_file:
                 key = locks.lock_key(self._scope, name, store_id)
                 statement = f"{postgres.TRY_TRANSACTION_LOCK}, {self._guard}"
                 if not (await model.fetch(statement, key=key))[0]:
@@ -235,7 +235,7 @@ class OpenModel:
         try:
             self.has_lost_connection = self._in_transaction and bool(model.connection_error(None))
             await self._roll_back()
-            had_other_writer = isinstance(model, SqliteModel) and model.has_other_writer()
+            had_other_writer = model.has_other_writer()
         finally:
             self._model = self._checkpoints = self._locks = self._round = None
             self._written.clear()

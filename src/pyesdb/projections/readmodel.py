@@ -13,10 +13,14 @@ Row = Sequence[Any]
 """A row from a database driver."""
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, eq=False)
 class Dialect:
-    """SQL that differs between databases."""
+    """The properties and the SQL that differ between databases."""
 
+    is_file: bool
+    """Whether the database is a file in this process, and not a server. Its locks are in a file."""
+    has_one_writer: bool
+    """Whether a transaction locks the whole database, so that no other can pass a slow one."""
     has_table: str
     """Returns the checkpoint table's `Layout`; no row if the table is missing."""
     may_create: str
@@ -39,6 +43,8 @@ class Dialect:
 
 
 SQLITE = Dialect(
+    is_file=True,
+    has_one_writer=True,
     has_table="SELECT (instr(sql, 'selections') > 0) + (instr(sql, 'failure') > 0) "
     "+ (instr(sql, 'losses') > 0) "
     "FROM sqlite_master WHERE type = 'table' AND name = 'pyesdb_checkpoint'",
@@ -48,6 +54,8 @@ SQLITE = Dialect(
     stamp="PRAGMA schema_version",  # the backup API changes it, too
 )
 POSTGRES = Dialect(
+    is_file=False,
+    has_one_writer=False,
     has_table="SELECT (SELECT count(*) FROM pg_attribute "
     "WHERE attrelid = to_regclass('pyesdb_checkpoint') "
     "AND attname IN ('selections', 'failure', 'losses')) "
@@ -198,9 +206,21 @@ class ReadModel(Protocol):
         """
         ...
 
+    def has_other_writer(self) -> bool:
+        """Whether another connection may have changed the database since `open`."""
+        return True
+
     def refusal_hint(self) -> str:
         """Why the read model refused a statement of a handler, if its driver does not say so."""
         return ""
+
+
+def has_class(target: object, library: str, *names: str) -> bool:
+    """Like `isinstance`, for the classes of an optional library, which is not imported."""
+    return any(
+        cls.__name__ in names and cls.__module__.partition(".")[0] == library
+        for cls in type(target).__mro__
+    )
 
 
 async def pause(seconds: float = PAUSE_S, *, blocking: bool) -> None:

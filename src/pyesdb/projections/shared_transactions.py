@@ -35,7 +35,7 @@ from pyesdb.projections.errors import HandlerFailed
 from pyesdb.projections.failures import FailureKind, to_failure
 from pyesdb.projections.handlers import HandlerRunner, SlowStoreError
 from pyesdb.projections.losses import NO_LOSSES, Losses
-from pyesdb.projections.model_cache import ModelCache, ModelInUseError, ModelKey
+from pyesdb.projections.model_cache import ModelCache, ModelInUseError
 from pyesdb.projections.model_watch import ModelWatch
 from pyesdb.projections.open_model import LockedRows, OpenModel
 from pyesdb.projections.origin import BATCH_BYTES, BatchReader
@@ -51,7 +51,7 @@ from pyesdb.projections.store_turns import (
     StoreTurn,
     Window,
 )
-from pyesdb.projections.target import Target
+from pyesdb.projections.target import ModelKey, Target
 from pyesdb.runtime.telemetry.spans import process_span
 
 log = logging.getLogger(__name__)
@@ -228,7 +228,7 @@ class ProjectionTurn:
     def _has_timed_out(self, error: Exception, duration_s: float) -> bool:
         """Whether PostgreSQL has probably ended the transaction because it was idle."""
         return (
-            self._key.kind == "postgres"
+            not self._key.dialect.is_file
             and self._idle_s <= duration_s < timeouts.IDLE_MAX_S
             and self._opened is not None
             and self._opened.has_lost_connection
@@ -595,7 +595,8 @@ class ProjectionTurn:
     async def _try_batch(self, opened: OpenModel, stores: Sequence[StoreTurn]) -> None:
         """Handle the events of the stores that are free, and advance their checkpoints."""
         store_ids = [store.change.store_id for store in stores]
-        wait_s = BLOCKED_S if len(stores) > 1 and self._key.kind == "postgres" else None
+        can_separate = not self._key.dialect.has_one_writer
+        wait_s = BLOCKED_S if len(stores) > 1 and can_separate else None
         locked = await opened.lock(self._name, store_ids, self._is_overdue, wait_s)
         handlers, limit = HandlerRunner(self._declared, opened.model), self._declared.batch
         start, written = time.monotonic(), opened.written_tables(self._name)
@@ -616,7 +617,7 @@ class ProjectionTurn:
             written.watch(opened.model, events)
             with process_span(self._name, events):
                 await handlers.handle(events)
-            if events and self._key.kind == "postgres":  # SQLite has only one writer
+            if events and can_separate:
                 store.progress.is_slow = time.monotonic() - handlers_start >= self._turn_s
             store_id, removed = store.change.store_id, store.window.removed
             if removed.passed or row.losses.start:

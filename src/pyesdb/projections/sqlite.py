@@ -214,7 +214,7 @@ class SqliteModel(ReadModel):
         return None
 
     def has_other_writer(self) -> bool:
-        """Whether another connection may have changed the file since it was opened here."""
+        """See `ReadModel.has_other_writer`."""
         if self._data_version is None or self._connection is None:
             return True
         self.tx.row_factory = None

@@ -1,4 +1,4 @@
-"""Chooses the `ReadModel` implementation for a target.
+"""Identifies a target, and chooses its `ReadModel` implementation.
 
 psycopg, SQLAlchemy and Django are optional, so nothing here imports them. Only a program that has
 imported them can pass one of their objects.
@@ -6,14 +6,15 @@ imported them can pass one of their objects.
 
 import os
 import sqlite3
-from typing import Any
+from collections.abc import Hashable
+from typing import Any, NamedTuple
 
 import pyesdb
 from pyesdb.projections.alchemy import AlchemyModel
 from pyesdb.projections.alchemy_session import SessionModel, get_bind, is_session_maker
 from pyesdb.projections.django_orm import DjangoModel, is_django_connection
 from pyesdb.projections.postgres import PostgresModel, driver
-from pyesdb.projections.readmodel import ReadModel
+from pyesdb.projections.readmodel import POSTGRES, SQLITE, Dialect, ReadModel, has_class
 from pyesdb.projections.sqlite import SqliteModel
 from pyesdb.projections.store_files import get_engine_file, refuse_store_file
 
@@ -21,6 +22,36 @@ Target = Any
 """A path, a sqlite3.Connection, a postgresql:// address, a psycopg connection or pool, a SQLAlchemy
 engine, connection or session maker, or Django's connection. The async API takes the async kinds.
 """
+TRANSACTIONS_MAX = 4
+"""More concurrent transactions in PostgreSQL would only make the batches smaller."""
+
+
+class ModelKey(NamedTuple):
+    """Identifies a target without opening it."""
+
+    identity: Hashable
+    dialect: Dialect
+    transactions_max: int = 1
+    """The maximum number of concurrent transactions that increases throughput."""
+    path: str = ""
+    """The file, if it is opened here, and not by the application."""
+
+
+def to_key(target: Target) -> ModelKey:
+    """Return the key of a target. An invalid target is reported when it is opened."""
+    if isinstance(target, str) and "://" in target:
+        return ModelKey(target, POSTGRES, TRANSACTIONS_MAX)
+    if isinstance(target, str) or hasattr(target, "__fspath__"):
+        path = os.fspath(target)
+        return ModelKey(path, SQLITE, path=str(path))
+    if is_django_connection(target):  # each thread has its own object
+        identity, vendor = ("django", target.alias), target.vendor
+    else:
+        identity, vendor = id(target), getattr(getattr(get_bind(target), "dialect", 0), "name", "")
+    if vendor == "sqlite" or isinstance(target, sqlite3.Connection):
+        return ModelKey(identity, SQLITE)
+    connections = getattr(target, "max_size", None) or TRANSACTIONS_MAX
+    return ModelKey(identity, POSTGRES, min(connections, TRANSACTIONS_MAX))
 
 
 def read_model(target: Target, *, is_async: bool, stays_open: bool = False) -> ReadModel:
@@ -70,34 +101,30 @@ def _model_from_url(target: str, *, is_async: bool) -> ReadModel:
     return PostgresModel(target, is_async=is_async)
 
 
-_SYNC = {"psycopg": ("Connection", "ConnectionPool"), "sqlalchemy": ("Engine", "Connection")}
-_ASYNC = {
-    "psycopg": ("AsyncConnection", "AsyncConnectionPool"),
-    "sqlalchemy": ("AsyncEngine", "AsyncConnection"),
+_CLASSES = {
+    "psycopg": ("Connection",),
+    "psycopg_pool": ("ConnectionPool",),
+    "sqlalchemy": ("Engine", "Connection"),
 }
+"""The sync classes. The names of the async classes begin with "Async"."""
 
 
 def _model_from_driver_object(target: Target, *, is_async: bool) -> ReadModel:
-    kinds = {(cls.__module__.partition(".")[0], cls.__name__) for cls in type(target).__mro__}
-    for library, package in (
-        ("psycopg", "psycopg"), ("psycopg_pool", "psycopg"), ("sqlalchemy", "sqlalchemy"),
-    ):  # fmt: skip
-        if any((library, name) in kinds for name in (_ASYNC if is_async else _SYNC)[package]):
-            return _new_model(package, target, is_async=is_async)
-        if any((library, name) in kinds for name in (_SYNC if is_async else _ASYNC)[package]):
-            class_name = "AsyncProjection" if not is_async else "Projection"
+    for library, names in _CLASSES.items():
+        has_async_class = has_class(target, library, *(f"Async{name}" for name in names))
+        if not (has_async_class or has_class(target, library, *names)):
+            continue
+        if has_async_class != is_async:
+            class_name = "AsyncProjection" if has_async_class else "Projection"
             raise pyesdb.RequestError(
                 f"{type(target).__name__} cannot be used with this class: use {class_name}"
             )
+        if library != "sqlalchemy":
+            return PostgresModel(target, is_async=is_async)
+        if file := get_engine_file(target):  # check before SQLAlchemy connects
+            refuse_store_file(file)
+        return AlchemyModel(target, is_async=is_async)
     raise pyesdb.RequestError(
         f"{type(target).__name__} is not a read model: pass a path, a sqlite3 or psycopg "
         "connection, a psycopg pool, a SQLAlchemy engine or sessionmaker, or django.db.connection."
     )
-
-
-def _new_model(package: str, target: Target, *, is_async: bool) -> ReadModel:
-    if package == "psycopg":
-        return PostgresModel(target, is_async=is_async)
-    if file := get_engine_file(target):  # check before SQLAlchemy connects
-        refuse_store_file(file)
-    return AlchemyModel(target, is_async=is_async)
