@@ -9,6 +9,7 @@ for program in make git openssl curl jq npm chromium strace caddy; do
 done
 command -v haproxy >/dev/null || [ -x /usr/sbin/haproxy ] || missing="$missing haproxy"
 command -v nginx >/dev/null || [ -x /usr/sbin/nginx ] || missing="$missing nginx"
+command -v pgbouncer >/dev/null || [ -x /usr/sbin/pgbouncer ] || missing="$missing pgbouncer"
 python=$(tools/find-python.sh)
 if ! "${python:-python3}" -c 'import ensurepip' 2>/dev/null &&
     ! "${python:-python3}" -m pip --version >/dev/null 2>&1; then

@@ -14,6 +14,8 @@ from pyesdb.projections.declaration import BaseProjection
 from pyesdb.projections.dropped_tables import DropCheck
 from pyesdb.projections.failures import FailureKind, to_failure
 from pyesdb.projections.handlers import HandlerRunner
+from pyesdb.projections.locks import lock_key
+from pyesdb.projections.postgres import TRY_TRANSACTION_LOCK
 from pyesdb.projections.readmodel import ReadModel, is_lock_timeout, pause
 from pyesdb.runtime.concurrency.blocking import run_inline
 
@@ -56,6 +58,8 @@ class ModelAccess:
         self._checks = CheckpointChecks(declared, store_id)
         self._drops = DropCheck(model, self._checkpoint, declared.name)
         self._handlers = HandlerRunner(declared, model)
+        self._lock_key: int | None = None
+        """The lock that `_lock_transaction` takes."""
         self.stopped = False
 
     def stop(self) -> None:
@@ -80,6 +84,21 @@ class ModelAccess:
     async def _pause_until(self, end: float) -> None:
         while not self.stopped and time.monotonic() < end:
             await pause(blocking=self._model.blocking)
+
+    async def _prepare_transaction_lock(self) -> bool:
+        """Prepare `_lock_transaction`. A file's lock is taken here; returns False if it is busy."""
+        model = self._model
+        if model.dialect.is_file:
+            return bool(await self._shield(model.lock(self._name, self._store_id)))
+        scope = await self._shield(model.find_lock_scope())
+        self._lock_key = lock_key(str(scope), self._name, self._store_id)
+        return True
+
+    async def _lock_transaction(self) -> bool:
+        """Try to take the projector's lock for the open transaction. A pooler cannot keep it."""
+        await self._checkpoint.set_keepalives()
+        key = self._lock_key
+        return key is None or (await self._model.fetch(TRY_TRANSACTION_LOCK, key=key))[0]
 
     # -- public operations
 
@@ -137,15 +156,25 @@ class ModelAccess:
             raise
         return bool(row and row.losses.kind and committed)
 
+    async def _begin_with_lock(self) -> bool:
+        """Begin a transaction once no projector runs. Returns False after a stop."""
+        model, end = self._model, time.monotonic() + FORGET_WAIT_S
+        while True:
+            if await self._prepare_transaction_lock():
+                if not await self._shield(model.begin(lambda: self.stopped)):
+                    return False
+                if await self._lock_transaction():
+                    return True
+                await self._shield(model.rollback())
+            if self.stopped or time.monotonic() >= end:
+                owner = await self._read_owner()
+                raise self._checkpoint.busy_error("another projector runs it", owner)
+            await self._pause_until(time.monotonic() + FORGET_PAUSE_S)
+
     async def _forget(self) -> bool:
         model, checkpoint = self._model, self._checkpoint
         await model.open(reading=False)
-        end = time.monotonic() + FORGET_WAIT_S
-        while not await self._shield(model.lock(self._name, self._store_id)):
-            if self.stopped or time.monotonic() >= end:
-                raise checkpoint.busy_error("another projector runs it", await self._read_owner())
-            await self._pause_until(time.monotonic() + FORGET_PAUSE_S)
-        if not await self._shield(model.begin(lambda: self.stopped)):
+        if not await self._begin_with_lock():
             return False
         try:
             row, has_rows = await checkpoint.read(lock=True), True

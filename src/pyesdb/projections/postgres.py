@@ -28,6 +28,7 @@ IN_TRANSACTION = 2
 """libpq's status for an open transaction in which no statement has failed."""
 
 SCHEMA = "SELECT current_schema()"
+_PROCESS_ID = "SELECT pg_backend_pid()"
 TRY_LOCK = "SELECT pg_try_advisory_lock(:key)"
 UNLOCK = "SELECT pg_advisory_unlock(:key)"
 TRY_TRANSACTION_LOCK = "SELECT pg_try_advisory_xact_lock(:key)"
@@ -107,6 +108,9 @@ class PostgresModel(ReadModel):
         psycopg = driver()
         if isinstance(self._target, str):
             self._connection = await self._connect()
+            # a pooler reports its own process id, and may not keep prepared statements apart
+            if (await self._run_standalone(_PROCESS_ID))[0] != self._connection.info.backend_pid:
+                self._connection.prepare_threshold = None
         elif self._is_pool:
             await self._connect_from_pool()
         elif self._target.info.transaction_status != psycopg.pq.TransactionStatus.IDLE:

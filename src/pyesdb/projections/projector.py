@@ -366,8 +366,9 @@ class ProjectorCall(ModelAccess):
     async def _open(self, head: int, *, rebuilding: bool) -> CheckpointRow | None:
         model, checkpoint = self._model, self._checkpoint
         await model.open(reading=False)
-        has_lock = await self._shield(model.lock(self._name, self._origin.id))
-        if not has_lock and not rebuilding:
+        if rebuilding:
+            await self._prepare_transaction_lock()
+        elif not await self._shield(model.lock(self._name, self._origin.id)):
             raise checkpoint.busy_error("another projector runs it", await self._read_owner())
         attempts = SetupAttempts()
         while await self._shield(model.begin(lambda: self.stopped)):
@@ -606,7 +607,7 @@ class ProjectorCall(ModelAccess):
         if self.stopped or not await self._shield(model.begin(lambda: self.stopped)):
             raise self._rebuild_stopped_error()
         try:
-            await self._checkpoint.set_keepalives()
+            await self._lock_transaction()  # if it is free, a projector that starts is refused
             row = await self._checkpoint.read(lock=True)  # as the running projector has left it
             await self._checkpoint.take_ownership(self._history, row)
             self._position = 0 if row is None else row.position

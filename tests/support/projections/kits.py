@@ -91,6 +91,8 @@ class Kit:
             pyesdb.open_async if self.is_async else pyesdb.open, folder / "data", durability="os"
         )
         self.store = self.call(self.db.create_store, "s")
+        self.connect_args: dict[str, Any] = {}
+        """For the engines that `new_target` creates."""
         self.target = self.new_target()
 
     def call(self, function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
@@ -150,11 +152,11 @@ class Kit:
         if "asyncpg" in kind:
             url = url.replace("+psycopg", "+asyncpg").partition("&options=")[0]
             settings = {"server_settings": {"search_path": self.schema}}
-            made: Any = asyncio.create_async_engine(url, connect_args=settings)
+            made: Any = asyncio.create_async_engine(url, connect_args=settings | self.connect_args)
         elif self.is_async:
             made = asyncio.create_async_engine(url)
         else:
-            made = sqlalchemy.create_engine(url)
+            made = sqlalchemy.create_engine(url, connect_args=self.connect_args)
         if kind.startswith("alchemy-sqlite") and self.kind not in WITHOUT_WAL:
             with sqlite3.connect(self.file) as once:
                 once.execute("PRAGMA journal_mode = WAL")
