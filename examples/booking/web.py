@@ -29,7 +29,7 @@ app = FastAPI(title="Climbing halls", lifespan=lifespan)
 
 def hall_store(request: Request, hall: str) -> pyesdb.Store:
     """Return the store of the hall in the request's path."""
-    store = request.app.state.db.store(f"hall-{hall}")
+    store: pyesdb.Store = request.app.state.db.store(f"hall-{hall}")
     if request.method != "GET":  # a cluster's node may lag: let it catch up before a rule decides
         store.read_all(limit=1, consistency="linearizable").to_list()
     return store

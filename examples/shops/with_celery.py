@@ -2,9 +2,10 @@
 
 import functools
 import os
+from typing import Any
 from uuid import UUID, uuid5
 
-from celery import Celery
+from celery import Celery, Task
 
 import pyesdb
 from pyesdb import NewEvent, select
@@ -42,7 +43,7 @@ app.conf.update(
     retry_backoff=True,
     max_retries=20,
 )
-def ship(self, tenant, order):
+def ship(self: "Task[Any, Any]", tenant: str, order: str) -> dict[str, Any]:
     store = database().store(tenant)
     history = store.read(order).to_list()
     own = uuid5(UUID(self.request.id), "OrderShipped")
@@ -59,5 +60,5 @@ worker = Worker("shop-data", prefix="tenant-")
 
 
 @worker.consumer("shipping", select.event_type("OrderPlaced"))
-def hand_over(store, event):
-    ship.apply_async([store.id, event.stream], task_id=str(event.id))
+def hand_over(store: pyesdb.Store, event: pyesdb.DeliveredEvent) -> None:
+    ship.apply_async((store.id, event.stream), task_id=str(event.id))

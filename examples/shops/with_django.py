@@ -3,6 +3,7 @@
 import functools
 import json
 import os
+from collections.abc import Callable
 from uuid import UUID, uuid4, uuid5
 
 import django
@@ -13,12 +14,12 @@ from django.core.mail import send_mail
 from django.core.management.base import BaseCommand
 from django.db import close_old_connections, connection, models
 from django.db.models import F
-from django.http import HttpResponseBadRequest, JsonResponse
+from django.http import HttpRequest, HttpResponse, HttpResponseBadRequest, JsonResponse
 from django.urls import path
 from django.views.decorators.http import require_POST
 
 import pyesdb
-from pyesdb import NewEvent, StreamState, select
+from pyesdb import DeliveredEvent, ExpectedVersion, NewEvent, RecordedEvent, StreamState, select
 from pyesdb.projections import Projection
 from pyesdb.worker import Worker
 
@@ -44,7 +45,7 @@ class OrdersConfig(AppConfig):
     name = __name__  # "orders"
     label = "orders"
 
-    def ready(self):  # safe even if the server forks later
+    def ready(self) -> None:  # safe even if the server forks later
         database().create_store("tenant-acme", exist_ok=True)
 
 
@@ -75,13 +76,13 @@ STATUS = {
 
 
 class StoreErrors:
-    def __init__(self, get_response):
+    def __init__(self, get_response: Callable[[HttpRequest], HttpResponse]) -> None:
         self.get_response = get_response
 
-    def __call__(self, request):
+    def __call__(self, request: HttpRequest) -> HttpResponse:
         return self.get_response(request)
 
-    def process_exception(self, request, error):
+    def process_exception(self, request: HttpRequest, error: Exception) -> HttpResponse | None:
         for kind, status in STATUS.items():
             if isinstance(error, kind):
                 body = {"code": error.code, "detail": str(error)}
@@ -93,7 +94,14 @@ class StoreErrors:
 # -- orders/views.py
 
 
-def append(request, tenant, stream, type, data, expected):
+def append(
+    request: HttpRequest,
+    tenant: str,
+    stream: str,
+    type: str,
+    data: object,
+    expected: ExpectedVersion,
+) -> HttpResponse:
     try:
         key = UUID(request.headers.get("Idempotency-Key") or str(uuid4()))
     except ValueError:
@@ -103,7 +111,7 @@ def append(request, tenant, stream, type, data, expected):
     return JsonResponse({"version": result.version, "worker": os.getpid()}, status=201)
 
 
-def order(request, tenant, number):
+def order(request: HttpRequest, tenant: str, number: int) -> HttpResponse:
     stream = f"order-{number}"
     if request.method == "POST":
         data = {"total": json.loads(request.body)["total"]}
@@ -114,13 +122,13 @@ def order(request, tenant, number):
 
 
 @require_POST
-def note(request, tenant, number):
+def note(request: HttpRequest, tenant: str, number: int) -> HttpResponse:
     sent = json.loads(request.body)
     data = {"text": sent["text"]}
     return append(request, tenant, f"order-{number}", "NoteTaken", data, int(sent["seen"]))
 
 
-async def version(request, tenant, number):
+async def version(request: HttpRequest, tenant: str, number: int) -> HttpResponse:
     read = sync_to_async(
         lambda: tenant_store(tenant).version(f"order-{number}"), thread_sensitive=False
     )
@@ -139,10 +147,10 @@ urlpatterns = [
 # -- orders/models.py
 
 
-class Totals(models.Model):
-    tenant = models.CharField(max_length=100, primary_key=True)
-    orders = models.IntegerField()
-    amount = models.IntegerField()
+class Totals(models.Model):  # with the mypy plugin of django-stubs, fields need no annotations
+    tenant: "models.Field[str, str]" = models.CharField(max_length=100, primary_key=True)
+    orders: "models.Field[int, int]" = models.IntegerField()
+    amount: "models.Field[int, int]" = models.IntegerField()
 
     class Meta:
         app_label = "orders"
@@ -154,7 +162,7 @@ totals = Projection("totals")
 
 
 @totals.on("OrderPlaced")
-def placed(tx, event):
+def placed(tx: object, event: RecordedEvent) -> None:
     Totals.objects.get_or_create(tenant=event.store, defaults={"orders": 0, "amount": 0})
     Totals.objects.filter(tenant=event.store).update(
         orders=F("orders") + 1, amount=F("amount") + event.json()["total"]
@@ -162,7 +170,7 @@ def placed(tx, event):
 
 
 @totals.reset
-def clear(tx, tenant):
+def clear(tx: object, tenant: str) -> None:
     Totals.objects.filter(tenant=tenant).delete()
 
 
@@ -173,7 +181,7 @@ worker.projection(totals, into=connection)
 
 
 @worker.consumer("mails", select.event_type("OrderPlaced"))
-def thank(store, event):
+def thank(store: pyesdb.Store, event: DeliveredEvent) -> None:
     close_old_connections()
     send_mail("Thank you", event.stream, "shop@example.org", ["you@example.org"])
 
@@ -181,5 +189,5 @@ def thank(store, event):
 class Command(BaseCommand):
     help = "Keeps tables up to date and sends mails, until SIGTERM."
 
-    def handle(self, **options):
+    def handle(self, **options: object) -> None:
         worker.run(database())

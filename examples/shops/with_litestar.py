@@ -3,8 +3,10 @@
 import asyncio
 import logging
 import os
+import sqlite3
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 from uuid import UUID
 
 import msgspec
@@ -15,7 +17,7 @@ from litestar.params import FromPath, FromQuery, HeaderParameter, JSONBody
 from litestar.response import ServerSentEvent, ServerSentEventMessage
 
 import pyesdb
-from pyesdb import Decider, EventTypes, select
+from pyesdb import Decider, EventTypes, TypedEvent, select
 from pyesdb.projections import AsyncProjection
 from pyesdb.worker import AsyncWorker
 
@@ -43,7 +45,7 @@ for event_type in (OrderPlaced, NoteTaken, OrderCancelled):
 
 
 @asynccontextmanager
-async def database(app: Litestar):
+async def database(app: Litestar) -> AsyncIterator[None]:
     async with pyesdb.open_async("shop-data", types=types) as db:
         app.state.db = db
         working = asyncio.create_task(worker.run(db))
@@ -53,7 +55,8 @@ async def database(app: Litestar):
 
 
 async def provide_store(state: State, tenant: FromPath[str]) -> pyesdb.AsyncStore:
-    return state.db.store(f"tenant-{tenant}")
+    db: pyesdb.AsyncDatabase = state.db
+    return db.store(f"tenant-{tenant}")
 
 
 # -- decider
@@ -80,7 +83,7 @@ class Refused(Exception):
     pass
 
 
-def place(placed: OrderPlaced):
+def place(placed: OrderPlaced) -> Callable[[Order], OrderPlaced]:
     def decide(order: Order) -> OrderPlaced:
         if order.total is not None:
             raise Refused("the order already exists")
@@ -89,7 +92,7 @@ def place(placed: OrderPlaced):
     return decide
 
 
-def cancel(cancelled: OrderCancelled):
+def cancel(cancelled: OrderCancelled) -> Callable[[Order], OrderCancelled | None]:
     def decide(order: Order) -> OrderCancelled | None:
         if order.total is None:
             raise Refused("the order does not exist")
@@ -114,7 +117,7 @@ async def place_order(
     store: Tenant, number: FromPath[int], data: JSONBody[OrderPlaced], key: Key = None
 ) -> dict[str, Any]:
     done = await store.handle(orders, f"order-{number}", place(data), command_id=key)
-    return {"version": done.result.version, "order": done.state, "worker": os.getpid()}
+    return {"version": done.version, "order": done.state, "worker": os.getpid()}
 
 
 @post("/{tenant:str}/orders/{number:int}/cancel")
@@ -122,7 +125,7 @@ async def cancel_order(
     store: Tenant, number: FromPath[int], data: JSONBody[OrderCancelled], key: Key = None
 ) -> dict[str, Any]:
     done = await store.handle(orders, f"order-{number}", cancel(data), command_id=key)
-    return {"version": done.result.version, "order": done.state}
+    return {"version": done.version, "order": done.state}
 
 
 @post("/{tenant:str}/orders/{number:int}/notes")
@@ -149,21 +152,21 @@ async def read_order(store: Tenant, number: FromPath[int]) -> dict[str, Any]:
 worker = AsyncWorker(prefix="tenant-", types=types)
 totals = AsyncProjection("totals")
 worker.projection(totals, into="totals.db")
-sent = []
+sent: list[tuple[str, str, int]] = []
 
 
 @worker.consumer("mails", OrderPlaced)
-async def send_mail(store, event):
+async def send_mail(store: pyesdb.AsyncStore, event: TypedEvent[OrderPlaced]) -> None:
     sent.append((store.id, event.stream, event.body.total))  # possibly twice
 
 
 @totals.setup
-def table(tx):
+def table(tx: sqlite3.Connection) -> None:
     tx.execute("CREATE TABLE IF NOT EXISTS totals (tenant TEXT, stream TEXT, total INT)")
 
 
 @totals.on(OrderPlaced)
-def placed(tx, event):
+def placed(tx: sqlite3.Connection, event: TypedEvent[OrderPlaced]) -> None:
     tx.execute("INSERT INTO totals VALUES (?, ?, ?)", (event.store, event.stream, event.body.total))
 
 
@@ -175,10 +178,10 @@ async def feed(
     store: Tenant,
     last: Annotated[str | None, HeaderParameter(name="Last-Event-ID")] = None,
 ) -> ServerSentEvent:
-    after = pyesdb.Cursor.parse(last) if last else "end"
+    after: pyesdb.Cursor | Literal["end"] = pyesdb.Cursor.parse(last) if last else "end"
     follower = await store.follow(select.event_type(OrderPlaced), after=after).__aenter__()
 
-    async def messages():
+    async def messages() -> AsyncIterator[ServerSentEventMessage]:
         async with follower:
             async for event in follower:
                 yield ServerSentEventMessage(
@@ -199,7 +202,9 @@ STATUS = {
 }
 
 
-def answer_error(request: Request, error: pyesdb.PyesdbError) -> Response[dict[str, str]]:
+def answer_error(
+    request: Request[Any, Any, Any], error: pyesdb.PyesdbError
+) -> Response[dict[str, str]]:
     for kind, status in STATUS.items():
         if isinstance(error, kind):
             body = {"code": error.code, "detail": str(error)}
@@ -209,7 +214,7 @@ def answer_error(request: Request, error: pyesdb.PyesdbError) -> Response[dict[s
     return Response({"code": error.code, "detail": "Internal Server Error"}, status_code=500)
 
 
-def answer_refused(request: Request, error: Refused) -> Response[dict[str, str]]:
+def answer_refused(request: Request[Any, Any, Any], error: Refused) -> Response[dict[str, str]]:
     return Response({"code": "refused", "detail": str(error)}, status_code=409)
 
 

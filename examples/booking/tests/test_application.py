@@ -29,12 +29,12 @@ def bern(
 
 def register(hall: TestClient, name: str) -> str:
     details = {"name": name, "email": f"{name}@example.org"}
-    return hall.post("/customers", json=details).json()["customer"]
+    return str(hall.post("/customers", json=details).json()["customer"])
 
 
 def book(hall: TestClient, customer: str) -> str:
     answer = hall.put(f"/courses/lead/bookings/{customer}").json()
-    return answer.get("status") or answer["detail"]
+    return str(answer.get("status") or answer["detail"])
 
 
 def pay(hall: TestClient, customer: str) -> None:

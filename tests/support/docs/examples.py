@@ -46,7 +46,7 @@ def program(page: Path) -> str:
 
 NEEDS = {
     "pandas-duckdb": ("pandas", "duckdb"),
-    "fastapi": ("fastapi", "httpx2", "uvicorn"),
+    "fastapi": ("fastapi", "httpx2", "uvicorn", "alembic"),
     "litestar": ("litestar", "httpx", "uvicorn"),
     "django": ("django", "gunicorn", "httpx"),
     "celery": ("celery",),
@@ -60,7 +60,8 @@ def run(script: Path) -> None:
     process = subprocess.Popen(
         [sys.executable, "-W", "error", str(script)], cwd=script.parent, text=True,
         stdout=subprocess.PIPE, stderr=subprocess.STDOUT, start_new_session=True,
-        env={k: v for k, v in os.environ.items() if not k.startswith("PYESDB_")},
+        env={k: v for k, v in os.environ.items() if not k.startswith("PYESDB_")}
+        | {"SHOPS": str(ROOT / "examples/shops")},
     )  # fmt: skip
     try:
         output, _ = process.communicate(timeout=100)

@@ -1,10 +1,12 @@
 """Checks examples/shops/with_fastapi.py, imported as `shop`."""
 
+import os
 import re
 import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from uuid import uuid4
 
 import httpx2
@@ -13,6 +15,11 @@ from shop import app, sent
 from waiting import wait_until
 
 import pyesdb
+
+
+def alembic(*arguments):
+    config = Path(os.environ["SHOPS"], "alembic.ini")
+    subprocess.run([sys.executable, "-m", "alembic", "-c", config, *arguments], check=True)
 
 
 def test_orders_are_placed_and_read():
@@ -116,7 +123,9 @@ def test_two_workers_lose_no_order():
         assert sum(1 for _ in db.store("tenant-initech").read_all()) == placed  # nothing is lost
 
 
+alembic("upgrade", "head")
 test_orders_are_placed_and_read()
 test_if_match_guards_a_change_of_the_cart()
 test_background_work_updates_totals_and_sends_mails()
 test_two_workers_lose_no_order()
+alembic("check")  # autogenerate would change nothing, although the checkpoints exist now
