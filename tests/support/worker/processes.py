@@ -35,6 +35,8 @@ def wait_for(
 class Service(ABC):
     """A command of `pyesdb` that answers /health/ready on `port`. It runs and logs in `folder`."""
 
+    module = "pyesdb.cli"
+
     def __init__(self, folder: Path, name: str, sources: Path = TODAY) -> None:
         self.folder, self.name, self.sources = folder, name, sources
         [self.port] = free_ports(1)
@@ -53,7 +55,7 @@ class Service(ABC):
         }
         with open(self.folder / f"{self.name}.log", "ab") as log:
             self._process = subprocess.Popen(
-                [*self.wrapper, sys.executable, "-m", "pyesdb.cli", *self._arguments()],
+                [*self.wrapper, sys.executable, "-m", self.module, *self._arguments()],
                 stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=self.folder,
                 env={**os.environ, **variables, **self.variables},
             )  # fmt: skip
