@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, cast
 
 import uvicorn
 
+from pyesdb.engine.sqlite.descriptor_locks import rule_out_other_code
 from pyesdb.platform.signals import HANGUP, TERMINATE
 from pyesdb.server.app import App
 from pyesdb.server.calls.shared import ServiceOptions
@@ -90,6 +91,7 @@ class Server:
     def run(self, on_ready: Callable[[], None]) -> None:
         """Serve until SIGTERM or SIGINT, then finish the calls in flight."""
         config = build_uvicorn_config(self._application, self._listener)
+        rule_out_other_code()
         sys.setswitchinterval(SWITCH_S)
         _raise_mmap_threshold()
         gc.freeze()  # or each full collection would stall all clients to examine the modules

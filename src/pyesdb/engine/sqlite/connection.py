@@ -143,8 +143,10 @@ class Connection(apsw.Connection):
     def hold(self) -> bool:
         """Lock the file with descriptor locks, which closing another descriptor cannot drop.
 
-        Returns False if the system has no such locks, or the file has no WAL.
+        Returns False if the file needs such locks, but the system has none, or the file has no WAL.
         """
+        if not descriptor_locks.count_descriptors() and not self.readonly("main"):
+            return True
         return descriptor_locks.lock_files(self.file, self.filename)
 
     def vacuum_into(self, target: Path, name: str = "") -> None:

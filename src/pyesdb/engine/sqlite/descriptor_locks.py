@@ -7,6 +7,8 @@ deleted file. Therefore an open store holds two more locks, which belong to a de
 (F_OFD_SETLK): one on the bytes that every reader of the file locks, and one on the byte that every
 user of the WAL index locks (sqlite.org/src/file/src/os_unix.c).
 
+A process that runs no other code needs no such locks (`rule_out_other_code`).
+
 The locks' descriptors are closed only when the process has no other connection to the file, because
 closing them drops SQLite's own locks. Invariant: no lock outlives the connections.
 """
@@ -42,6 +44,21 @@ class _OpenFile:
 
 _files: dict[Key, _OpenFile] = {}
 _mutex = new_rlock()
+_has_other_code = True
+
+
+def rule_out_other_code() -> None:
+    """Declare that only PyESDB runs in this process. It never drops SQLite's locks.
+
+    Writable connections then take no descriptor locks, so two thirds more stores can stay open.
+    """
+    global _has_other_code
+    _has_other_code = False
+
+
+def count_descriptors() -> int:
+    """The number of descriptors that the locks of a writable store need."""
+    return 2 if _has_other_code else 0
 
 
 def register(connection: InheritedConnection, key: Key) -> None:

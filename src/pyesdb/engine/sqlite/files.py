@@ -185,8 +185,10 @@ def ensure_wal_mode(connection: Connection, path: Path) -> None:
 
 def set_pragmas(connection: Connection, *pragmas: str) -> None:
     """Run PRAGMA statements without adding them to the statement cache."""
-    for pragma in pragmas:  # not as one script: if that is interrupted, `close` fails
-        connection.execute(f"PRAGMA {pragma}", can_cache=False).fetchall()
+    with in_sqlite():
+        execute = apsw.Cursor(connection).execute  # without the hooks, which a pragma does not need
+        for pragma in pragmas:  # not as one script: if that is interrupted, `close` fails
+            execute(f"PRAGMA {pragma}", can_cache=False).fetchall()
 
 
 def open_reader(

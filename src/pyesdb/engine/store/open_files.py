@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, TypeVar
 
+from pyesdb.engine.sqlite.descriptor_locks import count_descriptors
 from pyesdb.engine.sqlite.errors import FAILURES, translate
 from pyesdb.engine.sqlite.files import size_of
 from pyesdb.engine.sqlite.forking import in_sqlite
@@ -64,7 +65,8 @@ class OpenFiles:
         has_lock = self._lock is not None and (self.sizes is LARGE or self._lock.is_open)
         has_journal = self._applier.journals.is_on and self.sizes is LARGE
         connections = max(2, 2 * self._applier.is_open + reader_descriptors)
-        return 3 + connections + has_lock + has_journal + 3 * self._must_close
+        shared = 1 + count_descriptors()
+        return shared + connections + has_lock + has_journal + 3 * self._must_close
 
     @property
     def memory(self) -> int:

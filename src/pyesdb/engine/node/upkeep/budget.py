@@ -3,6 +3,7 @@
 import time
 from typing import Literal, NamedTuple
 
+from pyesdb.engine.sqlite.descriptor_locks import count_descriptors
 from pyesdb.platform.resources import get_descriptor_limit, get_memory_limit
 from pyesdb.runtime.telemetry.log import store_logger as logger
 
@@ -52,11 +53,12 @@ class ResourceBudget:
         return min(LARGE_MAX, self.memory // 2 // LARGE_BYTES)
 
     def has_spare_descriptors(self) -> bool:
-        """Whether each quiet store may keep its lock file open, as a sixth descriptor.
+        """Whether each quiet store may keep its lock file open, as one more descriptor.
 
         The number of stores is checked too, because their descriptors are counted with a delay.
         """
-        return max(self.used.descriptors, 6 * self.used.stores) < 0.95 * self.descriptors
+        expected = (4 + count_descriptors()) * self.used.stores
+        return max(self.used.descriptors, expected) < 0.95 * self.descriptors
 
     def replace(self, old: Usage, new: Usage) -> None:
         """Update the totals after a store's usage has changed from `old` to `new`."""
