@@ -34,7 +34,7 @@ _CALLERS = "benchmarks.journey_callers"
 SERVER_CPU, BUSIEST_CPU, TOTAL_CPU = "server CPU", "CPU of its busiest process", "CPU in all"
 _IDLE_SHARE, _IDLE_S = 0.1, 0.5
 """A contestant is idle once each of its processes has used less of a core for so long."""
-_SETTLE_MAX_S, _START_MAX_S, _KEEP_S = 15, 1800, 86_400
+_SETTLE_MAX_S, _START_MAX_S, _KEEP_S = 15, 3600, 86_400
 
 
 @dataclass(frozen=True)
@@ -152,7 +152,6 @@ class Application:
                 time.sleep(1)
                 with suppress(driver.errors.UndefinedTable):
                     count = connection.execute("SELECT FROM pyesdb_checkpoint").rowcount
-        self.settle(10 * _SETTLE_MAX_S, 4 * _IDLE_S)  # the consumer may be slower
 
     def rate(self, load: str, seconds: float) -> float:
         """Events per second."""
@@ -279,6 +278,8 @@ def ours(folder: Path, deployment: Deployment) -> Generator[Application]:
             application.wait_for_checkpoints(deployment.tenants)
         else:
             application.warm_up(JOURNEY if deployment.workers else APPEND)
+        if deployment.keeps_idle_files:  # the consumer's start may outlast the projection's
+            application.settle(_START_MAX_S, 4 * _IDLE_S)
         yield application
 
 

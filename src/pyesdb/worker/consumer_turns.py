@@ -170,7 +170,7 @@ class ConsumerTurns:
                 if is_drained := wait_s > 0:
                     wait_s = await self._choose_idle_wait(job, wait_s)
                     due = min(time.monotonic() + wait_s, next_check_time(job))
-                elif poll_count == 1:  # after a slow claim, the turn would end with its first event
+                if poll_count == 1:  # it may have opened the store, which a later turn would repeat
                     deadline = time.monotonic() + schedule.TURN_S
                     continue
             else:

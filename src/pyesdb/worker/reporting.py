@@ -118,9 +118,10 @@ class Reporter:
         outdated: list[ProjectionJob] = []
         self._may_have_problems = False  # first, so that no later turn is missed
         for tenant in self._schedule.tenants():
-            for job in tenant.projections:
+            for index, job in enumerate(tenant.projections):
                 if job.lags_since <= now - WAITING_S:
-                    self._marked_ids[tenant.store_id] = None
+                    if not _is_waiting(self._reported.get(tenant.store_id), index):
+                        self._marked_ids[tenant.store_id] = None
                 elif job.awaits_operator:
                     outdated.append(job)
                 if job.awaits_operator or job.lags_since < inf:
@@ -142,6 +143,11 @@ class Reporter:
                     self._unsent[store_id] = None
             elif (store := _describe_store(tenant, previous, now)) != previous:
                 self._reported[store_id] = self._unsent[store_id] = store
+
+
+def _is_waiting(store: w.ServedStore | None, index: int) -> bool:
+    """Whether a projection is reported as behind. Only the end of a turn changes that report."""
+    return store is not None and any(p.waiting_since for p in store.projections[index : index + 1])
 
 
 def _describe_store(tenant: Tenant, previous: w.ServedStore | None, now: float) -> w.ServedStore:
