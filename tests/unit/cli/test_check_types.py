@@ -1,4 +1,4 @@
-"""`pyesdb check-types`, and `operations.check_types` behind it."""
+"""`pyesdb check-types` and `operations.check_types`."""
 
 from __future__ import annotations
 

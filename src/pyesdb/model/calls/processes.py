@@ -15,7 +15,7 @@ class CallStatistics(msgspec.Struct, array_like=True, gc=False):
 
 
 class ProcessState(msgspec.Struct, frozen=True):
-    """One process's part of the server's metrics. The fields follow those of `CallMeter`."""
+    """One process's part of the server's metrics. The fields match `CallMeter`."""
 
     number: int
     pid: int

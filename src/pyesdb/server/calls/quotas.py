@@ -168,7 +168,7 @@ class Share:
         self.opening_queries = _WorkQueue(
             lambda: max(1, self._max_concurrent_queries() - 1), pool.submit
         )
-        """Queries on closed stores. Behind them, a worker's polls would block all its threads."""
+        """Queries on closed stores. In one queue with them, a worker's polls would take seconds."""
         self.blocking = _WorkQueue(lambda: BLOCKING_PER_TOKEN, pool.submit)
         self.jobs = _WorkQueue(lambda: JOBS_PER_TOKEN, _start_thread)
         self.sql = _WorkQueue(lambda: 1, start_sql or _start_thread)
