@@ -175,6 +175,34 @@ def _closed_stores(folder: Path) -> Generator[list[pyesdb.Store]]:
         yield [db.store(store_id(number)) for number in range(200)]
 
 
+@dataclass
+class _Deposited:
+    amount: int
+
+
+@contextmanager
+def _typed_store(folder: Path) -> Generator[pyesdb.Store]:
+    """Without syncs, which would hide the cost of a decision."""
+    types = pyesdb.EventTypes()
+    types.add(_Deposited, name="Deposited")
+    with pyesdb.open(folder / "data", types=types) as db:
+        yield db.create_store("bank", durability="os")
+
+
+def _decisions(store: pyesdb.Store) -> Round:
+    accounts = pyesdb.Decider(initial=int, evolve=lambda total, event: total + event.amount)
+    streams = (f"account-{number // EVENTS_PER_STREAM}" for number in range(sys.maxsize))
+
+    def measure(seconds: float) -> float:
+        count, start = 0, time.perf_counter()
+        while time.perf_counter() - start < seconds or not count:
+            store.handle(accounts, next(streams), lambda _: _Deposited(1))
+            count += 1
+        return count / (time.perf_counter() - start)
+
+    return measure
+
+
 def _cpu_us(stores: list[pyesdb.Store]) -> Round:
     turns = cycle(stores)
     for store in stores:
@@ -287,6 +315,8 @@ COMPARISONS = {
     "p99-tasks": _latency("embedded, 64 tasks", ours.embedded_async),
     "server-p99": _latency("server, one caller", served.client),
     "server-p99-tasks": _latency("server, 64 tasks", served.client_async),
+    "handle": Comparison("embedded, handle", "commands/s", _typed_store, _decisions, Bounds(0.95)),
+    "server-handle": _served("handle in 200 stores", Bounds(0.95), 200, load="handle"),
     "closed": Comparison(
         "CPU of an append to a closed store",
         "us",
