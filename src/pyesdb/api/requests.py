@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from datetime import datetime
+from datetime import date, datetime
 from itertools import islice
 from typing import TYPE_CHECKING, Any, cast
 
@@ -261,6 +261,8 @@ def _split_as_of(as_of: object) -> tuple[int | None, int | None]:
         return None, None
     if isinstance(as_of, datetime):
         return None, to_us(as_of, "as_of")
+    if isinstance(as_of, (date, str)):
+        raise RequestError(f"as_of must be a position or a datetime, not {as_of!r:.60}.")
     return check_int(as_of, "as_of"), None
 
 

@@ -45,10 +45,10 @@ class SessionModel(AlchemyModel):
                 bind=self._connection,
                 join_transaction_mode="rollback_only",
                 autobegin=True,
-                close_resets_only=True,
             )
             own = session if self.blocking else session.sync_session
             event.listen(own, "after_begin", self._refuse_other_connection)
+            own.close = lambda: None  # a handler's `with tx:` would discard its unflushed rows
         return self._session
 
     def _refuse_other_connection(self, _session: Any, _transaction: Any, connection: Any) -> None:
@@ -67,14 +67,19 @@ class SessionModel(AlchemyModel):
         if (savepoint := self._savepoint) is None:
             return
         if not has_failed:
+            if not self.tx.is_active:
+                raise pyesdb.RequestError(
+                    "A flush has failed and its error was caught, which undid all writes of this "
+                    "call. Wrap writes that may fail in `tx.begin_nested()`."
+                )
             await resolve(self.tx.flush())
-            await resolve(self.tx.close())
+            await resolve(self.tx.reset())
             if savepoint.is_active:
                 await resolve(savepoint.commit())
         self._savepoint = None
         if has_failed:
             with suppress(Exception):  # the transaction is broken, which the caller finds out
-                await resolve(self.tx.close())
+                await resolve(self.tx.reset())
                 if savepoint.is_active:
                     await resolve(savepoint.rollback())
 

@@ -25,6 +25,7 @@ from pyesdb.model.selectors import ClassSelector
 from pyesdb.model.subscriptions import Rules, TypedEvent, check_int_setting, check_replaces
 from pyesdb.projections.alchemy_session import is_session_maker
 from pyesdb.projections.declaration import B1, B2, B3, B4, BaseProjection
+from pyesdb.projections.readmodel import has_class
 from pyesdb.projections.status import ProjectionStatus
 from pyesdb.projections.target import Target, read_model
 from pyesdb.runtime.concurrency.blocking import result_of
@@ -374,6 +375,8 @@ class Declaration:
                 "A worker projects several stores at once, so they cannot share one connection. "
                 "Pass a path, an address, a pool or an engine."
             )
+        if has_class(into, "sqlalchemy", "scoped_session", "async_scoped_session"):
+            raise RequestError("A worker creates its sessions. Pass Session.session_factory.")
         if is_fixed := is_session_maker(into) or not callable(into):
             read_model(into, is_async=self.is_async)  # checks the target, and opens nothing
         target_of: Callable[[str], Target] = (lambda _: into) if is_fixed else into

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from functools import cache
+from contextlib import nullcontext, suppress
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 from sqlalchemy import event, orm
+from sqlalchemy.exc import IntegrityError
 
 import pyesdb
 from pyesdb.projections import AsyncProjection, HandlerFailed, Projection
@@ -146,3 +148,38 @@ def test_a_session_neither_reports_an_early_commit_nor_uses_another_connection(k
     with pytest.raises((HandlerFailed, pyesdb.RequestError), match="another connection"):
         kit.catch_up(insert_rows(kit))
     assert (commits, list(kit.totals())) == ([], ["1"])
+
+
+SESSIONS = sorted(kind for kind in RARELY if "session" in kind)
+
+
+def in_session(kit: Kit, use: Any) -> Any:
+    """Calls `use` with the synchronous session after each insert."""
+    return insert_rows(kit, after=lambda tx: tx.run_sync(use) if kit.is_async else use(tx))
+
+
+@pytest.mark.parametrize("kit", SESSIONS, indirect=True)
+def test_a_caught_error_of_a_flush_loses_no_row(kit: Kit) -> None:
+    def swallow(session: orm.Session, *, is_nested: bool = False) -> None:
+        session.flush()
+        with suppress(IntegrityError), session.begin_nested() if is_nested else nullcontext():
+            session.add(Total(stream="shared", n=0, c=0))
+            session.flush()
+
+    kit.append("a", 1, 2)
+    with pytest.raises(HandlerFailed, match=r"event 2.*begin_nested"):
+        kit.catch_up(in_session(kit, swallow))
+    kit.catch_up(in_session(kit, partial(swallow, is_nested=True)))
+    assert sorted(kit.totals()) == ["1", "2", "shared"]
+
+
+@pytest.mark.parametrize("kit", SESSIONS, indirect=True)
+def test_a_handler_that_closes_its_session_loses_no_row(kit: Kit) -> None:
+    kit.append("a", 1, 2)
+    kit.catch_up(insert_rows(kit, after=lambda tx: tx.close()))
+    assert sorted(kit.totals()) == ["1", "2"]
+
+
+def test_a_worker_refuses_a_scoped_session(lite: Kit) -> None:
+    with pytest.raises(pyesdb.RequestError, match="session_factory"):
+        Worker(lite.db).projection(lite.projection(), into=orm.scoped_session(orm.sessionmaker()))
