@@ -185,8 +185,8 @@ class ReadModel(Protocol):
         """Leave the tables that were written so far out of `list_writes`."""
         return
 
-    def expect_new_writes(self) -> None:
-        """Make `list_writes` include statements that this connection has run before."""
+    def expect_new_writes(self, known: set[str]) -> None:
+        """Make `list_writes` include cached statements, unless they write only `known` tables."""
         return
 
     async def list_writes(self) -> set[str]:

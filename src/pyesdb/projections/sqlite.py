@@ -181,6 +181,8 @@ class SqliteModel(ReadModel):
         self._written_schemas: set[str] = set()
         """Attached databases that statements of handlers write to."""
         self._written_tables: set[str] = set()
+        self._prepared_tables: set[str] = set()
+        """The tables that cached statements may write."""
         self._is_set_up = isinstance(target, sqlite3.Connection)
         self._stays_open = stays_open
         self._path = ""
@@ -226,6 +228,7 @@ class SqliteModel(ReadModel):
             return sqlite3.SQLITE_DENY
         if action in _WRITING and details[2] == "main":
             self._written_tables.add(str(details[0]))
+            self._prepared_tables.add(str(details[0]))
         elif action in _WRITING and details[2] != "temp":
             self._written_schemas.add(str(details[2]))
         return sqlite3.SQLITE_OK
@@ -234,9 +237,11 @@ class SqliteModel(ReadModel):
         """See `ReadModel.forget_writes`."""
         self._written_tables.clear()
 
-    def expect_new_writes(self) -> None:
+    def expect_new_writes(self, known: set[str]) -> None:
         """After an authorizer is set, SQLite prepares and authorizes cached statements again."""
-        self.tx.set_authorizer(self._authorize)
+        if any(not name.startswith("sqlite_") for name in self._prepared_tables - known):
+            self._prepared_tables.clear()
+            self.tx.set_authorizer(self._authorize)
 
     async def list_writes(self) -> set[str]:
         """See `ReadModel.list_writes`."""

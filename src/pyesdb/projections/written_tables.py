@@ -34,7 +34,7 @@ class WrittenTables:
         if not self._is_due:  # a rebuild has many batches in one transaction
             model.forget_writes()
         if has_new_type:
-            model.expect_new_writes()
+            model.expect_new_writes(self._tables)
         is_sample = model.dialect is SQLITE or time.monotonic() >= self._next_sample
         self._is_due |= has_new_type or (bool(types) and is_sample)
         self._types |= types
