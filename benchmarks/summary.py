@@ -371,8 +371,10 @@ def headlines(found: dict[str, Result]) -> str:
         for rival in [f"{PEERS[c.rival]}: {_number(c.peers[c.rival])}" if c.rival else "-"]
     ]
     used = _results_of(HEADLINES, found)
-    cores = f"{_distinct(used, 'cores')} {_distinct(used, 'cpu')} cores"
+    cores = f"{_distinct(used, 'cores')} cores ({_distinct(used, 'cpu')})"
     notes = [f"Clients and servers shared {cores}, and each append was synced to disk."]
+    if len({result.machine["cpu"] for result in used.values()}) > 1:
+        notes.append("Rows come from different machines, so compare only their ratios.")
     if "volume" in used:
         notes.append(f"The cloud volume is emulated: {volume_emulator.DESCRIPTION}.")
     if any(result.size == results.QUICK for result in used.values()):
