@@ -93,6 +93,14 @@ def test_context_metadata_counts_towards_the_size_limits(db: Any) -> None:
     assert not plain.exists("s")
 
 
+def test_context_metadata_is_not_copied_for_each_event_before_its_refusal(db: Any) -> None:
+    db.create_store("shop")
+    store = db.store("shop", metadata={"user": "x" * 900_000, "n": 0})
+    with pytest.raises(LimitExceeded, match="max_append_bytes") as refused:
+        store.append("s", [NewEvent("E", metadata={"n": n}) for n in range(50)])
+    assert refused.value.value < refused.value.limit + 1_000_000
+
+
 @pytest.mark.slow
 def test_a_traceparent_is_stored_together_with_the_context_metadata(
     db: Any, monkeypatch: pytest.MonkeyPatch

@@ -36,12 +36,16 @@ class ContextMetadata:
 
     def add_to(self, command: AppendEvents) -> AppendEvents:
         """Add the keys that each event of a command lacks. Raises LimitExceeded."""
-        own = [record[5] for part in command.appends for record in part.events]
-        missing_keys = {metadata: self._find_missing(metadata) for metadata in set(own)}
-        context = [missing_keys[metadata] for metadata in own]
-        size = sum([part.size for part in command.appends]) + sum(map(len, context))
-        if size > limits.APPEND_BYTES_MAX:
-            raise over_limit("max_append_bytes", limits.APPEND_BYTES_MAX, size)
+        size = sum([part.size for part in command.appends])
+        missing_keys: dict[bytes, bytes] = {}
+        context: list[bytes] = []
+        for own in [record[5] for part in command.appends for record in part.events]:
+            if own not in missing_keys:
+                missing_keys[own] = self._find_missing(own)
+            context.append(missing_keys[own])
+            size += len(context[-1])
+            if size > limits.APPEND_BYTES_MAX:  # at once, because each event may need its own copy
+                raise over_limit("max_append_bytes", limits.APPEND_BYTES_MAX, size)
         return replace(command, context=context) if context else command
 
     def _find_missing(self, metadata: bytes) -> bytes:

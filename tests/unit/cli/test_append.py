@@ -186,3 +186,10 @@ def test_text_of_another_format_is_stored_as_that_text(shell: Shell) -> None:
     with pyesdb.open(shell.data) as db:
         event = db.store().read("s").first()
     assert (event.data, event.content_type) == (b"<xml/>", "text/xml")
+
+
+def test_stdin_is_not_read_further_once_the_append_is_too_large(shell: Shell) -> None:
+    metadata = json.dumps({"note": "x" * 100_000})
+    lines = "{}\n" * 50 + "this line is not reached\n"
+    answer = shell("append", "a", "E", "-", "--metadata", metadata, stdin=lines, code=2)
+    assert "max_append_bytes" in answer.err

@@ -17,7 +17,10 @@ from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import TIME, ParamType, json_text, parse_object, split_object
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Appended
+from pyesdb.model.events import new_events, record_bytes
 from pyesdb.model.formats.encoding import is_json
+from pyesdb.model.limits import APPEND_BYTES_MAX
+from pyesdb.model.refusals import over_limit
 
 STDIN = "-"
 EVENT_FIELDS = {
@@ -65,6 +68,7 @@ def _read_stdin_events(decode: Callable[[bytes, str], pyesdb.NewEvent]) -> list[
     from pyesdb.transfer.reading import LineReader
 
     events: list[pyesdb.NewEvent] = []
+    size = 0
     with LineReader(sys.stdin.buffer) as lines:
         for line in lines:
             if line.isspace():
@@ -74,6 +78,11 @@ def _read_stdin_events(decode: Callable[[bytes, str], pyesdb.NewEvent]) -> list[
                 events.append(decode(line, origin))
             except pyesdb.RequestError as error:
                 raise click.UsageError(f"{origin}: {error}") from None
+            size += sum(map(record_bytes, new_events(events[-1:])))
+            if (
+                size > APPEND_BYTES_MAX
+            ):  # at once, because each event has its own copy of --metadata
+                raise over_limit("max_append_bytes", APPEND_BYTES_MAX, size)
     return events
 
 
