@@ -8,14 +8,14 @@ import re
 from base64 import b64decode
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
-from functools import lru_cache
+from functools import cache, lru_cache
 from typing import NamedTuple
 from uuid import UUID
 
 import msgspec
 
 import pyesdb
-from pyesdb.model.formats.encoding import Json, JsonDict, is_array
+from pyesdb.model.formats.encoding import Json, JsonDict, is_array, is_object
 from pyesdb.model.formats.timestamps import parse_timestamp
 from pyesdb.transfer.export_format import JSON, decode_metadata, is_json_text
 
@@ -29,10 +29,18 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _YEAR_2100 = 4_102_444_800
 _YEAR_1973 = 100_000_000
 _NUMBER = re.compile(r"\d{1,100}(?:\.\d*)?")
+_OTHER_CLOCKS = {".NET ticks": 62_135_596_800, "a FILETIME of Windows": 11_644_473_600}
+"""Clocks that count tenths of a microsecond, with the seconds from their start until 1970."""
+_DIGITS_OF_A_DATE = re.compile(
+    r"(?:19|20)\d\d(?:0[1-9]|1[0-2])(?:0[1-9]|[12]\d|3[01])(?:[01]\d|2[0-3])[0-5]\d"
+)
+_EMPTY = (b'""', b"{}", b"[]", b"false", b'"f"', b'"false"', b'"False"')
 
 
 NewId = Callable[[], UUID]
 """Generates an id for an event that has none."""
+OldPosition = tuple[str, int | None, str | None]
+"""A position in the old store: the field's name, its value, and its stream unless it is global."""
 
 
 class Row(NamedTuple):
@@ -46,6 +54,8 @@ class Row(NamedTuple):
     event: pyesdb.NewEvent
     own_id: bool
     old_position: tuple[str, int, str | None] | None = None
+    omitted: tuple[str, ...] = ()
+    """The fields whose values the event lacks."""
 
 
 def column_key(name: str) -> str:
@@ -59,6 +69,11 @@ def normalise_name(name: str) -> str:
     return _BETWEEN_WORDS.sub("_", column_key(name))
 
 
+@cache
+def _to_names(words: str) -> frozenset[str]:
+    return frozenset(words.split())
+
+
 class Cells:
     """One object's non-null fields, by normalised name."""
 
@@ -68,13 +83,17 @@ class Cells:
         self.names = set(fields)
         """The names of all fields, including those that are null."""
         self._fields = {name: value for name, value in fields.items() if bytes(value) != b"null"}
+        self._read_names: set[str] = set()
+
+    def list_unread(self, derived: str) -> tuple[str, ...]:
+        """List the fields that have a value and were not read, except the words in `derived`."""
+        names = self._fields.keys() - self._read_names - _to_names(derived)
+        return tuple(sorted(name for name in names if bytes(self._fields[name]) not in _EMPTY))
 
     def value(self, *names: str) -> Json:
         """Decode the first of these fields that exists. Return None if none does."""
-        for name in names:
-            if name in self._fields:
-                return _decode_value(self._fields[name])
-        return None
+        raw = self.raw(*names)
+        return _decode_value(raw) if raw else None
 
     def text(self, *names: str) -> str | None:
         """Return a text field."""
@@ -97,8 +116,7 @@ class Cells:
         value = self.value(*names)
         if value is None or type(value) is int:
             return value
-        raw = next(self.raw(name) for name in names if name in self._fields)
-        text = value if isinstance(value, str) else raw.decode()
+        text = value if isinstance(value, str) else self.raw(*names).decode()
         if match := _INTEGER.fullmatch(text.strip()):
             return int(match[1])
         raise pyesdb.InvalidEvent(f"{names[0]} must be an integer, not {value!r:.60}.")
@@ -116,17 +134,18 @@ class Cells:
         value = self.value(*names)
         return None if value is None else parse_time(value, names[0], utc=utc)
 
-    def raw(self, name: str) -> bytes:
-        """Return a field's JSON unchanged, or b"" if the field is missing."""
-        return bytes(self._fields.get(name, b""))
+    def raw(self, *names: str) -> bytes:
+        """Return the JSON of the first of these fields that exists, or b"". It counts as read."""
+        for name in names:
+            if name in self._fields:
+                self._read_names.add(name)
+                return bytes(self._fields[name])
+        return b""
 
     def json(self, *names: str) -> bytes | None:
         """Return the JSON of a field, unchanged. If the field is a string, return its content."""
-        for name in names:
-            if name in self._fields:
-                raw = bytes(self._fields[name])
-                return raw if raw[:1] != b'"' else json_text(_decode_value(raw), name)
-        return None
+        raw = self.raw(*names)
+        return json_text(_decode_value(raw), names[0]) if raw[:1] == b'"' else raw or None
 
     def mapping(self, *names: str) -> JsonDict:
         """Parse a field as a JSON object. Returns {} if the field is missing."""
@@ -152,6 +171,31 @@ class Cells:
         if is_json_text(data):
             return data, JSON
         return data, "application/xml" if data.lstrip().startswith(b"<") else None
+
+
+def build_row(
+    cells: Cells,
+    stream: str,
+    type_: str,
+    content: tuple[bytes, str | None],
+    metadata: JsonDict,
+    position: OldPosition,
+    event_id: UUID | None = None,
+    time: datetime | None = None,
+) -> Row:
+    """Build the row for an event of another store."""
+    data, content_type = content
+    event = pyesdb.NewEvent(
+        type_,
+        data,
+        content_type=content_type,
+        metadata=metadata or None,
+        id=event_id or cells.new_id(),
+        time=time,
+    )
+    name, number, scope = position
+    old_position = None if number is None else (name, number, scope)
+    return Row(stream, event, event_id is not None, old_position)
 
 
 def json_text(text: str, name: str) -> bytes:
@@ -202,9 +246,17 @@ def parse_time(value: object, name: str, *, utc: bool = False) -> datetime:
     Between 1973 and 2100, the size of a number determines its unit. A time without a zone is an
     error unless `utc` is set. Raises InvalidEvent.
     """
+    if is_object(value) and value.keys() == {"seconds", "nanos"}:  # an Instant, written by Gson
+        seconds, nanos = value["seconds"], value["nanos"]
+        if type(seconds) is type(nanos) is int and 0 <= seconds < _YEAR_2100 and 0 <= nanos < 10**9:
+            return _parse_unix_time(seconds * 10**9 + nanos, 10**9)
     if isinstance(value, str) and _NUMBER.fullmatch(value.strip()):
         value = float(value) if "." in value else int(value)
     if isinstance(value, int | float) and not isinstance(value, bool):
+        if other := _find_other_reading(value):
+            raise pyesdb.InvalidEvent(
+                f"{name} may be a Unix time or {other}: {value}; use ISO 8601."
+            )
         for per_second in (1, 1_000, 1_000_000, 1_000_000_000):
             if _YEAR_1973 * per_second <= value < _YEAR_2100 * per_second:
                 return _parse_unix_time(value, per_second)
@@ -219,6 +271,14 @@ def parse_time(value: object, name: str, *, utc: bool = False) -> datetime:
     if time.tzinfo is None:
         raise pyesdb.InvalidEvent(f"{name} has no zone: {text!r:.60}; append Z if it is UTC.")
     return time
+
+
+def _find_other_reading(value: float) -> str | None:
+    """Name another way of writing a time that fits a number."""
+    for clock, start in _OTHER_CLOCKS.items():
+        if (start + _YEAR_1973) * 10**7 <= value < (start + _YEAR_2100) * 10**7:
+            return clock
+    return "a date like 202401311430" if _DIGITS_OF_A_DATE.fullmatch(str(value)) else None
 
 
 def _parse_unix_time(value: float, per_second: int) -> datetime:

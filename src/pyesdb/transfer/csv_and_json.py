@@ -8,6 +8,7 @@ import csv
 import warnings
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from hashlib import blake2b, sha1
 from itertools import chain
 from typing import Literal, NamedTuple
@@ -31,6 +32,7 @@ from pyesdb.transfer.cells import (
 )
 from pyesdb.transfer.errors import InvalidExport
 from pyesdb.transfer.export_format import is_json_text
+from pyesdb.transfer.kurrent_dumps import DERIVED_FIELDS, DOTNET_ADVICE
 from pyesdb.transfer.other_stores import FOREIGN_FORMATS, find_format
 from pyesdb.transfer.reading import PG_COPY_HINT, LineReader
 
@@ -40,6 +42,8 @@ Read = Callable[[bytes, NewId], Row]
 _DELIMITERS = ",;\t|"
 _HEADER_SEARCH_LINES = 20
 """At most this many lines are searched for the header, which may be below a title."""
+_OMITTED_MAX = 100
+"""An import warns of at most this many fields that it leaves out."""
 _REQUIRED_FIELDS = {"stream", "type"}
 _PANDAS_SPLIT_FIELDS = {"columns", "index", "data"}
 """The fields that pandas writes with orient='split'."""
@@ -73,6 +77,7 @@ class HeaderlessFile:
         self._objects: Iterator[tuple[int, bytes]] = iter(())
         self._read: Read = read_native_json
         self._last_positions: dict[str | None, int] = {}
+        self._omitted: set[str] = set()
         if documents is None:
             return
         self._read = documents.read
@@ -111,7 +116,20 @@ class HeaderlessFile:
             raise self._to_file_error(error, item.raw) from error
         if row.old_position is not None:
             self._check_order(*row.old_position)
+        if source and row.omitted:  # the check of the first event has no source
+            self._warn_of_omitted(row.omitted)
         return row if stream == row.stream else row._replace(stream=stream)
+
+    def _warn_of_omitted(self, names: tuple[str, ...]) -> None:
+        for name in names:
+            if name not in self._omitted and len(self._omitted) < _OMITTED_MAX:
+                self._omitted.add(name)
+                warnings.warn(
+                    f"The import leaves out the field {name!r:.60}. To keep it, move it into the "
+                    "metadata of the events, and import them into a new store.",
+                    UserWarning,
+                    stacklevel=2,
+                )
 
     def _derive_id(self) -> UUID:
         name = self.names[1] if self._source in self.names else self._source
@@ -247,23 +265,27 @@ def _choose_reader(lines: LineReader, raw: bytes) -> Read:
         )
     if fields.keys() >= _REQUIRED_FIELDS:
         return read_native_json
-    if "event" in fields and bytes(fields["event"])[:1] == b"{":
-        read_inner = _choose_reader(lines, bytes(fields["event"]))
-        return lambda raw, new_id: read_inner(
-            bytes(msgspec.json.decode(raw, type=_ResolvedEvent).event), new_id
-        )
+    if (event := bytes(fields.get("event") or fields.get("Event") or b"")).startswith(b"{"):
+        return partial(_read_wrapped, _choose_reader(lines, event))
     if (store := find_format(fields)) is not None:
         return store.row
     raise lines.invalid(_explain_unknown_format(fields))
 
 
-class _ResolvedEvent(msgspec.Struct):
-    """The wrapper in which KurrentDB clients return an event and its optional link."""
-
-    event: msgspec.Raw
+def _read_wrapped(read: Read, raw: bytes, new_id: NewId) -> Row:
+    """Read the wrapper in which KurrentDB's clients return an event and its optional link."""
+    wrapper = Cells(raw, new_id)
+    if not (event := wrapper.raw("event")):
+        raise pyesdb.InvalidEvent(
+            "event is missing, as in a link to a deleted event: omit the line."
+        )
+    row = read(event, new_id)
+    return row._replace(omitted=row.omitted + wrapper.list_unread(DERIVED_FIELDS))
 
 
 def _explain_unknown_format(fields: Json) -> str:
+    if "OriginalEventNumber" in fields:
+        return DOTNET_ADVICE
     names = ", ".join(map(repr, sorted(fields)[:12]))
     stores = ", ".join(sorted({store.name for store in FOREIGN_FORMATS}))
     list_field = next((name for name, value in fields.items() if bytes(value)[:2] == b"[{"), None)

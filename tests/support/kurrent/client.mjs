@@ -15,6 +15,13 @@ async function all(resolved) {
   return events;
 }
 
+async function dump() {
+  const toText = (_, value) => (typeof value === "bigint" ? String(value) : value);
+  for await (const resolved of client.readAll()) {
+    if (!resolved.event.streamId.startsWith("$")) console.log(JSON.stringify(resolved, toText));
+  }
+}
+
 async function streams() {
   const [native] = await all(client.readStream("native"));
   assert.deepEqual([native.type, native.data, native.metadata], ["Native", { n: 1 }, { m: 2 }]);
@@ -73,5 +80,5 @@ async function idle() {
   assert.equal((await all(client.readStream("after"))).length, 1);
 }
 
-await { streams, idle }[scenario]();
+await { dump, streams, idle }[scenario]();
 process.exit(0);

@@ -48,7 +48,6 @@ ROWS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
             "type": "Placed",
             "timestamp": "2024-01-31T12:00:00.5+00:00",
             "tenant_id": "*DEFAULT*",
-            "mt_dotnet_type": "Shop.Placed, Shop",
             "is_archived": False,
             "correlation_id": "c",
             "causation_id": None,
@@ -149,6 +148,25 @@ def test_csv_rows_of_other_event_stores_are_imported(store: pyesdb.Store, name: 
     event = one(store, table(row))
     assert (event.stream, event.type, event.id) == ("order-1", "Placed", UUID(ID))
     assert (event.json(), event.time, event.metadata) == (DATA, TIME, metadata)
+
+
+@pytest.mark.parametrize("form", ["JSON", "CSV"])
+@pytest.mark.parametrize(
+    ("name", "field", "value"),
+    [
+        ("Marten", "mt_dotnet_type", "Shop.Placed, Shop"),
+        ("Marten", "is_archived", True),
+        ("message-db", "tenant", "acme"),
+        ("Axon", "user_id", 7),
+    ],
+)
+def test_a_column_that_is_left_out_is_named(
+    store: pyesdb.Store, form: str, name: str, field: str, value: object
+) -> None:
+    row, metadata = ROWS[name]
+    write = json.dumps if form == "JSON" else table
+    with pytest.warns(UserWarning, match=f"leaves out the field '{field}'"):
+        assert one(store, write(row | {field: value})).metadata == metadata
 
 
 def one(store: pyesdb.Store, content: str) -> Any:

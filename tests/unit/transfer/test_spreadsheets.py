@@ -40,7 +40,8 @@ def test_two_spellings_of_one_column_are_refused(store: pyesdb.Store) -> None:
 
 def test_the_source_id_of_an_imported_table_is_stable_across_releases(store: pyesdb.Store) -> None:
     """With another name, a repeated import would store its events twice."""
-    imported(store, f"{HEADER},Our Note", "a,T,1,{},,checked")
+    with pytest.warns(UserWarning, match="our_note"):
+        imported(store, f"{HEADER},Our Note", "a,T,1,{},,checked")
     assert store.tracked("lines:347020bb0ac2d33e1a0458f8") == 1
 
 

@@ -58,6 +58,13 @@ _UNCLEAR_CLOCK = compile_lazily(r"\d\d?(?:[.,]\d+|-\d\d|:?\d\d[.,]\d+)(?![\d.:])
 _OFFSET = compile_lazily(
     r"(?:utc|gmt)?([-+])(\d\d|\d(?!\d))(?::?([0-5]\d))?(?::?([0-5]\d))?", re.ASCII
 )
+_NAME_AFTER_OFFSET = compile_lazily(
+    r"(?:(?<=\dz)|(?<=[-+]\d\d:\d\d))(?:\[[\w/+=!:-]+\])+$"
+    r"|(?<= [-+]\d{4}) (?:(?!utc|gmt)[a-z]{3,5}|[-+]\d\d(?:\d\d)?)(?: m=[-+][\d.]+)?$"
+    r"|(?<= \+0000) (?:utc|gmt)(?: m=[-+][\d.]+)?$"
+    r"|(?<=gmt[-+]\d{4}) \([^()]+\)$"
+)
+"""The zone's name that Java, Go and JavaScript add to an offset. The offset alone is exact."""
 
 
 def parse_timestamp(text: str, zone: tzinfo | None = None, now: datetime | None = None) -> datetime:
@@ -72,6 +79,7 @@ def parse_timestamp(text: str, zone: tzinfo | None = None, now: datetime | None 
     except ValueError:
         pass  # the code below finds the cause
     words = " ".join(text.lower().replace("\N{MINUS SIGN}", "-").split())
+    words = _NAME_AFTER_OFFSET.sub("", words)
     day, rest = _split_date(words)
     clock, zone_name = _split_clock(rest) if day is None else _split_clock_after_date(rest)
     own_zone = _parse_offset(zone_name, is_standard=bool(_STANDARD_OFFSET.fullmatch(words)))
