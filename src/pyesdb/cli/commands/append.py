@@ -79,9 +79,7 @@ def _read_stdin_events(decode: Callable[[bytes, str], pyesdb.NewEvent]) -> list[
             except pyesdb.RequestError as error:
                 raise click.UsageError(f"{origin}: {error}") from None
             size += sum(map(record_bytes, new_events(events[-1:])))
-            if (
-                size > APPEND_BYTES_MAX
-            ):  # at once, because each event has its own copy of --metadata
+            if size > APPEND_BYTES_MAX:  # at once, because each event copies --metadata
                 raise over_limit("max_append_bytes", APPEND_BYTES_MAX, size)
     return events
 
