@@ -7,24 +7,15 @@ On SQLite, BEGIN, COMMIT and ROLLBACK are sent as statements, because SQLAlchemy
 transaction whose commit failed, and the drivers' own methods differ.
 """
 
-from collections.abc import Awaitable, Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager, suppress
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
 import pyesdb
-from pyesdb.projections import locks, postgres, sqlite, statement_tables, timeouts
-from pyesdb.projections.marker import WRITTEN_TABLES
-from pyesdb.projections.readmodel import (
-    IN_USE,
-    POSTGRES,
-    SQLITE,
-    Dialect,
-    ReadModel,
-    Row,
-    iter_causes,
-    pause,
-)
+from pyesdb.projections import postgres, sqlite, statement_tables
+from pyesdb.projections.library_model import LibraryModel
+from pyesdb.projections.readmodel import IN_USE, SQLITE, Row, iter_causes
 from pyesdb.projections.store_files import refuse_store_file
 from pyesdb.runtime.concurrency.blocking import resolve
 
@@ -39,10 +30,11 @@ HINT = (
 )
 
 
-class AlchemyModel(ReadModel):
+class AlchemyModel(LibraryModel):
     """A read model behind an engine or a connection of SQLAlchemy."""
 
     def __init__(self, target: Any, *, is_async: bool) -> None:
+        super().__init__("SQLAlchemy", target.dialect.name)
         self.blocking = not is_async
         self._target = target
         self.can_reconnect = hasattr(target, "connect")
@@ -50,25 +42,11 @@ class AlchemyModel(ReadModel):
         self._sync_connection: Any = None
         """The synchronous connection that underlies `_connection`."""
         self._transaction: Any = None
-        self._lock: locks.FileLock | None = None
-        self._key: int | None = None
-        self._keepalives: dict[str, object] = {}
-        """The settings of a PostgreSQL connection before it took the lock."""
-        self._written_tables: set[str] = set()
         self._is_guarding = False
         self._engine_begins = False
         """Whether the engine begins SQLite's transactions itself, as SQLAlchemy recommends."""
-        self._reader_warning = sqlite.ReaderWarning()
-        self._path = ""
-        self._file_identity = sqlite.FileIdentity()
         self._interrupted = False
         """Whether a step was interrupted, so that the state of the connection is unknown."""
-        name = target.dialect.name
-        if name not in {"sqlite", "postgresql"}:
-            raise pyesdb.RequestError(
-                f"A read model with SQLAlchemy must be SQLite or PostgreSQL, not {name}."
-            )
-        self.dialect: Dialect = SQLITE if name == "sqlite" else POSTGRES
 
     @property
     def tx(self) -> Any:
@@ -106,16 +84,6 @@ class AlchemyModel(ReadModel):
     def _record_writes(self, _connection: Any, _cursor: Any, statement: str, *_: Any) -> None:
         self._written_tables.update(statement_tables.find_written(statement))
 
-    def forget_writes(self) -> None:
-        """See `ReadModel.forget_writes`."""
-        self._written_tables.clear()
-
-    async def list_writes(self) -> set[str]:
-        """See `ReadModel.list_writes`."""
-        if self.dialect is SQLITE:
-            return self._written_tables
-        return {name for (name,) in await self.fetch_all(WRITTEN_TABLES)}
-
     def _refuse_transaction_end(self, _: object) -> None:
         if self._is_guarding:
             raise pyesdb.RequestError(HINT)
@@ -127,9 +95,7 @@ class AlchemyModel(ReadModel):
             if self._connection is not None:
                 await self._release_connection(self._connection)
         finally:
-            if self._lock is not None:
-                self._lock.free()
-                self._lock = None
+            self._unlock_file()
 
     async def _release_connection(self, connection: Any) -> None:
         from sqlalchemy import event
@@ -144,9 +110,7 @@ class AlchemyModel(ReadModel):
             is_usable = not (self._interrupted or connection.invalidated or connection.closed)
             if self._key is not None and is_usable:
                 in_callers_transaction = connection.in_transaction()
-                await resolve(connection.execute(_text_clause(postgres.UNLOCK), {"key": self._key}))
-                if self._keepalives:
-                    await self.fetch(timeouts.RESTORE_KEEPALIVES, **self._keepalives)
+                await self._unlock_session()
                 if not in_callers_transaction:
                     await resolve(connection.commit())
         except SQLAlchemyError:  # a lost connection has no lock any more
@@ -217,25 +181,10 @@ class AlchemyModel(ReadModel):
             if self._path:
                 self._identify_file()
 
-    async def lock(self, name: str, store: str) -> bool:
-        """See `ReadModel.lock`."""
-        scope = await self.find_lock_scope()
-        if self.dialect is not SQLITE:
-            with self._track_interrupt():
-                return await self._lock_session(locks.lock_key(scope, name, store))
-        if not scope:  # in memory
-            return True
-        self._lock = locks.FileLock(scope, locks.lock_key(name, store))
-        if self._lock.take():
-            return True
-        self._lock = None
-        return False
-
     async def _lock_session(self, key: int) -> bool:
-        is_taken = await postgres.try_lock(self.fetch, key, blocking=self.blocking)
-        self._key = key if is_taken else None
-        self._keepalives = await postgres.set_keepalives(self.fetch) if is_taken else {}
-        await resolve(self._connection.commit())
+        with self._track_interrupt():
+            is_taken = await super()._lock_session(key)
+            await resolve(self._connection.commit())
         return is_taken
 
     async def begin(self, stopped: Callable[[], bool], *, reading: bool = False) -> bool:
@@ -248,7 +197,9 @@ class AlchemyModel(ReadModel):
                 self._transaction = await resolve(self._connection.begin())
                 has_begun = True
             else:
-                has_begun = await self._repeat_while_busy(self._begin_sqlite, stopped)
+                has_begun = await self._repeat_while_busy(
+                    self._begin_sqlite, stopped, is_commit=False
+                )
         if not has_begun:
             await self.rollback()
         self._is_guarding = has_begun and not reading
@@ -272,26 +223,6 @@ class AlchemyModel(ReadModel):
             await self._run_statement(_ROLLBACK)
             await self._run_statement(_BEGIN)
 
-    async def _repeat_while_busy(
-        self, step: Callable[[], Awaitable[None]], stopped: Callable[[], bool]
-    ) -> bool:
-        """Retry a step while other connections block it. Returns False after a stop."""
-        from sqlalchemy.exc import OperationalError
-
-        while True:
-            try:
-                await step()
-            except OperationalError as error:
-                if not sqlite.is_busy(error.orig):
-                    raise
-                if stopped():
-                    return False
-                if step == self._commit_sqlite:
-                    self._reader_warning.warn_once()
-                await pause(blocking=self.blocking)
-            else:
-                return True
-
     async def _run_statement(self, statement: str) -> None:
         await resolve(self._connection.exec_driver_sql(statement))
 
@@ -300,7 +231,7 @@ class AlchemyModel(ReadModel):
         self._is_guarding = False
         with self._track_interrupt():
             if self.dialect is not SQLITE or await self._repeat_while_busy(
-                self._commit_sqlite, stopped
+                self._commit_sqlite, stopped, is_commit=True
             ):
                 await resolve(self._transaction.commit())
                 self._transaction = None
@@ -358,10 +289,6 @@ class AlchemyModel(ReadModel):
     async def fetch_all(self, statement: str, **values: object) -> Sequence[Row]:
         """See `ReadModel.fetch_all`."""
         return (await resolve(self._connection.execute(_text_clause(statement), values))).fetchall()
-
-    def check_file(self) -> None:
-        """See `ReadModel.check_file`."""
-        self._file_identity.check()
 
     def connection_error(self, error: BaseException | None) -> BaseException | None:
         """See `ReadModel.connection_error`."""

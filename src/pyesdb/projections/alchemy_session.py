@@ -27,8 +27,6 @@ def get_bind(target: Any) -> Any:
 class SessionModel(AlchemyModel):
     """A read model behind a session maker."""
 
-    has_pending_writes = True
-
     def __init__(self, maker: Any, *, is_async: bool) -> None:
         super().__init__(get_bind(maker), is_async=is_async)
         self._maker = maker

@@ -8,23 +8,15 @@ Django refuses a commit or a rollback.
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
+from functools import partial
 from importlib import import_module
 from typing import Any
 from weakref import WeakKeyDictionary
 
 import pyesdb
-from pyesdb.projections import locks, postgres, sqlite, statement_tables, timeouts
-from pyesdb.projections.marker import WRITTEN_TABLES
-from pyesdb.projections.readmodel import (
-    POSTGRES,
-    SQLITE,
-    ReadModel,
-    Row,
-    has_class,
-    iter_causes,
-    pause,
-    unwrap_error,
-)
+from pyesdb.projections import postgres, sqlite, statement_tables
+from pyesdb.projections.library_model import LibraryModel
+from pyesdb.projections.readmodel import SQLITE, Row, has_class, iter_causes
 from pyesdb.projections.store_files import refuse_store_file
 
 log = logging.getLogger(__name__)
@@ -37,17 +29,13 @@ def is_django_connection(target: object) -> bool:
     return has_class(target, "django", "ConnectionProxy", "BaseDatabaseWrapper")
 
 
-class DjangoModel(ReadModel):
+class DjangoModel(LibraryModel):
     """A read model in one of Django's databases."""
 
     blocking = True
 
     def __init__(self, target: Any) -> None:
-        if target.vendor not in {"sqlite", "postgresql"}:
-            raise pyesdb.RequestError(
-                f"A read model with Django must be SQLite or PostgreSQL, not {target.vendor}."
-            )
-        self.dialect = SQLITE if target.vendor == "sqlite" else POSTGRES
+        super().__init__("Django", target.vendor)
         if self.dialect is SQLITE:  # check before Django connects
             refuse_store_file(str(target.settings_dict["NAME"]))
         self._alias: str = target.alias
@@ -56,12 +44,6 @@ class DjangoModel(ReadModel):
         self._connection: Any = None
         self._transaction: ExitStack | None = None
         self._savepoint, self._has_committed = ExitStack(), False
-        self._lock: locks.FileLock | None = None
-        self._key: int | None = None
-        self._keepalives: dict[str, object] = {}
-        self._path, self._file_identity = "", sqlite.FileIdentity()
-        self._written_tables: set[str] = set()
-        self._reader_warning = sqlite.ReaderWarning()
 
     @property
     def tx(self) -> Any:
@@ -106,17 +88,15 @@ class DjangoModel(ReadModel):
             await self.rollback()
             with suppress(self._db.Error):  # a lost connection has no lock any more
                 if self._key is not None and not self._is_lost:
-                    await self.fetch(postgres.UNLOCK, key=self._key)
-                    await self.fetch(timeouts.RESTORE_KEEPALIVES, **self._keepalives)
+                    await self._unlock_session()
                 is_usable = not (self._is_lost or self._file_identity.is_replaced())
         finally:
             if not is_usable:
                 connection.close()
                 if self._key is not None:
                     postgres.expect_release(self._key)
-            if self._lock is not None:
-                self._lock.free()
-            self._connection = self._key = self._lock = None
+            self._unlock_file()
+            self._connection = self._key = None
 
     @property
     def _is_lost(self) -> bool:
@@ -127,60 +107,40 @@ class DjangoModel(ReadModel):
         """See `ReadModel.find_lock_scope`."""
         return self._path if self.dialect is SQLITE else str((await self.fetch(postgres.SCHEMA))[0])
 
-    async def lock(self, name: str, store: str) -> bool:
-        """See `ReadModel.lock`."""
-        scope = await self.find_lock_scope()
-        if self.dialect is SQLITE:
-            lock = locks.FileLock(scope, locks.lock_key(name, store)) if scope else None
-            if is_taken := lock is None or lock.take():  # a database in memory needs no lock
-                self._lock = lock
-            return is_taken
-        key = locks.lock_key(scope, name, store)
-        if is_taken := await postgres.try_lock(self.fetch, key, blocking=True):
-            self._key, self._keepalives = key, await postgres.set_keepalives(self.fetch)
-        return is_taken
-
-    def check_file(self) -> None:
-        """See `ReadModel.check_file`."""
-        self._file_identity.check()
-
     async def begin(self, stopped: Callable[[], bool], *, reading: bool = False) -> bool:
         """See `ReadModel.begin`."""
         self.check_file()
         if self._key is not None and self._is_lost:  # Django would reconnect without the lock
             raise self._db.OperationalError("The connection with the projector's lock was lost.")
-        while True:
-            try:
-                self._transaction = stack = ExitStack()
-                if self.dialect is SQLITE and reading:  # `atomic` may be set to take the write lock
-                    await self.execute("BEGIN")
-                    stack.callback(self._connection.connection.rollback)
-                    return True
-                stack.enter_context(self._transactions.atomic(self._alias))
-                self._has_committed = False
-                self._transactions.on_commit(self._on_commit, self._alias)
-                if self.dialect is SQLITE:  # a reader may fail to upgrade its lock
-                    await self.execute("ROLLBACK")
-                    await self.execute("BEGIN IMMEDIATE")
-                    stack.enter_context(self._connection.execute_wrapper(self._record_writes))
-            except self._db.OperationalError as error:
-                await self.rollback()
-                if not await _pause_if_busy(error, stopped):
-                    return False
-            else:
-                return True
+        return await self._repeat_while_busy(
+            partial(self._try_begin, reading=reading), stopped, is_commit=False
+        )
+
+    async def _try_begin(self, *, reading: bool) -> None:
+        self._transaction = stack = ExitStack()
+        try:
+            if self.dialect is SQLITE and reading:  # `atomic` may be set to take the write lock
+                await self.execute("BEGIN")
+                stack.callback(self._connection.connection.rollback)
+                return
+            stack.enter_context(self._transactions.atomic(self._alias))
+            self._has_committed = False
+            self._transactions.on_commit(self._on_commit, self._alias)
+            if self.dialect is SQLITE:  # a reader may fail to upgrade its lock
+                await self.execute("ROLLBACK")
+                await self.execute("BEGIN IMMEDIATE")
+                stack.enter_context(self._connection.execute_wrapper(self._record_writes))
+        except self._db.OperationalError:
+            await self.rollback()
+            raise
 
     async def commit(self, stopped: Callable[[], bool]) -> bool:
-        """See `ReadModel.commit`."""
-        while self.dialect is SQLITE:
-            try:
-                await self.execute("COMMIT")  # unlike Django's commit, this can be retried
-                break
-            except self._db.OperationalError as error:
-                if not await _pause_if_busy(error, stopped):
-                    await self.rollback()
-                    return False
-                self._reader_warning.warn_once()
+        """See `ReadModel.commit`. Unlike Django's commit, SQLite's statement can be retried."""
+        if self.dialect is SQLITE and not await self._repeat_while_busy(
+            partial(self.execute, "COMMIT"), stopped, is_commit=True
+        ):
+            await self.rollback()
+            return False
         transaction, self._transaction = self._transaction, None
         try:
             if transaction is not None:
@@ -232,16 +192,6 @@ class DjangoModel(ReadModel):
         self._written_tables.update(statement_tables.find_written(statement))
         return execute(statement, *rest)
 
-    def forget_writes(self) -> None:
-        """See `ReadModel.forget_writes`."""
-        self._written_tables.clear()
-
-    async def list_writes(self) -> set[str]:
-        """See `ReadModel.list_writes`."""
-        if self.dialect is SQLITE:
-            return self._written_tables
-        return {name for (name,) in await self.fetch_all(WRITTEN_TABLES)}
-
     def connection_error(self, error: BaseException | None) -> BaseException | None:
         """See `ReadModel.connection_error`."""
         if not self._is_lost:
@@ -262,14 +212,6 @@ class DjangoModel(ReadModel):
 def _abort(block: ExitStack) -> None:
     """Leave an `atomic` block as an error would, so that Django rolls it back."""
     block.__exit__(Exception, Exception(), None)
-
-
-async def _pause_if_busy(error: Exception, stopped: Callable[[], bool]) -> bool:
-    """Raise any error but SQLite's "busy". Returns False after a stop."""
-    if not sqlite.is_busy(unwrap_error(error)):
-        raise error
-    await pause(blocking=True)
-    return not stopped()
 
 
 def _to_django(statement: str, values: dict[str, object]) -> tuple[str, dict[str, object] | None]:

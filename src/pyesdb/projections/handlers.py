@@ -4,7 +4,7 @@ import inspect
 import logging
 import os
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from itertools import groupby
 from operator import attrgetter
@@ -82,20 +82,17 @@ class HandlerRunner:
             if handler is None:
                 continue
             try:
-                if model.has_pending_writes:
-                    await model.begin_call()
+                await model.begin_call()
                 result = handler(tx, event)
                 if not model.blocking or result is not None:
                     await self._await_result(result, "handler")
-                if model.has_pending_writes:
-                    await self._end_call(has_failed=False)
+                await self._end_call(has_failed=False)
             except Exception as error:
                 await self._end_call(has_failed=True)
                 # this is not the handler's fault
                 if connection_error := model.connection_error(error):
                     raise connection_error from (None if connection_error is error else error)
                 raise handler_error(self._name, event, error, model.refusal_hint()) from error
-            self._check_not_forked()
             if problem := model.transaction_problem():
                 if connection_error := model.connection_error(None):
                     raise connection_error
@@ -104,16 +101,14 @@ class HandlerRunner:
             if self.deadline is not None and time.monotonic() >= self.deadline:
                 raise SlowStoreError(event.store)
 
-    async def _end_call(self, *, has_failed: bool) -> None:
-        self._check_not_forked()  # first, because a child must not use the connection
-        await self._model.end_call(has_failed=has_failed)
-
-    def _check_not_forked(self) -> None:
+    def _end_call(self, *, has_failed: bool) -> Awaitable[None]:
+        """A child that the call has forked must not use the connection."""
         if os.getpid() != self._pid:
             raise pyesdb.Forked(
                 f"This process was forked in a handler of projection {self._name!r}, which "
                 "continues in its parent: end the child, or use multiprocessing with 'spawn'."
             )
+        return self._model.end_call(has_failed=has_failed)
 
     async def run_setup(self) -> None:
         """Call `setup`, if the projection has one."""

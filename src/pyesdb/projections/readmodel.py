@@ -88,8 +88,6 @@ class ReadModel(Protocol):
     """True if this model's methods block, so the async API must run them on a thread."""
     can_reconnect: bool = True
     """False if the target is the application's own connection."""
-    has_pending_writes: bool = False
-    """True if each handler needs `begin_call` and `end_call`."""
 
     @property
     def tx(self) -> Any:

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from sqlalchemy import event, orm
+from sqlalchemy import create_engine, event, orm
 from sqlalchemy.exc import IntegrityError
 
 import pyesdb
@@ -127,9 +127,18 @@ def test_django_runs_only_the_callbacks_of_committed_calls(kit: Kit) -> None:
         kit.catch_up(insert_rows(kit))
 
 
-def test_a_sessionmaker_needs_one_engine(lite: Kit) -> None:
+@pytest.mark.parametrize("options", [[], ["binds"], ["bind", "binds"]], ids=repr)
+def test_a_sessionmaker_needs_one_engine(lite: Kit, options: list[str]) -> None:
+    values = {
+        "bind": create_engine(f"sqlite:///{lite.file}"),
+        "binds": {Total: create_engine("sqlite://")},
+    }
+    lite.target = orm.sessionmaker(**{option: values[option] for option in options})
     with pytest.raises(pyesdb.RequestError, match="one engine"):
-        Worker(lite.db).projection(lite.projection(), into=orm.sessionmaker())
+        Worker(lite.db).projection(lite.projection(), into=lite.target)
+    with pytest.raises(pyesdb.RequestError, match="one engine"):
+        lite.catch_up(lite.projection())
+    assert not lite.file.exists()
 
 
 @pytest.mark.parametrize("kit", ["alchemy-sqlite-session"], indirect=True)
