@@ -22,11 +22,18 @@ from pyesdb.projections.errors import (
     HandlerFailed,
     ProjectionGap,
     ProjectionSuperseded,
+    handler_error,
 )
 from pyesdb.projections.failures import describe_error
 from pyesdb.projections.losses import NO_LOSSES, Losses, Removed
 from pyesdb.projections.origin import BatchReader, Feed, Origin, ProjectionBatch
-from pyesdb.projections.readmodel import POSTGRES, ReadModel, is_lock_timeout, is_retryable_conflict
+from pyesdb.projections.readmodel import (
+    POSTGRES,
+    ReadModel,
+    is_deferred_violation,
+    is_lock_timeout,
+    is_retryable_conflict,
+)
 from pyesdb.projections.selections import switch_selection
 from pyesdb.projections.setups import SetupAttempts
 from pyesdb.projections.status import ProjectionStatus
@@ -559,8 +566,19 @@ class ProjectorCall(ModelAccess):
 
     async def _store_batch(self, batch: ProjectionBatch) -> None:
         """Store a batch in one transaction, unless it has neither events nor a new position."""
-        if batch.events or batch.upto > self._position:
-            await self._run(self._transact(batch))
+        try:
+            if batch.events or batch.upto > self._position:
+                await self._run(self._transact(batch))
+        except Exception as error:
+            # the count of removed events is true only for the whole batch
+            if not is_deferred_violation(error) or not batch.events or batch.removed.passed:
+                raise
+        else:
+            return
+        for event in batch.events:
+            await self._run(self._transact(replace(batch, events=[event], upto=event.position)))
+            if self._position != event.position:  # stopped
+                return
 
     async def _transact(self, batch: ProjectionBatch) -> None:
         for retries_left in reversed(range(ATTEMPTS_MAX)):
@@ -589,9 +607,11 @@ class ProjectorCall(ModelAccess):
             await self._checkpoint.advance(self._position, batch.upto, self._history, handled)
             await self._written.record(model)
             committed = await self._shield(model.commit(lambda: self.stopped))
-        except BaseException:
+        except BaseException as error:
             self._written = WrittenTables(self._name)
             await self._shield(model.rollback())
+            if len(batch.events) == 1 and is_deferred_violation(error):
+                raise handler_error(self._name, batch.events[0], error, "") from error
             raise
         if committed:
             self._position, self._handled, self._losses = batch.upto, handled, losses

@@ -257,6 +257,14 @@ def is_lock_timeout(error: BaseException | None) -> bool:
     return "55P03" in iter_sql_states(error)
 
 
+def is_deferred_violation(error: BaseException) -> bool:
+    """Whether a batch's commit has violated one of Django's foreign keys, which are all deferred.
+
+    The batch is then repeated with a transaction for each event, so that the error names its event.
+    """
+    return has_class(error, "django", "IntegrityError")
+
+
 _RETRYABLE_STATES = {"40001", "40P01"}
 
 

@@ -31,7 +31,7 @@ from pyesdb.projections.checkpoint_sets import Move
 from pyesdb.projections.checks import CheckpointChecks
 from pyesdb.projections.declaration import BaseProjection
 from pyesdb.projections.dropped_tables import DropCheck
-from pyesdb.projections.errors import HandlerFailed
+from pyesdb.projections.errors import HandlerFailed, handler_error
 from pyesdb.projections.failures import FailureKind, to_failure
 from pyesdb.projections.handlers import HandlerRunner, SlowStoreError
 from pyesdb.projections.losses import NO_LOSSES, Losses
@@ -40,7 +40,11 @@ from pyesdb.projections.model_watch import ModelWatch
 from pyesdb.projections.open_model import LockedRows, OpenModel
 from pyesdb.projections.origin import BATCH_BYTES, BatchReader
 from pyesdb.projections.projector import ATTEMPTS_MAX
-from pyesdb.projections.readmodel import is_lock_timeout, is_retryable_conflict
+from pyesdb.projections.readmodel import (
+    is_deferred_violation,
+    is_lock_timeout,
+    is_retryable_conflict,
+)
 from pyesdb.projections.selections import switch_selection
 from pyesdb.projections.setups import SetupAttempts, may_need_setup
 from pyesdb.projections.store_turns import (
@@ -585,6 +589,9 @@ class ProjectionTurn:
             try:
                 await self._transact(lambda opened: self._try_batch(opened, stores))
             except Exception as error:
+                if len(stores) == 1 and is_deferred_violation(error):
+                    self._split_batch(stores[0], error)
+                    return
                 if not retries_left or self._stopped or not is_retryable_conflict(error):
                     raise
                 store_id = stores[0].change.store_id
@@ -592,13 +599,22 @@ class ProjectionTurn:
             else:
                 return
 
+    def _split_batch(self, store: StoreTurn, error: Exception) -> None:
+        """Continue event by event after a failed commit, or raise if it had only one event."""
+        window = store.window
+        if window.events and (len(window.events) == 1 or store.takes_single_events):
+            raise handler_error(self._name, window.events[0], error, "") from error
+        if not window.events or window.removed.passed:  # that count is true only for the window
+            raise error
+        store.progress.single_until = window.upto
+
     async def _try_batch(self, opened: OpenModel, stores: Sequence[StoreTurn]) -> None:
         """Handle the events of the stores that are free, and advance their checkpoints."""
         store_ids = [store.change.store_id for store in stores]
         can_separate = not self._key.dialect.has_one_writer
         wait_s = BLOCKED_S if len(stores) > 1 and can_separate else None
         locked = await opened.lock(self._name, store_ids, self._is_overdue, wait_s)
-        handlers, limit = HandlerRunner(self._declared, opened.model), self._declared.batch
+        handlers = HandlerRunner(self._declared, opened.model)
         start, written = time.monotonic(), opened.written_tables(self._name)
         moves: dict[StoreTurn, Move] = {}
         losses: dict[StoreTurn, Losses] = {}
@@ -609,6 +625,7 @@ class ProjectionTurn:
             if row is None or store.step is not Step.PROJECT:
                 continue
             upto, events = store.window.upto, store.window.events
+            limit = 1 if store.takes_single_events else self._declared.batch
             if len(events) > limit:
                 upto, events = events[limit].position - 1, events[:limit]
             handlers_start = time.monotonic()

@@ -64,6 +64,8 @@ class StoreProgress:
     """Whether the store still had the last handled event, since the worker last connected."""
     idle_factor: int = 1
     """Multiplies `timeouts.IDLE_S` after PostgreSQL has ended a slow handler's transaction."""
+    single_until: int = 0
+    """Up to this position, each event gets its own transaction; see `is_deferred_violation`."""
 
     def after_failure(self) -> "StoreProgress":
         """Return the state in which the next turn checks everything."""
@@ -139,6 +141,11 @@ class StoreTurn:
         """The store, which is opened at the first use."""
         self._origin = self._origin or Origin(self.change.open_store())
         return self._origin
+
+    @property
+    def takes_single_events(self) -> bool:
+        """Whether the next transaction may have only one event."""
+        return self.window.after < self.progress.single_until
 
     def continue_at(self, position: int) -> None:
         """Choose the next step for a checkpoint at this position."""

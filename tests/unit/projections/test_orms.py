@@ -14,9 +14,10 @@ from sqlalchemy.exc import IntegrityError
 
 import pyesdb
 from pyesdb.projections import AsyncProjection, HandlerFailed, Projection
+from pyesdb.projections.django_orm import DjangoModel
 from pyesdb.worker import AsyncWorker, Worker
 from tests.support.projections.fixtures import kit_of
-from tests.support.projections.kits import RARELY, TABLE, Kit
+from tests.support.projections.kits import RARELY, TABLE, Kit, needs_postgres
 
 pytestmark = pytest.mark.slow
 
@@ -90,6 +91,71 @@ def test_a_failed_write_names_its_event_and_leaves_no_row(kit: Kit, in_batches: 
     kit.change("DELETE FROM totals WHERE stream = '1'")
     kit.catch_up(projection)
     assert kit.totals() == {"2": (2, 1), "3": (3, 1), "1": (4, 1), "4": (5, 1)}
+
+
+@pytest.mark.parametrize("kit", ["django-sqlite", "django-postgres"], indirect=True)
+@pytest.mark.parametrize("in_worker", [False, True], ids=["projector", "worker"])
+@pytest.mark.parametrize("numbers", [(3, 1), (1, 2, 3, 4), (1, 3), (3,)], ids=str)
+def test_a_deferred_foreign_key_names_its_event(
+    kit: Kit, in_worker: bool, numbers: tuple[int, ...]
+) -> None:
+    key = "PRIMARY KEY REFERENCES known DEFERRABLE INITIALLY DEFERRED"
+    kit.change("CREATE TABLE known (stream TEXT PRIMARY KEY)")
+    kit.change("INSERT INTO known VALUES ('1'), ('2'), ('4'), ('5')")
+    kit.change(TABLE.replace("PRIMARY KEY", key))
+    projection, worker, valid = insert_rows(kit), Worker(kit.db, prefix="s"), numbers.index(3)
+    worker.projection(projection, into=kit.target)
+    run = worker.run_until_idle if in_worker else lambda: kit.catch_up(projection)
+    kit.append("a", *numbers)
+    with pytest.raises(HandlerFailed, match=f"event {valid + 1} .*IntegrityError"):
+        run()
+    assert f"event {valid + 1} " in kit.status(projection).error
+    assert (len(kit.totals()), kit.checkpoint()) == (valid, [valid])
+    kit.change("INSERT INTO known VALUES ('3')")
+    run()
+    assert kit.totals() == {str(n): (position, 1) for position, n in enumerate(numbers, 1)}
+
+
+@pytest.mark.parametrize("kit", ["django-sqlite"], indirect=True)
+def test_a_stop_during_the_search_for_that_event_skips_none(
+    kit: Kit, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    from django.db import IntegrityError
+
+    commit, outcomes = DjangoModel.commit, ["setup", "violation", "stop"]
+
+    async def scripted_commit(model: DjangoModel, stopped: Any) -> bool:
+        outcome = outcomes.pop(0) if outcomes else ""
+        if outcome == "violation":
+            raise IntegrityError
+        if outcome == "stop":  # as if a reader had blocked the commit until then
+            projection.stop()
+            await model.rollback()
+            return False
+        return await commit(model, stopped)
+
+    monkeypatch.setattr(DjangoModel, "commit", scripted_commit)
+    projection = insert_rows(kit)
+    kit.append("a", 1, 2)
+    projection.run(kit.store, kit.target)
+    assert (outcomes, kit.totals(), kit.checkpoint()) == ([], {}, [0])
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("kit", sorted(filter(needs_postgres, RARELY)), indirect=True)
+def test_a_running_worker_continues_after_a_restart_of_postgresql(kit: Kit, postgres: Any) -> None:
+    worker: Any = (AsyncWorker if kit.is_async else Worker)(kit.db, prefix="s")
+    worker.projection(insert_rows(kit), into=kit.target)
+    kit.append("a", 1)
+    kit.call(worker.run_until_idle)
+    with kit.running(worker) as run:
+        kit.append("a", 2)
+        kit.until(lambda: kit.checkpoint() == [2], run)
+        with postgres.stopped():
+            kit.append("a", 3)
+        kit.append("a", 4)
+        kit.until(lambda: kit.checkpoint() == [4], run)
+    assert kit.totals() == {str(n): (n, 1) for n in (1, 2, 3, 4)}
 
 
 def test_a_worker_writes_models(kit: Kit) -> None:
