@@ -8,6 +8,7 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -15,28 +16,34 @@ from tests.support.options import chosen
 from tests.support.projections.child import projection
 from tests.support.projections.fixtures import marked
 from tests.support.projections.killing import Scene
+from tests.support.projections.kits import RARELY, needs_postgres
 from tests.support.stress.tools import stress_seconds
 
 SEED = chosen.seed
 """Read now: the variables of the library are not there any more while a test runs."""
 
-GROUNDS = [marked(kind, {"sqlite"}) for kind in ("sqlite", "psycopg")]
+GROUNDS = [marked(kind, {"sqlite"}) for kind in ("sqlite", "psycopg", *sorted(RARELY))]
 
 
 @pytest.fixture(params=GROUNDS)
 def scene(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Scene]:
     target = str(tmp_path / "totals.db")
-    if request.param == "psycopg":
+    if needs_postgres(request.param):
         server = request.getfixturevalue("postgres")
         target = server.url(server.schema())
-    made = Scene(tmp_path, target, random.Random("projections"))
+    made = Scene(tmp_path, target, request.param, random.Random("projections"))
     yield made
     made.close()
 
 
+def own_projection(scene: Scene) -> Any:
+    """The projection for this process, which uses the plain driver."""
+    return projection("psycopg" if needs_postgres(scene.kind) else "sqlite")
+
+
 def finished(scene: Scene) -> None:
     """The rest is projected, and all of it is right."""
-    head = projection(scene.target).catch_up(scene.store, scene.target).position
+    head = own_projection(scene).catch_up(scene.store, scene.target).position
     assert scene.check() == head == scene.store.stats().position
 
 
@@ -73,13 +80,13 @@ def test_a_killed_rebuild_leaves_the_previous_rows(scene: Scene) -> None:
             assert scene.kill_after(child, handled) == "." * handled
         assert scene.seen() == before
         scene.append(5)
-    projection(scene.target).rebuild(scene.store, scene.target)
+    own_projection(scene).rebuild(scene.store, scene.target)
     finished(scene)
 
 
 def test_readers_see_only_complete_states_during_rebuilds(scene: Scene) -> None:
     """Readers see one complete state after the other, and never an older one."""
-    made = projection(scene.target)
+    made = own_projection(scene)
     scene.append(50)
     made.catch_up(scene.store, scene.target)
     last = scene.check()

@@ -1,63 +1,87 @@
 """A projector in a process of its own, made to be killed.
 
-child.py DATA TARGET: for each line "VERB HOLD" that it reads, it forks a process that projects
+child.py DATA TARGET KIND: for each line "VERB HOLD" that it reads, it forks a process that projects
 store "s" of DATA into TARGET, a path or an address, and tells its id on stderr. That process writes
 a dot for every event that a handler has handled, before the commit, and "b" each time that another
 projector was at work. VERB is `run`, which never ends, or `rebuild`, which then writes "!". In the
 handler of the HOLDth event (0: none) it waits to be killed. When it is dead, there is a "#".
 """
 
+import asyncio
 import os
 import signal
 import sys
 import time
+from contextlib import ExitStack
+from pathlib import Path
 from typing import Any
 
 import pyesdb
-from pyesdb.projections import Projection
+from pyesdb.projections import AsyncProjection, Projection
+from tests.support.projections.django_databases import django_connection
+from tests.support.projections.kits import TABLE, UPSERT, Tx, new_engine
 
-STATEMENTS = {
-    "TABLE": "CREATE TABLE IF NOT EXISTS totals "
-    "(stream TEXT PRIMARY KEY, store TEXT, n BIGINT, c BIGINT)",
-    "UPSERT": "INSERT INTO totals (stream, store, n, c) VALUES ({0}, {0}, {0}, 1) "
-    "ON CONFLICT (stream) DO UPDATE SET n = totals.n + excluded.n, c = totals.c + 1",
-}
+_kept = ExitStack()
 
 
-def projection(target: str, hold: int = 0) -> Projection:
-    """What is projected; other processes project the same."""
-    mark = "%s" if "://" in target else "?"
-    made = Projection("totals", batch=20)
-    left = hold
-    upsert = STATEMENTS["UPSERT"].format(mark)
+def projection(kind: str, hold: int = 0) -> Any:
+    """What is projected; other processes project the same. `kind` is that of a kit."""
+    made: Any = (AsyncProjection if kind.startswith("async") else Projection)("totals", batch=20)
+    left, run_sql = hold, Tx(kind)
 
-    @made.setup
-    def table(tx: Any) -> None:
-        tx.execute(STATEMENTS["TABLE"])
-
-    @made.reset
-    def clear(tx: Any) -> None:
-        tx.execute("DELETE FROM totals")
-
-    @made.on("Counted")
-    def counted(tx: Any, event: pyesdb.RecordedEvent) -> None:
-        tx.execute(upsert, (event.stream, event.store, event.json()["n"]))
+    def report() -> None:
         os.write(1, b".")
         nonlocal left
         left -= 1
         if left == 0:
             signal.pause()
 
+    def add(tx: Any, event: pyesdb.RecordedEvent) -> Any:
+        return run_sql(tx, UPSERT, stream=event.stream, store=event.store, n=event.json()["n"])
+
+    def counted(tx: Any, event: pyesdb.RecordedEvent) -> None:
+        add(tx, event)
+        report()
+
+    async def counted_async(tx: Any, event: pyesdb.RecordedEvent) -> None:
+        await add(tx, event)
+        report()
+
+    made.setup(lambda tx: run_sql(tx, TABLE))
+    made.reset(lambda tx: run_sql(tx, "DELETE FROM totals"))
+    made.on("Counted")(counted_async if kind.startswith("async") else counted)
     return made
 
 
-def project(data: str, target: str, verb: str, hold: int) -> None:
+def open_target(target: str, kind: str, stack: ExitStack) -> Any:
+    """Return what an application of this kind passes as the read model. Nothing connects yet."""
+    place = target if "://" in target else Path(target)
+    if "django" in kind:
+        return stack.enter_context(django_connection(place))
+    if "session" in kind:
+        from sqlalchemy.ext.asyncio import async_sessionmaker
+        from sqlalchemy.orm import sessionmaker
+
+        return (async_sessionmaker if kind.startswith("async") else sessionmaker)(
+            new_engine(kind, place)
+        )
+    return target
+
+
+def project(data: str, target: Any, kind: str, verb: str, hold: int) -> None:
     """Project until killed, or rebuild."""
-    made = projection(target, hold)
-    with pyesdb.open(data, create=False) as db:
+    call = getattr(projection(kind, hold), verb)
+
+    async def call_async() -> None:
+        async with pyesdb.open_async(data, create=False) as db:
+            await call(db.store("s"), target)
+
+    with pyesdb.open(data, create=False) as db, asyncio.Runner() as runner:
         while True:
             try:
-                getattr(made, verb)(db.store("s"), target)
+                runner.run(call_async()) if kind.startswith("async") else call(
+                    db.store("s"), target
+                )
             except pyesdb.ProjectionBusy:
                 os.write(1, b"b")
                 time.sleep(0.005)
@@ -66,18 +90,18 @@ def project(data: str, target: str, verb: str, hold: int) -> None:
                 return
 
 
-def main(data: str, target: str) -> None:
+def main(data: str, target: str, kind: str) -> None:
     """A fork for each line."""
     if "://" in target:
         import psycopg  # noqa: F401  (before the forks)
-    dead = 0
+    into, dead = open_target(target, kind, _kept), 0
     for line in sys.stdin:
         if dead:
             os.waitpid(dead, 0)
         verb, hold = line.split()
         dead = os.fork()
         if not dead:
-            project(data, target, verb, int(hold))
+            project(data, into, kind, verb, int(hold))
             os._exit(0)
         os.write(2, f"{dead}\n".encode())
         os.waitid(os.P_PID, dead, os.WEXITED | os.WNOWAIT)

@@ -29,11 +29,11 @@ class Child:
     The other one does not reap it before the next `start`: so its id is its own, dead or alive.
     """
 
-    def __init__(self, data: Path, target: str) -> None:
+    def __init__(self, data: Path, target: str, kind: str) -> None:
         root = str(Path(__file__).parents[3])
         given = environment()
         self._parent = subprocess.Popen(
-            [sys.executable, "-m", "tests.support.projections.child", str(data), target],
+            [sys.executable, "-m", "tests.support.projections.child", str(data), target, kind],
             stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
             env={**given, "PYTHONPATH": f"{given['PYTHONPATH']}{os.pathsep}{root}"},
         )  # fmt: skip
@@ -72,9 +72,11 @@ class Child:
 class Scene:
     """A store that is written to, and a read model that others project it into."""
 
-    def __init__(self, folder: Path, target: str, chance: random.Random) -> None:
+    def __init__(self, folder: Path, target: str, kind: str, chance: random.Random) -> None:
         self.data = folder / "data"
         self.target = target
+        self.kind = kind
+        """How the children reach the target; see `kits`."""
         self.chance = chance
         self.db = pyesdb.open(self.data, durability="os")
         self.store = self.db.create_store("s", exist_ok=True)
@@ -109,7 +111,7 @@ class Scene:
     @contextmanager
     def child(self, verb: str, hold: int = 0) -> Iterator[Child]:
         """A process that projects; killed at the end."""
-        child = self._resting.pop() if self._resting else Child(self.data, self.target)
+        child = self._resting.pop() if self._resting else Child(self.data, self.target, self.kind)
         child.start(verb, hold)
         try:
             yield child

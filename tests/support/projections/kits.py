@@ -53,6 +53,22 @@ def needs_postgres(kind: str) -> bool:
     return "psycopg" in kind or "postgres" in kind
 
 
+def new_engine(kind: str, place: str | Path, **connect_args: Any) -> Any:
+    """Create the SQLAlchemy engine of a kind, for a file or a postgresql:// address."""
+    from sqlalchemy import create_engine
+    from sqlalchemy.ext.asyncio import create_async_engine
+
+    is_async = kind.startswith("async")
+    if isinstance(place, Path):
+        url = f"sqlite{'+aiosqlite' if is_async else ''}:///{place}"
+    elif "asyncpg" in kind:
+        url, _, schema = place.replace("://", "+asyncpg://").partition("&options=-csearch_path%3D")
+        connect_args["server_settings"] = {"search_path": schema}
+    else:
+        url = place.replace("://", "+psycopg://")
+    return (create_async_engine if is_async else create_engine)(url, connect_args=connect_args)
+
+
 class Tx:
     """Statements with :names, on whatever a handler gets."""
 
@@ -141,22 +157,10 @@ class Kit:
         return made
 
     def _engine(self, kind: str) -> Any:
-        import sqlalchemy
         from sqlalchemy import orm
         from sqlalchemy.ext import asyncio
 
-        if kind.startswith("alchemy-sqlite"):
-            url = f"sqlite{'+aiosqlite' if self.is_async else ''}:///{self.file}"
-        else:
-            url = self.url.replace("postgresql://", "postgresql+psycopg://")
-        if "asyncpg" in kind:
-            url = url.replace("+psycopg", "+asyncpg").partition("&options=")[0]
-            settings = {"server_settings": {"search_path": self.schema}}
-            made: Any = asyncio.create_async_engine(url, connect_args=settings | self.connect_args)
-        elif self.is_async:
-            made = asyncio.create_async_engine(url)
-        else:
-            made = sqlalchemy.create_engine(url, connect_args=self.connect_args)
+        made = new_engine(self.kind, self.url or self.file, **self.connect_args)
         if kind.startswith("alchemy-sqlite") and self.kind not in WITHOUT_WAL:
             with sqlite3.connect(self.file) as once:
                 once.execute("PRAGMA journal_mode = WAL")
