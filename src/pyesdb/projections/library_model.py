@@ -1,4 +1,4 @@
-"""What the read models of SQLAlchemy and Django share. Each may be SQLite or PostgreSQL."""
+"""The common base of the read models for SQLAlchemy and Django, on SQLite or PostgreSQL."""
 
 from collections.abc import Awaitable, Callable
 

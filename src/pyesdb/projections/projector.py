@@ -169,10 +169,10 @@ class ProjectorCall(ModelAccess):
         started_at = time.monotonic()
         self._checkpoint.owner = REBUILD_PREFIX + self._checkpoint.owner
         async with self._hold_ownership(rebuilding=True):
-            stats = await self._origin.stats()
-            head = stats.position
             await self._run(self._begin_rebuild())
             try:
+                stats = await self._origin.stats()  # under the lock, so that no row goes back
+                head = stats.position
                 self._losses = Losses(start=head, excused=head - stats.events)
                 await self._replay(head, on_progress)
                 await self._run(self._finish_rebuild(head))

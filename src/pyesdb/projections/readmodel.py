@@ -20,7 +20,7 @@ class Dialect:
     is_file: bool
     """Whether the database is a file in this process, and not a server. Its locks are in a file."""
     has_one_writer: bool
-    """Whether a transaction locks the whole database, so that no other can pass a slow one."""
+    """Whether a transaction locks the whole database, and not only its rows."""
     has_table: str
     """Returns the checkpoint table's `Layout`; no row if the table is missing."""
     may_create: str

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from pyesdb.projections.projector import ProjectorCall
 from tests.support.projections.kits import Kit
 
 
@@ -92,3 +93,19 @@ def test_two_rebuilds_at_once_wait_for_each_other(lite: Kit) -> None:
     done = [lite.pool.submit(lite.projection().rebuild, lite.store, lite.target) for _ in range(4)]
     assert {future.result(60).position for future in done} == {20}
     assert lite.totals() == {"a": (190, 20)}
+
+
+def test_a_rebuild_commits_the_events_that_arrived_before_its_lock(
+    lite: Kit, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A worker may have projected them, and a reader may have waited for them."""
+    begin, totals = ProjectorCall._begin_rebuild, list[int]()
+
+    async def begin_late(call: ProjectorCall) -> None:
+        lite.append("a", 2)
+        await begin(call)
+
+    monkeypatch.setattr(ProjectorCall, "_begin_rebuild", begin_late)
+    lite.append("a", 1)
+    lite.rebuild(lite.projection(), on_progress=lambda _, total: totals.append(total))
+    assert set(totals) == {2}
