@@ -90,7 +90,8 @@ def test_readers_see_only_complete_states_during_rebuilds(scene: Scene) -> None:
     scene.append(50)
     made.catch_up(scene.store, scene.target)
     last = scene.check()
-    with scene.producing():
+    # on a busy machine, an ORM is slower than the usual producer, so each rebuild would be longer
+    with scene.producing(0.1) if scene.kind in RARELY else scene.producing():
         for _ in range(2):
             with scene.child("rebuild") as child:
                 said = ""

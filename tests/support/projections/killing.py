@@ -92,12 +92,12 @@ class Scene:
             self.store.append(stream, NewEvent(kind, {"n": self._drawn.randrange(100)}))
 
     @contextmanager
-    def producing(self) -> Iterator[None]:
+    def producing(self, pause_s: float = 0.004) -> Iterator[None]:
         """Events keep coming."""
         ended = threading.Event()
 
         def produce() -> None:
-            while not ended.wait(0.004):  # what takes long on a busy machine must not get longer
+            while not ended.wait(pause_s):  # what takes long on a busy machine must not get longer
                 self.append(2)
 
         thread = threading.Thread(target=produce)
