@@ -277,7 +277,7 @@ def _read_wrapped(read: Read, raw: bytes, new_id: NewId) -> Row:
     wrapper = Cells(raw, new_id)
     if not (event := wrapper.raw("event")):
         raise pyesdb.InvalidEvent(
-            "event is missing, as in a link to a deleted event: omit the line."
+            "The field event is missing, as in a link to a deleted event. Omit the line."
         )
     row = read(event, new_id)
     return row._replace(omitted=row.omitted + wrapper.list_unread(DERIVED_FIELDS))

@@ -107,7 +107,7 @@ class _Payload:
         if metadata is None and self._is_from_node:
             if is_object(value) and _to_bytes(value):
                 raise pyesdb.InvalidEvent(
-                    "metadata may be JSON or a Uint8Array: write bytes with Buffer.from()."
+                    "The metadata may be JSON or a Uint8Array. Write bytes with Buffer.from()."
                 )
             metadata = self._read_parsed(value, *_METADATA)
         elif metadata is None:
