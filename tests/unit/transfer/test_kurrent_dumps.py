@@ -170,7 +170,7 @@ def test_an_event_that_could_be_misread_is_refused(store: pyesdb.Store, name: st
 
 def test_a_link_to_a_deleted_event_is_refused(store: pyesdb.Store) -> None:
     lines = go(b"{}", b"", JSON), {"Link": {"EventType": "$>"}, "Event": None}
-    with pytest.raises(InvalidExport, match="line 2: [Tt]he field event is missing"):
+    with pytest.raises(InvalidExport, match="line 2: The field event is missing"):
         import_events(store, io.BytesIO("\n".join(map(json.dumps, lines)).encode()))
 
 
