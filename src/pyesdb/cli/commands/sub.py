@@ -168,7 +168,7 @@ def list_subscriptions() -> None:
 @name_argument
 @common_options
 def status(name: str) -> None:
-    """Print a subscription's settings and position, and the events that are being retried."""
+    """Print a subscription's settings, position and current retries."""
     with database(read_only=True) as db:
         info = db.store(current().store).subscription_info(name)
     document = _to_document(info)
