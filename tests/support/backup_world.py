@@ -18,12 +18,17 @@ from pathlib import Path
 from random import Random
 from typing import NamedTuple
 
+import pytest
+
 import pyesdb
 from pyesdb import NewEvent, operations
+from pyesdb.engine.shipping import bases, packing
+from pyesdb.engine.shipping.local_stores import LocalStores
+from pyesdb.engine.store.writing import journal
 from pyesdb.operations.backup_catalog import identity_of
 from tests.support.cli.fixtures import Answer, run_here
 from tests.support.clock import Clock
-from tests.support.shipping import bucket_content, files_in, texts_in
+from tests.support.shipping import after_each_call, bucket_content, files_in, texts_in
 
 IDS = "acme", "globex", "zeta"
 DAY = timedelta(days=1)
@@ -138,15 +143,42 @@ class World:
             *[self.set_back, self.redact, self.purge] * 2,
             *(self.change_template, self.remove, self.erase, self.neglect, self.unmount),
             *(self.mistype_window, self.use_copy, self.lose_folder_to_copy),
-            *[self.lose_disk] * 2,
+            *[self.lose_disk, self.write_in_order] * 2,
         ]
 
-    def append(self, store_id: str = "") -> None:
+    def append(self, store_id: str = "") -> str:
         store_id, text = store_id or self.random.choice(IDS), f"<text-{next(self.numbers)}>"
         if store_id not in self.db.list_stores():
             self.db.create_store(store_id, template="gold", allow_redaction=True)
         self.db.store(store_id).append("s", NewEvent("E", text.encode()))
         self.texts[store_id].add(text)
+        return text
+
+    def write_in_order(self) -> None:
+        """A program writes to two stores in turn during a round. Any pack may be the last."""
+        ids, writes = self.random.sample(IDS, 2), list[tuple[str, str]]()
+        packs: set[Path] = set()
+
+        def write() -> None:
+            for store_id in ids if len(writes) < 40 else ():
+                self.clock.move(seconds=1)
+                writes.append((store_id, self.append(store_id)))
+
+        def check() -> None:
+            if (names := set(self.bucket.rglob("pack.*"))) - packs:
+                packs.update(names)
+                self.check_order(writes)
+
+        write()
+        if self.random.random() < 0.5:
+            journal.clear(self.data / "stores" / self.random.choice(ids))
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(packing, "PACK_BYTES", self.random.choice([1, packing.PACK_BYTES]))
+            after_each_call(patch, LocalStores, "read_state", write)
+            after_each_call(patch, bases, "write_base", write)
+            after_each_call(patch, packing.PackWriter, "write", check)
+            self.command("backup", "ship", self.url, "--once")
+        self.ship()
 
     def change_template(self) -> None:
         self.db.save_template("gold", max_events=1000 + next(self.numbers))
@@ -314,6 +346,16 @@ class World:
         assert not [text for text in self.erased if text.encode() in content]
         self.check_status()
         self.check_windows()
+
+    def check_order(self, writes: list[tuple[str, str]]) -> None:
+        """A restore with a write has each earlier one, unless it reports that store's loss."""
+        with pyesdb.open(":memory:") as target:
+            report = operations.restore_database(target, self.url, database=self.folder_name())
+            texts = {text for content in contents_of(target).values() for text in content.texts}
+        reported = {id_ for id_, error in report.errors.items() if "no base" in str(error)}
+        reported |= {s.store_id for s in report.stores if "lacks changes" in str(s.warnings)}
+        last = max((n for n, (_, text) in enumerate(writes) if text in texts), default=0)
+        assert {store_id for store_id, text in writes[:last] if text not in texts} <= reported
 
     def check_status(self) -> None:
         """If the checks pass, the bucket has everything that is older than the longest wait."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from datetime import datetime
 from pathlib import Path
@@ -69,6 +69,20 @@ class Site:
 def site(tmp_path: Path, clock: Clock) -> Iterator[Site]:
     with closing(Site(tmp_path, clock)) as site:
         yield site
+
+
+def after_each_call(
+    patch: pytest.MonkeyPatch, owner: object, name: str, action: Callable[[], object]
+) -> None:
+    """Run `action` whenever a function or a method of `owner` has returned."""
+    original = getattr(owner, name)
+
+    def call(*arguments: Any, **options: Any) -> object:
+        result = original(*arguments, **options)
+        action()
+        return result
+
+    patch.setattr(owner, name, call)
 
 
 def texts_in(store: pyesdb.Store) -> list[str]:

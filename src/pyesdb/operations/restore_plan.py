@@ -102,10 +102,13 @@ def plan_database(
     at: datetime | None,
     database: str | None,
     keys: Keyring | None,
+    each_latest: bool,
 ) -> RestorePlan:
     """Plan `restore_database`."""
     time, database = bucket_restore.to_epoch_us(at), choose_database(url, database)
     with replay.open_source(url, database, None, time) as source:
+        if not each_latest:
+            source.cut_to_one_moment()
         report = bucket_restore.create_report(source)
         plan = RestorePlan(
             [PlannedStore(SYSTEM, report.written, source.log_bytes())], report.errors

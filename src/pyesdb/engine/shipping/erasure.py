@@ -222,7 +222,7 @@ def erase_in_folder(folder: BackupFolder, store_id: str, scratch: Path) -> bool:
         changes = [Change(key, erasure=erasure) for key, erasure in erasures.items()]
         # Reuse the time of the last pack, because the chain of restores compares that time.
         origin = session, index.time, dict(index.packs), index.number
-        pack = objects.Pack(objects.VERSION, *origin, None, changes, [])
+        pack = objects.Pack(objects.VERSION, *origin, None, changes, [], moment=index.moment)
         name = objects.pack_name(_ERASER, index.packs.get(_ERASER, 0) + 1)
         bucket.create(name, objects.encode(pack))
     if _needs_fold(view.refresh()) or view.lost:

@@ -13,7 +13,7 @@ from zlib import crc32
 import msgspec
 
 from pyesdb.engine.shipping.bucket import DamagedObjectError
-from pyesdb.engine.shipping.history import Change, History, Part
+from pyesdb.engine.shipping.history import Change, History, Part, Point
 from pyesdb.model.backup_folders import Lineage
 from pyesdb.model.catalog_summary import CatalogSummary
 from pyesdb.model.errors import InvalidConfig, NewerFormat
@@ -41,6 +41,16 @@ class CatalogState(msgspec.Struct, frozen=True):
     lineage: Lineage = Lineage()
 
 
+class Moment(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The state of a directory's stores at the start of its last finished round."""
+
+    time: int
+    ends: dict[int, Point] = {}
+    """By incarnation: the state at `time`, if the bucket also has later entries."""
+    behind: list[int] = []
+    """The incarnations whose changes up to `time` the round could not ship."""
+
+
 class Pack(msgspec.Struct, frozen=True):
     """The first frame of a pack. The frames of `parts` follow in their order."""
 
@@ -62,6 +72,8 @@ class Pack(msgspec.Struct, frozen=True):
     """
     idle_until: int = 0
     """Like `complete_until`, for the writer's previous pack. Idle rounds write no pack."""
+    moment: Moment | None = None
+    """None in a cluster, and before release 0.4.0."""
 
 
 class Index(msgspec.Struct):
@@ -80,6 +92,8 @@ class Index(msgspec.Struct):
     """The incarnations whose obsolete objects are deleted after this index has been written."""
     complete_until: dict[str, int] = {}
     """The latest `Pack.complete_until` of each node."""
+    moment: Moment | None = None
+    """From the last pack."""
 
 
 class _Versioned(msgspec.Struct):

@@ -13,7 +13,7 @@ from pyesdb.engine.node.node import Node
 from pyesdb.engine.shipping import objects
 from pyesdb.engine.shipping.bucket import DamagedObjectError
 from pyesdb.engine.shipping.history import Change, Part, Point, Span
-from pyesdb.engine.shipping.objects import CatalogState, Pack
+from pyesdb.engine.shipping.objects import CatalogState, Moment, Pack
 from pyesdb.engine.shipping.report import Confirmation
 from pyesdb.engine.shipping.view import BucketView
 from pyesdb.engine.sqlite import files
@@ -46,10 +46,16 @@ class PackWriter:
         self.position = 0
         """The catalog position up to which the current round has scanned the stores."""
         self.confirmation = Confirmation()
-        self.discard()
+        self.begin_round(0)
 
-    def discard(self) -> None:
-        """Discard the pending changes and entries."""
+    def begin_round(self, time: int) -> None:
+        """Start a round, and discard what a failed round has left."""
+        self._began = time
+        self._ends: dict[int, Point] = {}
+        """See `Moment.ends`."""
+        self._discard()
+
+    def _discard(self) -> None:
         self.changes: list[Change] = []
         self._parts: list[Part] = []
         self._frames = bytearray()
@@ -68,11 +74,40 @@ class PackWriter:
         frame, end = objects.to_frame(content), Point(last.seq, last.after, last.time)
         redacted = max([record.time for record in records if record.is_redaction], default=0)
         after = records[0].seq - 1
+        if last.time > self._began and incarnation not in self._ends:
+            self._find_end(incarnation, span, records)
         self._parts.append(
             Part(incarnation, span.id, after, end, len(content), len(frame), redacted)
         )
         self._frames += frame
         return end
+
+    def _find_end(self, incarnation: int, span: Span, records: Sequence[Record]) -> None:
+        """Note the state before the first record that was written during this round."""
+        time, now = span.end.time, now_us()
+        for record in records:
+            if self._began < record.time <= now:  # a later time comes from a clock that was ahead
+                self._ends[incarnation] = Point(record.seq - 1, record.before, time)
+                return
+            time = record.time
+
+    def _build_moment(self, behind: list[int] | None) -> Moment | None:
+        """Return this round's moment. Without `behind`, the previous round's moment still holds."""
+        if self._node.replication:
+            return None
+        if behind is not None:
+            return Moment(self._began, self._ends, behind)
+        view = self._view
+        previous = view.index.moment or Moment(view.index.time)
+        spans = {part.incarnation: view.newest_span(part.incarnation) for part in self._parts}
+        ends = {key: span.end for key, span in spans.items() if span}
+        return replace(previous, ends=ends | previous.ends)
+
+    @property
+    def has_later_entries(self) -> bool:
+        """Whether a restore would leave out entries, until a further pack advances the moment."""
+        moment = self._view.index.moment
+        return moment is not None and bool(moment.ends)
 
     def _read_catalog(self) -> CatalogState:
         position = self._node.catalog.count()[1]
@@ -131,9 +166,16 @@ class PackWriter:
         index = self._view.index
         return index.packs.get(self._name, 0), index.sessions.get(self._name, "")
 
-    def write(self, complete_until: int = 0) -> None:
-        """Upload the pack if it has any changes, and apply it to the view."""
-        if not (self.changes or self._parts or self._is_newer(self._read_catalog())):
+    def write(self, complete_until: int = 0, behind: list[int] | None = None) -> None:
+        """Upload the pack if it has any changes, and apply it to the view.
+
+        Pass `behind` (see `Moment`) once all other stores are shipped up to the round's start.
+        """
+        moment = self._build_moment(behind)
+        is_new_moment = self.has_later_entries and moment != self._view.index.moment
+        if not (
+            self.changes or self._parts or is_new_moment or self._is_newer(self._read_catalog())
+        ):
             return
         index, began = self._view.index, monotonic()
         number = index.packs.get(self._name, 0) + 1
@@ -145,7 +187,7 @@ class PackWriter:
         is_valid = (confirmation.number, confirmation.session) == self._last_pack()
         idle_until = confirmation.time if is_valid else 0
         times = complete_until, idle_until
-        pack = Pack(objects.VERSION, *origin, catalog, self.changes, self._parts, *times)
+        pack = Pack(objects.VERSION, *origin, catalog, self.changes, self._parts, *times, moment)
         name, header = objects.pack_name(self._name, number), objects.encode(pack)
         self._save_receipt(number)
         bucket, content = self._view.bucket, header + self._frames
@@ -158,7 +200,7 @@ class PackWriter:
         stores, duration_s = len({part.incarnation for part in self._parts}), monotonic() - began
         extra = {"stores": stores, "bytes": len(content), "duration_s": round(duration_s, 3)}
         logger.debug("Shipped %s.", name, extra=extra)
-        self.discard()
+        self._discard()
 
     def _is_stored(self, name: str, header: bytes) -> bool:
         with suppress(DamagedObjectError):

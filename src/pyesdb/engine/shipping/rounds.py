@@ -1,7 +1,7 @@
 """Runs shipping rounds, which compare the changed stores with the bucket and ship the difference.
 
 Invariants: a journal is trimmed only up to an entry that the bucket has. A round without a change
-sends no request.
+sends no request. A base is recorded only after the other stores' earlier entries.
 """
 
 from collections.abc import Callable, Collection, Generator
@@ -80,31 +80,29 @@ class RoundRunner:
 
     def run(self, window_us: int, urgent: Collection[int] | None = ()) -> None:
         """Run a round. Ship the `urgent` incarnations (None: all) even on a secondary node."""
+        results = dict(self._written_bases)  # first, so that none has an entry from after `began`
         began, replication, self._window_us = now_us(), self._node.replication, window_us
         if replication and replication.stale_since(0) is not None:
             raise Unavailable("This node has no majority, so its replicas may be behind.")
-        self.packer.discard()
+        self.packer.begin_round(began)
         self.stores.scan()
         self.packer.position = self.stores.position
         without_base = {order.store for order in list(self._orders.values()) if not order.span}
-        changed = {
-            store for store in self.stores.active - without_base if self._detect_change(store)
-        }
+        unrecorded = {store for store in without_base if store.record.incarnation in results}
+        candidates = self.stores.active - (without_base - unrecorded)
+        changed = {store for store in candidates if self._detect_change(store)}
         self.stores.forget_states_from_owners()
         if changed or self._must_refresh or self._has_other_changes():
             self._must_refresh = True  # until this round has succeeded
             self._view.refresh()
             self.packer.check_only_shipper()
             changed |= self._compare_catalog()
-            changed |= self._record_bases()
             waiting = set(self.stores.active)
-            for store in changed:
-                is_urgent = urgent is None or store.record.incarnation in urgent
-                if self._ship(store, is_urgent=is_urgent):
-                    waiting.discard(store)
-            self.packer.changes += self._mark_unreadable_stores()
-            self.packer.write(self._complete_until(waiting, began))
-            for store in changed:
+            waiting -= self._ship_each(changed - unrecorded, urgent)
+            recorded = self._record_bases(results, waiting, began)
+            waiting = (waiting | recorded) - self._ship_each(recorded, urgent)
+            self._write_last_pack(waiting, self._complete_until(waiting, began))
+            for store in changed | recorded:
                 self._on_shipped(store, began)
             self._generation, self.position = self._view.generation, self.stores.position
             self._must_refresh = False
@@ -157,7 +155,14 @@ class RoundRunner:
         times = [time for key, time in behind if self._to_gap(key)]
         return 0 if self._initial_checked_at in times else min([began, *times])
 
+    def _write_last_pack(self, waiting: set[LocalStore], complete_until: int) -> None:
+        self.packer.changes += self._mark_unreadable_stores()
+        behind = sorted(store.record.incarnation for store in waiting if store.behind)
+        self.packer.write(complete_until, behind)
+
     def _has_other_changes(self) -> bool:
+        if self.packer.has_later_entries:
+            return True
         erasures = self._node.catalog.shipping.erasures  # this node may have to fold for them
         is_erasing = any(map(self._has_pending_erasure, erasures))
         has_results = bool(self._written_bases or self._mark_unreadable_stores())
@@ -291,10 +296,15 @@ class RoundRunner:
                 removed = replace(last, position=last.position + 1, time=now, removed=now)
                 self.packer.changes += Change(key, removed), *self._to_gap(key)  # journal is gone
 
-    def _record_bases(self) -> set[LocalStore]:
-        """Record the uploaded bases in a pack, so that entries can follow. Returns their stores."""
+    def _record_bases(
+        self, results: dict[int, WrittenBase], waiting: set[LocalStore], began: int
+    ) -> set[LocalStore]:
+        """Record bases in a pack, and return the stores whose entries must follow.
+
+        Removes a store from `waiting` if its new base has all its changes.
+        """
         finished: list[int] = []
-        for key, (base, change, _, _) in list(self._written_bases.items()):
+        for key, (base, change, _, _) in results.items():
             order, span = self._orders[key], self._view.newest_span(key)
             if order.erasure < self._view.get_erasure(key):
                 self._view.bucket.delete([base.name])
@@ -302,6 +312,8 @@ class RoundRunner:
                 pass  # a fold may be about to delete the base
             elif not order.span:
                 self.packer.changes.append(change)
+                if order.store.state and order.store.state.chain == base.point.chain:
+                    waiting.discard(order.store)
             elif span and span is self._find_usable_span(order.store) and span.id == order.span:
                 if span.end.seq >= base.point.seq:
                     self.packer.changes.append(change)
@@ -310,7 +322,8 @@ class RoundRunner:
             finished.append(key)
         changes = {id(change) for change in self.packer.changes}
         if finished:
-            self.packer.write()
+            has_more = any(self._orders[key].store in waiting for key in finished)
+            self._write_last_pack(waiting, 0 if has_more else self._complete_until(waiting, began))
         for key in finished:
             base, change, position, work_s = self._written_bases[key]
             if id(change) in changes:
@@ -324,6 +337,16 @@ class RoundRunner:
         waited_us = now_us() - store.behind[1] if store.behind else 0
         is_overdue = waited_us > rounds * self._options.round_us
         return is_overdue or self._options.is_home(store.record.incarnation)
+
+    def _ship_each(
+        self, stores: set[LocalStore], urgent: Collection[int] | None
+    ) -> set[LocalStore]:
+        """Ship stores, and return those that have nothing left."""
+        return {
+            store
+            for store in stores
+            if self._ship(store, is_urgent=urgent is None or store.record.incarnation in urgent)
+        }
 
     def _ship(self, store: LocalStore, *, is_urgent: bool) -> bool:
         """Add a store's entries to the pack, or order a base. Return True if nothing is left."""

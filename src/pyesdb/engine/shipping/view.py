@@ -209,6 +209,7 @@ class BucketView:
         index.complete_until[node] = max([0, *(time for time in earlier if time <= pack.time)])
         if pack.catalog and (not index.catalog or pack.catalog.position >= index.catalog.position):
             index.catalog = pack.catalog
+        index.moment = pack.moment
         for part in pack.parts:
             self._apply_part(node, name, part, frames[offset : offset + part.stored])
             index.stores[part.incarnation].node = node

@@ -195,6 +195,12 @@ class _BackupSource(click.Path):
 @at_option
 @database_id_option
 @click.option(
+    "--each-latest",
+    is_flag=True,
+    help="Restore each store of a bucket to its own latest change, not all to one moment. One "
+    "store may then have the effect of a change that another lacks.",
+)
+@click.option(
     "--dry-run",
     is_flag=True,
     help="Only print what would be restored, to which time, and how many bytes that reads.",
@@ -208,6 +214,7 @@ def restore(
     store_id: str | None,
     at: datetime | None,
     database_id: str | None,
+    each_latest: bool,
     dry_run: bool,
 ) -> int:
     """Create a store from a backup, after verifying it. Nothing is overwritten.
@@ -223,11 +230,13 @@ def restore(
     if frozen and path is None and store_id is None:
         raise click.UsageError("--frozen needs PATH or --store.")
     is_bucket = store_id is not None if directory is None else is_bucket_url(directory)
+    if each_latest and (store_id is not None or not is_bucket):
+        raise click.UsageError("--each-latest needs --from URL, without --store.")
     if is_bucket and path is None:
         if store_id is None and as_ is not None:
             raise click.UsageError("--as needs --store.")
         run = _plan_from_bucket if dry_run else partial(_restore_from_bucket, frozen=frozen)
-        return run(directory, store_id, as_, at, database_id)
+        return run(directory, store_id, as_, at, database_id, each_latest=each_latest)
     if (store_id, at, database_id) != (None, None, None):
         raise click.UsageError(
             "--store, --at and --database need a continuous backup. Specify --from URL or --store "
@@ -259,6 +268,7 @@ def _restore_from_bucket(
     source: str | None,
     *,
     frozen: bool,
+    each_latest: bool,
 ) -> int:
     from pyesdb import operations
     from pyesdb.engine.shipping.databases import choose_database
@@ -273,7 +283,13 @@ def _restore_from_bucket(
                 _print_restored(db.store(restored.store_id), restored)
 
             report = operations.restore_database(
-                db, url, at=at, database=source, on_progress=bar.at, on_store=on_store
+                db,
+                url,
+                at=at,
+                database=source,
+                each_latest=each_latest,
+                on_progress=bar.at,
+                on_store=on_store,
             )
         _print_catalog(report.catalog, report.written)
         warn(*dict.fromkeys(text for store in report.stores for text in store.warnings))
@@ -379,7 +395,13 @@ def _load_local_keys() -> "Keyring | None":
 
 
 def _plan_from_bucket(
-    url: str | None, store_id: str | None, as_: str | None, at: datetime | None, source: str | None
+    url: str | None,
+    store_id: str | None,
+    as_: str | None,
+    at: datetime | None,
+    source: str | None,
+    *,
+    each_latest: bool,
 ) -> int:
     from pyesdb.operations.restore_plan import RestorePlan, plan_database, plan_store
 
@@ -388,7 +410,11 @@ def _plan_from_bucket(
     with database(read_only=True) if url is None else _open_target() as db:
         keys = _load_local_keys()
         if store_id is None:
-            return _print_plan(plan_database(db, url or "", at=at, database=source, keys=keys))
+            return _print_plan(
+                plan_database(
+                    db, url or "", at=at, database=source, keys=keys, each_latest=each_latest
+                )
+            )
         store = plan_store(db, store_id, at=at, as_=as_, url=url, database=source, keys=keys)
     return _print_plan(RestorePlan([store]))
 
