@@ -26,7 +26,8 @@ from pyesdb.model.calls.administration import RestoreCatalog
 from pyesdb.model.catalog_summary import TokenDigest
 from pyesdb.model.continuous_backup import parse_bucket_url
 from pyesdb.operations import restore_records
-from pyesdb.operations.bucket_restore import RestoreReport, restore_database
+from pyesdb.operations.bucket_restore import restore_database
+from pyesdb.operations.restore_all import RestoreReport
 from pyesdb.runtime.telemetry.log import backup_logger as logger
 from pyesdb.runtime.telemetry.log import log_done
 

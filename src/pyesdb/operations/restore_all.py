@@ -1,312 +1,135 @@
-"""Restores a whole database: the newest backup of each store, the templates and the access tokens.
+"""Restores a whole database from a directory of backups or from a bucket, or plans that restore.
 
 Invariant: existing data in the target is never changed, so an interrupted restore can be repeated.
 """
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterator
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
+from datetime import datetime
 from pathlib import Path
-from typing import Any, NoReturn
-
-import msgspec
+from typing import Protocol
 
 import pyesdb
-from pyesdb.api.sync.database import backend_of
-from pyesdb.config.settings import CLUSTER_SINCE
-from pyesdb.embedded.database import EmbeddedDatabase
-from pyesdb.engine.node.backups.backup import is_same_template
-from pyesdb.engine.node.backups.restore import describe_unlinked_template
-from pyesdb.engine.sqlite.backup_format import Manifest, read_manifest
-from pyesdb.model.calls.administration import RestoreCatalog, RestoreExpiringTokens
-from pyesdb.model.catalog_summary import CatalogSummary, TokenDigest, has_expiry
-from pyesdb.model.durations import to_datetime
-from pyesdb.model.token_expiry import has_expired
-from pyesdb.operations import backup_catalog
-from pyesdb.operations.access import ALL_EXPIRED
+from pyesdb.engine.shipping.parallel import map_ahead
+from pyesdb.engine.shipping.replay import scale_to_second_half
+from pyesdb.model.continuous_backup import PlannedStore, RestoredStore
+from pyesdb.model.names import SYSTEM
 from pyesdb.operations.backup_catalog import CatalogRecord
-from pyesdb.operations.backup_files import backups_in, list_ids, try_read_manifest
-from pyesdb.operations.erased_backups import is_erased
-from pyesdb.operations.taken_ids import ExistingStore, WantedStore, describe_existing, find_existing
-from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.operations.restore_catalog import CatalogRestore, Outcome
+from pyesdb.operations.taken_ids import WantedStore
 
-_REQUEST_BYTES = 48 << 10
-"""Tokens are sent in requests of about this size, because a server accepts at most 64 KiB."""
+OnProgress = Callable[[int, int], None]
+_LISTINGS = 16
+"""How many stores a dry run lists at the same time."""
 
 
 @dataclass
-class Outcome:
-    """The restored templates and tokens. `warnings` say what is missing, and what to do."""
+class RestoreReport:
+    """The result of restoring many stores. The failure of one store does not stop the others."""
 
-    templates: dict[str, dict[str, Any]] = field(default_factory=dict[str, dict[str, Any]])
-    tokens: list[TokenDigest] = field(default_factory=list[TokenDigest])
-    warnings: list[str] = field(default_factory=list[str])
-
-
-class CatalogRestore:
-    """Restores a catalog record. Call `begin`, `restore_store` for each store, then `finish`."""
-
-    def __init__(self, db: pyesdb.Database) -> None:
-        self._db = db
-        self._backend = backend_of(db)
-        self._target = backup_catalog.summarize(db)
-        self.outcome = Outcome()
-        self.record: CatalogRecord | None = None
-        self._linkable_templates: dict[str, dict[str, Any]] = {}
-        """The recorded settings of each template that is the same in the target."""
-        # The first token ends the connection to a server that requires no token.
-        is_open = self._target is not None and not self._target.guarded
-        self._defers_tokens = is_open and not isinstance(self._backend, EmbeddedDatabase)
-
-    def begin(self) -> None:
-        """Restore the templates. Also restore the tokens if possible, to protect the stores."""
-        if (summary := self._get_summary()) is None:
-            self._warn_catalog_skipped()
-            return
-        if not self._defers_tokens:
-            self._restore_tokens(summary)
-        self._restore_templates(summary)
-
-    def finish(self) -> None:
-        """Restore the tokens, unless `begin` has done that."""
-        if self._defers_tokens and (summary := self._get_summary()) is not None:
-            self._restore_tokens(summary)
-
-    def _get_summary(self) -> CatalogSummary | None:
-        """Return the recorded summary, or None if it is missing or cannot be restored."""
-        can_restore = self._target is not None and self._target.tokens is not None
-        return self.record.catalog if self.record is not None and can_restore else None
-
-    def _warn_catalog_skipped(self) -> None:
-        if self.record is None:
-            reason = "These backups have no record of them. Add them again, if there were any."
-        elif not (self.record.catalog.guarded or self.record.catalog.templates):
-            return
-        elif self._target is None:
-            reason = "The server is too old to restore them. Upgrade it, and repeat the restore."
-        else:
-            reason = "Repeat the restore with the token of an administrator."
-        self.outcome.warnings.append(f"Templates and access tokens are not restored. {reason}")
-
-    def _restore_templates(self, summary: CatalogSummary) -> None:
-        existing = self._db.templates()
-        for name, settings in summary.templates.items():
-            if name not in existing:
-                self._backend.administer(RestoreCatalog(templates={name: settings}))
-        resulting = self._db.templates()
-        for name, settings in summary.templates.items():
-            if name in resulting and name not in existing:
-                self.outcome.templates[name] = dict(resulting[name])
-            elif name not in resulting or not _has_same_effect(dict(resulting[name]), settings):
-                self._warn_name_taken("template", name)
-                continue
-            self._linkable_templates[name] = settings
-
-    def _restore_tokens(self, summary: CatalogSummary) -> None:
-        if not summary.guarded:
-            return
-        existing = set(self._target.tokens or ()) if self._target else set[TokenDigest]()
-        digests = {token.digest for token in existing}  # `restore_if_empty` may have renamed one
-        missing = [token for token in summary.tokens or () if token.digest not in digests]
-        batches = list(_batch_tokens(missing))
-        try:
-            for batch in batches:
-                self._send_tokens(batch)
-            current = backup_catalog.summarize(self._db)
-            resulting = set(current.tokens or ()) if current else existing
-        except pyesdb.Unauthenticated:
-            if not self._defers_tokens:
-                raise
-            if len(batches) > 1:
-                raise pyesdb.Unauthenticated(
-                    "The stores and the first access tokens are restored, so the server needs a "
-                    "token now. Repeat the restore with the token of an administrator."
-                ) from None
-            resulting = set(missing)  # the server now requires a token, and had none before
-        for token in missing:
-            if token in resulting:
-                self.outcome.tokens.append(token)
-            else:
-                self._warn_name_taken("access token", token.name)
-        if summary.tokens is None:
-            self.outcome.warnings.append(
-                "The access tokens are not restored, because the backups were made without the "
-                "token of an administrator. Add them again: pyesdb access add"
-            )
-        elif not resulting:
-            self.outcome.warnings.append(
-                "The database has had access tokens, and none is left. A server refuses clients "
-                "without one, also with --insecure. Add one: pyesdb access add"
-            )
-        elif all(has_expired(token.expires, to_datetime(now_us())) for token in resulting):
-            self.outcome.warnings.append(ALL_EXPIRED)
-
-    def _send_tokens(self, batch: tuple[TokenDigest, ...]) -> None:
-        """Send the tokens. Raises Unauthenticated if adding them has turned on authentication."""
-        try:
-            if has_expiry(batch):
-                self._backend.administer(RestoreExpiringTokens(batch))
-            else:
-                self._backend.administer(RestoreCatalog(tokens=batch, guarded=True))
-        except pyesdb.OutcomeUnknown:  # such a server may end the connection before it answers
-            current = backup_catalog.summarize(self._db) if self._defers_tokens else None
-            if current is None or not (current.guarded and set(batch) <= set(current.tokens or ())):
-                raise
-
-    def _warn_name_taken(self, kind: str, name: str) -> None:
-        self.outcome.warnings.append(
-            f"The {kind} {name} is not restored, because this database has or had one of that name."
-        )
-
-    def check_unused(self, wanted: WantedStore) -> None:
-        """Raise StoreAlreadyExists if a store's id is taken. Call this before its download."""
-        if existing := find_existing(self._db, wanted):
-            self._refuse(wanted, existing)
-
-    def _refuse(self, wanted: WantedStore, existing: ExistingStore) -> NoReturn:
-        if existing.is_unchanged_restore:  # the earlier run may have ended before this step
-            self._link_template(wanted)
-        raise existing.error from None
-
-    def restore_store(
-        self, path: Path, on_progress: Callable[[int, int], None] | None
-    ) -> pyesdb.Store:
-        """Restore a backup, and reassign the store's template."""
-        wanted = self._describe(read_manifest(path))
-        self.check_unused(wanted)
-        try:
-            store = self._db.restore_backup(path, on_progress=on_progress)
-        except pyesdb.StoreAlreadyExists as error:
-            existing = describe_existing(self._db, wanted)
-            if existing.error.left_out and wanted.store_id == self._backend.default:
-                error.left_out = True  # its message says why the default store is not replaced
-                raise
-            self._refuse(wanted, existing)
-        self._link_template(wanted)
-        return store
-
-    def _describe(self, manifest: Manifest) -> WantedStore:
-        return WantedStore.of(manifest)
-
-    def _link_template(self, wanted: WantedStore) -> None:
-        """Reassign a store's template, unless that would change the restored settings."""
-        name, warnings = wanted.settings["template"], self.outcome.warnings
-        if name not in self._linkable_templates:
-            return
-        if not is_same_template(wanted.settings, self._linkable_templates[name]):
-            if describe_unlinked_template(name) not in warnings:
-                warnings.append(describe_unlinked_template(name))
-            return
-        try:
-            self._db.update_store(
-                wanted.store_id, template=name, **_reset_inherited(wanted.settings)
-            )
-        except pyesdb.InvalidConfig as error:
-            warnings.append(
-                f"The store {wanted.store_id} has the values of the template {name} as its own "
-                f"settings: {error}"
-            )
+    written: datetime
+    """When the bucket last received a change."""
+    stores: list[RestoredStore] = field(default_factory=list[RestoredStore])
+    errors: dict[str, pyesdb.PyesdbError] = field(default_factory=dict[str, pyesdb.PyesdbError])
+    """The errors by store id. If "$system" has one, stores, templates or tokens may be missing."""
+    catalog: Outcome = field(default_factory=Outcome)
+    """The restored templates and access tokens, and the warnings about the whole database."""
 
 
-class Restore(CatalogRestore):
-    """One restore from a directory of backups."""
+class Source(Protocol):
+    """The backups of a database, chosen for one target."""
 
-    def __init__(self, db: pyesdb.Database, directory: Path) -> None:
-        """Select the backups and the catalog record. Raises Corrupt for a damaged record."""
-        super().__init__(db)
-        self.backups: list[Path] = []
-        """The backups to restore."""
-        self._manifests: dict[Path, Manifest] = {}
-        for store_id in list_ids(directory):
-            self._choose_backup(backups_in(directory, store_id))
-        self.record = self._find_newest_record(directory)
+    report: RestoreReport
+    """Has the source's own errors and warnings. `restore_all` adds the results."""
+    record: CatalogRecord | None
+    store_ids: list[str]
 
-    def _describe(self, manifest: Manifest) -> WantedStore:
-        wanted = super()._describe(manifest)
-        if self.record is not None and manifest.database == self.record.database:
-            return wanted
-        return wanted._replace(settings={"template": None})  # the record has other templates
+    def describe(self, store_id: str) -> WantedStore:
+        """Describe a store without downloading it."""
+        ...
 
-    def _choose_backup(self, backups: list[Path]) -> None:
-        if not backups:
-            return
-        # A new server may have backed up its unused default store before this restore.
-        path = next((path for path in reversed(backups) if not self._is_unused(path)), backups[-1])
-        manifest = try_read_manifest(path)
-        if is_erased(path) or (manifest is not None and self._is_erased_here(manifest)):
-            self.outcome.warnings.append(
-                f"The store {path.parent.name} is left out, because it was erased. To bring it "
-                f"back, restore its file: pyesdb store restore {path}"
-            )
-            return
-        self.backups.append(path)
-        if manifest is not None:  # otherwise its restore reports the damage
-            self._manifests[path] = manifest
+    def plan(self, store_id: str) -> PlannedStore:
+        """Predict the restore of a store, or of "$system". Any thread may call this."""
+        ...
 
-    def _is_unused(self, path: Path) -> bool:
-        """True for a backup of the target's own default store without events."""
-        own = self._backend.identity, self._backend.default, 0
-        manifest = try_read_manifest(path)
-        return (
-            manifest is not None
-            and (manifest.database, manifest.store_id, manifest.position) == own
-        )
+    def preload_each(self, store_ids: list[str]) -> Iterator[str]:
+        """Yield each id for a call of `fetch`."""
+        ...
 
-    def _is_erased_here(self, manifest: Manifest) -> bool:
-        erased = self._target.erased.get(manifest.store_id, ()) if self._target else ()
-        return manifest.database == self._backend.identity and manifest.incarnation in erased
+    def fetch(
+        self, store_id: str, on_progress: OnProgress | None
+    ) -> AbstractContextManager[tuple[Path, RestoredStore]]:
+        """Provide a store's backup file during a block. Reports the first half of the progress."""
+        ...
 
-    def _find_newest_record(self, directory: Path) -> CatalogRecord | None:
-        """Return the newest catalog record of the databases whose stores are restored.
+    def record_start(self) -> None:
+        """Record in the target that its restore has begun."""
+        ...
 
-        An empty record, or the target's own record, is used only if there is no other.
-        """
-        databases = sorted({manifest.database for manifest in self._manifests.values()})
-        records = [record for id_ in databases if (record := backup_catalog.read(directory, id_))]
-        if not records:
-            return None
-
-        def rank(record: CatalogRecord) -> tuple[bool, bool, float]:
-            has_content = record.catalog.guarded or bool(record.catalog.templates)
-            is_other = record.database != self._backend.identity
-            return has_content, is_other, record.written.timestamp()
-
-        newest = max(records, key=rank)
-        guarded = any(record.catalog.guarded for record in records)
-        replace = msgspec.structs.replace
-        return replace(newest, catalog=replace(newest.catalog, guarded=guarded))
-
-    def _warn_catalog_skipped(self) -> None:
-        if self.backups:
-            super()._warn_catalog_skipped()
+    def record_end(self) -> None:
+        """Record in the target that its restore has finished, unless `report` has a failure."""
+        ...
 
 
-def _has_same_effect(actual: Mapping[str, object], recorded: Mapping[str, object]) -> bool:
-    """True if a template equals the recorded one, except for settings that a restore may drop."""
-    dropped = {*CLUSTER_SINCE, "durability"} - actual.keys()
-    expected = {name: value for name, value in recorded.items() if name not in dropped}
-    return msgspec.json.encode(actual, order="sorted") == msgspec.json.encode(
-        expected, order="sorted"
-    )
+def restore_all(
+    db: pyesdb.Database,
+    source: Source,
+    *,
+    dry_run: bool = False,
+    on_progress: OnProgress | None = None,
+    on_store: Callable[[RestoredStore], None] | None = None,
+) -> list[PlannedStore]:
+    """Restore the templates, tokens and stores, and fill `source.report`.
+
+    A dry run changes and verifies nothing, and returns what a restore would create.
+    """
+    report, missing = source.report, dict[str, WantedStore]()
+    restore = CatalogRestore(db, source.record, report.catalog)
+    if not dry_run:
+        source.record_start()
+        restore.begin()
+    for store_id in source.store_ids:
+        with collect_error(report.errors, store_id):
+            restore.check_unused(wanted := source.describe(store_id))
+            missing[store_id] = wanted
+    if dry_run:
+        return _plan_each(source, [SYSTEM, *missing] if source.record else [*missing])
+    for number, store_id in enumerate(source.preload_each([*missing])):
+        progress = scale_progress(on_progress, number, len(missing))
+        with collect_error(report.errors, store_id):
+            with source.fetch(store_id, progress) as (path, restored):
+                restore.restore_store(path, missing[store_id], scale_to_second_half(progress))
+            report.stores.append(restored)
+            if on_store is not None:
+                on_store(restored)
+    with collect_error(report.errors, SYSTEM):
+        source.record_end()  # first, because `finish` may end the connection
+        restore.finish()
+    return []
 
 
-def _reset_inherited(settings: Mapping[str, Any]) -> dict[str, Any]:
-    """Build a settings update that clears the values inherited from a store's template."""
-    names = set(settings["template_settings"]) - set(settings["settings"])
-    for name in CLUSTER_SINCE:
-        layers = settings.get(name, ())
-        if "template_settings" in layers and "settings" not in layers:
-            names.add(name)
-    return dict.fromkeys(names)
+def _plan_each(source: Source, store_ids: list[str]) -> list[PlannedStore]:
+    errors: dict[str, pyesdb.PyesdbError] = {}
+
+    def plan(store_id: str) -> PlannedStore | None:
+        with collect_error(errors, store_id):
+            return source.plan(store_id)
+
+    planned = list(filter(None, map_ahead(plan, store_ids, _LISTINGS)))
+    source.report.errors.update(sorted(errors.items()))
+    return planned
 
 
-def _batch_tokens(tokens: list[TokenDigest]) -> Iterator[tuple[TokenDigest, ...]]:
-    """Split the tokens into one or more request-sized batches. Admin tokens come first."""
-    batch: list[TokenDigest] = []
-    size = 0
-    for token in sorted(tokens, key=lambda token: "admin" not in token.may):
-        if size > _REQUEST_BYTES:
-            yield tuple(batch)
-            batch, size = [], 0
-        batch.append(token)
-        size += len(msgspec.msgpack.encode(token))
-    yield tuple(batch)
+@contextmanager
+def collect_error(errors: dict[str, pyesdb.PyesdbError], store_id: str) -> Generator[None]:
+    """Record a block's error, so that the failure of one store does not stop the others."""
+    try:
+        yield
+    except pyesdb.PyesdbError as error:
+        errors[store_id] = error.with_traceback(None)  # its frames may hold a whole download
+
+
+def scale_progress(on_progress: OnProgress | None, number: int, count: int) -> OnProgress | None:
+    """Wrap `on_progress` for the store `number` of `count` stores."""
+    return on_progress and (lambda done, total: on_progress(number * total + done, count * total))

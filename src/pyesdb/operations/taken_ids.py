@@ -52,6 +52,12 @@ def find_existing(db: pyesdb.Database, wanted: WantedStore) -> ExistingStore | N
     return None
 
 
+def check_unused(db: pyesdb.Database, wanted: WantedStore) -> None:
+    """Raise StoreAlreadyExists if a store has the wanted id."""
+    if existing := find_existing(db, wanted):
+        raise existing.error
+
+
 def list_restored_incarnations(db: pyesdb.Database) -> set[int]:
     """Return the incarnations that were restored here, including stores removed since."""
     failed = {

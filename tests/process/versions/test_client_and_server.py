@@ -22,7 +22,7 @@ from pyesdb.model.calls.browsing import Previews
 from pyesdb.model.calls.monitoring import SumUpStores
 from pyesdb.model.catalog_summary import CatalogSummary, TokenDigest
 from pyesdb.operations import backup_catalog
-from pyesdb.operations.restore_all import CatalogRestore
+from pyesdb.operations.restore_catalog import CatalogRestore, Outcome
 from pyesdb.worker import Worker
 from tests.support.cluster.ports import free_ports
 from tests.support.contract.newer_calls import NEWER_CALLS
@@ -512,12 +512,11 @@ def test_a_released_server_refuses_expiring_tokens_instead_of_making_them_perman
             operations.rotate_token(db, "shop", expires=60)
         if release == "4356f45f":  # the first that restores tokens
             token = TokenDigest("new", bytes(32), ("*",), ("read",), None, LATER)
-            restore = CatalogRestore(db)
-            restore.record = backup_catalog.CatalogRecord(
+            record = backup_catalog.CatalogRecord(
                 "", LATER, CatalogSummary(guarded=True, tokens=(token,), templates={})
             )
             with pytest.raises(pyesdb.NewerFormat, match="too old"):
-                restore.begin()
+                CatalogRestore(db, record, Outcome()).begin()
         assert operations.tokens(db) == before
         assert [token.expires for token in before] == [None, None]
 

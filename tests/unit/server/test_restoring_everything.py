@@ -14,7 +14,7 @@ import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.client.database import SyncRemoteDatabase
 from pyesdb.model.calls import administration as a
-from pyesdb.operations import back_up, backup_catalog, backup_schedule, restore_all
+from pyesdb.operations import back_up, backup_catalog, backup_schedule, restore_catalog
 from pyesdb.operations.backup_schedule import BackupSchedule
 from pyesdb.wire import codec
 from pyesdb.wire.messages import Failed
@@ -271,7 +271,7 @@ def test_only_an_administrator_restores_tokens(database: Any, new: Any, folder: 
 def test_many_tokens_travel_in_several_requests(
     database: Any, new: Any, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(restore_all, "_REQUEST_BYTES", 100)
+    monkeypatch.setattr(restore_catalog, "_REQUEST_BYTES", 100)
     for number in range(5):
         add(database, f"tenant-{number}")
     back_up(database, folder)

@@ -13,7 +13,7 @@ import pytest
 import pyesdb
 from pyesdb import operations
 from pyesdb.engine.machine.state import MACHINE_VERSION
-from pyesdb.operations import bucket_restore, restore_plan
+from pyesdb.operations.bucket_restore import plan_store
 from tests.support.cli.fixtures import run_here
 from tests.support.clock import Clock
 from tests.support.golden.bucket import CONFIG, describe
@@ -95,10 +95,8 @@ def test_a_dry_run_notices_a_missing_key(golden: Golden, tmp_path: Path) -> None
 @pytest.mark.parametrize("is_released", [True, False])
 def test_a_dry_run_notices_a_wrong_key(golden: Golden, tmp_path: Path, is_released: bool) -> None:
     def plan(config: Any) -> None:
-        keys = bucket_restore.load_keys(config)
-        restore_plan.plan_store(
-            None, "encrypted", at=None, as_=None, url=url, database=None, keys=keys
-        )
+        with pyesdb.open(":memory:") as db:
+            plan_store(db, "encrypted", at=None, as_=None, url=url, database=None, config=config)
 
     url = golden[0]
     if not is_released:

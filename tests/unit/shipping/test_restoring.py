@@ -16,7 +16,7 @@ from pyesdb.config.load import load
 from pyesdb.engine.node import reconcile
 from pyesdb.engine.shipping import bases, replay
 from pyesdb.engine.shipping.bucket import DirectoryBucket
-from pyesdb.operations.restore_plan import plan_store
+from pyesdb.operations.bucket_restore import plan_store
 from tests.support.cli.fixtures import Shell
 from tests.support.server.tools import serving
 from tests.support.shipping import Site, texts_in

@@ -3,9 +3,8 @@
 import os
 import time
 from collections.abc import Generator, Mapping
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from datetime import datetime
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -31,15 +30,14 @@ from pyesdb.cli.output import show
 from pyesdb.cli.output import text as formats
 from pyesdb.cli.output.documents import Backup, Copied, Restored
 from pyesdb.cli.output.progress import progress
-from pyesdb.model.continuous_backup import RestoredStore, is_bucket_url
+from pyesdb.model.continuous_backup import PlannedStore, RestoredStore, is_bucket_url
 from pyesdb.model.error_text import named
 from pyesdb.model.names import SYSTEM, check_store_id
 
 if TYPE_CHECKING:
     from pyesdb.engine.node.keyring import Keyring
     from pyesdb.operations import BackedUp
-    from pyesdb.operations.restore_all import Outcome
-    from pyesdb.operations.restore_plan import RestorePlan
+    from pyesdb.operations.restore_catalog import Outcome
 
 KEEP = 7
 _STALE = "The backup may lack the last events, because no majority of the nodes has confirmed it."
@@ -225,8 +223,6 @@ def restore(
     --from URL restores them from a continuous backup, or only the store that --store names.
     --store without --from uses the database's own bucket.
     """
-    from pyesdb.engine.sqlite.backup_format import read_manifest
-
     if frozen and path is None and store_id is None:
         raise click.UsageError("--frozen needs PATH or --store.")
     is_bucket = store_id is not None if directory is None else is_bucket_url(directory)
@@ -235,68 +231,94 @@ def restore(
     if is_bucket and path is None:
         if store_id is None and as_ is not None:
             raise click.UsageError("--as needs --store.")
-        run = _plan_from_bucket if dry_run else partial(_restore_from_bucket, frozen=frozen)
-        return run(directory, store_id, as_, at, database_id, each_latest=each_latest)
-    if (store_id, at, database_id) != (None, None, None):
+    elif (store_id, at, database_id) != (None, None, None):
         raise click.UsageError(
             "--store, --at and --database need a continuous backup. Specify --from URL or --store "
             "ID, without PATH."
         )
-    if (path is None) == (directory is None) or (directory is not None and as_ is not None):
+    elif (path is None) == (directory is None) or (directory is not None and as_ is not None):
         raise click.UsageError("Specify PATH, or --from DIRECTORY without --as.")
+    if path is not None:
+        return _restore_file(Path(path), as_, frozen=frozen, dry_run=dry_run)
     if directory is not None:
-        _check_has_backups(Path(directory))
-    if dry_run:
-        return _plan_from_files(path, directory, as_)
-    if directory is None:
-        original_id = read_manifest(Path(path or "")).store_id
-        check_store_id(original_id if as_ is None else as_)  # before a database is created
-        with database(create=True) as db:
-            with progress("restoring") as bar:
-                store = db.restore_backup(path or "", as_=as_, frozen=frozen, on_progress=bar.at)
-            _print_restored(store)
-            _warn_of_workers(store, original_id)
-        return exits.OK
-    return _restore_everything(Path(directory))
+        database_id = _check_source(directory, database_id, dry_run=dry_run)
+    if store_id is not None:
+        return _restore_store(
+            directory, store_id, as_, at, database_id, frozen=frozen, dry_run=dry_run
+        )
+    assert directory is not None
+    return _restore_everything(directory, at, database_id, each_latest=each_latest, dry_run=dry_run)
 
 
-def _restore_from_bucket(
+def _check_source(origin: str, database_id: str | None, *, dry_run: bool) -> str | None:
+    """Refuse a wrong source before a directory is created. Returns the database in a bucket."""
+    from pyesdb.engine.shipping.databases import choose_database
+    from pyesdb.operations.backup_files import backups_in, list_ids
+
+    if is_bucket_url(origin):
+        return choose_database(
+            origin, database_id or (choose_successor(origin) if dry_run else None)
+        )
+    if not any(backups_in(Path(origin), store_id) for store_id in list_ids(Path(origin))):
+        raise click.UsageError(
+            f"{origin} has no backups. Specify the directory that was passed as --dir to `store "
+            "backup`."
+        )
+    return None
+
+
+@contextmanager
+def _open_target(*, dry_run: bool) -> Generator[pyesdb.Database]:
+    """Open or create the database to restore into. A dry run creates it only in memory."""
+    with ExitStack() as stack:
+        try:
+            db = stack.enter_context(database(create=not dry_run, read_only=dry_run))
+        except pyesdb.DatabaseNotFound:
+            if not dry_run:
+                raise
+            db = stack.enter_context(pyesdb.open(":memory:"))
+        yield db
+
+
+def _restore_file(path: Path, as_: str | None, *, frozen: bool, dry_run: bool) -> int:
+    from pyesdb.engine.sqlite.backup_format import read_manifest
+    from pyesdb.operations.directory_restore import plan_file
+
+    original_id = read_manifest(path).store_id
+    check_store_id(original_id if as_ is None else as_)  # before a database is created
+    with _open_target(dry_run=dry_run) as db:
+        if dry_run:
+            _print_plan([plan_file(db, path, as_, _load_local_keys())])
+            return exits.OK
+        with progress("restoring") as bar:
+            store = db.restore_backup(path, as_=as_, frozen=frozen, on_progress=bar.at)
+        _print_restored(store)
+        _warn_of_workers(store, original_id)
+    return exits.OK
+
+
+def _restore_store(
     url: str | None,
-    store_id: str | None,
+    store_id: str,
     as_: str | None,
     at: datetime | None,
     source: str | None,
     *,
     frozen: bool,
-    each_latest: bool,
+    dry_run: bool,
 ) -> int:
-    from pyesdb import operations
-    from pyesdb.engine.shipping.databases import choose_database
+    from pyesdb.operations.bucket_restore import plan_store, restore_store
 
-    if url is not None:
-        source = choose_database(url, source)  # first, so that a wrong URL creates no directory
-    if store_id is None:
-        assert url is not None
-        with database(create=True) as db, progress("restoring") as bar:
-
-            def on_store(restored: RestoredStore) -> None:
-                _print_restored(db.store(restored.store_id), restored)
-
-            report = operations.restore_database(
-                db,
-                url,
-                at=at,
-                database=source,
-                each_latest=each_latest,
-                on_progress=bar.at,
-                on_store=on_store,
+    with database(read_only=dry_run) if url is None else _open_target(dry_run=dry_run) as db:
+        if dry_run:
+            config = current().config
+            planned = plan_store(
+                db, store_id, at=at, as_=as_, url=url, database=source, config=config
             )
-        _print_catalog(report.catalog, report.written)
-        warn(*dict.fromkeys(text for store in report.stores for text in store.warnings))
-        return _report_errors(report.errors)
-    with database(create=url is not None) as db:
+            _print_plan([planned])
+            return exits.OK
         with progress("restoring") as bar:
-            restored = operations.restore_store(
+            restored = restore_store(
                 db,
                 store_id,
                 at=at,
@@ -312,6 +334,38 @@ def _restore_from_bucket(
     return exits.OK
 
 
+def _restore_everything(
+    origin: str, at: datetime | None, database_id: str | None, *, each_latest: bool, dry_run: bool
+) -> int:
+    from pyesdb.operations.bucket_restore import open_database
+    from pyesdb.operations.directory_restore import DirectorySource
+    from pyesdb.operations.restore_all import restore_all
+
+    def on_store(restored: RestoredStore) -> None:
+        _print_restored(db.store(restored.store_id), restored)
+
+    with _open_target(dry_run=dry_run) as db, ExitStack() as stack:
+        if is_bucket_url(origin):
+            options = {"each_latest": each_latest, "dry_run": dry_run}
+            opened = open_database(db, origin, at, database_id, config=current().config, **options)
+            source = stack.enter_context(opened)
+        else:
+            source = DirectorySource(db, Path(origin), _load_local_keys() if dry_run else None)
+        report = source.report
+        try:
+            with progress("restoring") as bar:
+                planned = restore_all(
+                    db, source, dry_run=dry_run, on_progress=bar.at, on_store=on_store
+                )
+            if dry_run:
+                _print_plan(planned)
+        finally:  # even after an error, the operator must see which tokens are valid again
+            _print_catalog(report.catalog, report.written)
+            warn(*dict.fromkeys(text for store in report.stores for text in store.warnings))
+            code = _report_errors(report.errors)
+    return code
+
+
 def _warn_of_workers(store: pyesdb.Store, original: str) -> None:
     """Warn if a copy has the original store's subscriptions and is not frozen."""
     if (
@@ -324,38 +378,6 @@ def _warn_of_workers(store: pyesdb.Store, original: str) -> None:
             f"repeat their deadlines and effects. Run `pyesdb store freeze {store.id}` now, and "
             "use --frozen next time."
         )
-
-
-def _check_has_backups(directory: Path) -> None:
-    from pyesdb.operations.backup_files import backups_in, list_ids
-
-    if not any(backups_in(directory, store_id) for store_id in list_ids(directory)):
-        raise click.UsageError(
-            f"{directory} has no backups. Specify the directory that was passed as --dir to `store "
-            "backup`."
-        )
-
-
-def _restore_everything(directory: Path) -> int:
-    from pyesdb.operations.restore_all import Restore
-
-    errors: dict[str, pyesdb.PyesdbError] = {}
-    with database(create=True) as db:
-        work = Restore(db, directory)
-        try:
-            work.begin()
-            for path in work.backups:
-                try:
-                    with progress("restoring") as bar:
-                        store = work.restore_store(path, bar.at)
-                    _print_restored(store)
-                except pyesdb.PyesdbError as error:
-                    errors[path.parent.name] = error
-            work.finish()
-        finally:  # even after an error, the operator must see which tokens are valid again
-            _print_catalog(work.outcome, work.record and work.record.written)
-            code = _report_errors(errors)
-    return code
 
 
 def _report_errors(errors: Mapping[str, pyesdb.PyesdbError]) -> int:
@@ -378,75 +400,29 @@ def _report_errors(errors: Mapping[str, pyesdb.PyesdbError]) -> int:
     return failures.code
 
 
-@contextmanager
-def _open_target() -> Generator[pyesdb.Database | None]:
-    """Open the database of a dry run. Yields None if the restore would create it."""
-    with ExitStack() as stack:
-        db = None
-        with suppress(pyesdb.DatabaseNotFound):
-            db = stack.enter_context(database(read_only=True))
-        yield db
-
-
 def _load_local_keys() -> "Keyring | None":
     from pyesdb.operations.bucket_restore import load_keys
 
     return None if is_remote() else load_keys(current().config)
 
 
-def _plan_from_bucket(
-    url: str | None,
-    store_id: str | None,
-    as_: str | None,
-    at: datetime | None,
-    source: str | None,
-    *,
-    each_latest: bool,
-) -> int:
-    from pyesdb.operations.restore_plan import RestorePlan, plan_database, plan_store
-
-    if url is not None:
-        source = source or choose_successor(url)
-    with database(read_only=True) if url is None else _open_target() as db:
-        keys = _load_local_keys()
-        if store_id is None:
-            return _print_plan(
-                plan_database(
-                    db, url or "", at=at, database=source, keys=keys, each_latest=each_latest
-                )
-            )
-        store = plan_store(db, store_id, at=at, as_=as_, url=url, database=source, keys=keys)
-    return _print_plan(RestorePlan([store]))
-
-
-def _plan_from_files(path: str | None, directory: str | None, as_: str | None) -> int:
-    from pyesdb.operations.restore_plan import RestorePlan, plan_directory, plan_file
-
-    with _open_target() as db:
-        if directory is not None:
-            return _print_plan(plan_directory(db, Path(directory), _load_local_keys()))
-        return _print_plan(RestorePlan([plan_file(db, Path(path or ""), as_, _load_local_keys())]))
-
-
-def _print_plan(plan: "RestorePlan") -> int:
-    for store in plan.stores:
+def _print_plan(planned: list[PlannedStore]) -> None:
+    for store in planned:
         subject = "templates and access tokens" if store.store_id == SYSTEM else store.store_id
         show.print_result(
             f"{subject} would be restored as of {store.reached.isoformat(timespec='seconds')}"
             + ("" if store.store_id == SYSTEM else f", from {store.bytes:,} bytes"),
             Restored(store=store.store_id, reached=store.reached, dry_run=True, bytes=store.bytes),
         )
-    stores = formats.plural(sum(store.store_id != SYSTEM for store in plan.stores), "store")
-    size = sum(store.bytes for store in plan.stores)
+    stores = formats.plural(sum(store.store_id != SYSTEM for store in planned), "store")
+    size = sum(store.bytes for store in planned)
     show.say(f"Dry run: restoring {stores} reads up to {size:,} bytes. Nothing was changed.")
-    warnings = [*plan.warnings, *(text for store in plan.stores for text in store.warnings)]
-    warn(*dict.fromkeys(warnings))
-    return _report_errors(plan.errors)
+    warn(*dict.fromkeys(text for store in planned for text in store.warnings))
 
 
-def _print_catalog(outcome: "Outcome", time: datetime | None) -> None:
+def _print_catalog(outcome: "Outcome", time: datetime) -> None:
     """List templates and tokens. Under --json they go to stderr, as stdout lists only stores."""
-    as_json, written = current().json, time.isoformat(timespec="seconds") if time else ""
+    as_json, written = current().json, time.isoformat(timespec="seconds")
 
     def report(message: str, **fields: object) -> None:
         if as_json:
