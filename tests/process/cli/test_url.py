@@ -113,6 +113,7 @@ LINES = (
     "backup test --json",
     "backup erase acme --json",
     "backup stop --json",
+    f"backup delete file:///nowhere --database {'0' * 8}-0000-0000-0000-{'0' * 12} --json",
     f"backup forget file:///nowhere --database {'0' * 8}-0000-0000-0000-{'0' * 12} --json",
     "audit --store acme --json",
     "access add billing --store acme --may read --json",

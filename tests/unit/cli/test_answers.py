@@ -115,6 +115,7 @@ def test_every_command_with_json_output_has_an_answer_type_and_a_test_case() -> 
     found = {name for name, command in commands(main) if has_json(command)}
     elsewhere = WITH_CIPHERS | ENDLESS | OF_A_CLUSTER | {"sub push", "version", "kurrent-position"}
     elsewhere.add("check-types")  # test_check_types.py
+    elsewhere.add("backup delete")  # tests/unit/shipping/test_after_a_recovery.py
     elsewhere.add("work")  # tests/process/worker/test_all_stores.py
     assert found - WITHOUT == set(ANSWERS) == set(dict(SESSION)) | elsewhere
 

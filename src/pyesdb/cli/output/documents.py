@@ -489,6 +489,15 @@ class BackedUpDatabase(Document):
     continued_by: tuple[str, ...]
 
 
+class BackupDeleted(Document):
+    """An earlier backup. `only_there`: the stores that have no other continuous backup."""
+
+    url: str
+    database: str
+    only_there: list[str]
+    deleted: bool
+
+
 class BackupForgotten(Document):
     """An earlier backup that purges no longer name."""
 

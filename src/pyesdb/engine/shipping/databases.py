@@ -4,7 +4,7 @@ A database *continues* its source if it was restored from the source's last stat
 written a pack since, the two have diverged, and an operator must choose one.
 """
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -160,6 +160,42 @@ def choose_successor(url: str) -> Folder | None:
     if any(folder.lineage.ancestors for folder in folders):
         return choose_latest(url, folders, None)
     return None
+
+
+def find_earlier_folder(url: str, index: Index, at: int, ids: Collection[str] | None) -> str:
+    """The database that this one was restored from, if the time `at` is before that restore.
+
+    Returns "" otherwise, or if that folder was deleted. Raises RequestError if only an operator may
+    read it: it is at another URL, or one of the stores `ids` (None: all) may be erased by now.
+    """
+    lineage = index.catalog.lineage if index.catalog else Lineage()
+    times = [record.created for history in index.stores.values() for record in history.descriptions]
+    source = max(lineage.ancestors, key=lineage.ancestors.__getitem__, default="")
+    folders = [folder for folder in lineage.formers if folder.database == source]
+    if not (folders and times) or at >= min(times):
+        return ""
+    if not any(folder.has_url(url) for folder in folders):
+        reason = "That backup is at another URL."
+    elif source not in list_ids(url):
+        return ""
+    elif _may_have_erased(index, ids, lineage.finished):
+        reason = "That backup may have data that was erased since."
+    else:
+        return source
+    raise RequestError(
+        f"That time is before this database was restored from database {source}. {reason} Nothing "
+        f"was restored. To read it, specify --from URL --database {source}."
+    )
+
+
+def _may_have_erased(index: Index, ids: Collection[str] | None, finished: int) -> bool:
+    """Whether an erasure may concern one of `ids`. A purge also erases the store's id."""
+    erased = [history for history in index.stores.values() if history.erasure]
+    if ids is None or any(record.store_id in ids for h in erased for record in h.descriptions):
+        return bool(erased)
+    restored = [history for key, history in index.stores.items() if key < finished]
+    kept = {record.store_id for history in restored for record in history.descriptions}
+    return not (kept.issuperset(ids) or all(history.descriptions for history in erased))
 
 
 def describe_neighbour(own: BackupFolder, *, is_node: bool) -> str:

@@ -24,9 +24,11 @@ from pyesdb.engine.shipping.requests import list_erasures, list_windows
 from pyesdb.engine.shipping.shipper import Shipper
 from pyesdb.engine.shipping.view import BucketView
 from pyesdb.engine.shipping.windows import FOREVER_US
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.model.backup_folders import BackupFolder
 from pyesdb.model.continuous_backup import parse_bucket_url
 from pyesdb.model.errors import PyesdbError, StoreNotFound, Unavailable
+from pyesdb.platform.files import remove_tree
 from pyesdb.runtime.telemetry.log import backup_logger as logger
 from pyesdb.runtime.telemetry.log import log_done
 
@@ -239,6 +241,23 @@ def erase_in_folder(folder: BackupFolder, store_id: str, scratch: Path) -> bool:
     if is_erased and erasures:
         log_done(logger, began, _ERASED, store_id, _to_path(folder), store=store_id)
     return is_erased
+
+
+def delete_folder(folder: BackupFolder) -> bool:
+    """Delete all objects of a folder. Returns False if the bucket may keep their versions.
+
+    The index goes last, so that the rest of an interrupted deletion can be read and deleted.
+    """
+    bucket, address = open_bucket(folder.url, folder.database), parse_bucket_url(folder.url)
+    obstacles = _probe(folder)
+    bucket.delete(bucket.names(objects.STORES))
+    names = sorted(bucket.names(objects.LOG), reverse=True)
+    bucket.delete([name for name in names if objects.PACK_NAME.match(name)])
+    bucket.delete(bucket.names(objects.LOG))
+    if address.scheme == "file":
+        with map_errors(path := Path(address.prefix, folder.database)):
+            remove_tree(path)
+    return not obstacles
 
 
 def _describe_stores(view: BucketView, folder: BackupFolder, store_id: str) -> list[str]:
