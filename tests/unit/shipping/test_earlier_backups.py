@@ -14,6 +14,8 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
+from pyesdb.embedded.database import node_of
+from pyesdb.engine.shipping.shipper import Shipper
 from pyesdb.operations.backup_catalog import identity_of
 from tests.support.cli.fixtures import Shell
 from tests.support.fake_s3 import FakeS3
@@ -243,6 +245,27 @@ def test_a_bucket_with_versioning_causes_a_warning_and_no_erasure_is_confirmed(
     assert "versioning" in shell("backup", "ship", fake_s3.url, "--once").err
     assert "versioning" in shell("backup", "status").err
     assert not operations.erase_earlier_backup(None, "c", fake_s3.url)
+
+
+@pytest.mark.parametrize("since", ["the start", "a later round"])
+def test_suspended_versioning_confirms_no_erasure_until_the_operator_does(
+    fake_s3: FakeS3, tmp_path: Path, since: str
+) -> None:
+    fake_s3.versioned = since == "the start"
+    with pyesdb.open(tmp_path / "data", durability="os") as db:
+        with closing(Shipper(node_of(db), fake_s3.url)) as shipper:
+            shipper.ship()
+            fake_s3.versioned = True
+            db.create_store("acme").append("s", NewEvent("E"))
+            shipper.ship()
+        fake_s3.versioned = False
+        db.remove_store("acme", purge=True)
+        assert not operations.finish_backup_erasure(db, "acme")
+        assert not operations.erase_earlier_backup(None, "acme", fake_s3.url)
+        (advice,) = operations.explain_backup_erasure(db, "acme")
+        assert advice.endswith("deleting its object log/versioned.")
+        del fake_s3.objects[f"shop/{identity_of(db)}/log/versioned"]
+        assert operations.finish_backup_erasure(db, "acme")
 
 
 def test_a_rebuilt_catalog_recovers_the_backup_source_and_window_from_the_bucket(new: Site) -> None:

@@ -167,7 +167,15 @@ def _probe(folder: BackupFolder) -> list[str]:
     if parse_bucket_url(folder.url).scheme == "file":  # a probe could write to a mount point
         return []
     try:
-        return list(probe(open_bucket(folder.url, folder.database), _ERASER).warnings)
+        bucket = open_bucket(folder.url, folder.database)
+        obstacles = list(probe(bucket, _ERASER).warnings)
+        if not obstacles and objects.VERSIONED in bucket.names(objects.LOG):
+            obstacles.append(
+                f"The backup {_to_path(folder)} has had versioning, so older versions may have the "
+                "data. Delete all noncurrent versions in that folder. Then confirm that by "
+                f"deleting its object {objects.VERSIONED}."
+            )
+        return obstacles
     except PyesdbError as error:
         return [str(error)]
 

@@ -21,6 +21,8 @@ from pyesdb.model.errors import InvalidConfig, NewerFormat
 T = TypeVar("T")
 VERSION = 1
 LOG, STORES, COPY = "log", "stores", ".copy"
+VERSIONED = f"{LOG}/versioned"
+"""Marks a folder that has had versioning. Only an operator deletes this object."""
 FRAME = Layout(">II")
 """The length and the CRC-32 of the compressed bytes that follow."""
 INDEX_NAME = re.compile(r"log/index\.([0-9]+)(?:\.copy)?")

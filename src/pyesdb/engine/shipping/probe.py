@@ -52,7 +52,10 @@ def probe(bucket: Bucket, node: str) -> Findings:
     can_delete = _try_delete(bucket, name)
     if flaw:
         raise InvalidConfig(f"The bucket's server {flaw}. Nothing was shipped. Use another server.")
-    return Findings(can_delete, bucket.keeps_version(name, version))
+    keeps_deleted = bucket.keeps_version(name, version)
+    if keeps_deleted and can_delete and objects.VERSIONED not in bucket.names(objects.LOG):
+        bucket.create(objects.VERSIONED, content)  # the versions stay if versioning is suspended
+    return Findings(can_delete, keeps_deleted)
 
 
 def _write(bucket: Bucket, name: str, content: bytes) -> str:

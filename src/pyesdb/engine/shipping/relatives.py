@@ -78,7 +78,8 @@ def find_ids(view: BucketView, ids: set[str]) -> set[str]:
     """The newest ids of the stores in a folder that have, or may have, had one of `ids`."""
     if store_ids := set(view.find_stores(ids).values()):
         return store_ids
-    return ids if view.lost or folding.is_erasing(view) or has_lost_log(view) else set()
+    may_have = view.lost or objects.VERSIONED in view.names or folding.is_erasing(view)
+    return ids if may_have or has_lost_log(view) else set()
 
 
 def describe_splits(own: BackupFolder, lineage: Lineage, since: int) -> tuple[str, ...]:
