@@ -6,12 +6,11 @@ Invariants: `measure` leaves nothing on the disk, and never touches a database o
 import os
 import platform
 import shutil
-import tempfile
 import threading
 import time
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack
 from itertools import count
 from pathlib import Path
 from statistics import median
@@ -22,9 +21,9 @@ import msgspec
 import pyesdb
 from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.operations.environment import ForeignCpuUsage, detect_file_system, system
-from pyesdb.platform.files import flush_data, remove_tree
-from pyesdb.platform.locks import lock_directory
+from pyesdb.platform.files import flush_data
 from pyesdb.platform.resources import count_cores, get_cpu_name
+from pyesdb.platform.scratch import scratch_directory
 
 ROUNDS = 5
 SECONDS_MAX = 600
@@ -101,7 +100,7 @@ def measure(
             f"{os.fspath(directory)} is not a directory: specify one on the disk to measure."
         )
     foreign = ForeignCpuUsage()
-    with scratch_directory(base) as folder, ExitStack() as stack:
+    with map_errors(base), scratch_directory(PREFIX, base) as folder, ExitStack() as stack:
         _check_space(base, WRITTEN_BYTES_PER_S * seconds)
         cases = _run_interleaved(_build_steps(stack, folder), base, seconds, on_progress)
     busy = foreign.cores()
@@ -242,25 +241,3 @@ def _check_space(directory: Path, needed: float) -> None:
             f"{int(KEEP_FREE + needed) >> 20:,} MiB: no files were left in the directory. Free "
             "some space, or measure for fewer seconds."
         )
-
-
-@contextmanager
-def scratch_directory(parent: Path) -> Generator[Path]:
-    """Create a directory inside `parent` for the duration of a block.
-
-    The process holds a lock on the directory, which the kernel releases when the process dies.
-    So an unlocked directory belongs to a killed benchmark, and is deleted first.
-    """
-    with map_errors(parent):
-        for leftover in parent.glob(f"{PREFIX}*"):
-            # Skip a directory that is in use, belongs to another user, or is gone.
-            with suppress(OSError):
-                with lock_directory(leftover):
-                    pass  # Windows cannot delete a directory while it is locked
-                remove_tree(leftover)
-        folder = Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent))
-        try:
-            with lock_directory(folder):
-                yield folder
-        finally:
-            remove_tree(folder)

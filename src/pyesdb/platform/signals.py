@@ -3,6 +3,7 @@
 import os
 import signal
 import sys
+import threading
 import time
 from collections.abc import Callable, Generator
 from contextlib import ExitStack, contextmanager
@@ -29,6 +30,14 @@ def handle_signals(
     with ExitStack() as stack:
         for number in numbers:
             stack.callback(signal.signal, number, signal.signal(number, handler))
+        yield
+
+
+@contextmanager
+def unwind_on_terminate() -> Generator[None]:
+    """Make `TERMINATE` raise SystemExit during a block, so that the block cleans up."""
+    is_main = threading.current_thread() is threading.main_thread()  # only it can handle signals
+    with handle_signals(lambda number, _: sys.exit(128 + number), *[TERMINATE] * is_main):
         yield
 
 

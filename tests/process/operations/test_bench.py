@@ -13,6 +13,7 @@ import pytest
 import pyesdb
 from pyesdb.operations import bench
 from pyesdb.operations.bench import ALONE, MANY, SYNC, Case, Step
+from pyesdb.platform.scratch import scratch_directory
 
 TINY = 0.005
 
@@ -135,7 +136,10 @@ def test_scratch_directories_of_killed_runs_are_removed_and_live_ones_stay(tmp_p
     (tmp_path / "mine").mkdir()
     elsewhere = tmp_path / f"{bench.PREFIX}link"
     elsewhere.symlink_to(tmp_path / "mine")
-    with bench.scratch_directory(tmp_path) as one, bench.scratch_directory(tmp_path) as other:
+    with (
+        scratch_directory(bench.PREFIX, tmp_path) as one,
+        scratch_directory(bench.PREFIX, tmp_path) as other,
+    ):
         assert {path.name for path in tmp_path.iterdir()} == {
             "mine", elsewhere.name, one.name, other.name
         }  # fmt: skip

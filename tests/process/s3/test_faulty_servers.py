@@ -7,6 +7,7 @@ import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import threading
 import time
 from base64 import b64encode
@@ -540,6 +541,44 @@ def test_ctrl_c_does_not_wait_for_a_request(
         finally:
             process.kill()
             released.set()
+
+
+@pytest.mark.parametrize(
+    ("ending", "next_run"),
+    [(signal.SIGTERM, ""), (signal.SIGKILL, "test"), (signal.SIGKILL, "purge")],
+)
+def test_an_ended_backup_test_leaves_no_copy_of_a_store(
+    fake_s3: FakeS3,
+    shop: pyesdb.Database,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    ending: signal.Signals,
+    next_run: str,
+) -> None:
+    program = (
+        "import sys, time; from pyesdb.cli.app import main; "
+        "from pyesdb.operations import bucket_restore; "
+        "bucket_restore._verify_rebuilt = lambda _: (print(flush=True), time.sleep(99)); main()"
+    )
+    operations.ship(shop, fake_s3.url)
+    (scratch := tmp_path / "tmp").mkdir()
+    monkeypatch.setenv("TMPDIR", str(scratch))
+    monkeypatch.setattr(tempfile, "tempdir", str(scratch))
+    command = [sys.executable, "-c", program, "backup", "test", "--from", fake_s3.url]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as test:
+        try:
+            assert test.stdout is not None
+            assert test.stdout.readline()
+            assert not operations.verify_restore(fake_s3.url).errors
+            assert list(scratch.rglob("acme.backup"))  # a running test keeps its files
+        finally:
+            test.send_signal(ending)
+    if next_run == "test":
+        operations.verify_restore(fake_s3.url)
+    elif next_run == "purge":
+        shop.remove_store("acme", purge=True)
+        assert operations.finish_backup_erasure(shop, "acme")
+    assert not list(scratch.iterdir())
 
 
 def test_a_signal_that_reaches_another_thread_ends_the_wait() -> None:

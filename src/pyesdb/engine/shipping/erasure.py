@@ -20,6 +20,7 @@ from pyesdb.engine.shipping import control, folding, lineage, objects, relatives
 from pyesdb.engine.shipping.bucket import open_bucket
 from pyesdb.engine.shipping.history import PURGED, Change
 from pyesdb.engine.shipping.probe import probe
+from pyesdb.engine.shipping.replay import SCRATCH_PREFIX
 from pyesdb.engine.shipping.requests import list_erasures, list_windows
 from pyesdb.engine.shipping.shipper import Shipper
 from pyesdb.engine.shipping.view import BucketView
@@ -29,6 +30,7 @@ from pyesdb.model.backup_folders import BackupFolder
 from pyesdb.model.continuous_backup import parse_bucket_url
 from pyesdb.model.errors import PyesdbError, StoreNotFound, Unavailable
 from pyesdb.platform.files import remove_tree
+from pyesdb.platform.scratch import remove_leftovers
 from pyesdb.runtime.telemetry.log import backup_logger as logger
 from pyesdb.runtime.telemetry.log import log_done
 
@@ -76,6 +78,7 @@ def _record_erasure(node: Node, store_id: str, incarnations: list[int]) -> None:
 def finish_erasure(context: RequestContext, store_id: str) -> bool:
     """Wait briefly for the erasures of an id. Returns whether no bucket has the erased data."""
     began, node = time.monotonic(), context.node
+    remove_leftovers(SCRATCH_PREFIX)  # a killed test of the backup may have left the store
     if erasures := control.bucket_url(node) and list_erasures(node, store_id):
         try:
             if control.may_be_copy(node) or not _wait_for_erasures(context, erasures):

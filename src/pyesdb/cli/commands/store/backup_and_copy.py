@@ -33,6 +33,7 @@ from pyesdb.cli.output.progress import progress
 from pyesdb.model.continuous_backup import PlannedStore, RestoredStore, is_bucket_url
 from pyesdb.model.error_text import named
 from pyesdb.model.names import SYSTEM, check_store_id
+from pyesdb.platform.signals import unwind_on_terminate
 
 if TYPE_CHECKING:
     from pyesdb.engine.node.keyring import Keyring
@@ -270,7 +271,7 @@ def _check_source(origin: str, database_id: str | None, *, dry_run: bool) -> str
 @contextmanager
 def _open_target(*, dry_run: bool) -> Generator[pyesdb.Database]:
     """Open or create the database to restore into. A dry run creates it only in memory."""
-    with ExitStack() as stack:
+    with unwind_on_terminate(), ExitStack() as stack:
         try:
             db = stack.enter_context(database(create=not dry_run, read_only=dry_run))
         except pyesdb.DatabaseNotFound:
