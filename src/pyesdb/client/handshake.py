@@ -1,7 +1,8 @@
 """Opens the network connections of a link, and interprets refusals.
 
 Invariants:
-- Only a refusal by PyESDB itself is permanent. An error from a proxy is a temporary failure.
+- Only a refusal by PyESDB itself is permanent. An error from a proxy is a temporary failure,
+  and so is an unknown token at a database that has replaced the client's.
 - No error contains the token or a proxy's password, or is chained to an error that does.
 """
 
@@ -72,6 +73,8 @@ class Dialer:
         """Why the last read of the token file returned no token."""
         self._stale_token = Secret("")
         """A local token that the server has refused, because a killed server wrote it."""
+        self.database = ""
+        """The id of the database that has last accepted the token."""
         self._last_refusal: PyesdbError | None = None
         self._proxied_sockets: WeakSet[WebSocket] = WeakSet()
 
@@ -166,7 +169,7 @@ class Dialer:
         except InvalidTarget as error:  # the CA file may reappear in a moment
             return ConnectionLost(str(error))
         except InvalidStatus as error:
-            return _upgrade_error(address, error.response, token)
+            return _upgrade_error(address, error.response, token, self.database)
         except (ssl.SSLError, ConnectionResetError, InvalidMessage, EOFError) as error:
             return ConnectionLost(_explain_abort(address, error))
         except (InvalidProxy, ValueError):  # their messages may contain the password
@@ -233,7 +236,9 @@ def _explain_abort(address: Address, error: Exception) -> str:
     )
 
 
-def _upgrade_error(address: Address, response: Response, token: Secret) -> PyesdbError:
+def _upgrade_error(
+    address: Address, response: Response, token: Secret, database: str
+) -> PyesdbError:
     body, status = bytes(response.body or b""), response.status_code
     is_own = m.REFUSAL_HEADER in response.headers or body.startswith(_UNMARKED_REFUSALS)
     text = body.decode("utf-8", "replace")
@@ -245,6 +250,12 @@ def _upgrade_error(address: Address, response: Response, token: Secret) -> Pyesd
             f"The answer was HTTP status {status}{f' ({why})' if why else ''} instead of a PyESDB "
             "WebSocket. Check the address and any proxy in between. A server under a path prefix "
             "needs ?path=/PREFIX in the address."
+        )
+    digests = response.headers.get_all(m.DATABASE_HEADER)
+    if database and digests and m.digest_database(database) not in digests:
+        return ConnectionLost(
+            "The server has another database now, which does not know the token. The client keeps "
+            "trying, because a restore may bring the token back"
         )
     if status == HTTPStatus.UNAUTHORIZED:
         return Unauthenticated(

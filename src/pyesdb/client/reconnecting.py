@@ -242,7 +242,7 @@ class Reconnector:
         watchdog = asyncio.create_task(keepalive)
         try:
             welcome = await self.greet(socket, f"{host}:{port}", connect_s)
-            self.socket, self.last_error = socket, None
+            self.socket, self.last_error, self.dialer.database = socket, None, welcome.database
             socket.on_message = self._on_message
             calls.attach(welcome)
             if not self._started.done():

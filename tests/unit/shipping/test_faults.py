@@ -158,11 +158,15 @@ def test_a_new_empty_server_does_not_hide_the_backup_of_the_lost_database(site: 
     (folder,) = site.bucket.iterdir()
     with pyesdb.open(":memory:") as new:
         operations.ship(new, site.url)
+        operations.restore_store(new, "default", url=site.url)
+        assert texts_in(new.store()) == ["a"]
+        new.store().append("s", NewEvent("E"))
+        operations.ship(new, site.url)
         for database, problem in (None, "several databases"), (folder.name[:8], "no database"):
             with pytest.raises(pyesdb.RequestError, match=f"{problem}.*{folder.name}"):
-                operations.restore_store(new, "default", url=site.url, database=database)
-        operations.restore_store(new, "default", url=site.url, database=folder.name)
-        assert texts_in(new.store()) == ["a"]
+                operations.restore_store(new, "default", as_="b", url=site.url, database=database)
+        operations.restore_store(new, "default", as_="b", url=site.url, database=folder.name)
+        assert texts_in(new.store("b")) == ["a"]
 
 
 def flip(path: Path) -> None:

@@ -55,6 +55,19 @@ def choose_database(url: str, wanted: str | None) -> str:
     raise ambiguous_url_error(url, problem, read_folders(url))
 
 
+def choose_source(url: str, wanted: str | None) -> str:
+    """Like `choose_database`, but skip the folders of targets that still await their restore."""
+    if wanted is None and len(list_ids(url)) > 1:
+        sources = [
+            folder.summary.database
+            for folder in iter_folders(url)
+            if not folder.summary.empty
+            and (folder.summary.finished or folder.has_changes or not folder.lineage.ancestors)
+        ]
+        wanted = sources[0] if len(sources) == 1 else None
+    return choose_database(url, wanted)
+
+
 def no_backup_error(url: str) -> DatabaseNotFound:
     """The error for a URL without any database."""
     return DatabaseNotFound(

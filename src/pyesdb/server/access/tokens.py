@@ -30,6 +30,8 @@ BARRIER_WAIT_S = 3.0
 BARRIER_PAUSE_S = 0.2
 """The pause between two barriers. Each barrier is a log entry that a majority must sync."""
 
+UNKNOWN_TOKEN = "The token is not known, or was removed."
+
 
 class Access(TypedDict, total=False):
     """Authentication options in addition to the access tokens stored in the database."""
@@ -112,9 +114,7 @@ class Authenticator:
             )
         if self._is_open_to_all and not digest:
             return Identity(ANYBODY, host=host)
-        raise Unauthenticated(
-            "The token is not known, or was removed." if digest else "A token is needed."
-        )
+        raise Unauthenticated(UNKNOWN_TOKEN if digest else "A token is needed.")
 
     async def _catch_up(self, digest: bytes) -> None:
         """Wait for new tokens. Raises Unavailable if the barrier fails and `digest` is unknown."""

@@ -12,6 +12,7 @@ import msgspec
 from pyesdb.model import limits
 from pyesdb.model.errors import PyesdbError, RequestError, Unavailable
 from pyesdb.server.access.rights import Identity
+from pyesdb.server.access.tokens import UNKNOWN_TOKEN
 from pyesdb.server.asgi import Receive, Scope, Send, format_peer, status_of
 from pyesdb.server.calls.call import shutdown_error
 from pyesdb.server.calls.caller import Observer
@@ -38,7 +39,7 @@ async def serve_websocket(service: Service, scope: Scope, receive: Receive, send
     try:
         session = Session(service, await service.identify(scope), format_peer(scope))
     except PyesdbError as error:
-        await _reject_handshake(scope, receive, send, error)
+        await _reject_handshake(scope, receive, send, error, service.shared.database.identity)
     else:
         await session.run(scope, receive, send)
 
@@ -192,7 +193,9 @@ def _batch_messages(messages: list[m.ToServer]) -> Iterator[list[m.ToServer]]:
             start, size = end, 0
 
 
-async def _reject_handshake(scope: Scope, receive: Receive, send: Send, error: PyesdbError) -> None:
+async def _reject_handshake(
+    scope: Scope, receive: Receive, send: Send, error: PyesdbError, database: str
+) -> None:
     """Reject a WebSocket request with an HTTP status and an error message."""
     if "websocket.http.response" not in scope.get("extensions", {}):
         # This ASGI server could only answer with an empty 403, which looks like a proxy's refusal.
@@ -204,6 +207,8 @@ async def _reject_handshake(scope: Scope, receive: Receive, send: Send, error: P
         await _close_with_error(send, error)
         return
     headers = [(b"content-type", b"text/plain; charset=utf-8"), (m.REFUSAL_HEADER.encode(), b"1")]
+    if str(error) == UNKNOWN_TOKEN:
+        headers.append((m.DATABASE_HEADER.encode(), m.digest_database(database).encode()))
     await send(
         {"type": "websocket.http.response.start", "status": status_of(error), "headers": headers}
     )

@@ -253,13 +253,11 @@ def restore(
 
 def _check_source(origin: str, database_id: str | None, *, dry_run: bool) -> str | None:
     """Refuse a wrong source before a directory is created. Returns the database in a bucket."""
-    from pyesdb.engine.shipping.databases import choose_database
+    from pyesdb.engine.shipping.databases import choose_source
     from pyesdb.operations.backup_files import backups_in, list_ids
 
     if is_bucket_url(origin):
-        return choose_database(
-            origin, database_id or (choose_successor(origin) if dry_run else None)
-        )
+        return choose_source(origin, database_id or (choose_successor(origin) if dry_run else None))
     if not any(backups_in(Path(origin), store_id) for store_id in list_ids(Path(origin))):
         raise click.UsageError(
             f"{origin} has no backups. Specify the directory that was passed as --dir to `store "
