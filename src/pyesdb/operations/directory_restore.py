@@ -10,6 +10,7 @@ from msgspec.structs import replace
 import pyesdb
 from pyesdb.api.sync.database import backend_of
 from pyesdb.engine.node.keyring import Keyring
+from pyesdb.engine.node.staging import find_new_key
 from pyesdb.engine.sqlite import cipher
 from pyesdb.engine.sqlite.backup_format import Manifest, read_manifest
 from pyesdb.model.continuous_backup import PlannedStore, RestoredStore
@@ -37,6 +38,8 @@ def _plan(path: Path, target: str, keys: Keyring | None) -> PlannedStore:
     manifest = read_manifest(path)
     if manifest.key is not None and keys is not None:
         cipher.key_for(manifest.key, keys.of(target, manifest.store_id), path)
+    if keys is not None:
+        find_new_key(keys, target, is_encrypted=manifest.key is not None)
     return PlannedStore(target, datetime.fromisoformat(manifest.created), path.stat().st_size)
 
 

@@ -199,19 +199,25 @@ def local_directory(path: str | None = None) -> str | None:
 
 @contextmanager
 def database(
-    *, create: bool = False, read_only: bool = False, local: bool = False
+    *,
+    create: bool = False,
+    read_only: bool = False,
+    local: bool = False,
+    reads_bucket: bool = False,
 ) -> Generator[pyesdb.Database]:
     """Open the database of this command line. Only commands that write pass `create=True`.
 
-    With `local`, a server is refused, because the command needs the database's files.
+    With `local`, a server is refused, because the command needs the database's files. With
+    `reads_bucket`, --config is allowed beside a server, because the command itself needs keys.
     """
     settings = current()
     if local:
         local_directory()
-    if settings.config is not None and is_remote():
+    config = None if reads_bucket and is_remote() else settings.config
+    if config is not None and is_remote():
         raise click.UsageError("--config is for directories: a server has its own settings.")
     with pyesdb.open(
-        settings.url or settings.data, create=create, read_only=read_only, config=settings.config
+        settings.url or settings.data, create=create, read_only=read_only, config=config
     ) as db:
         yield db
 

@@ -29,6 +29,7 @@ from pyesdb.engine.log.encoding import ENCRYPTION_SINCE
 from pyesdb.engine.node.catalog.catalog import CREATED
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.directory import Layout
+from pyesdb.engine.node.keyring import Keyring
 from pyesdb.engine.node.locking import run_locked
 from pyesdb.engine.sqlite import cipher, files, rekeying
 from pyesdb.engine.sqlite.cipher import KeyCheck
@@ -74,16 +75,20 @@ def encrypt(node: Context, draft: Draft, store_id: str, key: Key | None) -> dict
 
     `key` is the draft's current key. Raises AccessDenied instead of decrypting an encrypted draft.
     """
-    new_key = node.keys.for_new(store_id)
-    if new_key is None and key is None:
+    if (new_key := find_new_key(node.keys, store_id, is_encrypted=key is not None)) is None:
         return {}
-    if new_key is None:
-        raise missing_key_error(store_id)
     if key not in node.keys.find_keys(store_id):
         rekeying.rekey_staging(draft.file, lambda: [key] if key else [], new_key)
     check = cipher.read_check(draft.file)
     assert check is not None
     return build_key_fields(node, store_id, check)
+
+
+def find_new_key(keys: Keyring, store_id: str, *, is_encrypted: bool) -> Key | None:
+    """Return the key for a new store. Raises AccessDenied if it needs one, and none is given."""
+    if (key := keys.for_new(store_id)) is None and is_encrypted:
+        raise missing_key_error(store_id)
+    return key
 
 
 def missing_key_error(store_id: str) -> AccessDenied:

@@ -222,7 +222,8 @@ def restore(
     --all` or `serve` has backed up there, except erased stores.
 
     --from URL restores them from a continuous backup, or only the store that --store names.
-    --store without --from uses the database's own bucket.
+    --store without --from uses the database's own bucket. With --from URL this process reads the
+    bucket, so even with --url it needs the keys of encrypted stores (--config).
     """
     if frozen and path is None and store_id is None:
         raise click.UsageError("--frozen needs PATH or --store.")
@@ -267,11 +268,13 @@ def _check_source(origin: str, database_id: str | None, *, dry_run: bool) -> str
 
 
 @contextmanager
-def _open_target(*, dry_run: bool) -> Generator[pyesdb.Database]:
+def _open_target(origin: str, *, dry_run: bool) -> Generator[pyesdb.Database]:
     """Open or create the database to restore into. A dry run creates it only in memory."""
     with unwind_on_terminate(), ExitStack() as stack:
         try:
-            db = stack.enter_context(database(create=not dry_run, read_only=dry_run))
+            db = stack.enter_context(
+                database(create=not dry_run, read_only=dry_run, reads_bucket=is_bucket_url(origin))
+            )
         except pyesdb.DatabaseNotFound:
             if not dry_run:
                 raise
@@ -285,7 +288,7 @@ def _restore_file(path: Path, as_: str | None, *, frozen: bool, dry_run: bool) -
 
     original_id = read_manifest(path).store_id
     check_store_id(original_id if as_ is None else as_)  # before a database is created
-    with _open_target(dry_run=dry_run) as db:
+    with _open_target(str(path), dry_run=dry_run) as db:
         if dry_run:
             _print_plan([plan_file(db, path, as_, _load_local_keys())])
             return exits.OK
@@ -308,7 +311,7 @@ def _restore_store(
 ) -> int:
     from pyesdb.operations.bucket_restore import plan_store, restore_store
 
-    with database(read_only=dry_run) if url is None else _open_target(dry_run=dry_run) as db:
+    with database(read_only=dry_run) if url is None else _open_target(url, dry_run=dry_run) as db:
         if dry_run:
             config = current().config
             planned = plan_store(
@@ -325,6 +328,7 @@ def _restore_store(
                 frozen=frozen,
                 url=url,
                 database=source,
+                config=current().config if is_remote() else None,
                 on_progress=bar.at,
             )
         _print_restored(db.store(restored.store_id), restored)
@@ -343,7 +347,7 @@ def _restore_everything(
     def on_store(restored: RestoredStore) -> None:
         _print_restored(db.store(restored.store_id), restored)
 
-    with _open_target(dry_run=dry_run) as db, ExitStack() as stack:
+    with _open_target(origin, dry_run=dry_run) as db, ExitStack() as stack:
         if is_bucket_url(origin):
             options = {"each_latest": each_latest, "dry_run": dry_run}
             opened = open_database(db, origin, at, database_id, config=current().config, **options)
