@@ -32,6 +32,15 @@ def made(db: Any, store_id: str = "a", type: str = "First", **settings: Any) -> 
     return incarnation
 
 
+def test_erasing_with_kept_backups_is_no_purge(db: Any) -> None:
+    made(db)
+    with pytest.raises(pyesdb.RequestError, match="keep_backups"):
+        db.erase_from_trash("a", keep_backups="no")
+    db.erase_from_trash("a", keep_backups=True)
+    [erased] = [event.json() for event in db.audit(store_id="a") if event.type == "StoreErased"]
+    assert (trashed(db), bool(erased.get("purge"))) == ([], False)
+
+
 def test_erasing_from_the_trash_spares_the_live_store(db: Any) -> None:
     first, second, third = made(db), made(db), made(db)
     live = db.create_store("a")

@@ -162,6 +162,27 @@ def test_erasing_from_the_trash_reports_an_unreachable_bucket(
     assert "cannot be checked" in page.one(".sheet").one(".banner").text
 
 
+@pytest.mark.parametrize("keeps", [False, True])
+@pytest.mark.parametrize("interface", ["console", "http"])
+def test_erasing_from_the_trash_can_keep_the_backups(
+    site: Site, operator: Browser, port: int, interface: str, keeps: bool
+) -> None:
+    site.db.remove_store("acme")
+    if interface == "console":
+        checked = {"keep_backups": "on"} if keeps else {}
+        operator.act("/trash/erase?id=acme", typed_name="acme", **checked)
+    else:
+        token = operations.add_token(site.db, "script", stores=["*"], may=["manage"])
+        httpx.delete(
+            f"http://127.0.0.1:{port}/api/v1/trash/acme",
+            params={"keep_backups": keeps},
+            headers={"Authorization": f"Bearer {token}"},
+            trust_env=False,
+        ).raise_for_status()
+    site.shipper.ship()
+    assert (site.db.trash(), bool(operations.backup_windows(site.url, "acme"))) == ([], keeps)
+
+
 def test_an_erasure_names_the_previous_bucket(site: Site, operator: Browser) -> None:
     former, site.url = site.url, site.bucket.with_name("new").as_uri()
     site.restart_shipper()

@@ -52,6 +52,7 @@ ON_ITS_STORE = {
         "CreateStore", "UpdateStore", "RemoveStore", "RecoverStore", "EraseFromTrash", "SetFrozen",
         "FinishErasure", "BackUpStore", "CompareBackup", "WriteBackup", "CopyStore", "Scavenge",
         "Redaction", "RecoverStream",
+        "ExpireFromTrash",
         "ListBackupWindows", "RestoreToTime", "RestoreToTimeFrozen", "PlanRestoreToTime",
         "CopyStoreFrozen",
         "EraseBackups", "FinishBackupErasure", "ExplainTrashedCopies",

@@ -6,6 +6,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
+from tests.support.cli.fixtures import Shell
 from tests.support.shipping import Site, bucket_content, journal_content
 
 
@@ -82,3 +83,18 @@ def test_a_restore_to_a_time_before_a_redaction_warns(site: Site) -> None:
     site.db.remove_store("before", purge=True)
     assert operations.erase_backups(site.db, "acme")
     assert b"needle" not in bucket_content(site.bucket)
+
+
+@pytest.mark.slow
+def test_emptying_the_trash_says_what_happens_to_the_backups(site: Site) -> None:
+    for store_id in "kept", "erased":
+        site.write(store_id, "a")
+        site.db.remove_store(store_id)
+    site.shipper.ship()
+    shell = Shell(site.data)
+    assert "backups stay" in shell("store", "erase", "kept", "--keep-backups").out
+    assert "in the bucket are erased" in shell("store", "erase", "erased").out
+    site.shipper.ship()
+    assert (site.db.trash(), site.restored("kept")) == ([], ["a"])
+    with pytest.raises(pyesdb.StoreNotFound):
+        site.restored("erased")

@@ -83,9 +83,12 @@ class AsyncDatabase:
         """See `Database.recover_store`."""
         return self.store(await self._administer(a.RecoverStore(store_id, as_)))
 
-    async def erase_from_trash(self, store_id: str, *, incarnation: int | None = None) -> None:
+    async def erase_from_trash(
+        self, store_id: str, *, incarnation: int | None = None, keep_backups: bool = False
+    ) -> None:
         """See `Database.erase_from_trash`."""
-        await self._administer(a.EraseFromTrash(store_id, incarnation))
+        kind = a.ExpireFromTrash if check_bool(keep_backups, "keep_backups") else a.EraseFromTrash
+        await self._administer(kind(store_id, incarnation))
 
     async def trash(self) -> list[TrashedStore]:
         """See `Database.trash`."""

@@ -139,8 +139,10 @@ class Database:
         """
         return self.store(self._administer(a.RecoverStore(store_id, as_)))
 
-    def erase_from_trash(self, store_id: str, *, incarnation: int | None = None) -> None:
-        """Permanently erase the stores in the trash that had this id.
+    def erase_from_trash(
+        self, store_id: str, *, incarnation: int | None = None, keep_backups: bool = False
+    ) -> None:
+        """Permanently erase the stores in the trash that had this id, and their continuous backup.
 
         A live store with the same id is not affected. In a cluster, traces can remain: see
         `remove_store`.
@@ -148,11 +150,13 @@ class Database:
         Args:
             store_id: The id that the stores had.
             incarnation: Erase only the store with this incarnation; see `trash`.
+            keep_backups: Only free the disk. The backups stay, as when the trash expires.
 
         Raises:
             StoreNotFound: The trash has no such store.
         """
-        self._administer(a.EraseFromTrash(store_id, incarnation))
+        kind = a.ExpireFromTrash if check_bool(keep_backups, "keep_backups") else a.EraseFromTrash
+        self._administer(kind(store_id, incarnation))
 
     def trash(self) -> list[TrashedStore]:
         """Return the stores that can be recovered, in order of removal."""

@@ -37,6 +37,8 @@ from pyesdb.runtime.telemetry.log import store_logger as logger
 _TIMEOUT_S = 15.0
 _PERIODIC_TIMEOUT_S = 1.0
 """How long a periodic task waits for a store's lock. The next open deletes remaining files."""
+_END_OF_TIME = 2**63
+"""At this time every store has expired. An expired store keeps its backups."""
 _BATCH_SIZE = 100
 """A command redacts at most this many events, because each may have a few KiB of text."""
 
@@ -120,7 +122,12 @@ def purge(node: Context, store_id: str, up_to: int = POSITION_MAX) -> bool:
 
 
 def erase_from_trash(
-    node: Context, store_id: str, incarnation: int | None, up_to: int = POSITION_MAX
+    node: Context,
+    store_id: str,
+    incarnation: int | None,
+    up_to: int = POSITION_MAX,
+    *,
+    keep_backups: bool = False,
 ) -> bool:
     """Erase the removed stores of an id, or one incarnation. Return False if none was erased.
 
@@ -128,7 +135,7 @@ def erase_from_trash(
     be copies of a live store. `delete_orphans` deletes those that belong to an erased store.
     """
     erased = [
-        _erase(node, record, None, _TIMEOUT_S)
+        _erase(node, record, _END_OF_TIME if keep_backups else None, _TIMEOUT_S)
         for record in node.catalog.trash(store_id)
         if incarnation in (None, record.incarnation) and record.removal <= up_to
     ]

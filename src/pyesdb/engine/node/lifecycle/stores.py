@@ -343,7 +343,9 @@ def erase_from_trash(context: RequestContext, request: a.EraseFromTrash) -> None
     node, store_id, incarnation = context.node, request.store_id, request.incarnation
     began = time.monotonic()
     with full_disk.use_reserve(node.layout):
-        if not trash.erase_from_trash(node, store_id, incarnation):
+        if not trash.erase_from_trash(
+            node, store_id, incarnation, keep_backups=request.KEEPS_BACKUPS
+        ):
             which = "" if incarnation is None else f" with the incarnation {incarnation}"
             raise StoreNotFound(
                 f"The trash has no store {store_id!r}{which}, so nothing was erased. It may have "
@@ -354,7 +356,13 @@ def erase_from_trash(context: RequestContext, request: a.EraseFromTrash) -> None
 
 def _resume_erasure(node: Node, request: a.EraseFromTrash, event: RequestEvent) -> None:
     if event.type == c.ERASED:
-        trash.erase_from_trash(node, event.store_id, request.incarnation, event.position)
+        trash.erase_from_trash(
+            node,
+            event.store_id,
+            request.incarnation,
+            event.position,
+            keep_backups=request.KEEPS_BACKUPS,
+        )
 
 
 def _finish_erasure(context: RequestContext, request: a.FinishErasure) -> bool:
@@ -454,6 +462,7 @@ HANDLERS = (
     ),
     Handler(a.RemoveStore, remove_store, _resume_removal),
     Handler(a.EraseFromTrash, erase_from_trash, _resume_erasure),
+    Handler(a.ExpireFromTrash, erase_from_trash, _resume_erasure),
     Handler(a.FinishErasure, _finish_erasure),
     Handler(a.RecoverStore, recover_store, lambda _, request, __: request.as_ or request.store_id),
 )

@@ -81,10 +81,15 @@ async def erase_store(visit: Visit) -> ActionForm:
     """Erase one removed store. Other stores that have or had the same id stay."""
     store, back = await _find_in_trash(visit, visit.number("incarnation")), visit.url("/trash")
 
-    async def submit(_: Form) -> ActionResult | View:
-        await visit.db.erase_from_trash(store.store_id, incarnation=store.incarnation)
+    async def submit(form: Form) -> ActionResult | View:
+        keep = bool(form.text("keep_backups"))
+        await visit.db.erase_from_trash(
+            store.store_id, incarnation=store.incarnation, keep_backups=keep
+        )
         note = " Each node deletes its files when it is running." if visit.options.nodes else ""
         text = f"Erased the store {store.store_id}.{note}"
+        if keep:
+            return ActionResult(f"{text} Its backups stay.", back)
         return await finish_erasure(visit, store.store_id, back, erased=text, pending=text)
 
     return ActionForm(
@@ -95,6 +100,15 @@ async def erase_store(visit: Visit) -> ActionForm:
         "Erase",
         submit,
         back,
+        [
+            Field(
+                "keep_backups",
+                "Keep the backups",
+                value=False,
+                hint="Only free the disk.",
+                kind="checkbox",
+            )
+        ],
         is_dangerous=True,
         name_to_type=store.store_id,
         subject=store.incarnation,

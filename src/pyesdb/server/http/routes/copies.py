@@ -102,15 +102,17 @@ class ErasureQuery(Parameters):
     """The query of an erasure."""
 
     incarnation: Annotated[Number | None, doc("Erase only the store with this incarnation.")] = None
+    keep_backups: Annotated[bool, doc("Only free the disk, and keep the backups.")] = False
 
 
 @routes.add("DELETE", "/trash/{store}", right="manage")
 async def erase_from_trash(request: Request, query: ErasureQuery) -> None:
-    """Permanently erase the removed stores that had this id.
+    """Permanently erase the removed stores that had this id, and their continuous backup.
 
     A live store with the same id is not affected.
     """
-    await request.administer(a.EraseFromTrash(request.store_id, query.incarnation))
+    kind = a.ExpireFromTrash if query.keep_backups else a.EraseFromTrash
+    await request.administer(kind(request.store_id, query.incarnation))
 
 
 @routes.add(
