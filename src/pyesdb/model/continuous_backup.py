@@ -138,5 +138,11 @@ def _check_options(scheme: str, options: dict[str, str]) -> None:
             f"A URL with {scheme}:// takes {f'only {names}' if names else 'no options'}. "
             "Credentials belong in the environment."
         )
-    if "endpoint" in options and not re.fullmatch(r"https?://[^@?\s]+", options["endpoint"]):
-        raise InvalidConfig("The endpoint must be an http:// or https:// URL without credentials.")
+    for name in "region", "account_name":
+        if not re.fullmatch(r"[^?=/;,]*", options.get(name, "")):
+            raise InvalidConfig(f"The URL's {name} is not a name. Separate the options with &.")
+    if "endpoint" in options and not re.fullmatch(r"https?://[^@?=\s]+", options["endpoint"]):
+        raise InvalidConfig(
+            "The endpoint must be an http:// or https:// URL without credentials. Separate the "
+            "options with &."
+        )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -29,6 +30,7 @@ from pyesdb.engine.shipping import cloud_errors, folding, probe, replay
 from pyesdb.engine.shipping.bucket import open_bucket
 from pyesdb.engine.shipping.parallel import call_interruptibly
 from pyesdb.engine.shipping.shipper import Shipper
+from pyesdb.model.continuous_backup import parse_bucket_url
 from tests.support.cli.fixtures import run_here
 from tests.support.clock import Clock
 from tests.support.fake_s3 import Answer, FakeS3, Request, refusal
@@ -137,6 +139,40 @@ def test_the_probe_of_a_compatible_server_leaves_no_objects(fake_s3: FakeS3) -> 
     assert (kinds, fake_s3.objects) == (["PUT", "PUT", "GET", "LIST", "DELETE"], {})
 
 
+def test_a_server_that_allows_one_change_of_a_name_a_second_works(
+    fake_s3: FakeS3, shop: pyesdb.Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def limit(request: Request) -> Answer | None:
+        names = {request.name} if request.kind == "PUT" else set[str]()
+        if request.kind == "DELETE":
+            names = set(re.findall("<Key>(.*?)</Key>", request.body.decode()))
+        if not changed.isdisjoint(names):
+            return refusal(429, "SlowDown")
+        changed.update(names)
+        return None
+
+    changed, fake_s3.intercept = set[str](), limit
+    monkeypatch.setattr(buckets, "sleep", lambda seconds: seconds > 1 and changed.clear())
+    operations.ship(shop, fake_s3.url)
+    assert not operations.backup_status(shop).notices
+    shop.remove_store("acme", purge=True)
+    assert operations.finish_backup_erasure(shop, "acme")
+
+
+def test_a_brief_outage_is_not_called_a_missing_right(
+    fake_s3: FakeS3, shop: pyesdb.Database
+) -> None:
+    outage = refusal(500, "InternalError")
+    fake_s3.intercept = lambda request: outage if request.kind == "DELETE" else None
+    with closing(Shipper(node_of(shop), fake_s3.url)) as shipper:
+        shipper.ship()
+        (notice,) = operations.backup_status(shop).notices
+        assert "overloaded or failing" in notice
+        fake_s3.intercept = lambda _: None
+        shipper.ship()
+        assert not operations.backup_status(shop).notices
+
+
 def test_the_probe_of_another_shipper_is_not_mistaken_for_a_missing_feature(
     fake_s3: FakeS3,
 ) -> None:
@@ -228,6 +264,29 @@ def test_the_error_for_a_refused_request_names_its_cause_and_remedy(
     with pytest.raises(error, match=remedy) as raised:
         list(open_bucket(fake_s3.url).read("object"))
     assert "dummy" not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "s3://b/x?region=r?endpoint=http://127.0.0.1:1",
+        "s3://b/x?region=r;endpoint=http://127.0.0.1:1",
+        "s3://b/x?endpoint=http://127.0.0.1:1,region=r",
+        "az://b/x?account_name=a?endpoint=http://127.0.0.1:1",
+    ],
+)
+def test_options_with_a_wrong_separator_are_refused(url: str) -> None:
+    with pytest.raises(pyesdb.InvalidConfig, match="Separate the options with &"):
+        parse_bucket_url(url)
+
+
+@pytest.mark.parametrize("name", ["AZURE_STORAGE_ACCOUNT_KEY", "AZURE_STORAGE_SAS_KEY"])
+def test_a_malformed_azure_key_is_named(
+    fake_s3: FakeS3, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    monkeypatch.setenv(name, "not a key!")
+    with pytest.raises(pyesdb.InvalidConfig, match="malformed account key"):
+        open_bucket(f"az://b/x?account_name=a&endpoint={fake_s3.endpoint}")
 
 
 def test_the_error_for_a_failed_connection_names_its_cause(fake_s3: FakeS3) -> None:
@@ -493,11 +552,31 @@ assert bucket.folders() == folders
 """
 
 
+OWN_USE = """
+import os, sys
+from obstore.store import MemoryStore
+
+MemoryStore().list_with_delimiter()
+if (pid := os.fork()) == 0:
+    import pyesdb
+    from pyesdb.engine.shipping import bucket
+
+    bucket.FORK_CHECK_S = 0.2
+    try:
+        bucket.open_bucket(sys.argv[1]).folders()
+    except pyesdb.InvalidConfig as error:
+        os._exit("fork" not in str(error))
+    os._exit(1)
+assert os.waitpid(pid, 0)[1] == 0
+"""
+
+
+@pytest.mark.parametrize("program", [FORK, OWN_USE], ids=["pyesdb", "application"])
 def test_a_forked_child_gets_an_error_and_its_parent_continues(
-    fake_s3: FakeS3, shop: pyesdb.Database, tmp_path: Path
+    fake_s3: FakeS3, shop: pyesdb.Database, tmp_path: Path, program: str
 ) -> None:
     operations.ship(shop, fake_s3.url)
-    command = [sys.executable, "-c", FORK, fake_s3.url, tmp_path / "shop"]
+    command = [sys.executable, "-c", program, fake_s3.url, tmp_path / "shop"]
     with subprocess.Popen(command, start_new_session=True) as parent:
         try:
             assert parent.wait(25) == 0  # a disturbed connection would stall for 30 s

@@ -247,18 +247,19 @@ def test_a_bucket_with_versioning_causes_a_warning_and_no_erasure_is_confirmed(
     assert not operations.erase_earlier_backup(None, "c", fake_s3.url)
 
 
-@pytest.mark.parametrize("since", ["the start", "a later round"])
+@pytest.mark.parametrize("since", ["the start", "a later round", "deletions were denied"])
 def test_suspended_versioning_confirms_no_erasure_until_the_operator_does(
     fake_s3: FakeS3, tmp_path: Path, since: str
 ) -> None:
     fake_s3.versioned = since == "the start"
+    fake_s3.denies_deletes = since == "deletions were denied"
     with pyesdb.open(tmp_path / "data", durability="os") as db:
         with closing(Shipper(node_of(db), fake_s3.url)) as shipper:
             shipper.ship()
             fake_s3.versioned = True
             db.create_store("acme").append("s", NewEvent("E"))
             shipper.ship()
-        fake_s3.versioned = False
+        fake_s3.versioned = fake_s3.denies_deletes = False
         db.remove_store("acme", purge=True)
         assert not operations.finish_backup_erasure(db, "acme")
         assert not operations.erase_earlier_backup(None, "acme", fake_s3.url)

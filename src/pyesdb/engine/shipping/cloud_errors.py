@@ -10,7 +10,9 @@ from pyesdb.model.errors import AccessDenied, InvalidConfig, PyesdbError, Unavai
 
 _NO_KEY = r"/latest/api/token|/computeMetadata/v1/|/metadata/identity/oauth2/"
 _WRONG_KEY = "InvalidAccessKeyId|SignatureDoesNotMatch|InvalidTokenId|InvalidToken|ExpiredToken"
+_MALFORMED_KEY = r"source: (InvalidAccessKey\b|MissingSasComponent|DecodeSasKey)"
 _TIMEOUT = "kind: Timeout|source: TimedOut"
+_REFUSES = "refuses a request"
 _CAUSES = {
     _NO_KEY: (
         "needs credentials. The environment has none, and the machine's role did not provide any. "
@@ -79,6 +81,16 @@ def is_connection_lost(error: Exception) -> bool:
     return re.search(pattern, str(error)) is not None
 
 
+def is_throttled(error: Exception) -> bool:
+    """Whether the server asks for a pause. A bulk deletion says so in a code for each object."""
+    return status_of(error) in (429, 503) or "(code: SlowDown)" in str(error)
+
+
+def is_refusal(error: PyesdbError) -> bool:
+    """Whether an error of `explain` says that the bucket does not allow the request."""
+    return not isinstance(error, Unavailable) or _REFUSES in str(error)
+
+
 def is_timeout(error: Exception) -> bool:
     """Whether the server has stopped answering."""
     return re.search(_TIMEOUT, str(error)) is not None
@@ -94,6 +106,10 @@ def explain(error: Exception, label: str, action: str) -> PyesdbError:
     reason = facts and f" ({facts})"
     is_denial = type(error).__name__ in ("PermissionDeniedError", "UnauthenticatedError")
     is_denial |= status in (401, 403) or code.startswith(("AccessDenied", "BlobImmutable"))
+    if re.search(_MALFORMED_KEY, details):
+        return InvalidConfig(
+            label + " has a malformed account key or SAS token. Copy it again, without quotes."
+        )
     for pattern, text in _CAUSES.items():
         if re.search(pattern, details):
             kind = AccessDenied if is_denial else Unavailable
@@ -104,11 +120,11 @@ def explain(error: Exception, label: str, action: str) -> PyesdbError:
         )
     if status == 501:
         return InvalidConfig(label + f" cannot {action}{reason}. Use another server.")
-    if status == 429 or status >= 500:
+    if is_throttled(error) or status >= 500:
         return Unavailable(label + f" is overloaded or failing{reason}. Try again later.")
     if reason:
         return Unavailable(
-            label + f" refuses a request to {action}{reason}. Look up that code in the manual of "
+            label + f" {_REFUSES} to {action}{reason}. Look up that code in the manual of "
             "its provider."
         )
     return Unavailable(label + " is unreachable. Check its endpoint, its region and the network.")

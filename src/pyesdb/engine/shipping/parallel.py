@@ -46,10 +46,15 @@ class _Call(Generic[R]):
         return self._results.pop()
 
 
+def call_on_thread(function: Callable[[], R]) -> R:
+    """Call a function on another thread, and wait for it."""
+    return _Call(function).result()
+
+
 def call_interruptibly(function: Callable[[], R]) -> R:
     """Call a function that ignores signals. After Ctrl-C, it continues in the background."""
     if threading.current_thread() is threading.main_thread():
-        return _Call(function).result()
+        return call_on_thread(function)
     return function()
 
 

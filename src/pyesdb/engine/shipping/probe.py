@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from pyesdb.engine.shipping import objects
 from pyesdb.engine.shipping.bucket import Bucket, DamagedObjectError
+from pyesdb.engine.shipping.cloud_errors import is_refusal
 from pyesdb.model.errors import AccessDenied, InvalidConfig, PyesdbError
 
 CANNOT_DELETE = (
@@ -30,11 +31,16 @@ class Findings(NamedTuple):
     can_delete: bool
     keeps_deleted: bool
     """Whether deleted objects remain as older versions. Soft delete cannot be detected."""
+    outage: str = ""
+    """Why the deletion has failed, unless the bucket has refused it."""
 
     @property
     def warnings(self) -> tuple[str, ...]:
         """The findings as advice for the operator."""
-        texts = {CANNOT_DELETE: not self.can_delete, KEEPS_DELETED: self.keeps_deleted}
+        texts = {
+            self.outage or CANNOT_DELETE: not self.can_delete,
+            KEEPS_DELETED: self.keeps_deleted,
+        }
         return tuple(text for text, applies in texts.items() if applies)
 
 
@@ -49,11 +55,16 @@ def probe(bucket: Bucket, node: str) -> Findings:
         version = _write(bucket, name, content)
         if not (flaw := _find_defect(bucket, name, content)):
             break
-    can_delete = _try_delete(bucket, name)
+    error = _try_delete(bucket, name)
     if flaw:
         raise InvalidConfig(f"The bucket's server {flaw}. Nothing was shipped. Use another server.")
-    keeps_deleted = bucket.keeps_version(name, version)
-    if keeps_deleted and can_delete and objects.VERSIONED not in bucket.names(objects.LOG):
+    if error is not None and not is_refusal(error):
+        return Findings(
+            can_delete=False, keeps_deleted=False, outage=f"A test deletion has failed. {error}"
+        )
+    can_delete = error is None
+    keeps_deleted = bucket.keeps_version(name, version, is_deleted=can_delete)
+    if keeps_deleted and objects.VERSIONED not in bucket.names(objects.LOG):
         bucket.create(objects.VERSIONED, content)  # the versions stay if versioning is suspended
     return Findings(can_delete, keeps_deleted)
 
@@ -85,9 +96,9 @@ def _find_defect(bucket: Bucket, name: str, content: bytes) -> str:
     return ""
 
 
-def _try_delete(bucket: Bucket, name: str) -> bool:
+def _try_delete(bucket: Bucket, name: str) -> PyesdbError | None:
     try:
         bucket.delete([name])
-    except PyesdbError:  # shipping works without deletions
-        return False
-    return True
+    except PyesdbError as error:  # shipping works without deletions
+        return error
+    return None
