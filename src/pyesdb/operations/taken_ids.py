@@ -47,7 +47,7 @@ def find_existing(db: pyesdb.Database, wanted: WantedStore) -> ExistingStore | N
     """Return the store that has the wanted id. An empty default store may be replaced."""
     with suppress(pyesdb.StoreNotFound):
         db.get_store_status(wanted.store_id)
-        if wanted.store_id != backend_of(db).default or _has_events(db, wanted.store_id):
+        if wanted.store_id != backend_of(db).default or has_events(db, wanted.store_id):
             return describe_existing(db, wanted)
     return None
 
@@ -69,7 +69,8 @@ def list_restored_incarnations(db: pyesdb.Database) -> set[int]:
     return {data[ORIGIN]["incarnation"] for data in created if ORIGIN in data}
 
 
-def _has_events(db: pyesdb.Database, store_id: str) -> bool:
+def has_events(db: pyesdb.Database, store_id: str) -> bool:
+    """Whether a store exists, and has ever had an event."""
     with suppress(pyesdb.PyesdbError):  # the restore explains what is wrong with the store
         return db.store_stats(store_id).position > 0
     return False

@@ -55,16 +55,23 @@ def choose_database(url: str, wanted: str | None) -> str:
     raise ambiguous_url_error(url, problem, read_folders(url))
 
 
-def choose_source(url: str, wanted: str | None) -> str:
-    """Like `choose_database`, but skip the folders of targets that still await their restore."""
+def choose_source(url: str, wanted: str | None, target: str = "") -> str:
+    """Like `choose_database`, but skip the folders of databases that still await their restore.
+
+    `target` is the database to restore into, if its default store has no events. Its
+    folder cannot show that, because a cluster writes entries even to an unused store.
+    """
+
+    def awaits_restore(folder: Folder) -> bool:
+        summary = folder.summary
+        is_restoring = bool(folder.lineage.ancestors) and not summary.finished
+        if summary.database == target:
+            return is_restoring or len(summary.stores) <= 1
+        return summary.empty or (is_restoring and not folder.has_changes)
+
     if wanted is None and len(list_ids(url)) > 1:
-        sources = [
-            folder.summary.database
-            for folder in iter_folders(url)
-            if not folder.summary.empty
-            and (folder.summary.finished or folder.has_changes or not folder.lineage.ancestors)
-        ]
-        wanted = sources[0] if len(sources) == 1 else None
+        sources = [folder for folder in iter_folders(url) if not awaits_restore(folder)]
+        wanted = sources[0].summary.database if len(sources) == 1 else None
     return choose_database(url, wanted)
 
 

@@ -258,7 +258,8 @@ def _check_source(origin: str, database_id: str | None, *, dry_run: bool) -> str
     from pyesdb.operations.backup_files import backups_in, list_ids
 
     if is_bucket_url(origin):
-        return choose_source(origin, database_id or (choose_successor(origin) if dry_run else None))
+        database_id = database_id or (choose_successor(origin) if dry_run else None)
+        return database_id if is_remote() else choose_source(origin, database_id)
     if not any(backups_in(Path(origin), store_id) for store_id in list_ids(Path(origin))):
         raise click.UsageError(
             f"{origin} has no backups. Specify the directory that was passed as --dir to `store "
