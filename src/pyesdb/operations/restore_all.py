@@ -17,6 +17,7 @@ from pyesdb.model.continuous_backup import PlannedStore, RestoredStore
 from pyesdb.model.names import SYSTEM
 from pyesdb.operations.backup_catalog import CatalogRecord
 from pyesdb.operations.restore_catalog import CatalogRestore, Outcome
+from pyesdb.operations.restore_records import select_failures
 from pyesdb.operations.taken_ids import WantedStore
 
 OnProgress = Callable[[int, int], None]
@@ -105,7 +106,7 @@ def restore_all(
                 on_store(restored)
     with collect_error(report.errors, SYSTEM):
         source.record_end()  # first, because `finish` may end the connection
-        restore.finish()
+        restore.finish(has_failures=bool(select_failures(report.errors)))
     return []
 
 

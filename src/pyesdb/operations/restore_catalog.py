@@ -47,12 +47,14 @@ class CatalogRestore:
         self.record, self.outcome = record, outcome
         self._linkable_templates: dict[str, dict[str, Any]] = {}
         """The recorded settings of each template that is the same in the target."""
-        # The first token ends the connection to a server that requires no token.
-        is_open = self._target is not None and not self._target.guarded
-        self._defers_tokens = is_open and not isinstance(self._backend, EmbeddedDatabase)
+        self._defers_tokens = not isinstance(self._backend, EmbeddedDatabase)
+        """A server's waiting clients connect once they have their tokens, and may create stores."""
+        is_guarded = self._target is None or self._target.guarded
+        self._is_open_server = self._defers_tokens and not is_guarded
+        """The first token ends the connection to a server that requires no token."""
 
     def begin(self) -> None:
-        """Restore the templates. Also restore the tokens if possible, to protect the stores."""
+        """Restore the templates. In a directory, also restore the tokens, to protect the stores."""
         if (summary := self._get_summary()) is None:
             self._warn_catalog_skipped()
             return
@@ -60,10 +62,15 @@ class CatalogRestore:
             self._restore_tokens(summary)
         self._restore_templates(summary)
 
-    def finish(self) -> None:
+    def finish(self, *, has_failures: bool) -> None:
         """Restore the tokens, unless `begin` has done that."""
         if self._defers_tokens and (summary := self._get_summary()) is not None:
             self._restore_tokens(summary)
+            if has_failures and self.outcome.tokens:
+                self.outcome.warnings.append(
+                    "The access tokens are restored, although stores are missing. Stop your "
+                    "application until you have restored these stores, or it may create them empty."
+                )
 
     def _get_summary(self) -> CatalogSummary | None:
         """Return the recorded summary, or None if it is missing or cannot be restored."""
@@ -108,7 +115,7 @@ class CatalogRestore:
             current = backup_catalog.summarize(self._db)
             resulting = set(current.tokens or ()) if current else existing
         except pyesdb.Unauthenticated:
-            if not self._defers_tokens:
+            if not self._is_open_server:
                 raise
             if len(batches) > 1:
                 raise pyesdb.Unauthenticated(
@@ -142,7 +149,7 @@ class CatalogRestore:
             else:
                 self._backend.administer(RestoreCatalog(tokens=batch, guarded=True))
         except pyesdb.OutcomeUnknown:  # such a server may end the connection before it answers
-            current = backup_catalog.summarize(self._db) if self._defers_tokens else None
+            current = backup_catalog.summarize(self._db) if self._is_open_server else None
             if current is None or not (current.guarded and set(batch) <= set(current.tokens or ())):
                 raise
 

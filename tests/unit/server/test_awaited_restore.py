@@ -76,3 +76,26 @@ def test_a_removed_or_expired_token_ends_the_client(
         clock.move(seconds=61)
         operations.restore_database(disaster.new, disaster.url)
     until(lambda: isinstance(disaster.read(), pyesdb.Unauthenticated))
+
+
+@pytest.mark.slow
+def test_a_token_that_the_new_database_has_removed_ends_the_client(disaster: Disaster) -> None:
+    operations.restore_database(disaster.new, disaster.url)
+    operations.remove_token(disaster.new, "app")
+    disaster.move_to(disaster.new)
+    until(lambda: isinstance(disaster.read(), pyesdb.Unauthenticated))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_failure", [False, True])
+def test_a_server_gets_the_tokens_after_the_stores(disaster: Disaster, has_failure: bool) -> None:
+    new, counts = disaster.new, list[int]()
+    token = operations.add_token(new, "admin", stores=["*"], may=["admin"])
+    if has_failure:
+        new.create_store("acme")
+    with serving(new) as server, pyesdb.open(server.url(token)) as db:
+        report = operations.restore_database(
+            db, disaster.url, on_store=lambda _: counts.append(len(operations.tokens(new)))
+        )
+    assert (set(counts), len(operations.tokens(new))) == ({1}, 2)
+    assert ("Stop your application" in str(report.catalog.warnings)) == has_failure

@@ -19,6 +19,7 @@ from pyesdb.engine.node.catalog.tokens import TokenRecord
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.access import ANYBODY, CLUSTER, LOCAL, PEER, digest_of, expand_rights
+from pyesdb.model.error_text import named
 from pyesdb.model.errors import AccessDenied, PyesdbError, Unauthenticated, Unavailable
 from pyesdb.runtime.concurrency.shrinking_pool import ShrinkingPool
 from pyesdb.runtime.telemetry.log import server_logger as logger
@@ -30,7 +31,8 @@ BARRIER_WAIT_S = 3.0
 BARRIER_PAUSE_S = 0.2
 """The pause between two barriers. Each barrier is a log entry that a majority must sync."""
 
-UNKNOWN_TOKEN = "The token is not known, or was removed."
+UNKNOWN_TOKEN = "unknown_token"
+"""Marks the refusal of a token that this database has not removed, so a restore may add it."""
 
 
 class Access(TypedDict, total=False):
@@ -65,6 +67,7 @@ class Authenticator:
         self._thread = ShrinkingPool(1, "pyesdb-access")
         """Separate from the query pool, so that slow queries do not delay new connections."""
         self._by_digest: dict[bytes, TokenRecord] = {}
+        self._removed: set[bytes] = set()
         self._read_lock = asyncio.Lock()
         self._next_read: asyncio.Task[None] | None = None
         self._barriers = SharedBarriers(node.system)
@@ -114,7 +117,10 @@ class Authenticator:
             )
         if self._is_open_to_all and not digest:
             return Identity(ANYBODY, host=host)
-        raise Unauthenticated(UNKNOWN_TOKEN if digest else "A token is needed.")
+        if not digest:
+            raise Unauthenticated("A token is needed.")
+        text = "The token is not known, or was removed."
+        raise Unauthenticated(text if digest in self._removed else named(UNKNOWN_TOKEN, text))
 
     async def _catch_up(self, digest: bytes) -> None:
         """Wait for new tokens. Raises Unavailable if the barrier fails and `digest` is unknown."""
@@ -143,15 +149,16 @@ class Authenticator:
         async with self._read_lock:
             self._next_read = None  # a later request needs a new read
             loop = asyncio.get_running_loop()
-            tokens, self._is_open_to_all = await loop.run_in_executor(
+            tokens, self._removed, self._is_open_to_all = await loop.run_in_executor(
                 self._thread, self._read_catalog
             )
             self._by_digest = {token.digest: token for token in tokens}
 
-    def _read_catalog(self) -> tuple[list[TokenRecord], bool]:
-        """Return the tokens, and whether clients may still connect without a token."""
+    def _read_catalog(self) -> tuple[list[TokenRecord], set[bytes], bool]:
+        """Return the tokens, the removed digests, and whether clients still need no token."""
         catalog = self._node.catalog
-        return catalog.tokens(), self._is_open_to_all and not catalog.is_guarded()
+        tokens, removed = catalog.tokens(), catalog.removed_digests()
+        return tokens, removed, self._is_open_to_all and not catalog.is_guarded()
 
     def close(self) -> None:
         """Stop the thread that reads the catalog."""

@@ -10,6 +10,7 @@ from contextlib import suppress
 import msgspec
 
 from pyesdb.model import limits
+from pyesdb.model.error_text import to_message
 from pyesdb.model.errors import PyesdbError, RequestError, Unavailable
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.access.tokens import UNKNOWN_TOKEN
@@ -207,7 +208,7 @@ async def _reject_handshake(
         await _close_with_error(send, error)
         return
     headers = [(b"content-type", b"text/plain; charset=utf-8"), (m.REFUSAL_HEADER.encode(), b"1")]
-    if str(error) == UNKNOWN_TOKEN:
+    if to_message(error).get(UNKNOWN_TOKEN):
         headers.append((m.DATABASE_HEADER.encode(), m.digest_database(database).encode()))
     await send(
         {"type": "websocket.http.response.start", "status": status_of(error), "headers": headers}
