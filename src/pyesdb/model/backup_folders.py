@@ -61,6 +61,8 @@ class Lineage(msgspec.Struct, frozen=True, omit_defaults=True):
     """The value of `--database` with which a server restored this database."""
     finished: int = 0
     """The catalog position at which the restore finished; 0 if it has not finished."""
+    started: int = 0
+    """When the restore into the empty database began; 0 if that is not known."""
 
 
 class BackedUpDatabase(msgspec.Struct, frozen=True):

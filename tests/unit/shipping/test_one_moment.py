@@ -95,6 +95,19 @@ def test_an_unfinished_round_is_left_out(shop: Site) -> None:
     assert sorted(restore(shop, each_latest=True)) == ["a", "ab"]
 
 
+def test_a_removal_after_the_moment_is_named(shop: Site) -> None:
+    shop.write("moved", "m")
+    write_both(shop, "b")
+    shop.db.remove_store("moved")
+    ship_one_pack(shop)
+    with pyesdb.open(":memory:") as db:
+        warnings = operations.restore_database(db, shop.url).catalog.warnings
+    assert ["Store moved is left out" in text for text in warnings] == [True]
+    shop.shipper.ship()
+    with pyesdb.open(":memory:") as db:
+        assert not operations.restore_database(db, shop.url).catalog.warnings
+
+
 @pytest.mark.parametrize("seconds", [40, 4000])
 def test_an_entry_with_a_future_time_is_not_left_out(shop: Site, seconds: int) -> None:
     shop.clock.move(seconds=seconds)
@@ -166,7 +179,7 @@ def test_the_command_says_what_it_leaves_out(
     ship_beside_a_write(shop)
     command = "store", "restore", "--from", shop.url, *options, "--data"
     answer = run_here(*command, str(tmp_path / "one"))
-    assert (answer.code, "--each-latest" in answer.err) == (0, True)
+    assert (answer.code, "--store billing --as NEW" in answer.err) == (0, True)
     answer = run_here(*command, str(tmp_path / "latest"), "--each-latest")
     assert (answer.code, answer.err) == (0, "")
     assert run_here(*command, str(tmp_path), "--each-latest", "--store", "shop").code == 2

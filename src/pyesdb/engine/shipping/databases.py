@@ -18,6 +18,7 @@ from pyesdb.model.backup_folders import DATABASE_ID, BackedUpDatabase, BackupFol
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.error_text import named
 from pyesdb.model.errors import Corrupt, DatabaseNotFound, PyesdbError, RequestError
+from pyesdb.runtime.telemetry.log import backup_logger as logger
 
 _STORES_SHOWN = 3
 
@@ -33,6 +34,8 @@ class Folder(NamedTuple):
     """Whether the database has shipped anything besides the first bases of its restored stores."""
     damage: str
     """Describes the lost objects of the folder's log; "" if it is intact."""
+    incarnations: int
+    """How many stores the folder has ever had, including removed and purged ones."""
 
 
 def list_ids(url: str) -> list[str]:
@@ -55,23 +58,32 @@ def choose_database(url: str, wanted: str | None) -> str:
     raise ambiguous_url_error(url, problem, read_folders(url))
 
 
-def choose_source(url: str, wanted: str | None, target: str = "") -> str:
+def choose_source(url: str, wanted: str | None, *, unused: str = "", resuming: str = "") -> str:
     """Like `choose_database`, but skip the folders of databases that still await their restore.
 
-    `target` is the database to restore into, if its default store has no events. Its
-    folder cannot show that, because a cluster writes entries even to an unused store.
+    `unused` is the database to restore into, if its default store has no events. Its folder cannot
+    show that, because a cluster writes entries even to an unused store. `resuming` is the target
+    of a restore of everything, which may continue an unfinished restore from the same source.
     """
 
     def awaits_restore(folder: Folder) -> bool:
         summary = folder.summary
         is_restoring = bool(folder.lineage.ancestors) and not summary.finished
-        if summary.database == target:
-            return is_restoring or len(summary.stores) <= 1
-        return summary.empty or (is_restoring and not folder.has_changes)
+        if is_restoring:
+            return summary.database == resuming or not folder.has_changes
+        is_unused = summary.empty or (summary.database == unused and not folder.damage)
+        return is_unused and folder.incarnations <= 1
 
     if wanted is None and len(list_ids(url)) > 1:
-        sources = [folder for folder in iter_folders(url) if not awaits_restore(folder)]
-        wanted = sources[0].summary.database if len(sources) == 1 else None
+        folders = list(iter_folders(url))
+        sources = [folder for folder in folders if not awaits_restore(folder)]
+        own = next((f.lineage.ancestors for f in folders if f.summary.database == resuming), {})
+        if len(sources) == 1 and (not own or sources[0].summary.database in (resuming, *own)):
+            wanted = sources[0].summary.database
+            logger.warning(
+                "Reading database %s. The other databases at the URL are empty or unfinished.",
+                describe(sources[0]),
+            )
     return choose_database(url, wanted)
 
 
@@ -109,7 +121,8 @@ def _to_folder(name: str, index: Index, damage: str) -> Folder:
     )
     written = to_datetime(index.time) if index.time else None
     summary = BackedUpDatabase(name, tuple(ids), written, is_empty, is_finished)
-    return Folder(summary, index.time, lineage, bool(spans), has_changes or bool(damage), damage)
+    has_changes = has_changes or bool(damage)
+    return Folder(summary, index.time, lineage, bool(spans), has_changes, damage, len(index.stores))
 
 
 def read_folders(url: str, skip: str = "") -> list[Folder]:
@@ -192,7 +205,7 @@ def find_earlier_folder(url: str, index: Index, at: int, ids: Collection[str] | 
     times = [record.created for history in index.stores.values() for record in history.descriptions]
     source = max(lineage.ancestors, key=lineage.ancestors.__getitem__, default="")
     folders = [folder for folder in lineage.formers if folder.database == source]
-    if not (folders and times) or at >= min(times):
+    if not (folders and times) or at >= (lineage.started or min(times)):
         return ""
     if not any(folder.has_url(url) for folder in folders):
         reason = "That backup is at another URL."
