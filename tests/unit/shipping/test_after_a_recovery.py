@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
+import shutil
 from collections.abc import Iterator
 from datetime import datetime
 from pathlib import Path
@@ -15,6 +16,8 @@ from pyesdb import NewEvent, operations
 from pyesdb.operations.backup_catalog import identity_of
 from pyesdb.operations.bucket_restore import plan_store
 from tests.support.cli.fixtures import run_here
+from tests.support.fake_s3 import FakeS3
+from tests.support.server.tools import serving
 from tests.support.shipping import Site, bucket_content, files_in, texts_in
 
 pytestmark = pytest.mark.slow
@@ -145,3 +148,107 @@ def test_an_idle_database_cannot_delete_its_own_folder(new: Recovery) -> None:
         operations.delete_earlier_backup(new.db, new.site.url, identity_of(new.db))
     operations.stop_shipping(new.db)
     assert new.delete() == (1, ["acme", "default", "gone", "zeta"])
+
+
+def test_an_unrelated_folder_is_not_deleted(site: Site) -> None:
+    site.shipper.ship()
+    files = files_in(site.bucket)
+    site.clock.move(days=8)
+    with pyesdb.open(":memory:") as db, pytest.raises(pyesdb.RequestError, match="no record"):
+        operations.delete_earlier_backup(db, site.url, identity_of(site.db))
+    assert files_in(site.bucket) == files
+
+
+def test_a_folder_with_later_changes_needs_a_confirmation(new: Recovery) -> None:
+    new.site.write("acme", "later")
+    new.site.clock.move(days=8)
+    assert new.delete() == (1, ["acme", "default", "gone", "zeta"])
+    shutil.rmtree(new.site.bucket / new.former / "log")
+    with pytest.raises(pyesdb.Corrupt, match="Nothing was deleted"):
+        operations.delete_earlier_backup(new.db, new.site.url, new.former)
+
+
+def test_the_source_of_a_restore_by_time_needs_a_confirmation(site: Site, tmp_path: Path) -> None:
+    before = site.write("acme", "a")
+    site.write("acme", "b")
+    with pyesdb.open(tmp_path / "new", durability="os") as db:
+        operations.restore_database(db, site.url, at=before)
+        operations.ship(db, site.url)
+        site.clock.move(days=8)
+        assert "acme" in operations.delete_earlier_backup(
+            db, site.url, identity_of(site.db), dry_run=True
+        )
+
+
+def test_a_deleted_folder_keeps_its_mark_of_versioning(
+    site: Site, fake_s3: FakeS3, tmp_path: Path
+) -> None:
+    site.write("acme", "a", ship=False)
+    site.shipper.close()
+    fake_s3.versioned = True
+    operations.ship(site.db, fake_s3.url)
+    fake_s3.versioned = False
+    with pyesdb.open(tmp_path / "new", durability="os") as db:
+        operations.restore_database(db, fake_s3.url)
+        operations.ship(db, fake_s3.url)
+        site.clock.move(days=8)
+        with pytest.raises(pyesdb.Unavailable, match="log/versioned"):
+            operations.delete_earlier_backup(db, fake_s3.url, identity_of(site.db))
+        db.remove_store("acme", purge=True)
+        assert not operations.finish_backup_erasure(db, "acme")
+
+
+@pytest.mark.parametrize("purge", [False, True])
+def test_a_removed_store_is_not_taken_from_another_database(
+    site: Site, tmp_path: Path, purge: bool
+) -> None:
+    site.write("acme", "a stranger's")
+    with pyesdb.open(tmp_path / "own", durability="os") as db:
+        db.create_store("acme").append("s", NewEvent("E"))
+        operations.ship(db, site.url)
+        db.remove_store("acme", purge=purge)
+        operations.ship(db, site.url)
+        with pytest.raises(pyesdb.RequestError, match="several databases"):
+            operations.restore_store(db, "acme", url=site.url)
+
+
+def test_only_a_restore_of_everything_skips_its_unfinished_folder(
+    site: Site, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    def interrupt(_: object) -> None:
+        raise InterruptedError
+
+    for store_id in "default", "zeta":
+        site.write(store_id, "a")
+    with pyesdb.open(tmp_path / "new", durability="os") as db:
+        with pytest.raises(InterruptedError):
+            operations.restore_database(db, site.url, on_store=interrupt)
+        for _ in range(2):
+            db.store("default").append("s", NewEvent("E"))
+            operations.ship(db, site.url)
+        with pytest.raises(pyesdb.RequestError, match="several databases"):
+            operations.restore_store(db, "zeta", url=site.url)
+        operations.restore_database(db, site.url)
+        assert texts_in(db.store("zeta")) == ["a"]
+    assert f"Reading database {identity_of(site.db)}" in caplog.text
+
+
+def test_a_standby_reads_the_times_before_its_restore_from_its_source(
+    site: Site, tmp_path: Path
+) -> None:
+    with pyesdb.open(tmp_path / "standby", durability="os") as db:
+        operations.ship(db, site.url)
+        before = site.write("acme", "a")
+        site.write("acme", "b")
+        operations.restore_database(db, site.url)
+        operations.ship(db, site.url)
+        operations.restore_store(db, "acme", at=before, as_="before")
+        assert texts_in(db.store("before")) == ["a"]
+
+
+def test_a_previous_folder_is_deleted_through_a_server(new: Recovery) -> None:
+    new.site.clock.move(days=8)
+    token = operations.add_token(new.db, "admin", stores=["*"], may=["admin"])
+    with serving(new.db) as server, pyesdb.open(server.url(token)) as db:
+        assert operations.delete_earlier_backup(db, new.site.url, new.former) == ["gone"]
+    assert not (new.site.bucket / new.former).exists()

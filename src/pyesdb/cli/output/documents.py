@@ -490,7 +490,7 @@ class BackedUpDatabase(Document):
 
 
 class BackupDeleted(Document):
-    """An earlier backup. `only_there`: the stores that have no other continuous backup."""
+    """An earlier backup. `only_there`: the stores of which no other backup may have all data."""
 
     url: str
     database: str

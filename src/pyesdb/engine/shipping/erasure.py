@@ -258,13 +258,14 @@ def delete_folder(folder: BackupFolder) -> bool:
     """Delete all objects of a folder. Returns False if the bucket may keep their versions.
 
     The index goes last, so that the rest of an interrupted deletion can be read and deleted.
+    The mark of versioning stays, because only an operator can confirm that no version is left.
     """
     bucket, address = open_bucket(folder.url, folder.database), parse_bucket_url(folder.url)
     obstacles = _probe(folder)
     bucket.delete(bucket.names(objects.STORES))
     names = sorted(bucket.names(objects.LOG), reverse=True)
     bucket.delete([name for name in names if objects.PACK_NAME.match(name)])
-    bucket.delete(bucket.names(objects.LOG))
+    bucket.delete([name for name in bucket.names(objects.LOG) if name != objects.VERSIONED])
     if address.scheme == "file":
         with map_errors(path := Path(address.prefix, folder.database)):
             remove_tree(path)
