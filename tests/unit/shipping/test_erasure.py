@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import tempfile
+from pathlib import Path
+
 import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
+from pyesdb.engine.shipping import erasure, replay
 from tests.support.cli.fixtures import Shell
 from tests.support.shipping import Site, bucket_content, journal_content
 
@@ -93,8 +97,46 @@ def test_emptying_the_trash_says_what_happens_to_the_backups(site: Site) -> None
     site.shipper.ship()
     shell = Shell(site.data)
     assert "backups stay" in shell("store", "erase", "kept", "--keep-backups").out
-    assert "in the bucket are erased" in shell("store", "erase", "erased").out
+    assert "bucket has no backups" in shell("store", "erase", "erased").out
     site.shipper.ship()
     assert (site.db.trash(), site.restored("kept")) == ([], ["a"])
     with pytest.raises(pyesdb.StoreNotFound):
         site.restored("erased")
+    for command in ("erase", "kept"), ("remove", "kept", "--purge"):
+        answer = shell("store", *command, "--missing-ok", "--json")
+        assert answer.documents[0]["kept_by_backup"]
+    assert "backup erase kept" in shell("store", "erase", "kept", "--missing-ok").out
+
+
+@pytest.mark.slow
+def test_keeping_the_backups_says_what_the_bucket_lacks(site: Site) -> None:
+    site.write("behind", "a")
+    site.shipper.close()
+    for store_id, text in ("behind", "may lack its last changes"), ("new", "has no backups"):
+        site.write(store_id, "b", ship=False)
+        site.db.remove_store(store_id)
+        assert text in Shell(site.data)("store", "erase", store_id, "--keep-backups").out
+
+
+def test_keeping_the_backups_ships_the_last_changes_first(site: Site) -> None:
+    site.write("acme", "a")
+    site.shipper.close()
+    with operations.shipping(site.db, site.url, every=3600):
+        site.db.store("acme").scavenge()  # waits for a round, so the next is an hour away
+        site.write("acme", "b", ship=False)
+        site.db.remove_store("acme")
+        site.db.erase_from_trash("acme", keep_backups=True)
+    assert site.restored("acme") == ["a", "b"]
+
+
+def test_a_purge_deletes_the_callers_leftovers_and_no_users_directory(
+    site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    own, leftover = tmp_path / "pyesdb-restore-drill", tmp_path / f"{replay.SCRATCH_PREFIX}1"
+    for folder in own, leftover:
+        (folder / "stores").mkdir(parents=True)
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    monkeypatch.setattr(erasure, "remove_leftovers", lambda _: None)  # as on another machine
+    site.write("acme", "a")
+    assert site.purge("acme")
+    assert (own.exists(), leftover.exists()) == (True, False)

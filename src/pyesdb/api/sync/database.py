@@ -150,7 +150,8 @@ class Database:
         Args:
             store_id: The id that the stores had.
             incarnation: Erase only the store with this incarnation; see `trash`.
-            keep_backups: Only free the disk. The backups stay, as when the trash expires.
+            keep_backups: Only free the disk. The backups stay, as when the trash expires. Unless
+                a shipper is working, the changes since its last round are lost.
 
         Raises:
             StoreNotFound: The trash has no such store.

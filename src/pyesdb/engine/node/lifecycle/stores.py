@@ -13,6 +13,7 @@ import msgspec
 from pyesdb.config import settings as table
 from pyesdb.engine.machine.state import FIRST_VERSION_RECORDED_SINCE
 from pyesdb.engine.node import full_disk, reconcile, trash
+from pyesdb.engine.node.backups import journals
 from pyesdb.engine.node.catalog import ancestors
 from pyesdb.engine.node.catalog import catalog as c
 from pyesdb.engine.node.context import Context
@@ -342,6 +343,9 @@ def erase_from_trash(context: RequestContext, request: a.EraseFromTrash) -> None
     """Erase the removed stores of an id, or one incarnation. Raises StoreNotFound."""
     node, store_id, incarnation = context.node, request.store_id, request.incarnation
     began = time.monotonic()
+    if request.KEEPS_BACKUPS:  # the journals are deleted with the stores
+        for record in node.catalog.trash(store_id):
+            journals.flush(node, record.incarnation)
     with full_disk.use_reserve(node.layout):
         if not trash.erase_from_trash(
             node, store_id, incarnation, keep_backups=request.KEEPS_BACKUPS

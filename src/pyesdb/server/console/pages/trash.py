@@ -89,7 +89,7 @@ async def erase_store(visit: Visit) -> ActionForm:
         note = " Each node deletes its files when it is running." if visit.options.nodes else ""
         text = f"Erased the store {store.store_id}.{note}"
         if keep:
-            return ActionResult(f"{text} Its backups stay.", back)
+            return ActionResult(f"{text} Any backups in a bucket stay.", back)
         return await finish_erasure(visit, store.store_id, back, erased=text, pending=text)
 
     return ActionForm(
