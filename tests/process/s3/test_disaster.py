@@ -164,6 +164,7 @@ def test_a_server_recovers_by_the_manual(shop: Shop, tmp_path: Path) -> None:
         server.kill()
 
 
+@pytest.mark.release
 def test_a_cluster_that_has_lost_all_disks_recovers_by_the_manual(
     shop: Shop,
     cluster: Cluster,  # noqa: F811
