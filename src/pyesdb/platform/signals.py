@@ -37,7 +37,8 @@ def handle_signals(
 def unwind_on_terminate() -> Generator[None]:
     """Make `TERMINATE` raise SystemExit during a block, so that the block cleans up."""
     is_main = threading.current_thread() is threading.main_thread()  # only it can handle signals
-    with handle_signals(lambda number, _: sys.exit(128 + number), *[TERMINATE] * is_main):
+    numbers = [TERMINATE] if is_main else []
+    with handle_signals(lambda number, _: sys.exit(128 + number), *numbers):
         yield
 
 
