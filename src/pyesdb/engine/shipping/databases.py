@@ -77,7 +77,8 @@ def choose_source(url: str, wanted: str | None, *, unused: str = "", resuming: s
     if wanted is None and len(list_ids(url)) > 1:
         folders = list(iter_folders(url))
         sources = [folder for folder in folders if not awaits_restore(folder)]
-        own = next((f.lineage.ancestors for f in folders if f.summary.database == resuming), {})
+        targets = [folder for folder in folders if folder.summary.database == resuming]
+        own = [name for folder in targets for name in folder.lineage.ancestors]
         if len(sources) == 1 and (not own or sources[0].summary.database in (resuming, *own)):
             wanted = sources[0].summary.database
             logger.warning(

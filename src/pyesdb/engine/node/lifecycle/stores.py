@@ -13,7 +13,6 @@ import msgspec
 from pyesdb.config import settings as table
 from pyesdb.engine.machine.state import FIRST_VERSION_RECORDED_SINCE
 from pyesdb.engine.node import full_disk, reconcile, trash
-from pyesdb.engine.node.backups import journals
 from pyesdb.engine.node.catalog import ancestors
 from pyesdb.engine.node.catalog import catalog as c
 from pyesdb.engine.node.context import Context
@@ -343,9 +342,6 @@ def erase_from_trash(context: RequestContext, request: a.EraseFromTrash) -> None
     """Erase the removed stores of an id, or one incarnation. Raises StoreNotFound."""
     node, store_id, incarnation = context.node, request.store_id, request.incarnation
     began = time.monotonic()
-    if request.KEEPS_BACKUPS:  # the journals are deleted with the stores
-        for record in node.catalog.trash(store_id):
-            journals.flush(node, record.incarnation)
     with full_disk.use_reserve(node.layout):
         if not trash.erase_from_trash(
             node, store_id, incarnation, keep_backups=request.KEEPS_BACKUPS
@@ -358,7 +354,8 @@ def erase_from_trash(context: RequestContext, request: a.EraseFromTrash) -> None
     log_done(logger, began, _ERASED, store_id, "the trash", store=store_id)
 
 
-def _resume_erasure(node: Node, request: a.EraseFromTrash, event: RequestEvent) -> None:
+def resume_erasure(node: Node, request: a.EraseFromTrash, event: RequestEvent) -> None:
+    """Finish an erasure whose request is repeated."""
     if event.type == c.ERASED:
         trash.erase_from_trash(
             node,
@@ -465,8 +462,7 @@ HANDLERS = (
         precheck=lambda request: check_store_id(request.store_id),
     ),
     Handler(a.RemoveStore, remove_store, _resume_removal),
-    Handler(a.EraseFromTrash, erase_from_trash, _resume_erasure),
-    Handler(a.ExpireFromTrash, erase_from_trash, _resume_erasure),
+    Handler(a.EraseFromTrash, erase_from_trash, resume_erasure),
     Handler(a.FinishErasure, _finish_erasure),
     Handler(a.RecoverStore, recover_store, lambda _, request, __: request.as_ or request.store_id),
 )
