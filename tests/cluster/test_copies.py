@@ -174,7 +174,9 @@ def test_a_replica_is_not_replaced_by_a_copy_that_lacks_entries(
     fill(nodes, 20)
     until(lambda: are_equal(nodes, "shop"))
     truncate(nodes, monkeypatch)
-    monkeypatch.setattr(nodes, "fetch", lambda _, __, path: shutil.copy(tmp_path / "old", path))
+    monkeypatch.setattr(
+        nodes, "fetch", lambda _, __, path, **___: shutil.copy(tmp_path / "old", path)
+    )
     node = node_of(nodes.databases[1])
     with pytest.raises(Unavailable, match="Start the other nodes"):
         renew_replica(node, node.catalog.records()["shop"], time.monotonic() + LONGEST_S)
@@ -305,8 +307,8 @@ def test_repairing_a_replica_does_not_overwrite_a_new_store_with_the_same_id(
     record = node.catalog.records()["shop"]
     real = nodes.fetch
 
-    def fetch(store_id: str, incarnation: int, path: Path) -> None:
-        real(store_id, incarnation, path)
+    def fetch(store_id: str, incarnation: int, path: Path, **options: bool) -> None:
+        real(store_id, incarnation, path, **options)
         nodes.databases[1].remove_store("shop")
         nodes.databases[1].create_store("shop").append("s", NewEvent("E", "second"))
 

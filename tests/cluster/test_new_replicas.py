@@ -29,11 +29,11 @@ def test_a_long_log_is_replayed_only_if_no_node_provides_a_copy(
     shutil.rmtree(nodes.base / "c" / "stores" / "shop")
     fetched, real = set[str](), nodes.fetch
 
-    def fetch(store_id: str, incarnation: int, path: Path) -> None:
+    def fetch(store_id: str, incarnation: int, path: Path, **options: bool) -> None:
         fetched.add(store_id)
         if not can_copy:
             raise Unavailable("No other node runs.")
-        real(store_id, incarnation, path)
+        real(store_id, incarnation, path, **options)
 
     monkeypatch.setattr(nodes, "fetch", fetch)
     monkeypatch.setattr(replica_files, "REPLAY_MAX", replay_max)

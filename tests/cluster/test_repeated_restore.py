@@ -36,9 +36,9 @@ class SlowCopies:
         self._polls: Counter[int] = Counter()
         fetch, is_here = nodes.fetch, replica_files.is_here
 
-        def slow(*args: Any) -> None:
+        def slow(*args: Any, **options: bool) -> None:
             assert self.go.wait(60)
-            fetch(*args)
+            fetch(*args, **options)
 
         def counted(*args: Any) -> bool:
             self._polls[threading.get_ident()] += 1

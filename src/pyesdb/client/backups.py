@@ -83,6 +83,7 @@ def back_up(
     *,
     own: bool = False,
     removed: int = 0,
+    as_replica: bool = False,
 ) -> BackupInfo:
     """Ask the server to write a backup, and download it into a new file.
 
@@ -112,8 +113,8 @@ def back_up(
     part = target.with_name(f"{target.name}.{uuid4().hex}.part")
     try:
         names = transfer, operation.store_id, str(target)
-        request = files.WriteTrashBackup(*names, removed) if removed else files.WriteBackup(*names)
-        info = ask(request, on_written)
+        request = files.WriteBackup(*names, as_replica)
+        info = ask(files.WriteTrashBackup(*names, removed) if removed else request, on_written)
         total = total or info.bytes
         _download(
             begin, transfer, info, part, lambda n: report((total + total * n // info.bytes) // 2)

@@ -54,6 +54,8 @@ class Peers:
         self._connect_locks: dict[Member, threading.Lock] = {}
         self._skip_until: dict[str, float] = {}
         """The time until which each disconnected node is skipped (monotonic seconds)."""
+        self.failed_copies: dict[str, str] = {}
+        """Why the last download of a store has failed, by store id."""
         self._closed = False
 
     def others(self) -> tuple[Member, ...]:
@@ -94,9 +96,12 @@ class Peers:
             name: copy for name, copies in answers.items() for copy in copies if not copy.problem
         }
 
-    def fetch(self, store_id: str, incarnation: int, path: Path) -> None:
+    def fetch(
+        self, store_id: str, incarnation: int, path: Path, *, as_replica: bool = False
+    ) -> None:
         """Write a backup of another node's replica into a new file; raises Unavailable."""
-        self._fetch(self._find_holders(store_id, incarnation), store_id, path)
+        members = self._find_holders(store_id, incarnation)
+        self._fetch(members, store_id, path, 0, as_replica=as_replica)
 
     def confirm(self, store_id: str, incarnation: int, timeout_s: float) -> int | None:
         """See `node.cluster.replication.ConfirmElsewhere`."""
@@ -113,16 +118,22 @@ class Peers:
     def fetch_removed(self, store_id: str, incarnation: int, least: int, path: Path) -> None:
         """Like `fetch`, but copy a trashed replica that has applied at least entry `least`."""
         members = self._find_holders(store_id, incarnation, least, removed=True)
-        self._fetch(members, store_id, path, incarnation)
+        self._fetch(members, store_id, path, incarnation, as_replica=True)
 
-    def _fetch(self, members: list[Member], store_id: str, path: Path, removed: int = 0) -> None:
+    def _fetch(
+        self, members: list[Member], store_id: str, path: Path, removed: int, *, as_replica: bool
+    ) -> None:
         for member in members:
             try:
-                self.database(member).copy_store(store_id, path, removed)
+                self.database(member).copy_store(store_id, path, removed, as_replica=as_replica)
             except PyesdbError as error:
                 logger.warning("Store %s cannot be copied from %s: %s", store_id, member, error)
+                self.failed_copies[store_id] = (
+                    f"its last download, from {member.name}, failed: {error}"
+                )
                 remove_file(path, missing_ok=True)
                 continue
+            self.failed_copies.pop(store_id, None)
             return
         raise Unavailable(
             f"No other node can provide its copy of store {store_id!r} at the moment: try again "

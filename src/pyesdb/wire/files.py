@@ -50,6 +50,8 @@ class WriteBackup(Request[BackupInfo], frozen=True):
     store_id: str
     name: str
     """The name of the file in error messages."""
+    as_replica: bool = False
+    """A node needs the file as its replica, which may keep the bytes of removed data."""
 
 
 class WriteTrashBackup(Request[BackupInfo], frozen=True):

@@ -99,6 +99,7 @@ class Nodes:
         """One item for each copy that is being replaced. Its calls may be told to try again."""
         self.keys: dict[str, dict[str, str]] = {}
         """The keys of each node, by store id. Tests may change them while the nodes are open."""
+        self.failed_copies: dict[str, str] = {}
         self._ends: list[Any] = []
         self.sleeping: list[PeriodCloser] = []
         self._threads = ExitStack()
@@ -213,9 +214,9 @@ class Nodes:
             ]
         return [backend for _, backend in sorted(found, key=lambda pair: -pair[0])]
 
-    def fetch(self, store_id: str, incarnation: int, path: Path) -> None:
+    def fetch(self, store_id: str, incarnation: int, path: Path, **options: bool) -> None:
         for backend in self._having(store_id, incarnation, self.names):
-            write_backup(backend.node, store_id, path, None)
+            write_backup(backend.node, store_id, path, None, **options)
             return
         raise Unavailable("No other node has a copy")
 

@@ -26,7 +26,7 @@ from pyesdb.model.calls.administration import (
 )
 from pyesdb.model.calls.monitoring import StoreSample
 from pyesdb.model.members import MEMBERS_SINCE, MemberList
-from pyesdb.model.results import ClusterState, NodeCopy, NodeState, ReplicatedStore
+from pyesdb.model.results import ClusterState, NodeCopy, NodeState, ReplicatedStore, ServerState
 from pyesdb.operations import cluster as operations
 
 THREE = "a=a.example.com:2115:2116,b=b.example.com:2115:2116,c=[2001:db8::3]:2115:2116"
@@ -102,6 +102,9 @@ class ScriptedCluster:
             Handler(RemoveNodes, lambda _, request: self.remove_nodes("", *request.names)),
             Handler(DrainNode, lambda _, request: self.undo_removal(request.node)),
         )
+
+    def add_node_state(self, state: ServerState) -> ServerState:
+        return state
 
     def collect_samples(self, _: float) -> list[StoreSample]:
         return []

@@ -111,7 +111,7 @@ class Replicated:
     def catalog_begins(self) -> int:
         return 0
 
-    def fetch(self, store_id: str, incarnation: int, path: Path) -> None:
+    def fetch(self, store_id: str, incarnation: int, path: Path, **_: bool) -> None:
         raise Unavailable("no other node has a copy")
 
     def wait_for_copies(self, store_id: str, incarnation: int, wait_s: float) -> None:

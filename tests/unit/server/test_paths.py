@@ -140,7 +140,7 @@ def test_failed_backups_and_restores_name_only_the_clients_file(
     short.write_bytes(whole[:9000] + whole[9001:])
     assert "short" in message(lambda: tenant.restore_backup(short))
 
-    def full(_: Any, __: str, file: Path, *___: Any) -> None:
+    def full(_: Any, __: str, file: Path, *___: Any, **_options: bool) -> None:
         raise DiskFull(f"the disk is full at {file}: nothing was stored; free some space")
 
     monkeypatch.setattr(backup_transfers, "write_backup", full)

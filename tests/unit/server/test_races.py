@@ -118,7 +118,7 @@ def test_a_server_that_ends_does_not_wait_for_a_backup(
 ) -> None:
     steps, over = [0], threading.Event()
 
-    def endless(*arguments: Any) -> None:
+    def endless(*arguments: Any, **_options: bool) -> None:
         while not over.wait(0.01):
             steps[0] += 1
             arguments[-1](1, 2)

@@ -175,7 +175,7 @@ def test_a_disconnect_ends_the_writing_of_its_clients_backup(
 ) -> None:
     begun, ended = threading.Event(), threading.Event()
 
-    def endless(*arguments: Any) -> None:
+    def endless(*arguments: Any, **_options: bool) -> None:
         try:
             while True:
                 arguments[-1](1, 2)

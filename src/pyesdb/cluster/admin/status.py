@@ -57,6 +57,7 @@ from pyesdb.model.results import (
     CopyState,
     NodeState,
     ReplicatedStore,
+    ServerState,
     StoreFigures,
     VerifyResult,
 )
@@ -75,15 +76,12 @@ _NAMED_MAX = 5
 
 
 class _NodeReport(NamedTuple):
-    """Another node's report about itself."""
+    """A node's report about itself."""
 
-    version: str
+    state: ServerState
     clock_offset: float
     answered: int
     """When the node answered (us)."""
-    machine: int
-    certificate: CertificateState | None
-    raft_group: str
 
 
 class ClusterAdmin:
@@ -121,6 +119,10 @@ class ClusterAdmin:
             Handler(UpgradeCluster, lambda _, __: self.upgrade()),
             Handler(VerifyCopy, self._verify_copy),
         )
+
+    def add_node_state(self, state: ServerState) -> ServerState:
+        """Complete this node's answer to `DescribeServer`."""
+        return replace(state, failed_copies=self._peers.failed_copies.copy())
 
     def drain(self, request: DrainNode) -> None:
         """Move a node's stores to the other nodes, or undo that."""
@@ -200,9 +202,9 @@ class ClusterAdmin:
         """Like `describe`, but omits joining nodes and the warnings about members."""
         members = self._cluster.members
         others = [member for member in members if member.name != self._cluster.node]
-        polls = ask_each(others, self._poll_node, ASK_S)
-        reports = {name: poll for name, poll in polls.items() if isinstance(poll, _NodeReport)}
-        running = [peer for peer in others if peer.name in reports]
+        polls = ask_each(others, self._poll_node, ASK_S) | {self._cluster.node: self._poll_self()}
+        states = {name: poll.state for name, poll in polls.items() if isinstance(poll, _NodeReport)}
+        running = [peer for peer in others if peer.name in states]
         logs: dict[int, LogSize] = {}
         remedy = Remedy.RECOVER if len(running) == len(others) else Remedy.START_ALL
         problem, missing = "", f"it has no log. If that lasts, {remedy}"
@@ -232,25 +234,29 @@ class ClusterAdmin:
         if not problem:  # the list of logs may lack stores that were created or removed meanwhile
             changed = (before ^ self._list_ready_stores()) - logs.keys()
             stores = tuple([store for store in stores if store.incarnation not in changed])
-        stores = tuple([_set_stream(store, periods.get(store.incarnation)) for store in stores])
-        nodes = [self._describe_node(member, polls.get(member.name)) for member in members]
+        stores = tuple(
+            [add_failures(_set_stream(s, periods.get(s.incarnation)), states) for s in stores]
+        )
+        nodes = [self._describe_node(member, polls[member.name]) for member in members]
         placement = self._replication.placement
         own = node_of(self._database)
         uncopied = set[int]().union(*trash.values())
         remaining = count_stores_left(own, self._replication, copies, logs, before, uncopied)
-        certificates = self._collect_certificates(reports)
+        certificates = {name: s.certificate for name, s in sorted(states.items()) if s.certificate}
         duplicates = find_duplicates(self._cluster, running, self._peers)
         for index, node in enumerate(nodes):
             fault = duplicates.get(node.name) or describe_if_expired(certificates.get(node.name))
             if isinstance(error := copies.get(node.name), PyesdbError):
                 fault = fault or f"its copies are not known: {error}"
             elif trash.get(node.name):
-                fault = fault or self._describe_trash_backlog(node.name, trash[node.name])
+                failures = states[node.name].failed_copies
+                fault = fault or self._describe_trash_backlog(node.name, trash[node.name], failures)
             left, zone = remaining.get(node.name), placement.rules.zones.get(node.name, "")
             nodes[index] = replace(node, problem=node.problem or fault, left=left, zone=zone)
         warnings = (
             *describe_stream_problems(stores),
-            *self._list_sharing_warnings(reports, copies, in_trash),
+            *self._list_sharing_warnings(copies, in_trash),
+            *compare_raft_groups({name: state.raft_group for name, state in states.items()}),
             *placement.warnings(),
             *self._describe_replica_shortages(),
             *list_certificate_warnings(certificates),
@@ -264,18 +270,15 @@ class ClusterAdmin:
 
     def _list_sharing_warnings(
         self,
-        reports: Mapping[str, _NodeReport],
         copies: Mapping[str, list[CopyState] | PyesdbError],
         in_trash: Mapping[str, list[CopyState]],
     ) -> list[str]:
         periods = node_of(self._database).periods
         assert periods is not None
-        defaults = {name: report.raft_group for name, report in reports.items()}
         answers = [answer for answer in copies.values() if isinstance(answer, list)]
         return [
             *describe_held_streams(periods.records, chain.from_iterable(answers)),
             *check_trash(periods.records, in_trash),
-            *compare_raft_groups(defaults | {self._cluster.node: periods.raft_group}),
         ]
 
     def _describe_sleeping_logs(
@@ -291,13 +294,6 @@ class ClusterAdmin:
                     "", incarnation, last + 1, last, 0, 0, "", is_asleep=True
                 )
         return sizes
-
-    def _collect_certificates(
-        self, reports: Mapping[str, _NodeReport]
-    ) -> dict[str, CertificateState]:
-        states = {name: report.certificate for name, report in reports.items()}
-        states[self._cluster.node] = self.own_certificate()
-        return {name: state for name, state in sorted(states.items()) if state is not None}
 
     def _list_ready_stores(self) -> set[int]:
         records = node_of(self._database).catalog.records().values()
@@ -333,15 +329,19 @@ class ClusterAdmin:
         ends = {store: self._replication.streams.get_record(store).closed for store in removed}
         return find_missing_replicas(self._replication.placement, copies, ends)
 
-    def _describe_trash_backlog(self, node: str, incarnations: set[int]) -> str:
+    def _describe_trash_backlog(
+        self, node: str, incarnations: set[int], failures: Mapping[str, str]
+    ) -> str:
         """Describe the removed stores that a node must still copy. Prefer an encrypted example."""
         trash = node_of(self._database).catalog.trash()
         stores = [store for store in trash if store.incarnation in incarnations]
         backlog = f"it has not copied {len(incarnations):,} of the stores in the trash yet"
         if not stores:
             return backlog
-        store = max(stores, key=lambda store: store.encrypted)
+        store = max(stores, key=lambda store: (store.store_id in failures, store.encrypted))
         backlog += f", such as {store.store_id}"
+        if failure := failures.get(store.store_id):
+            backlog += f" ({failure})"
         remedy = Remedy.GIVE_TRASH_KEY.format(node=node, store=store.store_id)
         return f"{backlog}, which is encrypted: {remedy}" if store.encrypted else backlog
 
@@ -388,6 +388,10 @@ class ClusterAdmin:
     def _poll_nodes(self) -> dict[str, _NodeReport | PyesdbError]:
         return ask_each(self._cluster.others, self._poll_node, ASK_S)
 
+    def _poll_self(self) -> _NodeReport:
+        state = self.add_node_state(backend_of(self._database).administer(DescribeServer()))
+        return _NodeReport(replace(state, certificate=self.own_certificate()), 0.0, now_us())
+
     def _poll_node(self, member: Member) -> _NodeReport:
         began = now_us()
         state = self._peers.ask(member, DescribeServer(), ASK_S)
@@ -396,24 +400,20 @@ class ClusterAdmin:
         offset = (state.time - to_datetime(0)).total_seconds() * 1e6 - middle
         min_offset = max(0.0, abs(offset) - uncertainty) / 1e6
         ahead = min_offset if offset > 0 else -min_offset
-        report = _NodeReport(
-            state.version, ahead, ended, state.machine, state.certificate, state.raft_group
-        )
-        self._reports[member.name] = report
+        report = self._reports[member.name] = _NodeReport(state, ahead, ended)
         return report
 
-    def _describe_node(self, member: Member, answer: _NodeReport | PyesdbError | None) -> NodeState:
+    def _describe_node(self, member: Member, answer: _NodeReport | PyesdbError) -> NodeState:
         address = f"{url_host(member.host)}:{member.port}"
-        if answer is None:  # the member is this node
-            own = self._get_backend(member.name).administer(DescribeServer())
-            return NodeState(member.name, address, None, own.version, 0.0, "", machine=own.machine)
         if isinstance(answer, PyesdbError):
             report = self._reports.get(member.name)
             since = to_datetime(report.answered if report else self._started_at)
-            version, machine = (report.version, report.machine) if report else ("", None)
+            version, machine = (
+                (report.state.version, report.state.machine) if report else ("", None)
+            )
             reason = SILENT if isinstance(answer, Unavailable) else str(answer)
             return NodeState(member.name, address, since, version, 0.0, reason, machine=machine)
-        offset = answer.clock_offset
+        state, offset = answer.state, answer.clock_offset
         problem = ""
         if abs(offset) > CLOCK_S:
             direction = "ahead of" if offset > 0 else "behind"
@@ -422,7 +422,7 @@ class ClusterAdmin:
                 f"{Remedy.SYNCHRONIZE_CLOCKS}"
             )
         return NodeState(
-            member.name, address, None, answer.version, offset, problem, machine=answer.machine
+            member.name, address, None, state.version, offset, problem, machine=state.machine
         )
 
 
@@ -431,6 +431,15 @@ def _set_stream(store: ReplicatedStore, period: Period | None) -> ReplicatedStor
     if store.asleep or period is None or not is_shared(period.stream):
         return store
     return replace(store, shared_stream=period.stream)
+
+
+def add_failures(store: ReplicatedStore, states: Mapping[str, ServerState]) -> ReplicatedStore:
+    """Return `store` with the reason why a node cannot download the replica that it needs."""
+    copies = list(store.copies)
+    for index, copy in enumerate(copies):
+        if copy.problem and (failure := states[copy.node].failed_copies.get(store.store_id)):
+            copies[index] = replace(copy, problem=f"{copy.problem}, and {failure}")
+    return replace(store, copies=tuple(copies))
 
 
 def describe_stream_problems(stores: Iterable[ReplicatedStore]) -> Iterator[str]:

@@ -40,7 +40,9 @@ MACHINE = "machine"
 class CopySource(Protocol):
     """Access to the store replicas on other nodes."""
 
-    def fetch(self, store_id: str, incarnation: int, path: Path) -> None:
+    def fetch(
+        self, store_id: str, incarnation: int, path: Path, *, as_replica: bool = False
+    ) -> None:
         """Write a backup of another node's replica into a new file; raises Unavailable."""
         ...
 
@@ -230,9 +232,11 @@ class Replication:
             times.append(since)
         return min(times, default=None)
 
-    def fetch(self, store_id: str, incarnation: int, path: Path) -> None:
+    def fetch(
+        self, store_id: str, incarnation: int, path: Path, *, as_replica: bool = False
+    ) -> None:
         """See `Replication`."""
-        self._peers.fetch(store_id, incarnation, path)
+        self._peers.fetch(store_id, incarnation, path, as_replica=as_replica)
 
     def wait_for_copies(self, store_id: str, incarnation: int, wait_s: float) -> None:
         """See `Replication`."""

@@ -27,10 +27,11 @@ from pyesdb.engine.node.replicas import stuck
 from pyesdb.engine.node.replicas.files import STEP_S
 from pyesdb.engine.sqlite import cipher, files
 from pyesdb.engine.sqlite.errors import map_errors
+from pyesdb.engine.store.leftovers import cleaned_count_path
 from pyesdb.engine.store.offline import commit, unpacking
 from pyesdb.model.errors import Corrupt, DatabaseClosed, PyesdbError, Unavailable
 from pyesdb.model.results import CopyState
-from pyesdb.platform.files import remove_file, rename
+from pyesdb.platform.files import rename
 from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
@@ -157,11 +158,9 @@ class TrashScrubber:
         with staging.new_draft(self._node) as draft:
             if not self._is_in_trash(record):  # an erasure waits only for the drafts that it finds
                 raise Unavailable("It has left the trash.")
-            backup = draft.folder / "backup"
-            self._peers.fetch_removed(record.store_id, record.incarnation, min_entry, backup)
+            self._peers.fetch_removed(record.store_id, record.incarnation, min_entry, draft.file)
             key = self._node.replica_keys.find(record)
-            entry = unpacking.unpack(backup, draft.file, key, record.key).seq
-            remove_file(backup)
+            entry = unpacking.unpack(draft.file, key, record.key).seq
             draft.sync()
             deadline = time.monotonic() + STEP_S
             run_locked(
@@ -181,8 +180,9 @@ class TrashScrubber:
                 rename(path.parent, draft.folder / "former")
             new = draft.folder / "new"
             new.mkdir(mode=0o700)
-            for name in (path.name, cipher.CHECK, cipher.OWNER) if record.key else (path.name,):
-                rename(draft.folder / name, new / name)
+            for name in path.name, cipher.CHECK, cipher.OWNER, cleaned_count_path(path).name:
+                if (draft.folder / name).exists():
+                    rename(draft.folder / name, new / name)
             files.sync(new)
             rename(new, path.parent)
             files.sync(self._node.layout.trash)

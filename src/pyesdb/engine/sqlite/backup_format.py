@@ -76,6 +76,8 @@ class Manifest(msgspec.Struct, frozen=True):
     """Like `replicas`. Each cluster-only setting has such a field."""
     source: str = ""
     """For a backup that was rebuilt from a bucket to a given time: its database and that time."""
+    cleaned: int | msgspec.UnsetType = msgspec.UNSET
+    """Only between nodes, for a file that was not compacted: its `local_cleaned_count`."""
 
 
 class FileDigest:
@@ -206,6 +208,13 @@ def verify_and_hash(path: Path, manifest: Manifest, on_step: Callable[[int, int]
 def _check_hash(path: Path, manifest: Manifest, actual_hash: str) -> None:
     if actual_hash != manifest.sha256:
         raise _damage_error(path, "its content, whose SHA-256 does not match the manifest")
+
+
+def strip_manifest(path: Path, manifest: Manifest) -> None:
+    """Verify a backup, and turn it into the store's file. Raises Corrupt."""
+    verify_and_hash(path, manifest, lambda _done, _total: None)
+    with map_errors(path):
+        os.truncate(path, manifest.bytes)
 
 
 def extract(path: Path, manifest: Manifest, target: Path) -> Steps:

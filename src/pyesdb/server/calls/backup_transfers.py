@@ -312,14 +312,16 @@ class Transfers:
             if transfer.backup_info is None:  # a repeated request reuses the file
                 if isinstance(request, files.WriteTrashBackup):
                     record, source = find_in_trash(node, request.store_id, request.incarnation)
-                    write = partial(write_trash_backup, node, record, source)
+                    write, as_replica = partial(write_trash_backup, node, record, source), True
                 else:
                     if is_stale and not client.identity.is_peer:
                         refuse_outdated_backup(node, request.store_id)
                     source = node.layout.file(request.store_id)
-                    write = partial(write_backup, node, request.store_id)
+                    as_replica = request.as_replica and client.identity.is_peer
+                    write = partial(write_backup, node, request.store_id, as_replica=as_replica)
                 size, started_at = size_with_wal(source), time.monotonic()
-                self.space.claim(transfer.claim, size, FILES_PER_TRANSFER * size)
+                needed = size if as_replica else FILES_PER_TRANSFER * size
+                self.space.claim(transfer.claim, size, needed)
                 backup = replace(write(transfer.path, report_progress), stale=is_stale)
                 transfer.backup_info, claim, size = backup, transfer.claim, backup.bytes
                 claim.size = claim.needed_bytes = claim.written_bytes = size

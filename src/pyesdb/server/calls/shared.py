@@ -249,7 +249,8 @@ class SharedState:
         )
 
     def _describe(self, _: object, request: a.DescribeServer) -> ServerState:
-        return replace(self.database.administer(request), certificate=self.meter.certificate())
+        state = replace(self.database.administer(request), certificate=self.meter.certificate())
+        return self.options.overview.add_node_state(state) if self.options.overview else state
 
     def statistics(self, visible: Callable[[str], bool]) -> list[StoreFigures]:
         """Return statistics from all nodes for the stores that `visible` accepts."""

@@ -188,8 +188,13 @@ class Replication(Protocol):
         """The version with which the cluster was formed; 0 if unknown. Raises Unavailable."""
         ...
 
-    def fetch(self, store_id: str, incarnation: int, path: Path) -> None:
-        """Download a backup of another node's replica to a new file. Raises Unavailable."""
+    def fetch(
+        self, store_id: str, incarnation: int, path: Path, *, as_replica: bool = False
+    ) -> None:
+        """Download a backup of another node's replica to a new file. Raises Unavailable.
+
+        With `as_replica`, the file may keep the bytes of removed data, as that replica does.
+        """
         ...
 
     def wait_for_copies(self, store_id: str, incarnation: int, wait_s: float) -> None:

@@ -140,10 +140,9 @@ def _fetch_catalog(node: Context, replication: Replication) -> None:
     draft = node.layout.stores / f".{SYSTEM}.0.new"
     remove_tree(draft, ignore_errors=True)
     draft.mkdir(mode=0o700)
-    backup, path = draft / "backup", draft / "store.db"
-    replication.fetch(SYSTEM, 0, backup)
-    unpacking.unpack(backup, path)
-    remove_file(backup)
+    path = draft / "store.db"
+    replication.fetch(SYSTEM, 0, path)
+    unpacking.unpack(path)
     if commit.incarnation_of(path, None, node.database) != 0:
         remove_tree(draft)
         raise Unavailable("The catalog of the other nodes belongs to another database.")

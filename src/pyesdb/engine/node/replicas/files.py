@@ -53,7 +53,6 @@ from pyesdb.model.errors import (
 )
 from pyesdb.model.names import SYSTEM, check_store_id
 from pyesdb.model.results import CopyState
-from pyesdb.platform.files import remove_file
 from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 STEP_S = 15.0
@@ -236,10 +235,8 @@ def _fetch_replica(node: Context, record: c.Record, deadline: float, *, again: b
 
     store_id, key = record.store_id, node.replica_keys.find(record)
     with staging.new_draft(node) as draft:
-        backup = draft.folder / "backup"
-        node.replication.fetch(store_id, record.incarnation, backup)
-        unpacking.unpack(backup, draft.file, key, record.key)
-        remove_file(backup)
+        node.replication.fetch(store_id, record.incarnation, draft.file, as_replica=True)
+        unpacking.unpack(draft.file, key, record.key)
         draft.sync()
         error = StoreStarting(f"Store {store_id!r} was copied from another node: try again.")
         if again:

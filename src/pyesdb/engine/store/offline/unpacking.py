@@ -1,4 +1,4 @@
-"""Unpacks a backup into a new file, and verifies it."""
+"""Unpacks a backup, and verifies it."""
 
 from contextlib import closing
 from pathlib import Path
@@ -10,29 +10,30 @@ from pyesdb.engine.sqlite.backup_format import Manifest
 from pyesdb.engine.sqlite.cipher import Keys
 from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.store.checking.verify import verify_file
+from pyesdb.engine.store.leftovers import cleaned_count_path
 from pyesdb.model.errors import Corrupt, NewerFormat
 from pyesdb.model.keys import Key
 
 
-def unpack(
-    source: Path, target: Path, key: Key | None = None, check: cipher.KeyCheck | None = None
-) -> Manifest:
-    """Extract another node's replica from a backup to a new file. Raises Corrupt.
+def unpack(path: Path, key: Key | None = None, check: cipher.KeyCheck | None = None) -> Manifest:
+    """Turn another node's backup into a replica, in place, to save disk space. Raises Corrupt.
 
     `key` and `check` belong to an encrypted store.
     """
-    manifest = backup_format.read_manifest(source)
+    manifest = backup_format.read_manifest(path)
 
     def keys() -> list[Key]:
         return [] if key is None else [key]
 
-    backup.run_steps(backup_format.extract(source, manifest, target), None)
-    if check is not None:
-        with map_errors(target):
-            cipher.write_key_check(target, check)
-            cipher.write_owner(target, cipher.Owner(manifest.database, manifest.incarnation))
-    backup.enable_wal(target, keys)
-    verify_backup(source, manifest, target, keys, None)
+    backup_format.strip_manifest(path, manifest)
+    with map_errors(path):
+        if check is not None:
+            cipher.write_key_check(path, check)
+            cipher.write_owner(path, cipher.Owner(manifest.database, manifest.incarnation))
+        if manifest.cleaned:  # or this node would rewrite the file, which needs twice its size
+            cleaned_count_path(path).write_bytes(b"%d" % manifest.cleaned)
+    backup.enable_wal(path, keys)
+    verify_backup(path, manifest, path, keys, None)
     return manifest
 
 

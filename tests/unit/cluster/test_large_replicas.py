@@ -1,0 +1,108 @@
+"""A node copies a replica with little free space, and the status says why a copy fails."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent
+from pyesdb.cluster.admin.status import add_failures
+from pyesdb.cluster.logs.comparison import compare_replicas
+from pyesdb.cluster.members import Member, cluster_of
+from pyesdb.cluster.peers import Peers, to_peer_token
+from pyesdb.cluster.placement import Placement
+from pyesdb.embedded.database import node_of
+from pyesdb.engine.sqlite import backup
+from pyesdb.engine.sqlite.files import size_with_wal
+from pyesdb.engine.store.leftovers import cleaned_count_path, local_cleaned_count
+from pyesdb.engine.store.offline.unpacking import unpack
+from pyesdb.server.calls import backup_transfers
+from tests.support.server.tools import serving
+
+
+class Source:
+    """Node a has the store `shop`, and `peers` belongs to node b."""
+
+    def __init__(self, db: pyesdb.Database, peers: Peers, patch: pytest.MonkeyPatch) -> None:
+        self.db, self.peers, self._patch = db, peers, patch
+        self.store = db.create_store("shop")
+        self.store.append("kept", [NewEvent("E", b"x" * 100_000) for _ in range(10)])
+        self.incarnation = self.store.append("gone", NewEvent("E", b"needle")).token.incarnation
+        self.file = node_of(db).layout.file("shop")
+
+    def fill_disk(self, share: float) -> None:
+        """Shrink the disk until the store takes this share of it."""
+        size = size_with_wal(self.file)
+        disk = SimpleNamespace(total=int(size / share), free=int(size / share) - size)
+        self._patch.setattr(backup_transfers, "disk_usage", lambda _: disk)
+
+
+@pytest.fixture
+def source(data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Source]:
+    members = [Member(name, "127.0.0.1", 1 + n, 10 + n) for n, name in enumerate("abc")]
+    cluster = cluster_of("shop", "b", members, "a secret of tests")
+    with pyesdb.open(data_dir) as db, serving(db, peer=to_peer_token(cluster)) as server:
+        cluster.members = (members[0]._replace(port=server.port), members[1])
+        with closing(Peers(cluster, Placement("ab", "b", 3))) as peers:
+            yield Source(db, peers, monkeypatch)
+
+
+@pytest.fixture
+def target(tmp_path: Path) -> Path:
+    (tmp_path / "draft").mkdir()
+    return tmp_path / "draft" / "store.db"
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_a_replica_is_copied_with_one_more_file_on_each_node(
+    source: Source, target: Path, monkeypatch: pytest.MonkeyPatch, *, is_removed: bool
+) -> None:
+    source.store.delete_stream("gone")
+    source.store.scavenge(rewrite=False)  # so a backup would compact its copy
+    monkeypatch.setattr(backup, "compact", None)
+    cleaned_count_path(source.file).write_text("7")
+    if is_removed:
+        source.db.remove_store("shop")
+        (source.file,) = node_of(source.db).layout.trash.glob("*/store.db")
+        source.fill_disk(0.45)
+        source.peers.fetch_removed("shop", source.incarnation, 0, target)
+    else:
+        source.fill_disk(0.45)
+        source.peers.fetch("shop", source.incarnation, target, as_replica=True)
+    inode = target.stat().st_ino
+    manifest = unpack(target)
+    assert (target.stat().st_ino, target.stat().st_size) == (inode, manifest.bytes)
+    assert local_cleaned_count(target) == 7  # or the new node would rewrite its copy
+
+
+def test_a_backup_from_another_node_has_no_removed_data(source: Source, target: Path) -> None:
+    source.store.delete_stream("gone")
+    source.store.scavenge(rewrite=False)
+    source.peers.fetch("shop", source.incarnation, target)
+    assert b"needle" not in target.read_bytes()
+    assert b'"cleaned"' not in target.read_bytes()
+
+
+def test_a_damaged_download_becomes_no_replica(source: Source, target: Path) -> None:
+    source.peers.fetch("shop", source.incarnation, target, as_replica=True)
+    target.write_bytes(target.read_bytes().replace(b"needle", b"noodle"))
+    with pytest.raises(pyesdb.Corrupt, match="SHA-256"):
+        unpack(target)
+
+
+def test_the_status_says_why_a_copy_fails(source: Source, target: Path) -> None:
+    source.fill_disk(0.6)
+    with pytest.raises(pyesdb.Unavailable):
+        source.peers.fetch("shop", source.incarnation, target, as_replica=True)
+    store = compare_replicas(("shop", source.incarnation), {}, "b", None, "")
+    (copy,) = add_failures(store, {"b": Mock(failed_copies=source.peers.failed_copies)}).copies
+    assert "from a, failed: The server has no disk space" in copy.problem
+    source.fill_disk(0.4)
+    source.peers.fetch("shop", source.incarnation, target, as_replica=True)
+    assert not source.peers.failed_copies
