@@ -100,6 +100,7 @@ FOLLOWED = {
     Remedy.SAME_RAFT_GROUP: (
         "test_remedies::test_the_status_warns_until_all_nodes_have_the_same_raft_group_setting"
     ),
+    Remedy.SAME_POLICY: "test_shipping::test_a_node_with_other_settings_fails_both_statuses",
     Remedy.RELEASE_STREAM: (
         "test_remedies::test_the_status_names_a_store_that_prevents_the_deletion_of_a_shared_stream"
     ),
@@ -152,9 +153,10 @@ WRITERS = {
         "_print_status _format_status _note_upgrade _list_problems _note_replicas _summarize_health"
     ),
     "cluster/admin/status.py": "describe_replicas _describe_replica_shortages "
-    "_describe_stores _describe_node "
+    "_describe_stores _describe_node add_failures "
     "_describe_trash_backlog describe_stream_problems describe_held_streams check_trash "
     "compare_raft_groups add_member_status _describe_joining",
+    "cluster/admin/policy.py": "compare_policies",
     "cluster/membership/view.py": "list_differences",
     "cluster/members.py": "describe_even_size",
     "cluster/logs/comparison.py": "compare_replicas _find_problem _describe_replica _choose_remedy "

@@ -10,6 +10,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
+from pyesdb.operations.cluster import describe
 from tests.support.cluster.serving import Cluster, wait_until_healthy
 from tests.support.shipping import bucket_content, journal_content, texts_in
 from tests.support.waiting import until
@@ -60,3 +61,22 @@ def test_the_other_nodes_continue_the_continuous_backup_for_a_killed_node(
     with pyesdb.open(":memory:") as target:
         assert not operations.restore_database(target, url).errors
         assert [texts_in(target.store(id_)) for id_ in ids] == [["before", "after"]] * 5
+
+
+def test_a_node_with_other_settings_fails_both_statuses(cluster: Cluster, tmp_path: Path) -> None:
+    settings = tmp_path / "pyesdb.toml"
+    settings.write_text('backup_round = "0.5s"\nscavenge_every = "1d"\n')
+    options = "--config", str(settings), "--backup-to", (tmp_path / "bucket").as_uri()
+    nodes = [cluster.begin("a", *options), cluster.begin("b", *options), cluster.begin("c")]
+    for node in nodes:
+        node.wait_until_ready()
+    with pyesdb.open(cluster.url("a"), timeout=60) as db:
+        db.store().append("s", NewEvent("E", b"before"))
+        until(lambda: "scavenge_every (86400s on a, b; none on c)" in describe(db).problem)
+        assert "backup_to (file:" in describe(db).problem
+        until(lambda: "Node c does not ship" in operations.backup_status(db).error)
+        nodes[2].stop()
+        cluster.begin("c", *options).wait_until_ready()
+        wait_until_healthy(cluster.url("a"))
+        until(lambda: not operations.backup_status(db).error)
+        assert texts_in(db.store()) == ["before"]

@@ -17,21 +17,24 @@ import json
 import re
 import secrets
 import tomllib
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import datetime, timedelta
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
 from pyesdb.cluster import certificate_authority as ca
 from pyesdb.cluster.members import Member, cluster_of, describe_even_size, parse_members, url_host
 from pyesdb.cluster.private_files import DRAFT_PREFIX, write_private
+from pyesdb.config.keys import KeySource
+from pyesdb.config.load import ENCRYPTION, load
 from pyesdb.config.serve_table import SERVE
 from pyesdb.config.text import decode_file
 from pyesdb.engine.sqlite.files import sync
+from pyesdb.model.continuous_backup import is_bucket_url
 from pyesdb.model.durations import to_datetime
-from pyesdb.model.errors import RequestError
+from pyesdb.model.errors import InvalidConfig, RequestError
 from pyesdb.platform.files import is_system_entry
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.wire.certificates import WARN_BEFORE
@@ -49,7 +52,7 @@ _NODES_LINE = re.compile(r"^[ \t]*nodes[ \t]*=.*$", re.MULTILINE)
 _SETTINGS_TEXT = f"""\
 # Start this node with: pyesdb serve --config {SETTINGS}
 # Add other settings here, above [{SERVE}]. `pyesdb config example` lists them.
-
+{{settings}}
 # Options of `pyesdb serve`. Relative paths start at the folder of this file.
 # `pyesdb cluster init`, `add` and `remove` update the line `nodes`, and keep your other changes.
 [{SERVE}]
@@ -61,7 +64,9 @@ cluster_secret_file = "{SECRET}"
 tls_cert = "{NODE_CERTIFICATE}"
 tls_key = "{NODE_KEY}"
 tls_ca = "{AUTHORITY}"
-"""
+{{options}}"""
+_SHARED_OPTIONS = "name", "allow_origin", "insecure", "log", "log_level", "replicas"
+"""The keys of [serve] that a new node inherits. The others describe one node or its machine."""
 
 
 class _Record(msgspec.Struct, frozen=True):
@@ -253,7 +258,7 @@ class _Run:
         for member in self._members:
             path = self._folder / member.name / SETTINGS
             if member.name not in new and path.exists():
-                self._update(path, _render_settings(path, self._record, member))
+                self._update(path, _update_nodes(path, self._record))
                 if path in self._writes:
                     updated.append(member.name)
         return PlannedChange(nodes, updated, self._warnings, self.write)
@@ -396,10 +401,22 @@ class _Run:
             )
         self._update(folder / AUTHORITY, ca.to_pem(root))
         # The settings file is last, so that a node cannot start from an incomplete folder.
-        self._update(folder / SETTINGS, _render_settings(folder / SETTINGS, self._record, member))
+        self._update(folder / SETTINGS, self._render_settings(folder / SETTINGS, member))
         written = sorted(path.name for path in self._writes if path.parent == folder)
         expires = min(certificate.not_valid_after_utc, root.not_valid_after_utc)
         return NodeFolder(member.name, folder, expires, written, not (folder / SETTINGS).exists())
+
+    def _render_settings(self, path: Path, member: Member) -> str:
+        """Return a node's settings. A new file gets the settings that most other files have."""
+        record = self._record
+        if path.exists():
+            return _update_nodes(path, record)
+        files = [self._folder / other.name / SETTINGS for other in self._members]
+        shared = [_read_shared_settings(file) for file in files if file.exists()]
+        settings = max(shared, key=shared.count) if shared else dict[str, Any]()
+        names = {"cluster": record.cluster, "node": member.name, "nodes": record.nodes}
+        options = _to_toml(settings.pop(SERVE, {}))
+        return _SETTINGS_TEXT.format(**names, settings=_to_toml(settings), options=options)
 
     def _add_warnings(self, nodes: list[NodeFolder]) -> None:
         soon = to_datetime(now_us()) + WARN_BEFORE
@@ -417,11 +434,38 @@ class _Run:
         ]
 
 
-def _render_settings(path: Path, record: _Record, member: Member) -> str:
+def _read_shared_settings(path: Path) -> dict[str, Any]:
+    """Return the content of a node's settings file, without what only that node can use."""
+    try:
+        encryption = load(path, {}).encryption
+        if encryption is not None:
+            KeySource.from_config(encryption)
+    except InvalidConfig as error:
+        raise RequestError(
+            f"A new node gets the settings of {path}. {_UNCHANGED} {error}"
+        ) from None
+    settings = tomllib.loads(_read_text(path) or "")
+    if not is_bucket_url(settings.get("backup_to", "")):
+        settings.pop("backup_to", None)
+    options = settings.get(SERVE, {})
+    return settings | {SERVE: {key: options[key] for key in _SHARED_OPTIONS if key in options}}
+
+
+def _to_toml(values: Mapping[str, Any]) -> str:
+    """Format valid settings. JSON writes their values as TOML does, except for one character."""
+    lines = [
+        f"{key} = {json.dumps(value, ensure_ascii=False)}\n".replace("\x7f", "\\u007f")
+        for key, value in values.items()
+        if key != ENCRYPTION
+    ]
+    if ENCRYPTION in values:
+        lines.append(f"\n[{ENCRYPTION}]\n{_to_toml(values[ENCRYPTION])}")
+    return "".join(lines)
+
+
+def _update_nodes(path: Path, record: _Record) -> str:
     """Return a node's settings with the current list of nodes. Other lines stay as they are."""
-    text = _read_text(path)
-    if text is None:
-        return _SETTINGS_TEXT.format(cluster=record.cluster, node=member.name, nodes=record.nodes)
+    text = _read_text(path) or ""
     line = f'nodes = "{record.nodes}"'
     try:
         expected = tomllib.loads(text)

@@ -25,6 +25,10 @@ class Remedy(StrEnum):
     SYNCHRONIZE_CLOCKS = "synchronize the clocks of all nodes (NTP)"
     STOP_CLONE = "Stop the one that is not in --nodes, and its nats-server"
     CORRECT_CERTIFICATE = "Correct them, then send SIGHUP again"
+    SAME_POLICY = (
+        "give all nodes the same settings, in a rolling restart. If this is the only problem, any "
+        "one node may be stopped"
+    )
     UPGRADE_NODE = "install the release of the other nodes on node {node}, and restart it"
     UPGRADE_CLUSTER = "`pyesdb cluster upgrade` raises it"
 

@@ -16,7 +16,7 @@ _OPTIONS = {"s3": ("endpoint", "region"), "az": ("endpoint", "account_name"), "g
 
 
 class BackupStatus(msgspec.Struct, frozen=True):
-    """The state of continuous backup in a directory, or on the node that answers."""
+    """The state of continuous backup in a directory, or on all nodes of a cluster."""
 
     url: str = ""
     """The address of the bucket; "" if continuous backup is off."""

@@ -1,6 +1,6 @@
 """Inspects and administers a cluster, through the node that the client is connected to."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from os import PathLike
 from typing import TYPE_CHECKING, cast
 
@@ -12,6 +12,7 @@ from pyesdb.model.calls.administration import (
     AddNodes,
     DescribeCluster,
     DescribeMembers,
+    DescribeServer,
     DrainNode,
     FinishErasure,
     ListCopies,
@@ -73,6 +74,11 @@ def drain(db: pyesdb.Database, node: str, *, drained: bool = True) -> None:
 def members(db: pyesdb.Database) -> MemberList:
     """Return the members of the cluster, and the nodes that are joining."""
     return backend_of(db).administer(DescribeMembers())
+
+
+def policy(db: pyesdb.Database) -> Mapping[str, str]:
+    """Return the answering node's values of the settings that all nodes must share."""
+    return backend_of(db).administer(DescribeServer()).policy
 
 
 def add_nodes(db: pyesdb.Database, nodes: str) -> MemberList:

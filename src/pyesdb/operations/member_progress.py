@@ -73,7 +73,8 @@ def check_removal(
     ]
     if state.former_servers:
         reasons.append("a former log server still counts toward the majority")
-    reasons += filter(None, [state.problem])
+    if state.problem != state.settings_problem:  # different settings block no removal
+        reasons.append(state.problem)
     if reasons:  # a node that is down, or cannot copy a store, blocks every step
         reasons += [
             f"node {node.name} is down"

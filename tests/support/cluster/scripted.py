@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 import pyesdb
 from pyesdb.cli.commands import cluster_members
@@ -48,13 +49,15 @@ class ScriptedCluster:
         self.guests: set[str] = set()
         self.former_servers, self.problem, self.copy_problem = 0, "", ""
         self.machine = MEMBERS_SINCE
+        self.settings_problem = ""
+        self.settings: dict[str, str] = {}
         self.errors: dict[str, pyesdb.PyesdbError] = {}
         """The error that each address answers with."""
         self.opened: list[str] = []
 
     def replace_connection(self, monkeypatch: pytest.MonkeyPatch) -> None:
         """Let the commands of this process use this cluster, whatever their address."""
-        for name in ("members", "add_nodes", "remove_nodes", "describe"):
+        for name in ("members", "add_nodes", "remove_nodes", "describe", "policy"):
             monkeypatch.setattr(operations, name, getattr(self, name))
         monkeypatch.setattr(pyesdb, "open", self.open)
         monkeypatch.setattr(cluster_members, "sleep", self.pause)
@@ -67,6 +70,9 @@ class ScriptedCluster:
         if url in self.errors:
             raise self.errors[url]
         return self.list
+
+    def policy(self, _: str) -> dict[str, str]:
+        return self.settings
 
     def add_nodes(self, _: str, nodes: str) -> MemberList:
         self.list = changes.with_joining(self.list, parse_nodes(nodes))
@@ -91,6 +97,7 @@ class ScriptedCluster:
         size = len(names) + len(self.guests) + self.former_servers
         seen = Observations(connected, size, self.former_servers, (), "", NOW)
         state = ClusterState("shop", tuple(nodes), (store,), self.problem, machine=self.machine)
+        state = replace(state, settings_problem=self.settings_problem)
         return add_member_status(state, view, seen)
 
     def handlers(self) -> tuple[Handler[Any], ...]:

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 import pyesdb
 from pyesdb.cluster import node_folders
+from pyesdb.cluster.admin.policy import to_policy
 from pyesdb.config.load import load
 from tests.support.cli.command_tree import ANSWERS
 from tests.support.cli.fixtures import Answer, run_here
@@ -71,6 +72,78 @@ def test_adding_nodes_creates_their_folders_and_updates_the_existing_member_list
 
     (again,) = run("add", f"{D},{E}", "--folder", shop, "--json").documents
     assert (again["joining"], again["updated"], read_files(shop)) == (["d", "e"], [], after)
+
+
+SHARED = r"""
+backup_to = "s3://bucket/shop?region=eu"
+scavenge_every = "1d"
+description = "{a} \"b\" \u007f \U0001F600"
+tags = ["x", "y"]
+timeout = 2.5
+encryption = { key_file = 'C:\keys\{store}.key', required = true }
+"""
+
+
+def edit(folder: Path, settings: str, options: str = "") -> None:
+    file = folder / "pyesdb.toml"
+    file.write_text(f"{settings}\n{file.read_text()}{options}")
+
+
+@pytest.mark.parametrize("command", ["add", "init"])
+def test_a_new_node_gets_the_settings_of_most_other_nodes(
+    cluster: ScriptedCluster, shop: Path, command: str
+) -> None:
+    edit(shop / "a", 'kurrent = "on"', "insecure = true\n")
+    for name in "bc":
+        own = f'zone = "{name}"\nhost = "{name}.internal"\nport = 1\nadmin_token_file = "t"\n'
+        edit(shop / name, SHARED, f'{own}replicas = 1\nname = ["balancer"]\n')
+    old = load(shop / "b" / "pyesdb.toml", {})
+    cluster.settings = to_policy(old, old.get("backup_to"))
+    if command == "add":
+        assert run("add", D, E, "--folder", shop).err == ""
+    else:
+        init(shop, "--nodes", f"{THREE},{D},{E}")
+    for name in "de":
+        new = load(shop / name / "pyesdb.toml", {})
+        assert {key: new.get(key) for key in new.explicit} == {
+            key: old.get(key) for key in old.explicit
+        }
+        assert new.encryption == old.encryption
+        assert old.serve.keys() ^ new.serve.keys() == {"zone", "host", "port", "admin_token_file"}
+        assert (new.serve["node"], new.serve["replicas"]) == (name, 1)
+
+
+@pytest.mark.usefixtures("cluster")
+def test_a_new_node_gets_no_backup_directory(shop: Path) -> None:
+    for name in "abc":
+        edit(shop / name, 'backup_to = "/backups"\nbackup_keep = 3')
+    run("add", D, "--folder", shop)
+    assert list(load(shop / "d" / "pyesdb.toml", {}).explicit) == ["backup_keep"]
+
+
+@pytest.mark.usefixtures("cluster")
+@pytest.mark.parametrize("mistake", ['scavenge_evry = "1d"', "[encryption]\nrequired = true"])
+def test_invalid_settings_are_not_copied(shop: Path, mistake: str) -> None:
+    edit(shop / "b", mistake)
+    before = read_files(shop)
+    assert str(shop / "b") in run("add", D, "--folder", shop, code=2).err
+    assert read_files(shop) == before
+
+
+@pytest.mark.parametrize("has_folder", [True, False])
+def test_add_names_the_settings_that_only_the_running_nodes_have(
+    cluster: ScriptedCluster, shop: Path, *, has_folder: bool
+) -> None:
+    cluster.settings = {"encryption": "required", "backup_to": "none", "scavenge_every": "60s"}
+    answer = run("add", D, E, *["--folder", shop] * has_folder)
+    assert answer.err.count("nodes: encryption: required, scavenge_every: 60s") == 2
+
+
+def test_different_settings_block_no_removal(cluster: ScriptedCluster) -> None:
+    cluster.grow(f"{D},{E}")
+    cluster.problem = cluster.settings_problem = "the nodes differ in encryption"
+    cluster.steps = [cluster.drop]
+    run("remove", "d", "e", "--yes")
 
 
 def test_add_takes_the_member_list_from_the_cluster(cluster: ScriptedCluster, shop: Path) -> None:

@@ -6,7 +6,7 @@ folder, and show the progress.
 Invariant: the folder is checked before the request, and written only after the cluster accepted it.
 """
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from datetime import timedelta
 from itertools import cycle
 from pathlib import Path
@@ -23,6 +23,7 @@ from pyesdb.cli.options.settings import current, database, database_options
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import AddedNodes, DrainedNode, RemovedNodes
 from pyesdb.cli.output.progress import progress
+from pyesdb.config.load import load
 from pyesdb.model.errors import RequestError
 from pyesdb.model.members import MEMBERS_SINCE, MemberList
 from pyesdb.model.results import ClusterState
@@ -48,7 +49,7 @@ def _folder_option(text: str) -> Callable[[Callable[..., None]], Callable[..., N
 
 @click.command(cls=show.JsonCommand, prints=AddedNodes)
 @click.argument("nodes", nargs=-1, required=True, metavar="NODE=HOST[:PORT:LOGPORT]...")
-@_folder_option("Each new node gets its certificate and settings there.")
+@_folder_option("Each new node gets its certificate there, and the other nodes' settings.")
 @cluster_init.valid_for_option
 @click.option("--wait", is_flag=True, help="Wait until the nodes run and have their stores.")
 @database_options
@@ -71,6 +72,7 @@ def add(nodes: tuple[str, ...], folder: str | None, valid_for: float, wait: bool
         members = _fetch_members(db)
         others = [node for node in _parse_members(members) if node.name not in names]
         _plan_folder(path, members.cluster, [*others, *new], names, lifetime)
+        policy = cluster.policy(db)
         members = cluster.add_nodes(db, ",".join(map(str, new)))
     change = _plan_folder(path, members.cluster, _parse_members(members), names, lifetime)
     _write_folder(change)
@@ -85,6 +87,8 @@ def add(nodes: tuple[str, ...], folder: str | None, valid_for: float, wait: bool
     )
     if not current().json:
         _print_addition(document, folder, will_wait=wait, has_single_node=len(others) == 1)
+    for name in document.joining:
+        _warn_of_missing_settings(name, policy, path)
     if len(others) == 1:
         _warn_of_single_node(others[0].name, document.nodes, folder)
     if wait:
@@ -93,6 +97,16 @@ def add(nodes: tuple[str, ...], folder: str | None, valid_for: float, wait: bool
         show.say(*(f"node {name} is a member, and has its stores" for name in names))
     if current().json:
         show.line(document)
+
+
+def _warn_of_missing_settings(name: str, policy: Mapping[str, str], folder: Path | None) -> None:
+    """Name the shared settings that a new node may lack, because its folder does not have them."""
+    from pyesdb.cluster.admin.policy import to_policy
+
+    settings = load(folder / name / "pyesdb.toml" if folder else {}, {})
+    own = to_policy(settings, settings.get("backup_to"))
+    if missing := [f"{key}: {value}" for key, value in policy.items() if own.get(key) != value]:
+        warn(f"Start node {name} with these settings of the running nodes: {', '.join(missing)}")
 
 
 def _warn_of_single_node(name: str, nodes: str, folder: str | None) -> None:

@@ -9,13 +9,14 @@ from contextlib import contextmanager
 from datetime import datetime
 from fnmatch import fnmatchcase
 from itertools import chain
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
 from pyesdb.api.backend import DatabaseBackend, OnProgress
 from pyesdb.api.sync.database import Database, backend_of
 from pyesdb.cluster.admin.drain import count_stores_left, drain
+from pyesdb.cluster.admin.policy import compare_policies, merge_backup_states
 from pyesdb.cluster.admin.upgrade import upgrade
 from pyesdb.cluster.certificates import describe_if_expired, list_certificate_warnings
 from pyesdb.cluster.logs.comparison import compare_replicas
@@ -34,11 +35,13 @@ from pyesdb.engine.node.cluster.log_records import LogRecords
 from pyesdb.engine.node.cluster.periods import take_census
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.model.calls.administration import (
+    DescribeBackup,
     DescribeCluster,
     DescribeServer,
     DrainNode,
     ListCopies,
     ListFigures,
+    Request,
     UpgradeCluster,
     Verify,
     VerifyCatalog,
@@ -46,6 +49,7 @@ from pyesdb.model.calls.administration import (
 )
 from pyesdb.model.calls.monitoring import ListNodeWorkers, ListSamples, StoreSample
 from pyesdb.model.calls.worker_reports import NodeWorkers
+from pyesdb.model.continuous_backup import BackupStatus
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import PyesdbError, RequestError, Unavailable
 from pyesdb.model.members import ListedNode
@@ -63,6 +67,7 @@ from pyesdb.model.results import (
 )
 from pyesdb.runtime.telemetry.clock import now_us
 
+T = TypeVar("T")
 ASK_S = 3.0
 """Timeout for a request to another node."""
 COPIES_S = 15.0
@@ -97,9 +102,11 @@ class ClusterAdmin:
         self._started_at = now_us()
         self._reports: dict[str, _NodeReport] = {}
         self._failed_at: dict[str, int] = {}
-        """When each node last failed to list its workers (us)."""
+        """When each node last failed to answer `_ask_briefly` (us)."""
         self.own_certificate: Callable[[], CertificateState | None] = lambda: None
         """Returns the state of the certificate that this node's server uses."""
+        self.policy: Mapping[str, str] = {}
+        """This node's result of `to_policy`."""
         self.add_members: Callable[[ClusterState], ClusterState] = lambda state: state
         """Adds the state of the members to a status (`add_member_status`)."""
 
@@ -122,7 +129,7 @@ class ClusterAdmin:
 
     def add_node_state(self, state: ServerState) -> ServerState:
         """Complete this node's answer to `DescribeServer`."""
-        return replace(state, failed_copies=self._peers.failed_copies.copy())
+        return replace(state, failed_copies=self._peers.failed_copies.copy(), policy=self.policy)
 
     def drain(self, request: DrainNode) -> None:
         """Move a node's stores to the other nodes, or undo that."""
@@ -154,7 +161,16 @@ class ClusterAdmin:
         return [sample for answer in answers.values() for sample in answer]
 
     def collect_workers(self, request: ListNodeWorkers) -> dict[str, NodeWorkers | None]:
-        """Return the workers of each node, or None if it does not answer.
+        """Return the workers of each node, or None if it does not answer."""
+        return self._ask_briefly(request)
+
+    def collect_backup_status(self) -> BackupStatus:
+        """Return the state of continuous backup on all nodes."""
+        states = self._ask_briefly(DescribeBackup(only_this_node=True))
+        return merge_backup_states(self._cluster.node, states)
+
+    def _ask_briefly(self, request: Request[T]) -> dict[str, T | None]:
+        """Return the answer of each node, or None if it does not answer.
 
         The console's pages wait for this call, so a node that has failed is skipped until it
         answers a poll again.
@@ -196,10 +212,17 @@ class ClusterAdmin:
 
     def describe(self, pattern: str) -> ClusterState:
         """Return the state of the nodes, and of the stores whose ids match a pattern."""
-        return self.add_members(self.describe_replicas(pattern))
+        state = self.add_members(self.describe_replicas(pattern))
+        policies = {
+            node.name: self._reports[node.name].state.policy
+            for node in state.nodes
+            if node.name in self._reports and node.silent_since is None
+        }
+        difference = compare_policies(policies | {self._cluster.node: self.policy})
+        return replace(state, problem=state.problem or difference, settings_problem=difference)
 
     def describe_replicas(self, pattern: str) -> ClusterState:
-        """Like `describe`, but omits joining nodes and the warnings about members."""
+        """Like `describe`, but omits joining nodes, and differences in members and settings."""
         members = self._cluster.members
         others = [member for member in members if member.name != self._cluster.node]
         polls = ask_each(others, self._poll_node, ASK_S) | {self._cluster.node: self._poll_self()}

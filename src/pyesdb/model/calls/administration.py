@@ -314,9 +314,11 @@ class RestoreBackup(Request[str], frozen=True):
 
 
 class DescribeBackup(Request[BackupStatus], frozen=True):
-    """The state of continuous backup on this node."""
+    """The state of continuous backup. A node of a cluster includes the other nodes."""
 
     CHANGES = False
+
+    only_this_node: bool = False
 
 
 class StopBackup(Request[None], frozen=True):

@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from pyesdb.cluster.admin.status import ClusterAdmin
     from pyesdb.embedded.database import EmbeddedDatabase
     from pyesdb.embedded.store import EmbeddedStore
+    from pyesdb.model.continuous_backup import BackupStatus
     from pyesdb.model.results import CertificateState, ServerState, StoreFigures
     from pyesdb.server.access.login_link import LoginLink
     from pyesdb.server.access.tokens import Access
@@ -234,6 +235,7 @@ class SharedState:
             Handler(a.ListClients, lambda _, __: self.meter.combine().clients()),
             Handler(MeasureServer, lambda _, request: measure_server(self.sampler, request)),
             Handler(a.DescribeServer, self._describe),
+            Handler(a.DescribeBackup, self._describe_backup),
         )
 
     def _list_sibling_handlers(self, siblings: Siblings) -> tuple[Handler[Any], ...]:
@@ -251,6 +253,11 @@ class SharedState:
     def _describe(self, _: object, request: a.DescribeServer) -> ServerState:
         state = replace(self.database.administer(request), certificate=self.meter.certificate())
         return self.options.overview.add_node_state(state) if self.options.overview else state
+
+    def _describe_backup(self, _: object, request: a.DescribeBackup) -> BackupStatus:
+        own, overview = self.database.administer(request), self.options.overview
+        is_complete = request.only_this_node or not own.url
+        return own if overview is None or is_complete else overview.collect_backup_status()
 
     def statistics(self, visible: Callable[[str], bool]) -> list[StoreFigures]:
         """Return statistics from all nodes for the stores that `visible` accepts."""

@@ -1,0 +1,74 @@
+"""Compares the settings that all nodes must share, and merges their states of continuous backup.
+
+A node encrypts the stores that are created through it, and ships and scavenges the stores that it
+hosts. So one node with other settings silently exempts some stores.
+"""
+
+from collections.abc import Mapping
+
+from msgspec.structs import replace
+
+from pyesdb.cluster.remedies import Remedy
+from pyesdb.config.load import ENCRYPTION, LoadedConfig
+from pyesdb.model.continuous_backup import BackupStatus, is_bucket_url
+
+OFF = "none"
+
+
+def to_policy(settings: LoadedConfig, backup_to: str | None) -> dict[str, str]:
+    """Return the shared settings as text. The source of the keys may differ between nodes."""
+    table, every_s = settings.encryption, settings.get("scavenge_every")
+    return {
+        ENCRYPTION: OFF if table is None else "required" if table.get("required") else "optional",
+        "backup_to": backup_to if backup_to and is_bucket_url(backup_to) else OFF,
+        "scavenge_every": OFF if every_s is None else f"{every_s:.10g}s",
+    }
+
+
+def compare_policies(policies: Mapping[str, Mapping[str, str]]) -> str:
+    """Describe how the nodes' policies differ, or return "". Earlier releases report none."""
+    by_setting: dict[str, dict[str, list[str]]] = {}
+    for node, policy in sorted(policies.items()):
+        for setting, value in policy.items():
+            by_setting.setdefault(setting, {}).setdefault(value, []).append(node)
+    differences = [
+        f"{setting} ({'; '.join(_format_value(*item) for item in nodes.items())})"
+        for setting, nodes in by_setting.items()
+        if len(nodes) > 1
+    ]
+    if not differences:
+        return ""
+    return f"the nodes differ in {' and '.join(differences)}: {Remedy.SAME_POLICY}"
+
+
+def _format_value(value: str, nodes: list[str]) -> str:
+    return f"{value} on {', '.join(nodes)}"
+
+
+def merge_backup_states(node: str, states: Mapping[str, BackupStatus | None]) -> BackupStatus:
+    """Return the state of all stores' backup, as `node` reports it. A silent node's is None."""
+    own, answers = states[node] or BackupStatus(), {n: s for n, s in sorted(states.items()) if s}
+    shipping = [state for state in (own, *answers.values()) if state.running]
+    if not shipping:
+        return own
+    url = shipping[0].url
+    errors = [
+        f"Node {name}: {state.error}"
+        if state.running and state.url == url
+        else f"Node {name} does not ship to this bucket, so the backup may lack its stores. Give "
+        "all nodes the same backup_to."
+        for name, state in answers.items()
+        if state.error or not state.running or state.url != url
+    ]
+    notices = [
+        f"Node {name} does not answer, so the backup may lack changes of stores with one copy."
+        for name in sorted(states.keys() - answers.keys())
+    ]
+    return replace(
+        shipping[0],
+        lag=max(state.lag for state in shipping),
+        waiting=max(state.waiting for state in shipping),
+        error=shipping[0].error or next(iter(errors), ""),
+        overdue=any(state.overdue for state in shipping),
+        notices=(*shipping[0].notices, *notices),
+    )

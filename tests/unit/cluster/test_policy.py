@@ -1,0 +1,68 @@
+"""The settings that all nodes must share, and the backup status of a whole cluster."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from pyesdb.cluster.admin.policy import compare_policies, merge_backup_states, to_policy
+from pyesdb.config.load import load
+from pyesdb.model.continuous_backup import BackupStatus
+
+KEYS = {"key_env": "KEY_{STORE}"}
+SHIPPING = BackupStatus("s3://bucket", running=True)
+
+
+def compare(one: dict[str, Any], other: dict[str, Any]) -> str:
+    a, d = (to_policy(load(each, {}), each.get("backup_to")) for each in (one, other))
+    return compare_policies({"a": a, "b": a, "c": {}, "d": d})  # c has an earlier release
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "difference"),
+    [
+        ({"encryption": KEYS}, {}, "encryption (optional on a, b; none on d)"),
+        ({"encryption": KEYS | {"required": True}}, {"encryption": KEYS}, "required on a, b; opt"),
+        ({"backup_to": "s3://x"}, {"backup_to": "/backups"}, "backup_to (s3://x on a, b; none on"),
+        ({"backup_to": "s3://x"}, {"backup_to": "s3://y"}, "s3://y on d"),
+        ({"scavenge_every": "30d"}, {}, "scavenge_every (2592000s on a, b; none on d)"),
+    ],
+)
+def test_a_difference_is_named(one: dict[str, Any], other: dict[str, Any], difference: str) -> None:
+    assert difference in compare(one, other)
+
+
+def test_what_belongs_to_a_machine_may_differ() -> None:
+    one = {"encryption": KEYS, "backup_to": "/backups", "scavenge_every": "1d"}
+    other = {"encryption": {"key_file": "/keys/{store}"}, "scavenge_every": "24h"}
+    assert compare(one, other) == ""
+
+
+@pytest.mark.parametrize("asked", ["a", "d"])
+@pytest.mark.parametrize(
+    ("state", "error"),
+    [
+        (replace(SHIPPING, running=False), "Node d does not ship"),
+        (BackupStatus(), "Node d does not ship"),
+        (replace(SHIPPING, url="s3://other"), "does not ship to this bucket"),
+        (replace(SHIPPING, error="The bucket refuses."), "The bucket refuses."),
+    ],
+)
+def test_every_node_reports_a_node_whose_backup_fails(
+    asked: str, state: BackupStatus, error: str
+) -> None:
+    assert error in merge_backup_states(asked, {"a": SHIPPING, "d": state}).error
+
+
+def test_the_backup_is_as_late_as_the_latest_node() -> None:
+    late = replace(SHIPPING, lag=400.0, waiting=2, overdue=True)
+    merged = merge_backup_states("a", {"a": SHIPPING, "b": late, "c": None})
+    assert replace(merged, notices=()) == late
+    assert "Node c does not answer" in merged.notices[0]
+
+
+def test_a_cluster_without_any_shipper_is_reported_like_a_server() -> None:
+    stopped = replace(SHIPPING, running=False)
+    assert merge_backup_states("a", {"a": stopped, "b": stopped}) == stopped
