@@ -42,12 +42,17 @@ def _refuse_without_siblings(*_: object) -> NoReturn:
     raise RequestError("Only a server with several processes answers this request.")
 
 
-def _describe_server(context: RequestContext, _: object) -> ServerState:
+def _describe_server(context: RequestContext, request: a.DescribeServer) -> ServerState:
     from pyesdb.wire.messages import package_version  # few programs need this module
 
     periods, now = context.node.periods, to_datetime(now_us())
     raft_group = periods.raft_group if periods else ""
-    return ServerState(package_version(), now, MACHINE_VERSION, raft_group=raft_group)
+    state = ServerState(package_version(), now, MACHINE_VERSION, raft_group=raft_group)
+    if not request.with_receipts:
+        return state
+    from pyesdb.engine.shipping.packing import read_receipts
+
+    return replace(state, receipts=read_receipts(context.node))
 
 
 def _list_workers(context: RequestContext, request: m.ListNodeWorkers) -> NodeWorkers:

@@ -169,6 +169,12 @@ class ClusterAdmin:
         states = self._ask_briefly(DescribeBackup(only_this_node=True))
         return merge_backup_states(self._cluster.node, states)
 
+    def collect_receipts(self) -> dict[str, Mapping[str, int] | None]:
+        """See `shipping.rejoining.CollectReceipts`."""
+        states = self._ask_briefly(DescribeServer(with_receipts=True))
+        del states[self._cluster.node]
+        return {name: state and state.receipts for name, state in states.items()}
+
     def _ask_briefly(self, request: Request[T]) -> dict[str, T | None]:
         """Return the answer of each node, or None if it does not answer.
 

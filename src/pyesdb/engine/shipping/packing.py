@@ -1,7 +1,7 @@
 """Collects one round's changes into packs, and detects a second shipper."""
 
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from time import monotonic
 
@@ -13,7 +13,7 @@ from pyesdb.engine.node.node import Node
 from pyesdb.engine.shipping import objects
 from pyesdb.engine.shipping.bucket import DamagedObjectError
 from pyesdb.engine.shipping.history import Change, Part, Point, Span
-from pyesdb.engine.shipping.objects import CatalogState, Moment, Pack
+from pyesdb.engine.shipping.objects import CatalogState, Index, Moment, Pack
 from pyesdb.engine.shipping.report import Confirmation
 from pyesdb.engine.shipping.view import BucketView
 from pyesdb.engine.sqlite import files
@@ -32,16 +32,25 @@ REPEATED_TOKENS_MAX = 100
 """With at most this many tokens, every pack repeats the catalog, in case a pack is lost."""
 
 
+def read_receipts(node: Node) -> dict[str, int]:
+    """Return the last pack number that each recent session of a directory has tried to upload."""
+    with suppress(FileNotFoundError, msgspec.MsgspecError, UnicodeDecodeError):
+        return msgspec.json.decode((node.base / RECEIPTS).read_bytes(), type=dict[str, int])
+    return {}
+
+
+def lacks_receipt(index: Index, name: str, receipts: Mapping[str, int]) -> bool:
+    """Whether the last pack of node `name` is missing in the receipts of its directory."""
+    return name in index.sessions and index.packs[name] > receipts.get(index.sessions[name], 0)
+
+
 class PackWriter:
     """Builds and uploads one node's packs."""
 
     def __init__(self, node: Node, view: BucketView, name: str) -> None:
         self._node, self._view, self._name = node, view, name
         self.session = os.urandom(6).hex()
-        self._receipts: dict[str, int] = {}
-        with suppress(FileNotFoundError, msgspec.MsgspecError, UnicodeDecodeError):
-            content = (node.base / RECEIPTS).read_bytes()
-            self._receipts = msgspec.json.decode(content, type=dict[str, int])
+        self._receipts = read_receipts(node)
         self._catalog: CatalogState | None = None
         self.position = 0
         """The catalog position up to which the current round has scanned the stores."""
@@ -141,21 +150,27 @@ class PackWriter:
 
     def has_other_shipper(self) -> bool:
         """Whether another directory has written this node's last pack."""
-        index = self._view.index
-        session = index.sessions.get(self._name)
         is_new_disk = self._node.replication is not None and not self._receipts
-        if session and not is_new_disk:
-            return index.packs[self._name] > self._receipts.get(session, 0)
-        return False
+        return not is_new_disk and lacks_receipt(self._view.index, self._name, self._receipts)
+
+    def adopt_packs(self) -> None:
+        """Treat this node's last pack as written by this directory."""
+        number, session = self._last_pack()
+        self._receipts[session] = number
 
     def check_only_shipper(self) -> None:
         """Raise InvalidConfig if another directory has written this node's last pack."""
         if self.has_other_shipper():
-            remedy = "run `pyesdb backup ship URL --once --take-back` here, which deletes nothing."
+            if self._node.replication:
+                raise InvalidConfig(
+                    "Another directory has backed up under this node's name, so this one does not. "
+                    "A node from a disk snapshot resumes after its start, once most nodes of its "
+                    "cluster back up. If this cluster is a copy, give all its nodes a new URL."
+                )
             raise InvalidConfig(
                 "Another copy of this database has backed up to the bucket, so this directory does "
                 "not. If this one is the copy, give it a new URL. Otherwise stop the copy, and "
-                + ("use a new URL." if self._node.replication else remedy)
+                "run `pyesdb backup ship URL --once --take-back` here, which deletes nothing."
             )
 
     def confirm(self, time: int) -> None:

@@ -604,6 +604,8 @@ class DescribeServer(Request[ServerState], frozen=True):
 
     CHANGES = False
 
+    with_receipts: bool = False
+
 
 class DescribeCluster(Request[ClusterState], frozen=True):
     """A cluster's nodes and the progress of their replicas. Only a running node can answer."""
