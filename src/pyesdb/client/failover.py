@@ -61,15 +61,16 @@ class LinkMover:
             self._restart_probes()
 
     def record_health(self, welcome: Welcome) -> None:
-        """Record the health of the current node, and probe for a better node."""
+        """Record the current node's health and members, and probe for a better node."""
         self._unreachable_count, self.outage = welcome.unheard, welcome.outage
+        self._reconnector.members.learn(welcome)
         if self._reconnector.can_move:
             self._restart_probes()
 
     def _restart_probes(self) -> None:
         self.stop()
         count = self._unreachable_count
-        hosts, current = self._reconnector.address.hosts, self._reconnector.place
+        hosts, current = self._reconnector.hosts, self._reconnector.place
         other_hosts = [host for host in hosts if host != current]
         if self.outage:  # the host may be a load balancer, which now leads to another node
             other_hosts.append(current)

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Protocol
 import msgspec
 
 from pyesdb.client.handshake import Dialer, HostPort
+from pyesdb.client.members import ClusterMembers
 from pyesdb.model.errors import ConnectionLost, DatabaseClosed, PyesdbError
 from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.concurrency.threads import start_thread
@@ -76,6 +77,7 @@ class Reconnector:
         self.can_move = caller is None
         """Whether another connection may replace the current one."""
         self.dialer = Dialer(address)
+        self.members = ClusterMembers(address)
         self.socket: Socket | None = None
         """The current connection, once the server has welcomed it."""
         self.place = address.hosts[0]
@@ -90,7 +92,7 @@ class Reconnector:
         self._started: asyncio.Future[None] = calls.loop.create_future()
         self._host_timeout_s = float("inf")
         """Each host's share of the timeout for the first connection."""
-        self._next_host_index = 0
+        self._next_host = self.place
         self._is_additional = False
         """Whether this is one of the client's additional links, and not its first link.
 
@@ -100,6 +102,12 @@ class Reconnector:
         self._skips_pause = False
         self._loss_logged_at = -_WARN_EVERY_S
         self._is_loss_logged = False
+
+    @property
+    def hosts(self) -> tuple[HostPort, ...]:
+        """The hosts of the address, followed by the other known members of the cluster."""
+        own = self.address.hosts
+        return own + tuple([host for host in self.members.hosts if host not in own])
 
     async def start(self, timeout_s: float | None = None) -> None:
         """Make the first connection, or raise its error. Later connections are made as needed."""
@@ -132,7 +140,7 @@ class Reconnector:
         """
         if self.socket is None:
             return False
-        self._next_host_index = self.address.hosts.index(place)
+        self._next_host = place
         self.last_error = cause or self.last_error
         self._skips_pause |= cause is None
         transports.abort(self.socket.transport)
@@ -151,7 +159,8 @@ class Reconnector:
 
     async def greet(self, socket: WebSocket, name: str, connect_s: float) -> m.Welcome:
         """Send `Hello` on a new connection, and return the server's answer."""
-        hello = m.Hello(m.PROTOCOL, m.package_version(), self._caller)
+        hosts = self.hosts if self.members.may_learn else ()
+        hello = m.Hello(m.PROTOCOL, m.package_version(), self._caller, hosts)
         await socket.send(m.frame([m.encode(hello)]))
         async with asyncio.timeout(connect_s):
             received = await socket.recv(decode=False)
@@ -182,18 +191,18 @@ class Reconnector:
                 )
             )
             return
-        self._next_host_index = self.address.hosts.index(self.place)
+        self._next_host = self.place
         self._was_cancelled = True
         self._calls.loop.call_later(0 if self._calls.busy else _RETRY_MAX_S, self.resume)
 
     async def _run(self) -> None:
         backoff = Backoff(_RETRY_S, _RETRY_MAX_S)
-        hosts = self.address.hosts
         attempt = failures = 0
-        max_attempts = len(hosts)  # the limit for the first connection
+        max_attempts = len(self.hosts)  # the limit for the first connection
         while self._calls.closed is None:
-            self.place = hosts[self._next_host_index]
-            self._next_host_index = (self._next_host_index + 1) % len(hosts)
+            hosts = list(dict.fromkeys(self.hosts))
+            index = hosts.index(self._next_host) if self._next_host in hosts else 0
+            self.place, self._next_host = hosts[index], hosts[(index + 1) % len(hosts)]
             is_brief = len(hosts) > 1 and failures < len(hosts)
             attempt += 1
             failures += 1
@@ -279,7 +288,7 @@ class Reconnector:
     def _can_fail_over(self) -> bool:
         """Return True if another node could answer the waiting calls. A job cannot be moved."""
         is_between_nodes = self._caller is not None and self.address.open_socket is None
-        if len(self.address.hosts) == 1 and not is_between_nodes:
+        if len(self.hosts) == 1 and not is_between_nodes:
             return False
         kinds = self._calls.kinds_in_flight()
         return (self.blocking_call_waits() or bool(kinds)) and "job" not in kinds

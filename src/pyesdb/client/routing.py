@@ -2,7 +2,7 @@
 
 Homes spread the load over the nodes, and let a store's clients see each other's events at once.
 When a client looks up a store, the node chooses the home from the hosts in the client's address.
-Each host has a link, which connects on first use and fails over to the other hosts.
+Each host has a link, which connects on first use and fails over to the other hosts and members.
 
 A single server with several processes has a link for each, and a store's home is its owner.
 
@@ -58,6 +58,8 @@ class HomeLinks:
         offsets = range(len(hosts) if address.spread else 1)
         self.links = [link_to(address._replace(hosts=hosts[n:] + hosts[:n])) for n in offsets]
         """The links, in the order of the address's hosts, or of the server's processes."""
+        for link in self.links[1:]:
+            link.reconnector.members = self.links[0].reconnector.members
         self._address, self._link_to = address, link_to
         self._processes = 1
         self._stores_in_use = used

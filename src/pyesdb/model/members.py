@@ -80,6 +80,8 @@ class NodeHealth(msgspec.Struct, frozen=True, kw_only=True):
     is_clock_wrong: bool = False
     is_log_disabled: bool = False
     """True while a full disk has disabled the log server, and while the server catches up."""
+    members: tuple[tuple[str, int], ...] = ()
+    """The hosts and ports of all nodes, to which the clients may move."""
 
     @property
     def outage(self) -> str:

@@ -6,6 +6,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import uvicorn
@@ -21,7 +22,13 @@ from tests.support.options import chosen
 class Serving:
     """A server for an open database, on a thread."""
 
-    def __init__(self, database: Any, options: ServiceOptions | None = None, **access: Any) -> None:
+    def __init__(
+        self,
+        database: Any,
+        options: ServiceOptions | None = None,
+        tls: tuple[Path, Path] | None = None,
+        **access: Any,
+    ) -> None:
         options = options or ServiceOptions(access, access.pop("authenticate", None))
         self._stack, group = ExitStack(), None
         if chosen.processes > 1 and node_of(database).replication is None:
@@ -39,6 +46,8 @@ class Serving:
             self._stack.enter_context(group.running(listener, {}, node_of(database)))
             listeners.append(group.sibling_listener)
         config = build_uvicorn_config(self.app, listener)
+        if tls is not None:
+            config.ssl_certfile, config.ssl_keyfile = tls
         config.timeout_graceful_shutdown = 1
         self._server = uvicorn.Server(config)
         run = partial(self._server.run, listeners)

@@ -146,6 +146,13 @@ def test_different_settings_block_no_removal(cluster: ScriptedCluster) -> None:
     run("remove", "d", "e", "--yes")
 
 
+def test_remove_prints_the_address_that_the_clients_need(cluster: ScriptedCluster) -> None:
+    cluster.grow(f"{D},{E}")
+    cluster.steps = [cluster.drop]
+    (line,) = [line for line in run("remove", "b", "d", "--yes").lines if "client" in line]
+    assert line.endswith(" pyesdb://a.example.com:2115,[2001:db8::3]:2115,e.example.com:2115")
+
+
 def test_add_takes_the_member_list_from_the_cluster(cluster: ScriptedCluster, shop: Path) -> None:
     cluster.grow(D)
     run("add", E, "--folder", shop)

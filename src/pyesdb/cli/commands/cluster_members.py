@@ -212,6 +212,7 @@ def remove(nodes: tuple[str, ...], folder: str | None, yes: bool) -> None:
     nodes are out of the cluster. After Ctrl-C the cluster continues, and the command can be
     repeated; `pyesdb cluster drain --undo` cancels a removal.
     """
+    from pyesdb.client.address import replace_hosts
     from pyesdb.cluster.members import check_node_name
     from pyesdb.operations import cluster
     from pyesdb.operations.member_progress import check_removal
@@ -237,14 +238,20 @@ def remove(nodes: tuple[str, ...], folder: str | None, yes: bool) -> None:
     if current().json:
         show.line(document)
     else:
-        _print_removal(document, folder)
+        _print_removal(
+            document,
+            folder,
+            replace_hosts("pyesdb://", [(node.host, node.port) for node in members.nodes]),
+        )
 
 
-def _print_removal(removal: RemovedNodes, folder: str | None) -> None:
+def _print_removal(removal: RemovedNodes, folder: str | None, address: str) -> None:
     names = removal.removed
     paths = f": {' '.join(str(Path(folder, name)) for name in names)}" if folder else "."
     show.say(
         *[f"node {name} was removed" for name in names],
+        "Change the address of every client to the remaining nodes, or it may lose the cluster: "
+        f"{address}",
         "Disable each removed node's service, and delete its directory, which no erasure reaches.",
         f"Delete all copies of its settings folder, which has the cluster's secret{paths}",
         _describe_other_nodes(removal.updated),

@@ -45,6 +45,7 @@ class HealthWatch:
         is_log_disabled: Callable[[], bool],
     ) -> None:
         self.heartbeats = Heartbeats(connection, cluster, self._update_health)
+        self._cluster = cluster
         self.is_clock_wrong = False
         self._is_log_disabled = is_log_disabled
         self._disk = DiskProbe(folders, lambda: self.heartbeats.beats)
@@ -112,6 +113,7 @@ class HealthWatch:
             is_comparing=self._comparison is not None and not self._comparison.is_finished,
             is_clock_wrong=self.is_clock_wrong,
             is_log_disabled=self._is_log_disabled(),
+            members=tuple([(member.host.lower(), member.port) for member in self._cluster.members]),
         )
 
 

@@ -154,7 +154,8 @@ class Service:
         self.shared.health.update(record)
         self.shared.meter.unreachable = record.penalty
         is_new_outage = bool(record.outage) and not previous.outage
-        if (record.penalty, record.outage) != (previous.penalty, previous.outage):
+        has_changed = (record.penalty, record.outage) != (previous.penalty, previous.outage)
+        if has_changed or record.members != previous.members:
             for caller in list(self.callers):
                 if is_new_outage and caller.client.identity.is_forwarded:
                     # The other node then forwards the calls and watches to its next choice.

@@ -30,6 +30,7 @@ _LIST_OF_ONE = b"\x91"
 """The first byte of a message with a single call. A thread decodes the body of a large call."""
 _NORMAL_CLOSE = 1000
 """The close code of a client that disconnects on purpose."""
+_HOSTS_MAX = 100
 _FINAL_ERROR_S = 5.0
 """How long a client may take to read the error that closes its connection."""
 
@@ -54,6 +55,8 @@ class Session(Observer):
         self._connected_at = self.caller.client.loop.time()
         self._protocol: int | None = None
         """The agreed version of the protocol; None before Hello."""
+        self._hosts: tuple[tuple[str, int], ...] = ()
+        """See `Hello.hosts`."""
         self._is_receiving = False
         """True while `_receive` handles a message. Later messages must wait."""
 
@@ -149,6 +152,7 @@ class Session(Observer):
                 if message.caller is not None:
                     self.caller.adopt_identity(message.caller)
                 self._protocol = min(message.protocol, m.PROTOCOL)
+                self._hosts = message.hosts[:_HOSTS_MAX]
                 self.on_health_changed()
             case _:
                 raise RequestError("A connection must begin with Hello.")
@@ -170,7 +174,7 @@ class Session(Observer):
     def on_health_changed(self) -> None:
         """Send Welcome, which carries the node's health."""
         if self._protocol is not None:
-            self.sender.put(m.encode(self.caller.welcome(self._protocol)))
+            self.sender.put(m.encode(self.caller.welcome(self._protocol, self._hosts)))
 
     def leave(self) -> None:
         """Ask the client to reconnect once its calls are answered."""

@@ -91,7 +91,8 @@ async def remove_node(visit: Visit) -> ActionForm:
     count = sum(name in store.hosts for store in cluster.stores)
     about = (
         "The other nodes take over its stores, which stay in use. The node then stops, and never "
-        "starts again with its directory. Delete that directory, which no erasure reaches."
+        "starts again with its directory. Delete that directory, which no erasure reaches. "
+        "Change the address of every client to the remaining nodes."
     )
     if (remaining := len(cluster.nodes) - 1) > 2 and remaining % 2 == 0:
         about += f" {remaining} nodes remain, which survive no more failures than {remaining - 1}."
