@@ -13,11 +13,13 @@ import pytest
 from pyesdb import NewEvent, Unavailable
 from pyesdb.cluster.admin import lost_shared_streams
 from pyesdb.cluster.admin.erasure import Erasure
+from pyesdb.cluster.admin.status import check_trash
 from pyesdb.cluster.logs.comparison import choose_history
 from pyesdb.cluster.remedies import Remedy
 from pyesdb.cluster.upkeep import stuck_periods
 from pyesdb.cluster.upkeep.trash import TrashScrubber
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.log.periods import LogRecord, Period
 from pyesdb.engine.node.cluster.saved_periods import SavedPeriod
 from pyesdb.engine.node.replicas.files import list_copies
 from pyesdb.model.calls.administration import ListCopies, SavePeriod
@@ -240,6 +242,20 @@ def test_before_the_upgrade_a_trashed_store_holding_a_stream_is_reported(
     nodes.databases[0].erase_from_trash("shop", incarnation=incarnation)
     wait_for_deletion(tenants)
     tenants.append(1, "bank")
+
+
+@pytest.mark.parametrize("last", [None, 3])
+def test_a_trashed_store_without_any_file_is_named_while_it_holds_a_stream(
+    last: int | None,
+) -> None:
+    records = Mock(**{"shared_streams.return_value": {"m1r3"}})
+    records.of.return_value = LogRecord(periods=(Period("m1r3", 0),), last=last)
+    arguments: Any = records, [("shop", 7)], {"a": [], "b": [], "c": []}
+    records.listed.streams = ["m1r3"]
+    assert list(check_trash(*arguments)) == []
+    records.listed.streams = []
+    (warning,) = check_trash(*arguments)
+    assert warning.endswith(Remedy.RELEASE_FROM_TRASH.format(store="shop", incarnation=7))
 
 
 def test_only_an_ended_period_in_a_shared_stream_is_saved(nodes: Nodes) -> None:

@@ -302,12 +302,13 @@ class ClusterAdmin:
         copies: Mapping[str, list[CopyState] | PyesdbError],
         in_trash: Mapping[str, list[CopyState]],
     ) -> list[str]:
-        periods = node_of(self._database).periods
-        assert periods is not None
+        node = node_of(self._database)
+        assert node.periods is not None
         answers = [answer for answer in copies.values() if isinstance(answer, list)]
+        removed = [(store.store_id, store.incarnation) for store in node.catalog.trash()]
         return [
-            *describe_held_streams(periods.records, chain.from_iterable(answers)),
-            *check_trash(periods.records, in_trash),
+            *describe_held_streams(node.periods.records, chain.from_iterable(answers)),
+            *check_trash(node.periods.records, removed, in_trash),
         ]
 
     def _describe_sleeping_logs(
@@ -495,20 +496,23 @@ def describe_held_streams(records: LogRecords, replicas: Iterable[CopyState]) ->
             )
 
 
-def check_trash(records: LogRecords, trash: Mapping[str, list[CopyState]]) -> Iterator[str]:
+def check_trash(
+    records: LogRecords, removed: Iterable[tuple[str, int]], trash: Mapping[str, list[CopyState]]
+) -> Iterator[str]:
     """Warn about removed stores that block a retired stream, or whose key only some nodes have.
 
-    `trash` contains the replicas in the trash, by node.
+    `removed` has the id and incarnation of each such store, and `trash` has their replicas by node.
     """
     retired = records.shared_streams().difference(records.listed.streams)
-    by_store: dict[tuple[str, int], dict[str, CopyState]] = {}
+    by_store: dict[tuple[str, int], dict[str, CopyState]] = {key: {} for key in removed}
     for node, replicas in trash.items():
         for replica in replicas:
             by_store.setdefault((replica.store_id, replica.incarnation), {})[node] = replica
     for (store_id, incarnation), replicas in sorted(by_store.items()):
         record = records.of(incarnation)
         held = sorted(retired.intersection([period.stream for period in record.periods]))
-        if held and (record.current or any(replica.problem for replica in replicas.values())):
+        is_stuck = not replicas or any(replica.problem for replica in replicas.values())
+        if held and (record.current or is_stuck):
             remedy = Remedy.RELEASE_FROM_TRASH.format(store=store_id, incarnation=incarnation)
             yield (
                 f"store {store_id} in the trash prevents the deletion of shared stream {held[0]}, "
