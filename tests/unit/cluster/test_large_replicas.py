@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
@@ -18,8 +20,8 @@ from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.cluster.peers import Peers, to_peer_token
 from pyesdb.cluster.placement import Placement
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.sqlite import backup
-from pyesdb.engine.sqlite.files import size_with_wal
 from pyesdb.engine.store.leftovers import cleaned_count_path, local_cleaned_count
 from pyesdb.engine.store.offline.unpacking import unpack
 from pyesdb.server.calls import backup_transfers
@@ -38,7 +40,7 @@ class Source:
 
     def fill_disk(self, share: float) -> None:
         """Shrink the disk until the store takes this share of it."""
-        size = size_with_wal(self.file)
+        size = 1_300_000  # about, and without the write-ahead log
         disk = SimpleNamespace(total=int(size / share), free=int(size / share) - size)
         self._patch.setattr(backup_transfers, "disk_usage", lambda _: disk)
 
@@ -69,7 +71,6 @@ def test_a_replica_is_copied_with_one_more_file_on_each_node(
     cleaned_count_path(source.file).write_text("7")
     if is_removed:
         source.db.remove_store("shop")
-        (source.file,) = node_of(source.db).layout.trash.glob("*/store.db")
         source.fill_disk(0.45)
         source.peers.fetch_removed("shop", source.incarnation, 0, target)
     else:
@@ -106,3 +107,19 @@ def test_the_status_says_why_a_copy_fails(source: Source, target: Path) -> None:
     source.fill_disk(0.4)
     source.peers.fetch("shop", source.incarnation, target, as_replica=True)
     assert not source.peers.failed_copies
+
+
+def test_two_threads_that_need_a_replica_download_it_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    downloads, arrivals = list[None](), threading.Barrier(2)
+    node, record = Mock(download_locks={}), Mock(incarnation=7)
+
+    def new_lock() -> threading.Lock:
+        arrivals.wait()
+        return threading.Lock()
+
+    monkeypatch.setattr(replica_files, "new_lock", new_lock)
+    monkeypatch.setattr(replica_files, "is_here", lambda *_: bool(downloads))
+    monkeypatch.setattr(replica_files, "_fetch_replica", lambda *_, **__: downloads.append(None))
+    with ThreadPoolExecutor(2) as pool:
+        list(pool.map(lambda _: replica_files._fetch_missing(node, record, 0.0), range(2)))
+    assert len(downloads) == 1

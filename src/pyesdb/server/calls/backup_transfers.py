@@ -85,7 +85,7 @@ class SpaceClaim:
 class TransferSpace:
     """Divides the free disk space among concurrent transfers, so that they never fill the disk.
 
-    A backup claims its space before it begins, because concurrent backups would each see the same
+    A backup claims its space when it begins, because concurrent backups would each see the same
     free space. Appends can still consume the claimed space, so each write also checks that the
     reserve (the space that must stay free) is intact.
     """
@@ -305,6 +305,8 @@ class Transfers:
             def report_progress(done: int, total: int) -> None:
                 if transfer.is_ended:
                     raise _abandoned_error()
+                if not transfer.claim.size:  # a replica needs one file, of the size without the WAL
+                    self.space.claim(transfer.claim, total, total)
                 transfer.claim.written_bytes = done
                 self.space.check()
                 on_step(done, total)
@@ -312,16 +314,16 @@ class Transfers:
             if transfer.backup_info is None:  # a repeated request reuses the file
                 if isinstance(request, files.WriteTrashBackup):
                     record, source = find_in_trash(node, request.store_id, request.incarnation)
-                    write, as_replica = partial(write_trash_backup, node, record, source), True
+                    write = partial(write_trash_backup, node, record, source)
                 else:
                     if is_stale and not client.identity.is_peer:
                         refuse_outdated_backup(node, request.store_id)
-                    source = node.layout.file(request.store_id)
                     as_replica = request.as_replica and client.identity.is_peer
                     write = partial(write_backup, node, request.store_id, as_replica=as_replica)
-                size, started_at = size_with_wal(source), time.monotonic()
-                needed = size if as_replica else FILES_PER_TRANSFER * size
-                self.space.claim(transfer.claim, size, needed)
+                    if not as_replica:
+                        size = size_with_wal(node.layout.file(request.store_id))
+                        self.space.claim(transfer.claim, size, FILES_PER_TRANSFER * size)
+                started_at = time.monotonic()
                 backup = replace(write(transfer.path, report_progress), stale=is_stale)
                 transfer.backup_info, claim, size = backup, transfer.claim, backup.bytes
                 claim.size = claim.needed_bytes = claim.written_bytes = size

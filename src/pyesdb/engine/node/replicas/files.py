@@ -53,6 +53,7 @@ from pyesdb.model.errors import (
 )
 from pyesdb.model.names import SYSTEM, check_store_id
 from pyesdb.model.results import CopyState
+from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 STEP_S = 15.0
@@ -98,11 +99,11 @@ def create_replica(node: Context, record: c.Record, deadline: float) -> None:
     if node.periods and has_empty_log(node, record):
         node.periods.catch_up_once(STEP_S)
     if not _can_replay(node.replication, record):
-        _fetch_replica(node, record, deadline, again=False)
+        _fetch_missing(node, record, deadline)
         return
     if node.replication.fetch_last_entry(record.incarnation) > REPLAY_MAX:
         with suppress(Unavailable):
-            _fetch_replica(node, record, deadline, again=False)
+            _fetch_missing(node, record, deadline)
             return
 
     def make() -> None:
@@ -110,6 +111,13 @@ def create_replica(node: Context, record: c.Record, deadline: float) -> None:
             reconcile.create_empty_file(node, record)
 
     run_locked(node, record.store_id, deadline, make)
+
+
+def _fetch_missing(node: Context, record: c.Record, deadline: float) -> None:
+    """Download a replica once, however many threads need it: the disks may have no room for two."""
+    with node.download_locks.setdefault(record.incarnation, new_lock()):
+        if not is_here(node, record):
+            _fetch_replica(node, record, deadline, again=False)
 
 
 def _can_replay(replication: Replication, record: c.Record) -> bool:
