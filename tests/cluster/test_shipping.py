@@ -10,6 +10,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
+from pyesdb.cluster.nats.process import find_program
 from pyesdb.operations.cluster import describe
 from tests.support.cluster.serving import Cluster, wait_until_healthy
 from tests.support.shipping import bucket_content, journal_content, texts_in
@@ -80,3 +81,4 @@ def test_a_node_with_other_settings_fails_both_statuses(cluster: Cluster, tmp_pa
         wait_until_healthy(cluster.url("a"))
         until(lambda: not operations.backup_status(db).error)
         assert texts_in(db.store()) == ["before"]
+        assert {node.nats_version for node in describe(db).nodes} == {find_program()[1]}

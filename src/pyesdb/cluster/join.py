@@ -199,6 +199,7 @@ def _running(
     node = node_of(database)
     membership.follow_catalog(node)
     overview = ClusterAdmin(cluster, replication, peers, database)
+    overview.nats_version = lambda: server.version
     truncation = LogTruncator(cluster, replication, peers, database)
     recovery = LostLogRecovery(cluster, server, connection, replication, peers, database)
     catalog = CatalogWatch(node, peers)

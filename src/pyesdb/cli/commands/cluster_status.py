@@ -99,10 +99,13 @@ def _print_status(report: ClusterStatus, limit: int) -> None:
         f"cluster {report.cluster}: {text.plural(len(nodes), 'node')}, "
         f"{text.plural(len(stores), 'store')}{awake}{sharing}\n"
     )
-    columns = 5 if any(node.zone for node in nodes) else 4
+    columns = 6 if any(node.zone for node in nodes) else 5
     show.print_table(
-        ("node", "address", "status", "version", "zone")[:columns],
-        ((n.node, n.address, _format_status(n), n.version, n.zone)[:columns] for n in nodes),
+        ("node", "address", "status", "version", "nats-server", "zone")[:columns],
+        (
+            (n.node, n.address, _format_status(n), n.version, n.nats_version, n.zone)[:columns]
+            for n in nodes
+        ),
     )
     click.echo()
     names = [node.node for node in nodes]

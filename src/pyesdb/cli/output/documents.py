@@ -153,7 +153,7 @@ class ClusterNode(Document):
 
     `left` counts the stores that a drained node still has. `zone` is empty if the node has none.
     `machine` is the newest machine version that the node supports. `state` says whether the node is
-    being added or removed.
+    being added or removed. `nats_version` is the release of its nats-server, or empty if unknown.
     """
 
     node: str
@@ -167,6 +167,7 @@ class ClusterNode(Document):
     zone: str
     machine: int | None
     state: MemberState
+    nats_version: str
 
 
 class AddedNodes(Document):

@@ -24,6 +24,7 @@ from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.logs.streams import LogSize
 from pyesdb.cluster.members import Cluster, Member, describe_even_size, url_host
 from pyesdb.cluster.membership.view import MemberView
+from pyesdb.cluster.nats.process import describe_if_untested
 from pyesdb.cluster.peers import SILENT, Peers, ask_each, gather_answers
 from pyesdb.cluster.remedies import Remedy
 from pyesdb.cluster.upkeep.checks import CLOCK_S, find_duplicates
@@ -105,6 +106,7 @@ class ClusterAdmin:
         """When each node last failed to answer `_ask_briefly` (us)."""
         self.own_certificate: Callable[[], CertificateState | None] = lambda: None
         """Returns the state of the certificate that this node's server uses."""
+        self.nats_version: Callable[[], str] = str
         self.policy: Mapping[str, str] = {}
         """This node's result of `to_policy`."""
         self.add_members: Callable[[ClusterState], ClusterState] = lambda state: state
@@ -129,7 +131,8 @@ class ClusterAdmin:
 
     def add_node_state(self, state: ServerState) -> ServerState:
         """Complete this node's answer to `DescribeServer`."""
-        return replace(state, failed_copies=self._peers.failed_copies.copy(), policy=self.policy)
+        failures, version = self._peers.failed_copies.copy(), self.nats_version()
+        return replace(state, failed_copies=failures, nats_version=version, policy=self.policy)
 
     def drain(self, request: DrainNode) -> None:
         """Move a node's stores to the other nodes, or undo that."""
@@ -289,6 +292,11 @@ class ClusterAdmin:
             *placement.warnings(),
             *self._describe_replica_shortages(),
             *list_certificate_warnings(certificates),
+            *[
+                f"node {n.name}: {text}"
+                for n in nodes
+                if (text := describe_if_untested(n.nats_version))
+            ],
         )
         census = take_census(own.periods, own.catalog)
         assert census is not None
@@ -452,7 +460,14 @@ class ClusterAdmin:
                 f"{Remedy.SYNCHRONIZE_CLOCKS}"
             )
         return NodeState(
-            member.name, address, None, state.version, offset, problem, machine=state.machine
+            member.name,
+            address,
+            None,
+            state.version,
+            offset,
+            problem,
+            machine=state.machine,
+            nats_version=state.nats_version,
         )
 
 

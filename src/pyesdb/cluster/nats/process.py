@@ -30,6 +30,8 @@ VARIABLE = "PYESDB_NATS_SERVER"
 OLDEST = (2, 15, 1)
 """The oldest supported release. Earlier releases can lose acknowledged entries through late fsyncs
 and during elections."""
+TESTED = (2, 15)
+"""The newest tested minor version. A later one may change how Raft behaves."""
 _VERSION = re.compile(r"v?(\d+)\.(\d+)\.(\d+)(-[\w.]+)?")
 _REMEDY = (
     f"install {'.'.join(map(str, OLDEST))} or newer with `apt install nats-server` (Debian 14; on "
@@ -61,6 +63,15 @@ def find_program() -> tuple[Path, str]:
             f"{path} is nats-server {match[0]}, which can lose acknowledged events: {_REMEDY}"
         )
     return path, match[0].removeprefix("v")
+
+
+def describe_if_untested(version: str) -> str:
+    """Return a warning if a nats-server is newer than the tested minor version, or else ""."""
+    match = _VERSION.search(version)
+    if match is None or (int(match[1]), int(match[2])) <= TESTED:
+        return ""
+    tested = ".".join(map(str, TESTED))
+    return f"nats-server {version} is newer than {tested}.x, with which this release was tested"
 
 
 def _find_executable() -> Path:

@@ -28,7 +28,12 @@ from pyesdb.cluster.nats.ports import (
     free_ports,
     wait_for_log_port,
 )
-from pyesdb.cluster.nats.process import end_process, find_program, find_server_pid
+from pyesdb.cluster.nats.process import (
+    describe_if_untested,
+    end_process,
+    find_program,
+    find_server_pid,
+)
 from pyesdb.cluster.nats.replies import JetStreamState, Routes, ServerIdentity
 from pyesdb.cluster.nats.stopped_replicas import StoppedReplicaWatch
 from pyesdb.engine.sqlite.files import size_of
@@ -83,6 +88,8 @@ class LogServer:
         self.cluster, self.folder = cluster, Path(folder).resolve()
         self.data = ServerData(cluster, self.folder)
         self.server_name = ""
+        self.version = ""
+        """The release of the server. A restart may find an upgraded program."""
         self.url, self.user, self.password = "", USER, Secret("")
         """The address and the credentials for clients on this machine."""
         self.monitor = Monitor(0, Secret(""))
@@ -123,11 +130,17 @@ class LogServer:
         except BaseException:
             self.data.unlock()
             raise
+        self._record_version(version)
         self.server_name, self.monitor = settings.server_name, settings.monitor
         self.url, self.password = settings.url, Secret(settings.password)
         self.group = ServerGroup(self.cluster, settings, self.data)
         self._stopping = threading.Event()
         self._watcher = spawn_thread("pyesdb-log-server", self._watch)
+
+    def _record_version(self, version: str) -> None:
+        if version != self.version and (warning := describe_if_untested(version)):
+            logger.warning("%s. If you can, hold its package at a tested version.", warning)
+        self.version = version
 
     def _adopt_or_launch(
         self, program: Path, version: str, check: Callable[[], None]
@@ -280,6 +293,7 @@ class LogServer:
         If `may_move` is false, raises Fault instead of changing a port.
         """
         self._had_others = False
+        self._record_version(version)
         wait_for_log_port(self.cluster)
         self.data.make_room(settings)
         reason = ""
