@@ -46,6 +46,8 @@ from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.peers import Peers
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.private_files import write_private
+from pyesdb.cluster.upkeep.balancing import EVERY_S as BALANCE_EVERY_S
+from pyesdb.cluster.upkeep.balancing import LogBalancer
 from pyesdb.cluster.upkeep.catalog_watch import CatalogWatch
 from pyesdb.cluster.upkeep.checks import (
     CLOCK_EVERY_S,
@@ -205,6 +207,7 @@ def _running(
     catalog = CatalogWatch(node, peers)
     zones = ZoneRecorder(cluster, placement, node)
     mover = LogMover(server, connection, replication, node)
+    balancer = LogBalancer(connection, replication, health.are_all_healthy)
     node.confirm_elsewhere = peers.confirm
     leadership = LeadershipTransfer(server, connection, health.heartbeats)
     node.erasure = erasure = Erasure(node, server, replication, peers)
@@ -217,6 +220,7 @@ def _running(
         ("compare nodes", checks.report, EVERY_S),
         ("clock", partial(_watch_clock, checks, health, leadership), CLOCK_EVERY_S),
         ("move logs", mover.move, MOVE_EVERY_S),
+        ("balance logs", balancer.balance, BALANCE_EVERY_S),
         ("zones", zones.check, ZONE_EVERY_S),
         ("lost logs", recovery.report, REPORT_EVERY_S),
     ):

@@ -80,6 +80,10 @@ class HealthWatch:
         notify(self._check_health())
         self._notify = notify
 
+    def are_all_healthy(self) -> bool:
+        """True if all nodes reach each other, and none is impaired."""
+        return not self._check_health().penalty and self.heartbeats.are_all_healthy()
+
     def _check(self, missing: MissingReplicas, barrier: Callable[[float], object]) -> None:
         missing.check(self.heartbeats.is_reachable)
         if not self.heartbeats.reaches_majority():  # log servers may outlive their nodes

@@ -95,6 +95,11 @@ class Heartbeats:
         since = time.monotonic() - BEAT_S
         return frozenset([node for node, at in self._hears_all.copy().items() if at > since])
 
+    def are_all_healthy(self) -> bool:
+        """True if every other node has recently announced that it reaches all and is unimpaired."""
+        since = time.monotonic() - MISSED_MAX * BEAT_S
+        return all(self._hears_all.get(peer.name, since) > since for peer in self._cluster.others)
+
     def count_unreachable(self) -> int:
         """Count the nodes whose heartbeats do not arrive, which may include this node."""
         return sum(missed > MISSED_MAX for missed in self._missed.values())

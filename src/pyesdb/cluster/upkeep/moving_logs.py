@@ -183,9 +183,11 @@ def plan_next_change(
     replicas = plan_replica_count(stream, placement, running)
     if config.num_replicas != replicas:
         return {"num_replicas": replicas, "placement": None}
+    if is_moving(stream):
+        return None
     if not placement.has_zones:
         return {"placement": None} if tags else None
-    if is_moving(stream) or not is_misplaced(stream, placement):
+    if not is_misplaced(stream, placement):
         return None
     placed_as = crc32(key.encode()) if is_shared(key) else get_incarnation(stream)
     hosts = placement.pick_log_hosts(

@@ -1,0 +1,142 @@
+"""Logs and their leaders spread over added nodes, against a model of JetStream."""
+
+from __future__ import annotations
+
+from collections import Counter
+from random import Random
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from pyesdb.cluster.logs.streams import get_nodes
+from pyesdb.cluster.nats.replies import StreamInfo
+from pyesdb.cluster.placement import Placement
+from pyesdb.cluster.upkeep import balancing
+from pyesdb.cluster.upkeep.moving_logs import plan_next_change
+from pyesdb.engine.log.sharing import build_shared_key
+from tests.support.cluster.zones import log, placed
+
+
+class JetStream:
+    """Logs that move at once. Each is the names of its nodes, beginning with the leader."""
+
+    def __init__(self, placement: Placement, logs: list[str], patch: pytest.MonkeyPatch) -> None:
+        self.logs = {f"pyesdb-{number}": nodes for number, nodes in enumerate(logs)}
+        self.placement, self.is_healthy, self.now, self.steps = placement, True, 0.0, 0
+        self.first: StreamInfo | None = None
+        """Replaces the description of the first log."""
+        this: Any = self
+        self.streams = self
+        patch.setattr(balancing, "time", SimpleNamespace(monotonic=lambda: self.now))
+        self._balancer = balancing.LogBalancer(this, this, lambda: self.is_healthy)
+
+    def run(self, seconds: int) -> int:
+        """Return the number of steps so far."""
+        for _ in range(seconds):
+            self._balancer.balance()
+            self.now += 1
+        return self.steps
+
+    def fetch_infos(self, *, whole: bool) -> list[StreamInfo]:
+        assert whole
+        infos = [log(nodes, len(nodes)) for nodes in self.logs.values()]
+        for info, name in zip(infos, self.logs, strict=True):
+            info.whole_config["name"] = name
+        return [self.first or infos[0], *infos[1:]]
+
+    def ask(self, endpoint: str, body: dict[str, Any]) -> None:
+        self.steps += 1
+        name, wish = endpoint.rpartition(".")[2], body["placement"]
+        old = self.logs[name]
+        if "preferred" in wish:
+            leader, nodes = wish["preferred"][0], set(old)
+        else:
+            leader, nodes = old[0], set(self.placement.nodes) - {tag[-1] for tag in wish["tags"]}
+        assert leader in nodes
+        assert len(nodes) == len(old) <= len(nodes & set(old)) + 1
+        self.logs[name] = leader + "".join(sorted(nodes - {leader}))
+
+    def call(self, *_: object) -> None:
+        pass
+
+
+def on_three(count: int, seed: int = 0) -> list[str]:
+    random = Random(seed)
+    return ["".join(random.sample("abc", 3)) for _ in range(count)]
+
+
+@pytest.mark.parametrize(("size", "count"), [(5, 25), (5, 32), (5, 34), (7, 50)])
+@pytest.mark.parametrize("seed", range(4))
+def test_replicas_and_leaders_end_within_a_fifth_of_even(
+    monkeypatch: pytest.MonkeyPatch, size: int, count: int, seed: int
+) -> None:
+    cluster = JetStream(placed(" " * size), on_three(count, seed), monkeypatch)
+    catalog = cluster.logs["pyesdb-0"]
+    assert cluster.run(100) == cluster.run(70)
+    logs = cluster.logs.values()
+    for counts in Counter("".join(logs)), Counter(nodes[0] for nodes in logs):
+        average = counts.total() / size
+        assert all(abs(counts[node] - average) <= average / 5 for node in cluster.placement.nodes)
+    assert cluster.logs["pyesdb-0"] == catalog
+
+
+def test_logs_spread_only_within_their_zones(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = JetStream(placed("xyzxy"), on_three(30), monkeypatch)
+    cluster.run(100)
+    zones = cluster.placement.rules.zones
+    assert all({zones[node] for node in nodes} == set("xyz") for nodes in cluster.logs.values())
+    assert min(Counter("".join(cluster.logs.values())).values()) >= 13
+
+
+def test_a_drained_node_gets_no_log(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = JetStream(placed("     ", drained="d"), on_three(20), monkeypatch)
+    cluster.run(100)
+    assert set("".join(cluster.logs.values())) == set("abce")
+
+
+def test_nothing_moves_until_all_nodes_have_been_healthy_for_a_while(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    cluster = JetStream(placed("     "), on_three(20), monkeypatch)
+    cluster.is_healthy = False
+    assert cluster.run(100) == 0
+    cluster.is_healthy = True
+    assert cluster.run(int(balancing.CALM_S)) == 0
+    assert cluster.run(1) == balancing.STEPS_MAX
+
+
+def lagging() -> StreamInfo:
+    stream = log("abc")
+    stream.group.replicas[0].lag = 1000
+    return stream
+
+
+@pytest.mark.parametrize(
+    "stream", [lagging(), log("abc", desired={}), log("ab", 2), log("ab"), log("abz")]
+)
+def test_nothing_moves_while_a_log_lacks_a_current_replica(
+    monkeypatch: pytest.MonkeyPatch, stream: StreamInfo
+) -> None:
+    cluster = JetStream(placed("     "), on_three(20), monkeypatch)
+    cluster.first = stream
+    assert cluster.run(40) == 0
+
+
+@pytest.mark.parametrize("placement", [placed("   "), Placement("abcde", "b", 3)])
+def test_only_the_first_of_more_than_three_nodes_balances(
+    monkeypatch: pytest.MonkeyPatch, placement: Placement
+) -> None:
+    assert JetStream(placement, ["abc"] * 20, monkeypatch).run(40) == 0
+
+
+def test_shared_streams_stay_until_they_are_retired(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = JetStream(placed("     "), [], monkeypatch)
+    cluster.logs = {f"pyesdb-{build_shared_key(str(number), 3)}": "abc" for number in range(9)}
+    assert cluster.run(40) == 0
+
+
+def test_a_move_keeps_its_tags_until_it_has_ended() -> None:
+    moving, moved = log("abcd", without="ce", desired={}), log("abd", without="ce")
+    assert plan_next_change(moving, placed("     "), "abcde") is None
+    assert plan_next_change(moved, placed("     "), get_nodes(moved)) == {"placement": None}
