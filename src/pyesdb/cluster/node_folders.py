@@ -412,10 +412,10 @@ class _Run:
         if path.exists():
             return _update_nodes(path, record)
         files = [self._folder / other.name / SETTINGS for other in self._members]
-        shared = [_read_shared_settings(file) for file in files if file.exists()]
-        settings = max(shared, key=shared.count) if shared else dict[str, Any]()
+        shared = {file: _read_shared_settings(file) for file in files if file.exists()}
+        options = _to_toml(_find_majority([each.pop(SERVE) for each in shared.values()]))
+        settings = _find_majority(list(shared.values())) | _choose_encryption(shared)
         names = {"cluster": record.cluster, "node": member.name, "nodes": record.nodes}
-        options = _to_toml(settings.pop(SERVE, {}))
         return _SETTINGS_TEXT.format(**names, settings=_to_toml(settings), options=options)
 
     def _add_warnings(self, nodes: list[NodeFolder]) -> None:
@@ -449,6 +449,28 @@ def _read_shared_settings(path: Path) -> dict[str, Any]:
         settings.pop("backup_to", None)
     options = settings.get(SERVE, {})
     return settings | {SERVE: {key: options[key] for key in _SHARED_OPTIONS if key in options}}
+
+
+def _find_majority(tables: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+    """Return each key that has the same value in more than half of the tables."""
+    items = [item for table in tables for item in table.items()]
+    return {key: value for key, value in items if 2 * items.count((key, value)) > len(tables)}
+
+
+def _choose_encryption(files: Mapping[Path, Mapping[str, Any]]) -> dict[str, Any]:
+    """Return the most common [encryption] as a setting. Only the source of the keys may differ."""
+    modes = {
+        (ENCRYPTION in settings, bool(settings.get(ENCRYPTION, {}).get("required"))): path
+        for path, settings in files.items()
+    }
+    if len(modes) > 1:
+        raise RequestError(
+            f"{modes[max(modes)]} and {modes[min(modes)]} differ in whether encryption is off, "
+            f"optional or required, so a new node's [{ENCRYPTION}] is unknown. {_UNCHANGED} Give "
+            "the files of all nodes the same."
+        )
+    tables = [settings[ENCRYPTION] for settings in files.values() if ENCRYPTION in settings]
+    return {ENCRYPTION: max(tables, key=tables.count)} if tables else {}
 
 
 def _to_toml(values: Mapping[str, Any]) -> str:
