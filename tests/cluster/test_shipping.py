@@ -64,6 +64,7 @@ def test_the_other_nodes_continue_the_continuous_backup_for_a_killed_node(
         assert [texts_in(target.store(id_)) for id_ in ids] == [["before", "after"]] * 5
 
 
+@pytest.mark.release
 def test_a_node_with_other_settings_fails_both_statuses(cluster: Cluster, tmp_path: Path) -> None:
     settings = tmp_path / "pyesdb.toml"
     settings.write_text('backup_round = "0.5s"\nscavenge_every = "1d"\n')
@@ -73,8 +74,8 @@ def test_a_node_with_other_settings_fails_both_statuses(cluster: Cluster, tmp_pa
         node.wait_until_ready()
     with pyesdb.open(cluster.url("a"), timeout=60) as db:
         db.store().append("s", NewEvent("E", b"before"))
-        until(lambda: "scavenge_every (86400s on a, b; none on c)" in describe(db).problem)
-        assert "backup_to (file:" in describe(db).problem
+        until(lambda: "scavenge_every (86400s on a, b; none on c)" in describe(db).settings_problem)
+        assert "backup_to (file:" in describe(db).settings_problem
         until(lambda: "Node c does not ship" in operations.backup_status(db).error)
         nodes[2].stop()
         cluster.begin("c", *options).wait_until_ready()

@@ -40,7 +40,8 @@ def check_addition(
         if nodes[name].problem or name in members.names("joining")
     ]
     stores = [store for store in state.stores if not set(store.hosts).isdisjoint(names)]
-    return [*reasons, *filter(None, [state.problem]), *_describe_problems(stores)]
+    reasons += filter(None, [state.problem, state.settings_problem])
+    return [*reasons, *_describe_problems(stores)]
 
 
 def check_removal(
@@ -73,8 +74,7 @@ def check_removal(
     ]
     if state.former_servers:
         reasons.append("a former log server still counts toward the majority")
-    if state.problem != state.settings_problem:  # different settings block no removal
-        reasons.append(state.problem)
+    reasons += filter(None, [state.problem])
     if reasons:  # a node that is down, or cannot copy a store, blocks every step
         reasons += [
             f"node {node.name} is down"

@@ -93,7 +93,7 @@ def edit(folder: Path, settings: str, options: str = "") -> None:
 def test_a_new_node_gets_the_settings_of_most_other_nodes(
     cluster: ScriptedCluster, shop: Path, command: str
 ) -> None:
-    edit(shop / "a", 'kurrent = "on"', "insecure = true\n")
+    edit(shop / "a", f'kurrent = "on"\n{SHARED.splitlines()[-1]}', "insecure = true\n")
     for name in "bc":
         own = f'zone = "{name}"\nhost = "{name}.internal"\nport = 1\nadmin_token_file = "t"\n'
         edit(shop / name, SHARED, f'{own}replicas = 1\nname = ["balancer"]\n')
@@ -111,6 +111,30 @@ def test_a_new_node_gets_the_settings_of_most_other_nodes(
         assert new.encryption == old.encryption
         assert old.serve.keys() ^ new.serve.keys() == {"zone", "host", "port", "admin_token_file"}
         assert (new.serve["node"], new.serve["replicas"]) == (name, 1)
+
+
+@pytest.mark.usefixtures("cluster")
+def test_a_new_node_gets_no_value_that_only_one_node_has(shop: Path) -> None:
+    for name in "abc":
+        keys = f'encryption = {{ key_file = "/{name}/{{store}}", required = true }}'
+        daily = 'scavenge_every = "1d"' * (name != "a")
+        edit(shop / name, f"{keys}\n{daily}", f'name = ["{name}.public"]\n')
+    run("add", D, "--folder", shop)
+    new = load(shop / "d" / "pyesdb.toml", {})
+    assert ("name" in new.serve, new.get("scavenge_every")) == (False, 86400)
+    assert to_policy(new, None)["encryption"] == "required"
+
+
+@pytest.mark.parametrize("others", ["", 'encryption = { key_env = "K_{STORE}" }'])
+def test_no_node_is_added_while_the_files_differ_in_encryption(
+    cluster: ScriptedCluster, shop: Path, others: str
+) -> None:
+    edit(shop / "a", others)
+    edit(shop / "b", 'encryption = { key_env = "K_{STORE}", required = true }')
+    edit(shop / "c", others)
+    before = read_files(shop), cluster.list
+    assert "whether encryption" in run("add", D, "--folder", shop, code=2).err
+    assert (read_files(shop), cluster.list) == before
 
 
 @pytest.mark.usefixtures("cluster")
@@ -139,9 +163,10 @@ def test_add_names_the_settings_that_only_the_running_nodes_have(
     assert answer.err.count("nodes: encryption: required, scavenge_every: 60s") == 2
 
 
-def test_different_settings_block_no_removal(cluster: ScriptedCluster) -> None:
+def test_different_settings_fail_the_status_and_block_no_removal(cluster: ScriptedCluster) -> None:
     cluster.grow(f"{D},{E}")
-    cluster.problem = cluster.settings_problem = "the nodes differ in encryption"
+    cluster.settings_problem = "the nodes differ in encryption"
+    assert cluster.settings_problem in run("status", code=1).out
     cluster.steps = [cluster.drop]
     run("remove", "d", "e", "--yes")
 

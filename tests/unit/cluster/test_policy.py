@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
 
 from pyesdb.cluster.admin.policy import compare_policies, merge_backup_states, to_policy
+from pyesdb.cluster.admin.status import ClusterAdmin
 from pyesdb.config.load import load
 from pyesdb.model.continuous_backup import BackupStatus
+from pyesdb.model.results import ClusterState, NodeState
 
 KEYS = {"key_env": "KEY_{STORE}"}
 SHIPPING = BackupStatus("s3://bucket", running=True)
@@ -32,6 +35,30 @@ def compare(one: dict[str, Any], other: dict[str, Any]) -> str:
 )
 def test_a_difference_is_named(one: dict[str, Any], other: dict[str, Any], difference: str) -> None:
     assert difference in compare(one, other)
+
+
+def test_a_difference_is_not_the_problem_that_blocks_the_repair_of_logs() -> None:
+    admin = ClusterAdmin(Mock(node="a"), Mock(), Mock(), Mock())
+    admin.policy = {"scavenge_every": "60s"}
+    admin._reports["b"] = Mock(state=Mock(policy={"scavenge_every": "none"}))
+    nodes = (NodeState("b", "", None, "", 0.0, ""),)
+    admin.describe_replicas = Mock(return_value=ClusterState("shop", nodes, (), ""))
+    state = admin.describe("*")
+    assert (state.problem, "60s on a; none on b" in state.settings_problem) == ("", True)
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "is_same"),
+    [
+        ("s3://b/x", "s3://b/x/", True),
+        ("s3://b/x?region=r&endpoint=https://e", "s3://b/x?endpoint=https://e/&region=r", True),
+        ("s3://b/x?endpoint=https://e", "s3://b/x?endpoint=https://f", False),
+    ],
+)
+def test_a_bucket_may_be_spelled_in_several_ways(one: str, other: str, *, is_same: bool) -> None:
+    assert (compare({"backup_to": one}, {"backup_to": other}) == "") == is_same
+    states = {"a": replace(SHIPPING, url=one), "b": replace(SHIPPING, url=other)}
+    assert (merge_backup_states("a", states).error == "") == is_same
 
 
 def test_what_belongs_to_a_machine_may_differ() -> None:
@@ -58,9 +85,14 @@ def test_every_node_reports_a_node_whose_backup_fails(
 
 def test_the_backup_is_as_late_as_the_latest_node() -> None:
     late = replace(SHIPPING, lag=400.0, waiting=2, overdue=True)
-    merged = merge_backup_states("a", {"a": SHIPPING, "b": late, "c": None})
-    assert replace(merged, notices=()) == late
-    assert "Node c does not answer" in merged.notices[0]
+    assert merge_backup_states("a", {"a": SHIPPING, "b": late, "c": None}) == late
+
+
+def test_the_backup_fails_while_no_node_of_a_store_answers() -> None:
+    states = {"a": SHIPPING, "b": replace(SHIPPING, notices=("Look.",)), "c": None}
+    merged = merge_backup_states("a", states, [("bank", "bc")])
+    assert (merged.error, merged.notices) == ("", ("Look.",))
+    assert "store shop" in merge_backup_states("a", states, [("bank", "bc"), ("shop", "c")]).error
 
 
 def test_a_cluster_without_any_shipper_is_reported_like_a_server() -> None:

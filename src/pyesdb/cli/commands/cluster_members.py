@@ -101,11 +101,17 @@ def add(nodes: tuple[str, ...], folder: str | None, valid_for: float, wait: bool
 
 def _warn_of_missing_settings(name: str, policy: Mapping[str, str], folder: Path | None) -> None:
     """Name the shared settings that a new node may lack, because its folder does not have them."""
-    from pyesdb.cluster.admin.policy import to_policy
+    from pyesdb.cluster.admin.policy import is_same_value, to_policy
+    from pyesdb.cluster.node_folders import SETTINGS
 
-    settings = load(folder / name / "pyesdb.toml" if folder else {}, {})
+    settings = load(folder / name / SETTINGS if folder else {}, {})
     own = to_policy(settings, settings.get("backup_to"))
-    if missing := [f"{key}: {value}" for key, value in policy.items() if own.get(key) != value]:
+    missing = [
+        f"{key}: {value}"
+        for key, value in policy.items()
+        if not is_same_value(value, own.get(key, ""))
+    ]
+    if missing:
         warn(f"Start node {name} with these settings of the running nodes: {', '.join(missing)}")
 
 

@@ -76,7 +76,8 @@ def _to_document(state: ClusterState) -> ClusterStatus:
         )
         for store in state.stores
     ]
-    nodes_ok = not state.problem and all(node.running and not node.problem for node in nodes)
+    problem = state.problem or state.settings_problem
+    nodes_ok = not problem and all(node.running and not node.problem for node in nodes)
     return ClusterStatus(
         cluster=state.name,
         machine=state.machine,
@@ -84,7 +85,7 @@ def _to_document(state: ClusterState) -> ClusterStatus:
         sharing=state.sharing,
         former_servers=state.former_servers,
         ok=nodes_ok and all(store.ok for store in stores),
-        problem=state.problem,
+        problem=problem,
         nodes=nodes,
         stores=sorted(stores, key=lambda store: (store.ok, store.store)),
         warnings=list(state.warnings),

@@ -4,12 +4,13 @@ A node encrypts the stores that are created through it, and ships and scavenges 
 hosts. So one node with other settings silently exempts some stores.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from msgspec.structs import replace
 
 from pyesdb.cluster.remedies import Remedy
 from pyesdb.config.load import ENCRYPTION, LoadedConfig
+from pyesdb.model.backup_folders import BackupFolder
 from pyesdb.model.continuous_backup import BackupStatus, is_bucket_url
 
 OFF = "none"
@@ -25,12 +26,19 @@ def to_policy(settings: LoadedConfig, backup_to: str | None) -> dict[str, str]:
     }
 
 
+def is_same_value(one: str, other: str) -> bool:
+    """Whether two values of a policy mean the same. A bucket's URL has several spellings."""
+    return BackupFolder(one, "").has_url(other) if is_bucket_url(one) else one == other
+
+
 def compare_policies(policies: Mapping[str, Mapping[str, str]]) -> str:
     """Describe how the nodes' policies differ, or return "". Earlier releases report none."""
     by_setting: dict[str, dict[str, list[str]]] = {}
     for node, policy in sorted(policies.items()):
         for setting, value in policy.items():
-            by_setting.setdefault(setting, {}).setdefault(value, []).append(node)
+            by_value = by_setting.setdefault(setting, {})
+            spelling = next((known for known in by_value if is_same_value(known, value)), value)
+            by_value.setdefault(spelling, []).append(node)
     differences = [
         f"{setting} ({'; '.join(_format_value(*item) for item in nodes.items())})"
         for setting, nodes in by_setting.items()
@@ -45,8 +53,15 @@ def _format_value(value: str, nodes: list[str]) -> str:
     return f"{value} on {', '.join(nodes)}"
 
 
-def merge_backup_states(node: str, states: Mapping[str, BackupStatus | None]) -> BackupStatus:
-    """Return the state of all stores' backup, as `node` reports it. A silent node's is None."""
+def merge_backup_states(
+    node: str,
+    states: Mapping[str, BackupStatus | None],
+    hosts: Iterable[tuple[str, Iterable[str]]] = (),
+) -> BackupStatus:
+    """Return the state of all stores' backup, as `node` reports it. A silent node's is None.
+
+    `hosts` has the id and the nodes of each store.
+    """
     own, answers = states[node] or BackupStatus(), {n: s for n, s in sorted(states.items()) if s}
     shipping = [state for state in (own, *answers.values()) if state.running]
     if not shipping:
@@ -54,21 +69,23 @@ def merge_backup_states(node: str, states: Mapping[str, BackupStatus | None]) ->
     url = shipping[0].url
     errors = [
         f"Node {name}: {state.error}"
-        if state.running and state.url == url
+        if state.running and is_same_value(url, state.url)
         else f"Node {name} does not ship to this bucket, so the backup may lack its stores. Give "
         "all nodes the same backup_to."
         for name, state in answers.items()
-        if state.error or not state.running or state.url != url
+        if state.error or not state.running or not is_same_value(url, state.url)
     ]
-    notices = [
-        f"Node {name} does not answer, so the backup may lack changes of stores with one copy."
-        for name in sorted(states.keys() - answers.keys())
-    ]
+    if len(answers) < len(states):
+        errors += [
+            f"No node of store {store_id} answers, so the backup may lack its last changes."
+            for store_id, nodes in hosts
+            if answers.keys().isdisjoint(nodes)
+        ]
     return replace(
         shipping[0],
         lag=max(state.lag for state in shipping),
         waiting=max(state.waiting for state in shipping),
         error=shipping[0].error or next(iter(errors), ""),
         overdue=any(state.overdue for state in shipping),
-        notices=(*shipping[0].notices, *notices),
+        notices=tuple(dict.fromkeys(text for state in shipping for text in state.notices)),
     )

@@ -170,12 +170,17 @@ class ClusterAdmin:
     def collect_backup_status(self) -> BackupStatus:
         """Return the state of continuous backup on all nodes."""
         states = self._ask_briefly(DescribeBackup(only_this_node=True))
-        return merge_backup_states(self._cluster.node, states)
+        records, placement = node_of(self._database).catalog.records(), self._replication.placement
+        hosts = ((r.store_id, placement.hosts(r.incarnation)) for r in records.values() if r.ready)
+        return merge_backup_states(self._cluster.node, states, hosts)
 
     def collect_receipts(self) -> dict[str, Mapping[str, int] | None]:
         """See `shipping.rejoining.CollectReceipts`."""
         states = self._ask_briefly(DescribeServer(with_receipts=True))
         del states[self._cluster.node]
+        answering = [peer for peer in self._cluster.others if states.get(peer.name)]
+        if self._cluster.node in find_duplicates(self._cluster, answering, self._peers):
+            return dict.fromkeys(states)  # the other instance may be the one that ships
         return {name: state and state.receipts for name, state in states.items()}
 
     def _ask_briefly(self, request: Request[T]) -> dict[str, T | None]:
@@ -228,7 +233,7 @@ class ClusterAdmin:
             if node.name in self._reports and node.silent_since is None
         }
         difference = compare_policies(policies | {self._cluster.node: self.policy})
-        return replace(state, problem=state.problem or difference, settings_problem=difference)
+        return replace(state, settings_problem=difference)
 
     def describe_replicas(self, pattern: str) -> ClusterState:
         """Like `describe`, but omits joining nodes, and differences in members and settings."""
