@@ -165,7 +165,8 @@ class PackWriter:
                 raise InvalidConfig(
                     "Another directory has backed up under this node's name, so this one does not. "
                     "A node from a disk snapshot resumes after its start, once most nodes of its "
-                    "cluster back up. If this cluster is a copy, give all its nodes a new URL."
+                    "cluster back up. If this cluster is a copy, or has lost entries, or a store's "
+                    "backup has a new gap, give all its nodes a new URL."
                 )
             raise InvalidConfig(
                 "Another copy of this database has backed up to the bucket, so this directory does "
