@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 from collections import Counter
+from contextlib import closing
 from random import Random
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
+from pyesdb.cluster.logs.comparison import compare_replicas
+from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.logs.streams import get_nodes
 from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.cluster.placement import Placement
@@ -16,6 +20,8 @@ from pyesdb.cluster.upkeep import balancing
 from pyesdb.cluster.upkeep.moving_logs import plan_next_change
 from pyesdb.engine.log.sharing import build_shared_key
 from tests.support.cluster.zones import log, placed
+
+SILENT = [{"name": "b-1"}, {"name": "c-1"}]
 
 
 class JetStream:
@@ -28,6 +34,9 @@ class JetStream:
         """Replaces the description of the first log."""
         this: Any = self
         self.streams = self
+        self.full: set[str] = set()
+        self.full_servers = SimpleNamespace(nodes=lambda: self.full)
+        self.obeys = True
         patch.setattr(balancing, "time", SimpleNamespace(monotonic=lambda: self.now))
         self._balancer = balancing.LogBalancer(this, this, lambda: self.is_healthy)
 
@@ -47,6 +56,8 @@ class JetStream:
 
     def ask(self, endpoint: str, body: dict[str, Any]) -> None:
         self.steps += 1
+        if not self.obeys:
+            return
         name, wish = endpoint.rpartition(".")[2], body["placement"]
         old = self.logs[name]
         if "preferred" in wish:
@@ -102,8 +113,49 @@ def test_nothing_moves_until_all_nodes_have_been_healthy_for_a_while(
     cluster.is_healthy = False
     assert cluster.run(100) == 0
     cluster.is_healthy = True
-    assert cluster.run(int(balancing.CALM_S)) == 0
+    assert cluster.run(int(balancing.STABLE_S)) == 0
     assert cluster.run(1) == balancing.STEPS_MAX
+
+
+def test_nothing_moves_while_a_log_server_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = JetStream(placed("     "), on_three(20), monkeypatch)
+    cluster.full = {"e"}
+    assert cluster.run(40) == 0
+
+
+def test_steps_without_effect_are_repeated_only_after_a_pause(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    cluster = JetStream(placed("     "), on_three(20), monkeypatch)
+    cluster.obeys = False
+    assert cluster.run(int(balancing.STABLE_S + balancing.BALANCED_S)) == balancing.STEPS_MAX
+    assert cluster.run(5) == 2 * balancing.STEPS_MAX
+
+
+def test_no_log_moves_to_offset_shared_streams(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = JetStream(placed("     "), ["abc", "bcd", "cde", "dea", "eab"], monkeypatch)
+    cluster.logs |= {f"pyesdb-{build_shared_key(str(number), 3)}": "abc" for number in range(9)}
+    assert cluster.run(40) == 0
+
+
+@pytest.mark.parametrize(
+    ("stream", "placement", "is_problem"),
+    [
+        (log("abc", without="ce", desired={}), placed("     "), False),
+        (log("abcd", without="ce", desired={}), placed("     "), False),
+        (log("abcd", without="ce", desired={}), placed("     ", drained="c"), True),
+        (log("abcd", without="ce", desired={}), placed("xyzxy"), True),
+        (log("ab", without="ce", desired={}), placed("     "), True),
+        (log("abc", desired={}), placed("     "), True),  # its number of replicas changes
+        (log("a", without="ce", desired={}, replicas=SILENT), placed("     "), True),
+    ],
+)
+def test_a_move_that_only_balances_is_no_problem(
+    stream: StreamInfo, placement: Placement, *, is_problem: bool
+) -> None:
+    with closing(Replication(Mock(), placement, Mock())) as logs:
+        size = logs.streams.describe(stream)
+    assert ("moving" in compare_replicas(("shop", 3), {}, [], size, "").problem) == is_problem
 
 
 def lagging() -> StreamInfo:

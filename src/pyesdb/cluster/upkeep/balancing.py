@@ -6,6 +6,7 @@ first active node balances, because the plans of several nodes would overshoot t
 Invariants:
 - Nothing moves unless all nodes are healthy, and every log has all its replicas in place.
 - No move crowds a zone, and each step makes the counts more even, so balancing ends.
+- A server may ignore a step, so a round that has improved nothing is followed by a long pause.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ from pyesdb.model.errors import Unavailable
 from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 EVERY_S = 1.0
-CALM_S = 15.0
+STABLE_S = 15.0
 """How long all nodes must be healthy first. Nodes that are added together start one by one."""
 BALANCED_S = 60.0
 """How often to list the logs while nothing moves. Each listing puts load on every server."""
@@ -66,23 +67,32 @@ class LogBalancer:
         self._nodes: Sequence[str] = ()
         """The active nodes at the last round; empty if one was not healthy."""
         self._not_before = 0.0
+        self._unevenness: tuple[int, int] | None = None
+        """The result of `_measure_unevenness` before the last steps; None after a pause."""
 
     def balance(self) -> None:
         """Take the next steps, if any are due. Replicas move before leaders."""
         placement, now = self._replication.placement, time.monotonic()
-        nodes = placement.active_nodes if self._are_all_healthy() else ()
+        is_healthy = self._are_all_healthy() and not self._replication.streams.full_servers.nodes()
+        nodes = placement.active_nodes if is_healthy else ()
         if nodes != self._nodes:
-            self._nodes, self._not_before = nodes, now + CALM_S
+            self._nodes, self._not_before = nodes, now + STABLE_S
         is_first = len(nodes) > placement.log_replicas_min and min(nodes) == placement.own
         if not is_first or now < self._not_before:
             return
         try:
-            self._not_before = now + CALM_S  # unless this round takes a step, or needs none
+            self._not_before = now + STABLE_S  # unless this round takes a step, or needs none
             streams = self._replication.streams.fetch_infos(whole=True)
             if any(map(is_moving, streams)):
                 self._not_before = now
             elif all(_is_in_place(stream, placement) for stream in streams):
-                self._not_before = now if self._take_steps(streams) else now + BALANCED_S
+                # The shared streams are replaced every few minutes, so no move can offset them.
+                lasting = [each for each in streams if not is_shared(get_stream_key(each))]
+                before, self._unevenness = self._unevenness, _measure_unevenness(lasting)
+                if (before is None or self._unevenness < before) and self._take_steps(lasting):
+                    self._not_before = now
+                else:
+                    self._not_before, self._unevenness = now + BALANCED_S, None
         except Unavailable as error:
             logger.debug("The logs are not balanced now: %s", error)
 
@@ -113,6 +123,13 @@ def _is_in_place(stream: StreamInfo, placement: Placement) -> bool:
         and nodes.issubset(placement.active_nodes)
         and not (find_lagging_nodes(stream) or placement.is_crowded(nodes, count))
     )
+
+
+def _measure_unevenness(streams: Sequence[StreamInfo]) -> tuple[int, int]:
+    """Return the sums of the nodes' squared counts of replicas and of leaders. Steps lower them."""
+    replicas = Counter(node for stream in streams for node in get_nodes(stream))
+    leaders = Counter(stream.group.leader for stream in streams)
+    return sum(n * n for n in replicas.values()), sum(n * n for n in leaders.values())
 
 
 def plan_replica_moves(streams: Sequence[StreamInfo], placement: Placement) -> list[Step]:
@@ -162,5 +179,5 @@ def _choose_steps(
 
 
 def _may_move(stream: StreamInfo) -> bool:
-    """False for the catalog, on which all stores depend, and for short-lived shared streams."""
-    return not is_shared(get_stream_key(stream)) and get_incarnation(stream) != 0
+    """False for the catalog, on which all stores depend."""
+    return get_incarnation(stream) != 0

@@ -5,7 +5,7 @@ setting, and spreads them over the zones. A log that was created while nodes wer
 missing replicas when those nodes return. Each node manages the logs that its server leads, and
 the first running node also manages the logs of servers that have outlived their nodes.
 
-Without zones, JetStream chooses the servers. With zones, the stream's `placement` selects them.
+With zones, and while `balancing` moves a log, its `placement` selects the servers; else JetStream.
 When `placement` changes, JetStream moves the log, adding new replicas before it removes old ones.
 
 Invariants:
