@@ -2,7 +2,7 @@
 
 The link stays on its node until a better node exists, so reads continue while the cluster has no
 majority. If the link's first host is the home of a store, the link returns to that host once the
-host has recovered.
+host has recovered. It also returns from a member that the client's address does not name.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ class LinkMover:
             other_hosts.append(current)
         if count and other_hosts:
             self._start_task(self._find_better_node(count, other_hosts))
-        if self._is_home and current != hosts[0]:
+        if (self._is_home or self._reconnector.members.is_detour(current)) and current != hosts[0]:
             self._start_task(self._move_home(count, hosts[0]))
 
     def _start_task(self, work: Coroutine[None, None, None]) -> None:

@@ -18,6 +18,10 @@ class ClusterMembers:
         self._database = ""
         """The database whose members have once included all hosts of the address."""
 
+    def is_detour(self, host: tuple[str, int]) -> bool:
+        """Whether a host was only learned, although the address's first host is still a member."""
+        return host not in self._address.hosts and self._address.hosts[0] in self.hosts
+
     def learn(self, welcome: Welcome) -> None:
         """On the event loop: record the members that a node has named."""
         is_known = welcome.database == self._database

@@ -11,6 +11,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
+from pyesdb.client import failover
 from pyesdb.client.address import parse
 from pyesdb.client.members import ClusterMembers
 from pyesdb.model.members import NodeHealth
@@ -91,6 +92,19 @@ def test_a_connected_client_fails_over_to_an_added_node_with_a_valid_certificate
     old.close()
     assert db.store().append("s", NewEvent("E")).position == 2
     assert (bool(stranger.sessions), bool(new.sessions)) == (False, True)
+
+
+def test_a_client_returns_from_a_learned_member_to_its_own_host(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(failover, "HOME_S", 0.2)
+    own, learned = nodes.start(), nodes.start()
+    for server in own, learned:
+        announce(server, own, learned)
+    link = nodes.open(own)._backend.connection.link
+    link.loop.call_soon_threadsafe(link.reconnector.switch_to, ("127.0.0.1", learned.port))
+    until(lambda: learned.sessions)
+    until(lambda: link.reconnector.place[1] == own.port and not learned.sessions)
 
 
 def test_all_links_know_the_members_before_they_connect(nodes: Nodes) -> None:
