@@ -13,7 +13,7 @@ import pytest
 from pyesdb import NewEvent, Unavailable
 from pyesdb.cluster.admin import lost_shared_streams
 from pyesdb.cluster.admin.erasure import Erasure
-from pyesdb.cluster.admin.status import check_trash
+from pyesdb.cluster.admin.status import ClusterAdmin, check_trash
 from pyesdb.cluster.logs.comparison import choose_history
 from pyesdb.cluster.remedies import Remedy
 from pyesdb.cluster.upkeep import stuck_periods
@@ -296,3 +296,19 @@ def test_an_erasure_is_not_confirmed_while_saved_entries_remain(nodes: Nodes) ->
     erasure._check_saved_periods({store: 100})
     with pytest.raises(Unavailable, match="saved entries"):
         erasure._check_saved_periods({store: 101})
+
+
+@pytest.mark.parametrize(("answering", "count"), [("ab", 0), ("abc", 1)])
+def test_a_trashed_store_is_not_called_lost_while_its_host_is_silent(
+    monkeypatch: pytest.MonkeyPatch, answering: str, count: int
+) -> None:
+    node, replication = Mock(), Mock()
+    node.catalog.trash.return_value = [Mock(store_id="shop", incarnation=7)]
+    records = node.periods.records
+    records.shared_streams.return_value, records.listed.streams = {"m1r3"}, []
+    records.stores_in.return_value = []
+    records.of.return_value = LogRecord(periods=(Period("m1r3", 0),), last=3)
+    replication.placement.hosts.return_value = ("c",)
+    monkeypatch.setattr("pyesdb.cluster.admin.status.node_of", lambda _: node)
+    admin = ClusterAdmin(Mock(), replication, Mock(), Mock())
+    assert len(admin._list_sharing_warnings({}, {name: [] for name in answering})) == count

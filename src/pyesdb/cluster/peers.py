@@ -54,8 +54,6 @@ class Peers:
         self._connect_locks: dict[Member, threading.Lock] = {}
         self._skip_until: dict[str, float] = {}
         """The time until which each disconnected node is skipped (monotonic seconds)."""
-        self.failed_copies: dict[str, str] = {}
-        """Why the last download of a store has failed, by store id."""
         self._closed = False
 
     def others(self) -> tuple[Member, ...]:
@@ -123,22 +121,20 @@ class Peers:
     def _fetch(
         self, members: list[Member], store_id: str, path: Path, removed: int, *, as_replica: bool
     ) -> None:
+        cause = None
         for member in members:
             try:
                 self.database(member).copy_store(store_id, path, removed, as_replica=as_replica)
             except PyesdbError as error:
                 logger.warning("Store %s cannot be copied from %s: %s", store_id, member, error)
-                self.failed_copies[store_id] = (
-                    f"its last download, from {member.name}, failed: {error}"
-                )
+                cause = Unavailable(f"Node {member.name}: {error}")
                 remove_file(path, missing_ok=True)
                 continue
-            self.failed_copies.pop(store_id, None)
             return
         raise Unavailable(
             f"No other node can provide its copy of store {store_id!r} at the moment: try again "
             "when the other nodes are running."
-        )
+        ) from cause
 
     def are_caught_up(self, copy: CopyState, hosts: Collection[str]) -> bool:
         """True if every other node in `hosts` has a replica with all entries of `copy`.

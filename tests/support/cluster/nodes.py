@@ -99,7 +99,6 @@ class Nodes:
         """One item for each copy that is being replaced. Its calls may be told to try again."""
         self.keys: dict[str, dict[str, str]] = {}
         """The keys of each node, by store id. Tests may change them while the nodes are open."""
-        self.failed_copies: dict[str, str] = {}
         self._ends: list[Any] = []
         self.sleeping: list[PeriodCloser] = []
         self._threads = ExitStack()

@@ -16,16 +16,22 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.cluster.admin.status import add_failures
 from pyesdb.cluster.logs.comparison import compare_replicas
+from pyesdb.cluster.logs.streams import LogSize
 from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.cluster.peers import Peers, to_peer_token
 from pyesdb.cluster.placement import Placement
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.node import staging
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.sqlite import backup
 from pyesdb.engine.store.leftovers import cleaned_count_path, local_cleaned_count
+from pyesdb.engine.store.offline import unpacking
 from pyesdb.engine.store.offline.unpacking import unpack
+from pyesdb.model.results import CopyState
 from pyesdb.server.calls import backup_transfers
 from tests.support.server.tools import serving
+
+LOG = LogSize("shop", 1, first=1, last=5, bytes=0, began=0, leader="a")
 
 
 class Source:
@@ -97,16 +103,35 @@ def test_a_damaged_download_becomes_no_replica(source: Source, target: Path) -> 
         unpack(target)
 
 
-def test_the_status_says_why_a_copy_fails(source: Source, target: Path) -> None:
+def test_the_status_says_why_a_copy_fails(source: Source, monkeypatch: pytest.MonkeyPatch) -> None:
+    node, key = node_of(source.db), ("shop", source.incarnation)
+    replica = Mock(failed_copies={}, replication=source.peers, being_replaced=[])
+    replica.replica_keys.find.return_value = None
+    new_draft = staging.new_draft
+    monkeypatch.setattr(staging, "new_draft", lambda _: new_draft(node))
+    monkeypatch.setattr(replica_files, "run_locked", Mock())
+
+    def download() -> None:
+        replica_files._fetch_replica(replica, node.catalog.records()["shop"], 0.0, again=False)
+
+    def describe(*found: CopyState) -> str:
+        store = compare_replicas(key, {"b": found[0]} if found else {}, "b", LOG, "")
+        return add_failures(store, {"b": replica}, {"b": list(found)}).copies[0].problem
+
     source.fill_disk(0.6)
     with pytest.raises(pyesdb.Unavailable):
-        source.peers.fetch("shop", source.incarnation, target, as_replica=True)
-    store = compare_replicas(("shop", source.incarnation), {}, "b", None, "")
-    (copy,) = add_failures(store, {"b": Mock(failed_copies=source.peers.failed_copies)}).copies
-    assert "from a, failed: The server has no disk space" in copy.problem
+        download()
+    assert "failed: Node a: The server has no disk space" in describe()
+    assert "no disk space" in describe(CopyState(*key, 0, "", "it is damaged"))
+    assert describe(CopyState(*key, 2, "00")) == "it lacks 3 of the log's entries"
     source.fill_disk(0.4)
-    source.peers.fetch("shop", source.incarnation, target, as_replica=True)
-    assert not source.peers.failed_copies
+    with monkeypatch.context() as patch:
+        patch.setattr(unpacking, "unpack", Mock(side_effect=pyesdb.Corrupt("A wrong hash.")))
+        with pytest.raises(pyesdb.Corrupt):
+            download()
+    assert "A wrong hash." in describe()
+    download()
+    assert describe() == "there is no copy yet"
 
 
 def test_two_threads_that_need_a_replica_download_it_once(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -131,7 +131,7 @@ class ClusterAdmin:
 
     def add_node_state(self, state: ServerState) -> ServerState:
         """Complete this node's answer to `DescribeServer`."""
-        failures, version = self._peers.failed_copies.copy(), self.nats_version()
+        failures, version = node_of(self._database).failed_copies.copy(), self.nats_version()
         return replace(state, failed_copies=failures, nats_version=version, policy=self.policy)
 
     def drain(self, request: DrainNode) -> None:
@@ -271,9 +271,8 @@ class ClusterAdmin:
         if not problem:  # the list of logs may lack stores that were created or removed meanwhile
             changed = (before ^ self._list_ready_stores()) - logs.keys()
             stores = tuple([store for store in stores if store.incarnation not in changed])
-        stores = tuple(
-            [add_failures(_set_stream(s, periods.get(s.incarnation)), states) for s in stores]
-        )
+        stores = tuple([_set_stream(store, periods.get(store.incarnation)) for store in stores])
+        stores = tuple([add_failures(store, states, copies) for store in stores])
         nodes = [self._describe_node(member, polls[member.name]) for member in members]
         placement = self._replication.placement
         own = node_of(self._database)
@@ -318,7 +317,11 @@ class ClusterAdmin:
         node = node_of(self._database)
         assert node.periods is not None
         answers = [answer for answer in copies.values() if isinstance(answer, list)]
-        removed = [(store.store_id, store.incarnation) for store in node.catalog.trash()]
+        removed = [  # a silent host may have the files
+            (store.store_id, store.incarnation)
+            for store in node.catalog.trash()
+            if in_trash.keys() >= set(self._replication.placement.hosts(store.incarnation))
+        ]
         return [
             *describe_held_streams(node.periods.records, chain.from_iterable(answers)),
             *check_trash(node.periods.records, removed, in_trash),
@@ -483,13 +486,23 @@ def _set_stream(store: ReplicatedStore, period: Period | None) -> ReplicatedStor
     return replace(store, shared_stream=period.stream)
 
 
-def add_failures(store: ReplicatedStore, states: Mapping[str, ServerState]) -> ReplicatedStore:
-    """Return `store` with the reason why a node cannot download the replica that it needs."""
+def add_failures(
+    store: ReplicatedStore,
+    states: Mapping[str, ServerState],
+    replicas: Mapping[str, list[CopyState] | PyesdbError],
+) -> ReplicatedStore:
+    """Return `store` with the reason why a node cannot download a missing or failed replica."""
     copies = list(store.copies)
     for index, copy in enumerate(copies):
-        if copy.problem and (failure := states[copy.node].failed_copies.get(store.store_id)):
+        failure = copy.problem and states[copy.node].failed_copies.get(store.store_id)
+        if failure and not _has_usable_replica(replicas[copy.node], store.incarnation):
             copies[index] = replace(copy, problem=f"{copy.problem}, and {failure}")
     return replace(store, copies=tuple(copies))
+
+
+def _has_usable_replica(answer: list[CopyState] | PyesdbError, incarnation: int) -> bool:
+    replicas = answer if isinstance(answer, list) else []
+    return any(copy.incarnation == incarnation and not copy.problem for copy in replicas)
 
 
 def describe_stream_problems(stores: Iterable[ReplicatedStore]) -> Iterator[str]:

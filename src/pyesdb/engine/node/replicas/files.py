@@ -236,13 +236,25 @@ def renew_replica(node: Context, record: c.Record, deadline: float) -> None:
     _fetch_replica(node, record, deadline, again=True)
 
 
+@contextmanager
+def recording_failure(node: Context, store_id: str) -> Generator[None]:
+    """Record for the status why the block fails to copy a replica, or that it has succeeded."""
+    try:
+        yield
+    except (PyesdbError, OSError) as error:
+        cause = error.__cause__ if isinstance(error.__cause__, Unavailable) else error
+        node.failed_copies[store_id] = f"its last download failed: {cause}"
+        raise
+    node.failed_copies.pop(store_id, None)
+
+
 def _fetch_replica(node: Context, record: c.Record, deadline: float, *, again: bool) -> None:
     if node.replication is None:
         return
     from pyesdb.engine.store.offline import unpacking  # only a cluster node needs this module
 
     store_id, key = record.store_id, node.replica_keys.find(record)
-    with staging.new_draft(node) as draft:
+    with recording_failure(node, store_id), staging.new_draft(node) as draft:
         node.replication.fetch(store_id, record.incarnation, draft.file, as_replica=True)
         unpacking.unpack(draft.file, key, record.key)
         draft.sync()
