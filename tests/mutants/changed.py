@@ -1,4 +1,4 @@
-"""Selects the mutants whose function, test or own file has changed, from the Git history.
+"""Selects the mutants whose function, test or own table has changed, from the Git history.
 
 Definitions are compared by name and text, so moving one to another file is not a change.
 """
@@ -42,7 +42,7 @@ def select_latest(mutants: list[Mutant], root: Path, count: int) -> list[Mutant]
 
 def _list_parts(mutant: Mutant) -> set[str]:
     tests = {test.partition("::")[2].partition("[")[0] for test in mutant.catches}
-    return {f"{mutant.name}.toml", *tests, *(change.function for change in mutant.changes)}
+    return {f"[{mutant.name}]", *tests, *(change.function for change in mutant.changes)}
 
 
 def _read_parts(root: Path, commit: str | None, files: list[str]) -> set[tuple[str, str]]:
@@ -57,8 +57,13 @@ def _read_parts(root: Path, commit: str | None, files: list[str]) -> set[tuple[s
                 else (root / file).read_text("utf-8")
             )
             if file.endswith(".toml"):
-                content = tomllib.loads(text)
-                parts.add((Path(file).name, repr([content.get("catches"), content.get("change")])))
+                tables = tomllib.loads(text)
+                if "why" in tables:  # in older commits, each mutant has its own file
+                    tables = {Path(file).stem: tables}
+                parts |= {
+                    (f"[{name}]", repr([table.get("catches"), table.get("change")]))
+                    for name, table in tables.items()
+                }
                 continue
             parts |= {
                 (name, text[place.start : place.end].strip())

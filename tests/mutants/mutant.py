@@ -1,9 +1,11 @@
-"""What a mutant is: a file that names a place in the package and what to write there instead.
+"""What a mutant is: a place in the package, and what to write there instead.
 
+The folder `packages` has one file for each package of the source, with a table for each mutant:
+
+    [answer-before-commit]
     why = "The callers are answered before COMMIT."
     catches = ["tests/unit/machine/test_applier.py::test_a_commit_that_fails"]
-
-    [[change]]
+    [[answer-before-commit.change]]
     function = "Applier._commit"
     fragment = '''connection.execute("COMMIT")'''
     replacement = '''self._settle(entry, outcomes); connection.execute("COMMIT")'''
@@ -26,15 +28,15 @@ from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
-HERE = Path(__file__).parent
-SRC = HERE.parents[1] / "src"
+FOLDER = Path(__file__).parent / "packages"
+SRC = Path(__file__).parents[2] / "src"
 
 KEYS = {"why": str, "catches": list, "change": list}
 CHANGE_KEYS = {"function", "fragment", "replacement"}
 
 
 class MutantError(Exception):
-    """A mutant cannot be made as its file says."""
+    """A mutant cannot be made as its table says."""
 
 
 class Change(NamedTuple):
@@ -81,26 +83,37 @@ def _edited(file: str, start: int, end: int, edits: list["Edit"]) -> str:
     return "".join(parts) + text[start:end]
 
 
-@cache
-def load(file: Path) -> Mutant:
-    """Reads the file of one mutant."""
-    try:
-        content: dict[str, Any] = tomllib.loads(file.read_text("utf-8"))
-    except tomllib.TOMLDecodeError as error:
-        raise MutantError(f"{file.name}: {error}") from error
-    needs = content.pop("needs", None)
-    hangs = content.pop("hangs", False)
+def load(folder: Path = FOLDER) -> list[Mutant]:
+    """Reads the mutants of all files, in the order of their names."""
+    mutants: dict[str, Mutant] = {}
+    for file in sorted(folder.glob("*.toml")):
+        try:
+            tables = tomllib.loads(file.read_text("utf-8"))
+        except tomllib.TOMLDecodeError as error:
+            raise MutantError(f"{file.name}: {error}") from error
+        for name, table in tables.items():
+            if name in mutants:
+                raise MutantError(f"{file.name}: another file has the mutant {name}")
+            mutants[name] = _to_mutant(name, table)
+    return [mutants[name] for name in sorted(mutants)]
+
+
+def _to_mutant(name: str, table: Any) -> Mutant:
+    if not isinstance(table, dict):
+        raise MutantError(f"`{name}` must be inside a mutant's table")
+    needs = table.pop("needs", None)
+    hangs = table.pop("hangs", False)
     if not isinstance(hangs, bool):
-        raise MutantError(f"{file.name}: `hangs` must be true or false")
-    if {key: type(value) for key, value in content.items()} != KEYS or not content["catches"]:
-        raise MutantError(f"{file.name}: it needs `why`, `catches` and [[change]], nothing else")
+        raise MutantError(f"{name}: `hangs` must be true or false")
+    if {key: type(value) for key, value in table.items()} != KEYS or not table["catches"]:
+        raise MutantError(f"{name}: it needs `why`, `catches` and a change, nothing else")
     if needs not in {None, "encryption"}:
-        raise MutantError(f"{file.name}: `needs` can only be `encryption`")
-    for change in content["change"]:
+        raise MutantError(f"{name}: `needs` can only be `encryption`")
+    for change in table["change"]:
         if set(change) != CHANGE_KEYS:
-            raise MutantError(f"{file.name}: a [[change]] has {', '.join(sorted(CHANGE_KEYS))}")
-    changes = [Change(**change) for change in content["change"]]
-    return Mutant(file.stem, content["why"], content["catches"], changes, needs, hangs)
+            raise MutantError(f"{name}: a change has {', '.join(sorted(CHANGE_KEYS))}")
+    changes = [Change(**change) for change in table["change"]]
+    return Mutant(name, table["why"], table["catches"], changes, needs, hangs)
 
 
 class Edit(NamedTuple):

@@ -1,9 +1,9 @@
 """Breaks the package on purpose, a few words at a time: a named test must notice.
 
-First every named test must pass on the unchanged tree. Then each mutant (tests/mutants/NAME.toml,
-see mutant.py) is written into a copy of src, and one of its tests must fail with an assertion or an
-exception. A timeout counts only if the mutant declares `hangs = true`. An error in an import, in
-the collection or in a fixture never counts.
+First every named test must pass on the unchanged tree. Then each mutant (see mutant.py) is written
+into a copy of src, and one of its tests must fail with an assertion or an exception. A timeout
+counts only if the mutant declares `hangs = true`. An error in an import, in the collection or in a
+fixture never counts.
 """
 
 import argparse
@@ -16,7 +16,7 @@ from zlib import crc32
 sys.path.insert(0, str(Path(__file__).parents[2]))
 
 from tests.mutants.changed import select_changed, select_latest
-from tests.mutants.mutant import HERE, SRC, Mutant, MutantError, definitions, load
+from tests.mutants.mutant import FOLDER, SRC, Mutant, MutantError, definitions, load
 from tests.mutants.trial import PRELOADED, ROOT, SERVER, Result, Verdict, judge, run_tests
 
 PARTS = 10
@@ -28,7 +28,7 @@ def parse_options() -> argparse.Namespace:
     add = parser.add_argument
     add("names", nargs="*", metavar="NAME", help="only these mutants")
     add("--encryption", action="store_true", help="the mutants that need `make encryption`")
-    add("--since", metavar="COMMIT", help="only mutants whose function, test or file has changed")
+    add("--since", metavar="COMMIT", help="only mutants whose function, test or table has changed")
     add("--latest", type=int, metavar="N", help="only the N mutants that changed last")
     add("--part", type=int, choices=range(1, PARTS + 1), help="only this part of the selection")
     add("--jobs", type=int, default=4, help="how many tests run at a time (4)")
@@ -42,7 +42,7 @@ def parse_options() -> argparse.Namespace:
 def select(options: argparse.Namespace) -> list[Mutant]:
     """The mutants that the options ask for."""
     needs = "encryption" if options.encryption else None
-    mutants = [mutant for mutant in map(load, sorted(HERE.glob("*.toml"))) if mutant.needs == needs]
+    mutants = [mutant for mutant in load(FOLDER) if mutant.needs == needs]
     if unknown := set(options.names) - {mutant.name for mutant in mutants}:
         raise MutantError(f"No such mutant: {', '.join(sorted(unknown))}")
     if options.names:
@@ -86,7 +86,7 @@ def run(mutants: list[Mutant], jobs: int) -> bool:
             else:
                 print(output)
             if verdict is Verdict.TIMEOUT:
-                print("If this mutant blocks its test forever, declare `hangs = true` in its file.")
+                print("If this mutant blocks its test forever, declare `hangs = true` for it.")
             print(
                 f"{verdict:<8} {seconds:4.0f} s  {mutant.name}  ({', '.join(mutant.catches)})",
                 flush=True,

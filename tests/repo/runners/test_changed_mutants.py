@@ -1,4 +1,4 @@
-"""`make check` finds the mutants whose function, test or file has changed."""
+"""`make check` finds the mutants whose function, test or table has changed."""
 
 import subprocess
 from pathlib import Path
@@ -12,7 +12,7 @@ FILES = {
     "src/p/code.py": "def a(): return 1\ndef b(): return 2\ndef other(): return 3\n",
     "src/p/code.sql": "-- name: c\nSELECT 4;\n",
     "tests/unit/test_code.py": "def test_a(): assert 5\ndef test_b(): assert 6\n",
-    "tests/mutants/a.toml": "why = '7'\ncatches = ['8']\n",
+    "tests/mutants/packages/p.toml": "[a]\nwhy = '7'\ncatches = ['8']\n[b]\ncatches = ['9']\n",
 }
 MUTANTS = [
     Mutant(name, "", [f"tests/unit/test_code.py::test_{name}[x]"], [Change(name, "", "")], None)
@@ -56,7 +56,7 @@ def test_a_change_selects_only_its_mutant(root: Path, digit: int, selected: str)
 
 def test_a_new_mutant_is_selected_and_moved_code_is_not(root: Path) -> None:
     (root / "src/p/code.py").rename(root / "src/p/moved.py")
-    (root / "tests/mutants/c.toml").write_text("catches = []")
+    (root / "tests/mutants/packages/q.toml").write_text("[c]\ncatches = []")
     assert names(select_changed(MUTANTS, root, "HEAD")) == "c"
 
 

@@ -1,6 +1,5 @@
 """The parts into which `make release-check` divides the mutants."""
 
-import shutil
 from argparse import Namespace
 from itertools import chain
 from pathlib import Path
@@ -8,7 +7,13 @@ from pathlib import Path
 import pytest
 
 from tests.mutants import run
-from tests.mutants.mutant import HERE
+
+TABLE = """
+[{0}]
+why = ""
+catches = ["test"]
+change = []
+"""
 
 
 def list_parts() -> list[set[str]]:
@@ -22,11 +27,17 @@ def list_parts() -> list[set[str]]:
 def test_each_mutant_is_in_one_part_and_stays_there_when_another_is_added(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(run, "HERE", tmp_path)
+    monkeypatch.setattr(run, "FOLDER", tmp_path)
     names = [f"old-{number:02}" for number in range(30)]
-    for name in names:
-        shutil.copy(HERE / "seal-ignored.toml", tmp_path / f"{name}.toml")
+    (tmp_path / "old.toml").write_text("".join(map(TABLE.format, names)))
     before = list_parts()
     assert sorted(chain(*before)) == names
-    shutil.copy(HERE / "seal-ignored.toml", tmp_path / "new.toml")
+    (tmp_path / "new.toml").write_text(TABLE.format("new"))
     assert [part - {"new"} for part in list_parts()] == before
+
+
+def test_two_files_may_not_have_a_mutant_of_one_name(tmp_path: Path) -> None:
+    for package in "ab":
+        (tmp_path / f"{package}.toml").write_text(TABLE.format("twice"))
+    with pytest.raises(run.MutantError, match="another file has the mutant twice"):
+        run.load(tmp_path)

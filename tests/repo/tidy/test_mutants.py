@@ -13,17 +13,17 @@ import pytest
 from tests.mutants import mutant as mutants
 
 ROOT = Path(__file__).parents[3]
-FILES = sorted((ROOT / "tests" / "mutants").glob("*.toml"))
 
 
 def test_the_fragment_of_every_mutant_matches_the_source() -> None:
-    errors = {}
-    for file in FILES:
+    errors, loaded = {}, mutants.load()
+    for mutant in loaded:
         try:
-            assert mutants.load(file).sources()
+            assert mutant.sources()
         except mutants.MutantError as error:
-            errors[file.name] = str(error)
-    assert FILES
+            errors[mutant.name] = str(error)
+    assert loaded
+    assert not list(mutants.FOLDER.parent.glob("*.toml")), "these files would never run"
     assert errors == {}
 
 
@@ -37,11 +37,11 @@ def functions_of(file: str) -> set[str]:
 
 def test_the_tests_that_mutants_name_exist() -> None:
     missing = []
-    for file in FILES:
-        for test in mutants.load(file).catches:
+    for mutant in mutants.load():
+        for test in mutant.catches:
             path, _, name = test.partition("::")
             if name.partition("[")[0] not in functions_of(path):
-                missing.append(f"{file.name}: {test}")
+                missing.append(f"{mutant.name}: {test}")
     assert missing == []
 
 
