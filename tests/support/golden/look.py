@@ -122,7 +122,10 @@ def backups(db: pyesdb.Database) -> dict[str, Any]:
         "window": to_builtins(state.window),
         "lineage": to_builtins(state.lineage),
         "unfinished": state.restore is not None,
-        "formers": to_builtins(list(state.formers.values()), order="deterministic"),
+        "formers": [  # the two times are derived from the events, and are no part of format 5
+            {key: value for key, value in former.items() if key not in ("left", "continued")}
+            for former in to_builtins(list(state.formers.values()), order="deterministic")
+        ],
         "sources": state.sources,
         "expiries": state.expiries,
     }

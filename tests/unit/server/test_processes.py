@@ -132,6 +132,7 @@ def test_a_state_from_before_a_base_makes_no_gap_in_the_backup(tmp_path: Path) -
             view.refresh = write_bases_and_refresh
             shipper._rounds.request_refresh()
             shipper._run_round()
+            shipper._run_round()  # records the bases that were written during the previous round
             assert not view.newest_span(runtime.incarnation).has_gap
 
 

@@ -153,7 +153,6 @@ class RecoverStore(Request[str], frozen=True):
 class EraseFromTrash(Request[None], frozen=True):
     """Erase the trashed stores with this id, or one incarnation. A live store is not affected."""
 
-    KEEPS_BACKUPS: ClassVar[bool] = False
     RIGHT = "manage"
 
     store_id: StoreId
@@ -162,8 +161,6 @@ class EraseFromTrash(Request[None], frozen=True):
 
 class ExpireFromTrash(EraseFromTrash, Request[None], frozen=True):
     """Keep the stores' backups. This is a subclass, because an older server ignores new fields."""
-
-    KEEPS_BACKUPS = True
 
 
 class ListTrash(Request[list[TrashedStore]], frozen=True):

@@ -344,7 +344,7 @@ def erase_from_trash(context: RequestContext, request: a.EraseFromTrash) -> None
     began = time.monotonic()
     with full_disk.use_reserve(node.layout):
         if not trash.erase_from_trash(
-            node, store_id, incarnation, keep_backups=request.KEEPS_BACKUPS
+            node, store_id, incarnation, keep_backups=isinstance(request, a.ExpireFromTrash)
         ):
             which = "" if incarnation is None else f" with the incarnation {incarnation}"
             raise StoreNotFound(
@@ -362,7 +362,7 @@ def resume_erasure(node: Node, request: a.EraseFromTrash, event: RequestEvent) -
             event.store_id,
             request.incarnation,
             event.position,
-            keep_backups=request.KEEPS_BACKUPS,
+            keep_backups=isinstance(request, a.ExpireFromTrash),
         )
 
 
