@@ -5,6 +5,8 @@ only the public API, so that it runs with every release.
 """
 
 import os
+import shutil
+import signal
 import sys
 import time
 from collections.abc import Callable, Generator, Sequence
@@ -26,12 +28,15 @@ from benchmarks.tenants import Callers, limit_of_descriptors
 from benchmarks.tenants_process import store_id
 from benchmarks.volume_emulator import Volume
 from benchmarks.work import BODIES, EVENTS_PER_STREAM, TYPES, Body, picks, stream_name
+from pyesdb import operations
 
 NOW, THEN = "now", "then"
 PREPARED = "BENCH_PREPARED"
 """The variable with the folder for `prepared.tenants`."""
 STORED = 100_000
 """Events of the store that is read."""
+RESTORED = 20_000
+"""Events of the store that is restored. The shipper writes no second base for so few."""
 Round = Callable[[float], float]
 """Measures for so many seconds, and returns the figure."""
 
@@ -245,8 +250,8 @@ def _tenants(
     load: str = "append",
     processes: int = 1,
     is_on_volume: bool = False,
+    open_stores: int | None = None,
 ) -> Generator[_Tenants]:
-    """On the emulated volume, only half of the stores may be open."""
     prepared.copy_tenants(Path(os.environ[PREPARED]), stores, folder)
     with ExitStack() as stack:
         prefix = ["prlimit", f"--nofile={stack.enter_context(limit_of_descriptors())}"]
@@ -254,7 +259,9 @@ def _tenants(
         if is_on_volume:
             volume = Volume(volume_emulator.build(folder), folder / "data", folder / "control")
             stack.callback(volume.close)
-            prefix += [*volume.prefix, f"PYESDB_MAX_OPEN_STORES={stores // 2}"]
+            prefix += volume.prefix
+        if open_stores:
+            prefix += ["env", f"PYESDB_MAX_OPEN_STORES={open_stores}"]
         url, pid = stack.enter_context(
             served.server_process(folder, prefix=prefix, processes=processes)
         )
@@ -270,6 +277,65 @@ def _tenants(
 def _served(title: str, bounds: Bounds, stores: int, **options: Any) -> Comparison:
     opener = partial(_tenants, stores=stores, **options)
     return Comparison(f"server, {title}", "appends/s", opener, lambda side: side.rate, bounds)
+
+
+def _beside_backup(title: str, stores: int) -> Comparison:
+    """The server runs only during its rounds, so that they include all of the backup's work."""
+
+    @contextmanager
+    def opener(folder: Path) -> Generator[Round]:
+        prepared.copy_tenants(Path(os.environ[PREPARED]), stores, folder)
+        url = (folder / "bucket").as_uri()
+        with pyesdb.open(folder / "data") as db:
+            operations.ship(db, url)
+        settings = "env", f"PYESDB_BACKUP_TO={url}", "PYESDB_BACKUP_ROUND=1"
+        with (
+            served.server_process(folder, prefix=settings) as (address, pid),
+            closing(Callers(address, stores, "even")) as callers,
+        ):
+
+            def measure(seconds: float) -> float:
+                os.kill(pid, signal.SIGCONT)
+                rate = callers.measure("append", max(seconds, 2.0))[0]
+                os.kill(pid, signal.SIGSTOP)
+                return rate
+
+            try:
+                yield measure
+            finally:
+                os.kill(pid, signal.SIGCONT)
+
+    return Comparison(f"beside a backup, {title}", "appends/s", opener, _itself, Bounds(0.95))
+
+
+def _restores(title: str, *, is_from_base: bool) -> Comparison:
+    @contextmanager
+    def opener(folder: Path) -> Generator[Round]:
+        url = (folder / "bucket").as_uri()
+        with pyesdb.open(folder / "data") as db:
+            if not is_from_base:
+                operations.ship(db, url)
+            for batch in prepared.many_streams(RESTORED):
+                ours.Ours(db.store()).fill(batch)
+            operations.ship(db, url)
+
+        def measure(_seconds: float) -> float:
+            with pyesdb.open(folder / "restored") as db:
+                start = time.perf_counter()
+                operations.restore_database(db, url)
+                seconds = time.perf_counter() - start
+                if (found := db.store().stats().events) != RESTORED:
+                    raise ValueError(f"restored {found} events")
+            shutil.rmtree(folder / "restored")
+            return RESTORED / seconds
+
+        yield measure
+
+    return Comparison(f"restore from {title}", "events/s", opener, _itself, Bounds(0.95))
+
+
+def _itself(measure: Round) -> Round:
+    return measure
 
 
 def _two_processes(
@@ -294,6 +360,7 @@ COMPARISONS = {
     "condition": _conditional("one caller", ours.embedded_tagged, 1),
     "condition-tasks": _conditional("64 tasks", ours.embedded_async_tagged, 64),
     "condition-threads": _conditional("64 threads", ours.embedded_tagged, 64),
+    "server-single": Comparison("server, one caller", "events/s", served.client, _rate(1)),
     "server-batches": Comparison(
         "server, batches of 100", "events/s", served.client, _rate(100), Bounds(0.9)
     ),
@@ -317,6 +384,9 @@ COMPARISONS = {
     "server-p99-tasks": _latency("server, 64 tasks", served.client_async),
     "handle": Comparison("embedded, handle", "commands/s", _typed_store, _decisions, Bounds(0.95)),
     "server-handle": _served("handle in 200 stores", Bounds(0.95), 200, load="handle"),
+    "server-handle-volume": _served(
+        "handle in 200 stores, emulated", Bounds(0.95), 200, load="handle", is_on_volume=True
+    ),
     "closed": Comparison(
         "CPU of an append to a closed store",
         "us",
@@ -326,9 +396,14 @@ COMPARISONS = {
     ),
     "zipf": _served("10,000 stores by Zipf's law", Bounds(1.5, 2.5), 10_000, law="zipf"),
     "open": _served("2,000 open stores", Bounds(0.95), 2000),
+    "open-volume": _served("2,000 open stores, emulated", Bounds(0.95), 2000, is_on_volume=True),
     "closed-volume": _served(
-        "200 stores, half closed, emulated", Bounds(0.95), 200, is_on_volume=True
+        "200 stores, half closed, emulated", Bounds(0.95), 200, is_on_volume=True, open_stores=100
     ),
+    "backup": _beside_backup("one store", 1),
+    "backup-tenants": _beside_backup("200 stores", 200),
+    "restore": _restores("a base", is_from_base=True),
+    "restore-entries": _restores("entries", is_from_base=False),
     "processes": _two_processes("rate", "appends/s", _Tenants.rate, Bounds(goal=1.4)),
     "processes-cpu": _two_processes(
         "busiest CPU", "us", _Tenants.busiest_us, Bounds(0.6, at_most=True)
