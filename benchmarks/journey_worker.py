@@ -2,12 +2,14 @@
 
 import os
 import time
+from importlib import import_module
+from importlib.util import find_spec
 from typing import Any
 
 from benchmarks import journey_ledger as ledger
 from benchmarks.work import TYPES
 from pyesdb import DeliveredEvent, RecordedEvent, Store, select
-from pyesdb.projections import Projection, model_cache
+from pyesdb.projections import Projection
 from pyesdb.worker import Worker
 
 _WAIT_S = float(os.environ["JOURNEY_WAIT_S"])
@@ -16,7 +18,10 @@ _COUNT = ledger.COUNT if _POSTGRES else ledger.COUNT.replace("%s", "?")
 _consumed, _projected = ledger.open_marks(ledger.CONSUMER), ledger.open_marks(ledger.PROJECTION)
 
 if os.environ.get(ledger.KEEP_S):
-    model_cache.IDLE_S = float(os.environ[ledger.KEEP_S])
+    # an earlier commit, which the journey may run against, has no folders in this package
+    _folder = "many_stores." if find_spec("pyesdb.projections.many_stores") else ""
+    _cache: Any = import_module(f"pyesdb.projections.{_folder}model_cache")
+    _cache.IDLE_S = float(os.environ[ledger.KEEP_S])
 
 worker = Worker(prefix="tenant-")
 orders = Projection("orders")

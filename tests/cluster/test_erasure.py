@@ -136,7 +136,7 @@ def test_a_scavenged_stream_is_in_no_file(db: pyesdb.Database, running: Running)
 def test_a_worker_on_another_node_holds_a_scavenge_until_that_node_is_down(
     db: pyesdb.Database, running: Running, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("pyesdb.worker.projecting.STALLED_S", 3600.0)
+    monkeypatch.setattr("pyesdb.worker.projections.runner.STALLED_S", 3600.0)
     rig, store = Harness(db, None, tmp_path, is_async=False), db.create_store("held")
     worker = Worker(running.cluster.url("c"), prefix="held")
     worker.projection(rig.projection(), into=rig.into)

@@ -19,7 +19,7 @@ from pyesdb import NewEvent
 from pyesdb.cluster.logs.stream_log import StreamLog
 from pyesdb.embedded.database import node_of
 from pyesdb.projections import Projection
-from pyesdb.projections.origin import Origin
+from pyesdb.projections.transactions.origin import Origin
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.calls import quotas
 from tests.support.cluster.nodes import Nodes

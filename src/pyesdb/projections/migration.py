@@ -1,8 +1,8 @@
 """The statements for an application whose PostgreSQL role may not create tables."""
 
 import pyesdb
-from pyesdb.projections.checkpoint import ADD_COLUMNS, CREATE_TABLE, TABLE
-from pyesdb.projections.marker import CREATE_VIEW, VIEW, WRITER
+from pyesdb.projections.checkpoints.checkpoint import ADD_COLUMNS, CREATE_TABLE, TABLE
+from pyesdb.projections.read_models.marker import CREATE_VIEW, VIEW, WRITER
 
 # Only its owner may comment on a view, and only a role that may create tables can become the owner.
 _CREATE_WRITER = f"""CREATE OR REPLACE FUNCTION {WRITER}(listings text) RETURNS void

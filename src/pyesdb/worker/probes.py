@@ -15,8 +15,8 @@ from typing import Any, cast
 from pyesdb.model.errors import RequestError
 from pyesdb.runtime.concurrency.threads import spawn_thread
 from pyesdb.runtime.telemetry.log import worker_logger as logger
-from pyesdb.worker import calls
 from pyesdb.worker.base import BaseWorker
+from pyesdb.worker.consumers import calls
 
 CONNECTIONS_MAX = 32
 """Each connection has a thread. Beyond this limit, the oldest connection is closed."""
@@ -70,7 +70,7 @@ class _Server(ThreadingTCPServer):
         self.worker = worker
         self.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
         self._connections: list[socket.socket] = []
-        super().__init__((host, port), _Request)
+        super().__init__((host, port), _ProbeHandler)
 
     def process_request(self, request: Any, client_address: Any) -> None:
         self._connections = [other for other in self._connections if other.fileno() >= 0]
@@ -85,7 +85,7 @@ class _Server(ThreadingTCPServer):
         logger.debug("A probe from %s failed.", client_address, exc_info=True)
 
 
-class _Request(BaseHTTPRequestHandler):
+class _ProbeHandler(BaseHTTPRequestHandler):
     timeout = 10
 
     def do_GET(self) -> None:

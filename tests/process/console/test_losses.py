@@ -18,7 +18,8 @@ from prometheus_client.parser import text_string_to_metric_families
 import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.model.losses import REBUILDABLE, LossKind
-from pyesdb.worker import probes, reporting
+from pyesdb.worker import probes
+from pyesdb.worker.reports import reporting
 from tests.support.cli.fixtures import run_here
 from tests.support.server.chromium import DESKTOP, PHONE, chromium, tab
 from tests.support.server.http import http_client

@@ -16,7 +16,7 @@ from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.watching import workers as registry
 from pyesdb.server.calls import shared
 from pyesdb.server.monitoring import workers as views
-from pyesdb.worker import reporting
+from pyesdb.worker.reports import reporting
 from tests.support.server.console import browser
 from tests.support.server.http import http_client
 from tests.support.server.monitoring import samples

@@ -14,7 +14,8 @@ from typing import Any
 
 import pytest
 
-from pyesdb.projections import locks, postgres
+from pyesdb.projections.drivers import postgres
+from pyesdb.projections.read_models import locks
 from tests.support.projections.fixtures import kit_of, marked
 from tests.support.projections.kits import ASYNC, Kit
 

@@ -12,7 +12,7 @@ from uuid import uuid4
 import pytest
 
 from pyesdb import NewEvent, ProjectionBusy
-from pyesdb.projections import access
+from pyesdb.projections.one_store import access
 from pyesdb.worker import AsyncWorker, Worker
 from tests.support.projections.fixtures import kit_of, marked
 from tests.support.projections.kits import LONGEST_S, Kit

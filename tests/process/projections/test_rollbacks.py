@@ -8,8 +8,9 @@ from typing import Any
 
 import pytest
 
-from pyesdb.projections import HandlerFailed, projector
-from pyesdb.projections.readmodel import is_retryable_conflict
+from pyesdb.projections import HandlerFailed
+from pyesdb.projections.one_store import projector
+from pyesdb.projections.read_models.interface import is_retryable_conflict
 from tests.support.projections.fixtures import kit_of, marked
 from tests.support.projections.kits import KINDS, Kit, needs_postgres
 

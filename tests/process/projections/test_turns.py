@@ -74,17 +74,17 @@ FEW_DESCRIPTORS = """
 import resource, sys
 resource.setrlimit(resource.RLIMIT_NOFILE, (1024, 1024))
 from pyesdb.projections import Projection
-from pyesdb.projections.checkpoint import History
-from pyesdb.projections.store_turns import StoreChange
+from pyesdb.projections.checkpoints.checkpoint import History
+from pyesdb.projections.many_stores.store_turn import StoreChange
 from pyesdb.runtime.concurrency.blocking import finish
 from pyesdb.worker.declaration import ProjectionPlan
-from pyesdb.worker.metrics import RunCounters
-from pyesdb.worker.projecting import Projecting
+from pyesdb.worker.reports.metrics import RunCounters
+from pyesdb.worker.projections.runner import ProjectionRunner
 
 nothing = Projection("nothing")
 nothing.on("E")(print)
 plan = ProjectionPlan("nothing", nothing, "{}.db".format, 0)
-turns = Projecting(is_async=False, counters=RunCounters(["nothing"]))
+turns = ProjectionRunner(is_async=False, counters=RunCounters(["nothing"]))
 for number in range(int(sys.argv[1])):
     change = StoreChange(f"t-{number}", History(number, "2026-01-01"), 1, 0, (), sys.exit)
     [result] = finish(turns.run(plan, [change], 600))

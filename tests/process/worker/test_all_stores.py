@@ -19,7 +19,7 @@ from pyesdb import NewEvent, select
 from pyesdb.projections import HandlerFailed, ProjectionSuperseded
 from pyesdb.testing import frozen_clock
 from pyesdb.worker import SomeStoresFailed, StoreLag
-from pyesdb.worker.deploys import format_selector
+from pyesdb.worker.consumers.deploys import format_selector
 from tests.support.cli.command_tree import ANSWERS
 from tests.support.worker.harness import Harness, counted, result_of
 

@@ -23,9 +23,10 @@ from pyesdb.engine.node.watching import feeds
 from pyesdb.engine.store.reading import answers
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.calls import merged_feed
-from pyesdb.worker import Defer, Worker, detaching, feed
-from pyesdb.worker.fed_claims import FedClaims
-from pyesdb.worker.polling import Poller
+from pyesdb.worker import Defer, Worker, feed
+from pyesdb.worker.consumers import detaching
+from pyesdb.worker.consumers.polling import Poller
+from pyesdb.worker.jobs.fed_claims import FedClaims
 from tests.support.options import chosen
 from tests.support.server.proxy import through_proxy
 from tests.support.server.tools import serving

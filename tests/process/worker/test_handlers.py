@@ -13,7 +13,8 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
-from pyesdb.worker import AsyncWorker, Defer, calls, detaching
+from pyesdb.worker import AsyncWorker, Defer
+from pyesdb.worker.consumers import calls, detaching
 from tests.support.worker.harness import Harness, result_of
 
 

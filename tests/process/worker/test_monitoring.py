@@ -14,7 +14,9 @@ import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.projections import Projection
 from pyesdb.server.access.rights import Identity
-from pyesdb.worker import calls, probes, projecting
+from pyesdb.worker import probes
+from pyesdb.worker.consumers import calls
+from pyesdb.worker.projections import runner
 from tests.support.server.tools import serving
 from tests.support.worker.harness import Harness, probe, result_of
 
@@ -72,8 +74,8 @@ def test_an_idle_worker_notices_a_lost_server(local: Harness, *, is_async: bool)
 def test_a_projector_that_holds_the_lock_without_progress_is_reported_as_a_failure(
     rig: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(projecting, "CHECK_S", 0.0)
-    monkeypatch.setattr(projecting, "STALLED_S", 0.0)
+    monkeypatch.setattr(runner, "CHECK_S", 0.0)
+    monkeypatch.setattr(runner, "STALLED_S", 0.0)
     store, worker = rig.db.create_store("t-1"), rig.worker()
     store.append("s", NewEvent("E"))
     worker.projection(rig.projection(), into=rig.into)

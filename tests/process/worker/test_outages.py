@@ -12,7 +12,8 @@ import pytest
 
 from pyesdb import NewEvent, select
 from pyesdb.api.sync import consumer as consumers
-from pyesdb.worker import Defer, crash_suspects
+from pyesdb.worker import Defer
+from pyesdb.worker.consumers import crash_suspects
 from tests.support.worker.harness import Harness
 
 pytestmark = pytest.mark.slow

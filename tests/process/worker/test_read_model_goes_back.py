@@ -12,12 +12,12 @@ from typing import Any
 import pytest
 
 from pyesdb import NewEvent
-from pyesdb.projections import model_cache
-from pyesdb.projections.checkpoint import History
-from pyesdb.projections.sqlite import SqliteModel
-from pyesdb.worker import model_checks
-from pyesdb.worker.model_checks import ModelChecks
-from pyesdb.worker.stores import TenantStores
+from pyesdb.projections.checkpoints.checkpoint import History
+from pyesdb.projections.drivers.sqlite import SqliteModel
+from pyesdb.projections.many_stores import model_cache
+from pyesdb.worker.jobs.stores import TenantStores
+from pyesdb.worker.projections import model_checks
+from pyesdb.worker.projections.model_checks import ModelChecks
 from tests.support.worker.harness import Harness, counted
 
 STORES = "t-a", "t-b", "t-c"
@@ -74,7 +74,7 @@ def wait_until_closed(rig: Harness, worker: Any) -> None:
     """Wait until the worker has closed the file, and no check has a reason to open it."""
 
     def is_resting() -> bool:
-        [watch] = worker._run._projecting.watches.values()
+        [watch] = worker._run._runner.watches.values()
         is_closed = watch._closed_state is not None and not watch._is_changed_while_closed()
         return is_closed and not (watch._has_other_writer or watch.unchecked)
 
@@ -92,7 +92,7 @@ def test_a_restore_is_noticed_if_only_other_stores_have_gone_back(local: Harness
     model, old = local.folder / "read.db", local.folder / "old.db"
     with projecting(local) as worker:
         wait_until_closed(local, worker)
-        [watch] = worker._run._projecting.watches.values()
+        [watch] = worker._run._runner.watches.values()
         copy(model, old)
         others = f"store <> '{watch.sentinels['counts']}'"
         change(old, f"UPDATE pyesdb_checkpoint SET position = 0 WHERE {others}")
@@ -119,7 +119,9 @@ def test_a_checkpoint_that_has_gone_back_wakes_all_stores_without_a_check(
     local: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ModelChecks, "_check_next_models", lambda *_: None)
-    monkeypatch.setattr("pyesdb.projections.model_watch.ModelWatch.compare", lambda *_: None)
+    monkeypatch.setattr(
+        "pyesdb.projections.many_stores.model_watch.ModelWatch.compare", lambda *_: None
+    )
     with projecting(local):
         copy(local.folder / "old.db", local.folder / "read.db")
         local.db.store("t-a").append("s", NewEvent("Other"))
@@ -129,7 +131,7 @@ def test_a_checkpoint_that_has_gone_back_wakes_all_stores_without_a_check(
 def test_a_dropped_table_is_a_loss_until_another_process_rebuilds(
     local: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("pyesdb.worker.reporting.WAITING_S", 0.05)
+    monkeypatch.setattr("pyesdb.worker.reports.reporting.WAITING_S", 0.05)
     with projecting(local) as worker:
         change(local.folder / "read.db", "DROP TABLE counts")
         local.until(lambda: [loss.kind for loss in worker.status().losses] == ["table"] * 3)
@@ -155,7 +157,7 @@ def test_a_check_reads_one_checkpoint_of_an_engine(
 ) -> None:
     import sqlalchemy
 
-    from pyesdb.projections.checkpoint_sets import CheckpointSet
+    from pyesdb.projections.checkpoints.checkpoint_sets import CheckpointSet
 
     engine = sqlalchemy.create_engine(f"sqlite:///{local.folder}/read.db")
     projection, reads, read = local.projection(), list[int](), CheckpointSet.read

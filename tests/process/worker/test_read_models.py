@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 
 from pyesdb import NewEvent, select
-from pyesdb.projections import Projection, model_cache
-from pyesdb.worker import projecting
+from pyesdb.projections import Projection
+from pyesdb.projections.many_stores import model_cache
+from pyesdb.worker.projections import runner
 from tests.support.projections.fixtures import Server, postgres  # noqa: F401
 from tests.support.waiting import until
 from tests.support.worker.harness import Harness, counted
@@ -78,9 +79,9 @@ def test_two_workers_fill_one_postgresql_table(
 def test_a_locked_file_does_not_occupy_the_only_thread(
     local: Harness, monkeypatch: pytest.MonkeyPatch, *, is_async: bool
 ) -> None:
-    monkeypatch.setattr("pyesdb.projections.sqlite.BUSY_S", 0.01)
-    monkeypatch.setattr(projecting, "CHECK_S", 0.0)
-    monkeypatch.setattr(projecting, "STALLED_S", 0.0)
+    monkeypatch.setattr("pyesdb.projections.drivers.sqlite.BUSY_S", 0.01)
+    monkeypatch.setattr(runner, "CHECK_S", 0.0)
+    monkeypatch.setattr(runner, "STALLED_S", 0.0)
     local.is_async = is_async
     worker = local.worker(concurrency=1)
     worker.projection(local.projection(), into=local.into)

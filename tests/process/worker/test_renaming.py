@@ -12,7 +12,8 @@ import pytest
 import pyesdb
 from pyesdb import EventTypes, NewEvent, select
 from pyesdb.projections import AsyncProjection, Projection, ProjectionGap
-from pyesdb.worker import Worker, deploys, polling
+from pyesdb.worker import Worker
+from pyesdb.worker.consumers import deploys, polling
 from tests.support.worker.harness import Harness, result_of
 
 

@@ -32,7 +32,7 @@ def test_a_projection_gets_the_events_that_were_hidden_while_it_was_blocked(
 ) -> None:
     worker, store = rig.worker(), rig.db.create_store("t-1")
     worker.projection(rig.projection(), into=rig.into)
-    monkeypatch.setattr("pyesdb.worker.projecting.STALLED_S", 3600.0)
+    monkeypatch.setattr("pyesdb.worker.projections.runner.STALLED_S", 3600.0)
     monkeypatch.setattr(projection_holds, "WAIT_S", 3600.0)
     with rig.running(worker):
         rig.until(lambda: worker.status().stores)
@@ -59,7 +59,7 @@ def test_a_reader_or_a_failing_projection_does_not_delay_an_erasure(
     rights = frozenset({"read"} if reason == "reader" else {"read", "write"})
     store, projection = local.db.create_store("t-1"), local.projection()
     projection.on("Broken")(lambda *_: 1 / 0)
-    monkeypatch.setattr("pyesdb.worker.projecting.STALLED_S", 3600.0)
+    monkeypatch.setattr("pyesdb.worker.projections.runner.STALLED_S", 3600.0)
     monkeypatch.setattr(projection_holds, "WAIT_S", 0.0 if reason == "reader" else 3600.0)
     with serving(local.db, authenticate=lambda _: Identity("w", ("t-*",), rights)) as server:
         worker = Worker(server.url())

@@ -15,7 +15,9 @@ import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.projections import AsyncProjection, HandlerFailed
 from pyesdb.testing import frozen_clock
-from pyesdb.worker import AsyncWorker, Defer, Worker, consumer_turns, schedule
+from pyesdb.worker import AsyncWorker, Defer, Worker
+from pyesdb.worker.consumers import turns
+from pyesdb.worker.scheduling import schedule
 from tests.support.worker.harness import Harness, counting, result_of
 
 E = select.event_type("E")
@@ -208,7 +210,7 @@ def test_stop_finishes_the_event_in_flight_and_returns_the_others(rig: Harness) 
 def test_an_idle_store_has_no_open_files(local: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
     from pyesdb.embedded.database import node_of
 
-    monkeypatch.setattr("pyesdb.worker.schedule.OPEN_S", 0.05)
+    monkeypatch.setattr("pyesdb.worker.scheduling.schedule.OPEN_S", 0.05)
     worker = local.worker()
     worker.consumer("notes", E)(local.note)
     worker.projection(local.projection(), into=local.into)
@@ -228,7 +230,7 @@ def test_a_store_that_is_closed_between_turns_has_no_events_in_flight(
 ) -> None:
     """Acks that are sent in the background would open the store again, beyond the limit."""
     monkeypatch.setattr(schedule, "TURN_S", 0.0)
-    monkeypatch.setattr("pyesdb.worker.schedule.OPEN_MAX", 0)
+    monkeypatch.setattr("pyesdb.worker.scheduling.schedule.OPEN_MAX", 0)
     stores, worker, held = (
         [local.db.create_store(f"t-{n}") for n in "ab"],
         local.worker(concurrency=1),
@@ -337,7 +339,7 @@ def test_a_handler_that_keeps_deferring_to_the_past_is_slowed_down(
     with frozen_clock(datetime(2100, 1, 1, tzinfo=UTC)) as clock:
         write(store := local.db.create_store("t-1"), 4)
         worker.run_until_idle()
-        assert len(calls) == 4 * (consumer_turns.PAST_DEFERS_MAX + 1)
+        assert len(calls) == 4 * (turns.PAST_DEFERS_MAX + 1)
         assert store.subscription_info("reminders").deferred == 4
         clock.move(seconds=1)
         worker.run_until_idle()
@@ -365,7 +367,7 @@ def test_a_delay_counts_from_the_creation_of_each_event(rig: Harness) -> None:
 def test_a_delay_is_measured_by_the_clock_of_the_store(
     local: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(consumer_turns, "now_us", lambda: 0)
+    monkeypatch.setattr(turns, "now_us", lambda: 0)
     worker = local.worker()
     worker.consumer("reminders", E, delay=timedelta(days=1))(local.note)
     with frozen_clock(datetime(2100, 1, 1, tzinfo=UTC)) as clock:

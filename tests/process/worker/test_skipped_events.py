@@ -13,7 +13,8 @@ import pyesdb
 from pyesdb import EventTypes, NewEvent, select
 from pyesdb.cli.output import show
 from pyesdb.testing import frozen_clock
-from pyesdb.worker import SomeStoresFailed, deploys, polling, skips
+from pyesdb.worker import SomeStoresFailed
+from pyesdb.worker.consumers import deploys, polling, skips
 from tests.support.worker.harness import Harness, result_of
 
 Command = Callable[..., Any]

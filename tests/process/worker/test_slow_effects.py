@@ -17,8 +17,9 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.api.sync import consumer as consumers
-from pyesdb.worker import Defer, Worker, detaching
-from pyesdb.worker.fed_claims import FedClaims
+from pyesdb.worker import Defer, Worker
+from pyesdb.worker.consumers import detaching
+from pyesdb.worker.jobs.fed_claims import FedClaims
 from tests.support.worker.feeds import is_claiming
 from tests.support.worker.harness import Harness, result_of
 

@@ -9,7 +9,7 @@ import pytest
 from pyesdb import DeadlineExceeded, NewEvent
 from pyesdb.client.store import RemoteStore
 from pyesdb.model.calls.queries import Examine
-from pyesdb.projections import origin
+from pyesdb.projections.transactions import origin
 from tests.support.worker.harness import Harness
 
 pytestmark = pytest.mark.parametrize("rig", ["threads-server", "tasks-server"], indirect=True)

@@ -23,7 +23,7 @@ READ_OTHER_LIBRARIES = {
     "model/formats/json_text.py": "msgspec",
     "server/http/decoding.py": "msgspec",
     "transfer/csv_and_json.py": "msgspec and csv",
-    "projections/sqlite.py": "sqlite3",
+    "projections/drivers/sqlite.py": "sqlite3",
     "engine/shipping/cloud_errors.py": "obstore",
     "transfer/kurrent/source.py": "KurrentDB's client",
 }

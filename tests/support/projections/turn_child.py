@@ -14,13 +14,14 @@ from math import inf
 from typing import Any
 
 import pyesdb
-from pyesdb.projections import Projection, shared_transactions
-from pyesdb.projections.checkpoint import History
-from pyesdb.projections.store_turns import StoreChange
+from pyesdb.projections import Projection
+from pyesdb.projections.checkpoints.checkpoint import History
+from pyesdb.projections.many_stores import model_turn
+from pyesdb.projections.many_stores.store_turn import StoreChange
 from pyesdb.runtime.concurrency.blocking import finish
 from pyesdb.worker.declaration import ProjectionPlan
-from pyesdb.worker.metrics import RunCounters
-from pyesdb.worker.projecting import Projecting
+from pyesdb.worker.projections.runner import ProjectionRunner
+from pyesdb.worker.reports.metrics import RunCounters
 
 
 def change_of(store: pyesdb.Store, head: int) -> StoreChange:
@@ -31,9 +32,7 @@ def change_of(store: pyesdb.Store, head: int) -> StoreChange:
 
 def main(target: str, action: str) -> None:
     warnings.simplefilter("ignore", DeprecationWarning)  # forking with threads
-    shared_transactions.BLOCKED_S = (
-        600  # on a busy machine, waiting for a child must not look like a lock
-    )
+    model_turn.BLOCKED_S = 600  # on a busy machine, waiting for a child must not look like a lock
     seen = Projection("seen")
     seen.setup(lambda tx: tx.execute("CREATE TABLE IF NOT EXISTS seen (store TEXT, position INT)"))
 
@@ -50,7 +49,7 @@ def main(target: str, action: str) -> None:
             sys.exit(0)
 
     plan = ProjectionPlan("seen", seen, lambda _: target, 0)
-    turns = Projecting(is_async=False, counters=RunCounters(["seen"]))
+    turns = ProjectionRunner(is_async=False, counters=RunCounters(["seen"]))
     with pyesdb.open("data") as db:
         stores = [db.store(store_id) for store_id in db.list_stores(prefix="t-")]
         try:

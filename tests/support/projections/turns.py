@@ -11,12 +11,12 @@ from typing import Any
 import pytest
 
 from pyesdb import NewEvent
-from pyesdb.projections.origin import Origin
-from pyesdb.projections.store_turns import StoreChange
+from pyesdb.projections.many_stores.store_turn import StoreChange
+from pyesdb.projections.transactions.origin import Origin
 from pyesdb.runtime.concurrency.blocking import finish
 from pyesdb.worker.declaration import ProjectionPlan
-from pyesdb.worker.metrics import RunCounters
-from pyesdb.worker.projecting import Projecting, TurnResult
+from pyesdb.worker.projections.runner import ProjectionRunner, TurnResult
+from pyesdb.worker.reports.metrics import RunCounters
 from tests.support.projections.fixtures import kit_of, marked
 from tests.support.projections.kits import KINDS, Kit, needs_postgres
 
@@ -39,7 +39,7 @@ class Turns:
         self.kit = kit
         self.plan = ProjectionPlan(projection.name, projection, into or (lambda _: kit.target), 0)
         self.batches = _Batches([projection.name])
-        self.turns = Projecting(is_async=kit.is_async, counters=self.batches)
+        self.turns = ProjectionRunner(is_async=kit.is_async, counters=self.batches)
         self.opened: list[str] = []
         """The stores that turns have read."""
 

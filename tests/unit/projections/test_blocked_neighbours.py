@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 from pyesdb import NewEvent
-from pyesdb.projections import access, setups
+from pyesdb.projections.one_store import access
+from pyesdb.projections.transactions import setups
 from tests.support.projections.kits import LONGEST_S, TABLE, Kit
 from tests.support.projections.turns import POSTGRES, SHARED, Workers, on
 from tests.support.waiting import until
@@ -107,7 +108,7 @@ def test_a_store_with_a_blocked_handler_is_moved_out_of_the_shared_transaction(
     worker.start("abc")
     worker.finish(worker.append("b", 1))
     changes = [worker.append(store_id, 1) for store_id in "abc"]
-    monkeypatch.setattr("pyesdb.projections.shared_transactions.BLOCKED_S", 0.5)
+    monkeypatch.setattr("pyesdb.projections.many_stores.model_turn.BLOCKED_S", 0.5)
     with holding(kit, "SELECT * FROM totals FOR UPDATE"):
         a, b, c = worker.run(*changes)
         assert (a.wait_s, c.wait_s, b.wait_s, b.model, b.error) == (inf, inf, 0, None, None)
@@ -132,7 +133,7 @@ def test_a_handler_that_catches_the_lock_timeout_skips_no_event(
     worker.start("ab")
     worker.finish(worker.append("b", 1))
     changes = [worker.append("a", 1, type="Risky"), worker.append("b", 1, 1, 1, type="Risky")]
-    monkeypatch.setattr("pyesdb.projections.shared_transactions.BLOCKED_S", 0.5)
+    monkeypatch.setattr("pyesdb.projections.many_stores.model_turn.BLOCKED_S", 0.5)
     with holding(kit, "SELECT * FROM totals FOR UPDATE"):
         assert [result.position for result in worker.run(*changes)] == [1, 1]
     assert calls.count("b") == 1  # each further event would hold up the other store again
@@ -157,7 +158,7 @@ def test_a_blocked_batch_handler_waits_only_once(
     worker.start("ab")
     worker.finish(worker.append("b", 1))
     changes = [worker.append("a", 1), worker.append("b", 1, 1, type="Many")]
-    monkeypatch.setattr("pyesdb.projections.shared_transactions.BLOCKED_S", 0.5)
+    monkeypatch.setattr("pyesdb.projections.many_stores.model_turn.BLOCKED_S", 0.5)
     with holding(kit, "SELECT * FROM totals FOR UPDATE"):
         assert [(r.position, r.error) for r in worker.run(*changes)] == [(1, None)] * 2
     worker.finish(changes[1])

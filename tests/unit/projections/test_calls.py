@@ -17,7 +17,8 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, projections, select
-from pyesdb.projections import AsyncProjection, HandlerFailed, Projection, locks
+from pyesdb.projections import AsyncProjection, HandlerFailed, Projection
+from pyesdb.projections.read_models import locks
 from tests.support.earlier_catalogs import catalogs_beginning_after
 from tests.support.projections.fixtures import kit_of, marked
 from tests.support.projections.kits import OFTEN, TABLE, UPSERT, WRONG, Kit
@@ -585,7 +586,7 @@ def test_a_store_that_has_lost_events_is_noticed(lite: Kit) -> None:
 def test_a_lock_is_free_when_its_process_is_dead(tmp_path: Path) -> None:
     file = str(tmp_path / "x.db")
     code = (
-        "import sys; from pyesdb.projections import locks\n"
+        "import sys; from pyesdb.projections.read_models import locks\n"
         "held = locks.FileLock(sys.argv[1], 7)\n"
         "print(held.take(), flush=True); sys.stdin.readline()\n"
     )
@@ -621,7 +622,7 @@ def test_locks_of_one_process_exclude_each_other(tmp_path: Path) -> None:
 def test_a_forked_child_neither_holds_nor_releases_the_lock_of_its_parent(tmp_path: Path) -> None:
     file = str(tmp_path / "x.db")
     code = (
-        "import os, sys; from pyesdb.projections import locks\n"
+        "import os, sys; from pyesdb.projections.read_models import locks\n"
         "held = locks.FileLock(sys.argv[1], 7)\n"
         "assert held.take()\n"
         "pid = os.fork()\n"
@@ -694,7 +695,7 @@ def test_handlers_get_the_same_events_as_a_read(lite: Kit) -> None:
 
 
 def test_large_events_make_small_batches(lite: Kit, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pyesdb.projections.origin.BATCH_BYTES", 1000)
+    monkeypatch.setattr("pyesdb.projections.transactions.origin.BATCH_BYTES", 1000)
     steps: list[int] = []
     lite.append("a", *range(100))  # 9 or 10 bytes each
     lite.projection().catch_up(

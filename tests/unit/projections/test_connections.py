@@ -9,7 +9,8 @@ from typing import Any
 import pytest
 
 import pyesdb
-from pyesdb.projections import HandlerFailed, projector
+from pyesdb.projections import HandlerFailed
+from pyesdb.projections.one_store import projector
 from tests.support.projections.fixtures import kit_of, marked
 from tests.support.projections.kits import KINDS, SYNC, Kit
 
@@ -145,15 +146,15 @@ def test_stop_is_safe_while_the_follower_is_being_dropped() -> None:
         told: Any = None
 
         @property
-        def _feed(self) -> Any:
-            feed, self.told = self.told, None
-            return feed
+        def _follower(self) -> Any:
+            follower, self.told = self.told, None
+            return follower
 
         def stop(self) -> None:
             self.stopped = True
 
     work: Any = Going()
-    work.told = feed = Going()
+    work.told = follower = Going()
     projector.ProjectorCall.stop(work)
     assert work.stopped
-    assert feed.stopped
+    assert follower.stopped

@@ -11,7 +11,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.projections import Projection, ProjectionGap, ProjectionSuperseded
-from pyesdb.projections.selections import SELECTIONS_MAX, decode_uses
+from pyesdb.projections.checkpoints.selections import SELECTIONS_MAX, decode_uses
 from tests.support.projections.fixtures import kit_of
 from tests.support.projections.kits import TABLE, UPSERT, WRONG, Kit
 
@@ -266,7 +266,7 @@ def test_forget_deletes_the_rows_and_the_checkpoint_of_one_store(kit: Kit) -> No
 def test_forget_creates_no_file_and_interrupts_no_projector(
     lite: Kit, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("pyesdb.projections.access.FORGET_WAIT_S", 0.05)
+    monkeypatch.setattr("pyesdb.projections.one_store.access.FORGET_WAIT_S", 0.05)
     projection = lite.projection()
     assert not projection.forget("s", lite.file)
     assert not lite.file.exists()

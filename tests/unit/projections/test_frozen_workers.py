@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from pyesdb.projections import timeouts
+from pyesdb.projections.read_models import timeouts
 from tests.support.projections.kits import Kit
 from tests.support.projections.turns import POSTGRES, Workers, on
 from tests.support.waiting import until

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from pyesdb.projections import postgres
+from pyesdb.projections.drivers import postgres
 from tests.support.cluster.ports import free_ports
 from tests.support.projections.fixtures import Server, started_postgres
 from tests.support.projections.kits import Kit

@@ -13,8 +13,9 @@ from typing import Any
 import pytest
 
 import pyesdb
-from pyesdb.projections import AsyncProjection, HandlerFailed, locks
-from pyesdb.projections import sqlite as lite_model
+from pyesdb.projections import AsyncProjection, HandlerFailed
+from pyesdb.projections.drivers import sqlite as lite_model
+from pyesdb.projections.read_models import locks
 from tests.support.projections.fixtures import kit_of
 from tests.support.projections.kits import TABLE, UPSERT, WITHOUT_WAL, WRONG, Kit
 

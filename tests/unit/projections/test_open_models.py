@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 import pyesdb
-from pyesdb.projections import model_cache
+from pyesdb.projections.many_stores import model_cache
 from tests.support.projections.kits import LONGEST_S
 from tests.support.projections.turns import POSTGRES, SHARED, Turns, Workers, on
 from tests.support.waiting import until
@@ -222,7 +222,7 @@ def test_a_backup_that_takes_the_place_of_a_read_model_is_refused(
 def test_projections_share_one_connection_but_not_its_row_factory(
     workers: Workers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("pyesdb.projections.sqlite.BUSY_S", 0.01)
+    monkeypatch.setattr("pyesdb.projections.drivers.sqlite.BUSY_S", 0.01)
     seen, inside, leave = list[Any](), threading.Event(), threading.Event()
 
     def note(tx: Any, _: Any) -> None:

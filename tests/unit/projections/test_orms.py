@@ -14,7 +14,7 @@ from sqlalchemy.exc import IntegrityError
 
 import pyesdb
 from pyesdb.projections import AsyncProjection, HandlerFailed, Projection
-from pyesdb.projections.django_orm import DjangoModel
+from pyesdb.projections.drivers.django_orm import DjangoModel
 from pyesdb.worker import AsyncWorker, Worker
 from tests.support.projections.fixtures import kit_of
 from tests.support.projections.kits import RARELY, TABLE, Kit, needs_postgres

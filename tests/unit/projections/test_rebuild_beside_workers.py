@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from pyesdb.projections.projector import ProjectorCall
+from pyesdb.projections.one_store.projector import ProjectorCall
 from tests.support.projections.kits import Kit
 
 

@@ -168,7 +168,9 @@ def test_a_running_projector_has_not_missed_the_events_that_it_has_examined(lite
     projector = projection.projector(lite.store, lite.target)
     with lite.running(projector) as run:
         lite.append("other", 1, type="Other")
-        lite.until(lambda: getattr(getattr(projector._call, "_feed", 0), "position", 0) == 1, run)
+        lite.until(
+            lambda: getattr(getattr(projector._call, "_follower", 0), "position", 0) == 1, run
+        )
         remove(lite, "other")
         position = lite.append("kept", 1).position
         projection.wait_for(lite.store, lite.target, position, timeout=LONGEST_S)

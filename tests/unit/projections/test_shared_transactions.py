@@ -17,8 +17,8 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.projections import HandlerFailed, Projection, ProjectionGap, ProjectionSuperseded
-from pyesdb.projections.checkpoint import History
-from pyesdb.worker import projecting
+from pyesdb.projections.checkpoints.checkpoint import History
+from pyesdb.worker.projections import runner
 from tests.support.projections.kits import KINDS, LONGEST_S, Kit
 from tests.support.projections.turns import POSTGRES, SHARED, Workers, on
 from tests.support.waiting import until
@@ -64,7 +64,7 @@ def test_the_checkpoints_of_a_batch_cost_two_statements_in_postgresql(
     import psycopg
 
     worker, statements, execute = workers.new(), list[str](), psycopg.Cursor.execute
-    monkeypatch.setattr("pyesdb.projections.written_tables.SAMPLE_S", LONGEST_S)
+    monkeypatch.setattr("pyesdb.projections.read_models.written_tables.SAMPLE_S", LONGEST_S)
     worker.start("abc")
     worker.finish(worker.append("a", 1))  # the first batch records its table in the marker
     changes = [worker.append(store_id, 1) for store_id in "abc"]
@@ -160,7 +160,7 @@ def test_a_transaction_is_limited_by_the_batch_size_and_the_number_of_stores(
     assert worker.batches.count == 3
     worker.finish(*[worker.append(store_id, 1, 1) for store_id in "abc"])
     assert worker.batches.count == 5
-    monkeypatch.setattr("pyesdb.projections.shared_transactions.STORES_MAX", 1)
+    monkeypatch.setattr("pyesdb.projections.many_stores.model_turn.STORES_MAX", 1)
     worker.finish(*[worker.append(store_id, 1) for store_id in "abc"])
     assert worker.batches.count == 8
     assert workers.kit.totals() == {"a": (12, 12), "b": (3, 3), "c": (3, 3)}
@@ -236,7 +236,7 @@ def test_stores_get_separate_transactions_for_a_while_after_a_deadlock(
 
     worker = workers.new(workers.calling(fail))
     worker.start("ab")
-    monkeypatch.setattr("pyesdb.projections.shared_transactions.SEPARATE_S", 3600)
+    monkeypatch.setattr("pyesdb.projections.many_stores.model_turn.SEPARATE_S", 3600)
     for batches in 2, 4:
         worker.finish(worker.append("a", 1), worker.append("b", 1))
         assert worker.batches.count == batches
@@ -244,7 +244,7 @@ def test_stores_get_separate_transactions_for_a_while_after_a_deadlock(
 
     other = workers.new(workers.calling(fail))
     other.finish(other.change("a"), other.change("b"))
-    monkeypatch.setattr("pyesdb.projections.shared_transactions.SEPARATE_S", -1)
+    monkeypatch.setattr("pyesdb.projections.many_stores.model_turn.SEPARATE_S", -1)
     errors.append(Deadlock())
     for batches in 2, 3:
         other.finish(other.append("a", 1), other.append("b", 1))
@@ -345,9 +345,9 @@ def test_a_worker_waits_for_a_store_that_another_projector_holds(
         kit.until(lambda: kit.checkpoint() == [0, 2], future)
         a, b = worker.run(*changes)
         assert (a.wait_s, a.blocked, b.blocked, b.error) == (inf, False, True, None)
-        assert 0 < b.wait_s <= projecting.BUSY_S
+        assert 0 < b.wait_s <= runner.BUSY_S
         assert workers.new().run(changes[1])[0].blocked
-        monkeypatch.setattr(projecting, "CHECK_S", 0.0)
+        monkeypatch.setattr(runner, "CHECK_S", 0.0)
         worker.finish(changes[1])
     assert future.result() is None
     worker.finish(worker.append("b", 1))
@@ -369,7 +369,7 @@ def test_a_locked_row_stalls_no_other_store(
         holder.execute("SELECT 1 FROM pyesdb_checkpoint WHERE store = 'a' FOR UPDATE")
         assert [result.blocked for result in worker.run(*changes)] == [True, False]
         assert workers.new().run(changes[0])[0].blocked
-        monkeypatch.setattr(projecting, "STALLED_S", 0.0)
+        monkeypatch.setattr(runner, "STALLED_S", 0.0)
         [stalled] = worker.run(worker.change("a"))
         assert (stalled.blocked, "position 0 of 1" in str(stalled.error)) == (True, True)
         assert worker.opened == []
@@ -479,7 +479,7 @@ def test_a_store_that_has_lost_events_is_refused_until_its_checkpoint_is_replace
     workers: Workers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The worker remembers the loss even if it cannot record it in the checkpoint."""
-    monkeypatch.delattr("pyesdb.projections.checkpoint.Checkpoint.record_failure")
+    monkeypatch.delattr("pyesdb.projections.checkpoints.checkpoint.Checkpoint.record_failure")
     worker = workers.new()
     worker.start("a")
     workers.kit.change("UPDATE pyesdb_checkpoint SET position = 2")
@@ -518,14 +518,14 @@ def test_a_store_is_retried_later_if_its_node_lags_behind_the_head(workers: Work
     worker.start("a")
     worker.append("a", 1)
     [result] = worker.run(replace(worker.change("a"), head=2, after=2))
-    assert (result.wait_s, result.position, result.blocked) == (projecting.RETRY_S, 1, False)
+    assert (result.wait_s, result.position, result.blocked) == (runner.RETRY_S, 1, False)
 
 
 def test_a_locked_file_is_reported_although_a_turn_tries_only_one_store(
     workers: Workers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("pyesdb.projections.sqlite.BUSY_S", 0.001)
-    monkeypatch.setattr(projecting, "STALLED_S", 0.0)
+    monkeypatch.setattr("pyesdb.projections.drivers.sqlite.BUSY_S", 0.001)
+    monkeypatch.setattr(runner, "STALLED_S", 0.0)
     workers.new().start("ab")
     worker = workers.new()
     changes = [worker.append(store_id, 1) for store_id in "ab"]

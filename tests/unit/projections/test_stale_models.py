@@ -115,7 +115,7 @@ def test_a_waiting_reader_continues_after_the_rebuild(
     async def rebuild(*_: object) -> None:
         lite.rebuild(new)
 
-    monkeypatch.setattr("pyesdb.projections.origin.Origin.sleep", rebuild)
+    monkeypatch.setattr("pyesdb.projections.transactions.origin.Origin.sleep", rebuild)
     wait_for(lite, new, 1, LONGEST_S)
     assert lite.totals() == {"a": (1, 1)}
 

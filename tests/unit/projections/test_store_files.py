@@ -28,7 +28,7 @@ def closed_at_the_end(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
     monkeypatch.setattr(sqlite3, "connect", connected)
     # once these connections are closed, a later test's file may get the inode of a store's file
-    monkeypatch.setattr("pyesdb.projections.store_files._store_connections", {})
+    monkeypatch.setattr("pyesdb.projections.read_models.store_files._store_connections", {})
     yield
     for connection in made:
         with suppress(sqlite3.ProgrammingError):  # it belongs to another thread

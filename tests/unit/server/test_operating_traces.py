@@ -19,7 +19,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 
 import pyesdb
 from pyesdb.projections import Projection
-from pyesdb.projections.checkpoint import Checkpoint
+from pyesdb.projections.checkpoints.checkpoint import Checkpoint
 from pyesdb.server.monitoring import metrics
 from pyesdb.server.monitoring.spans import tracer
 from pyesdb.testing import frozen_clock

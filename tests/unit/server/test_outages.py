@@ -13,7 +13,8 @@ import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.api.consuming import consumer as consuming
 from pyesdb.model.calls.queries import Examine
-from pyesdb.projections import AsyncProjection, Projection, projector
+from pyesdb.projections import AsyncProjection, Projection
+from pyesdb.projections.one_store import projector
 from pyesdb.runtime.concurrency import groups
 from tests.support.server.proxy import Proxy, through_proxy
 from tests.support.server.reading import SOON_S

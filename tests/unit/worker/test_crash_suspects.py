@@ -4,7 +4,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from pyesdb.model.subscriptions import LATE
-from pyesdb.worker.crash_suspects import GAP_S, WAITS, CrashSuspects, is_suspect
+from pyesdb.worker.consumers.crash_suspects import GAP_S, WAITS, CrashSuspects, is_suspect
 
 
 def delivered(reason: str, attempt: int = 11) -> Any:

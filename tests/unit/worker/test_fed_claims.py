@@ -14,7 +14,7 @@ from pyesdb.model.calls.queries import SubscriptionRow
 from pyesdb.model.events import Origin
 from pyesdb.model.subscriptions import Kept
 from pyesdb.testing import frozen_clock
-from pyesdb.worker.fed_claims import FedClaims, FeedState
+from pyesdb.worker.jobs.fed_claims import FedClaims, FeedState
 
 LEASE_S = 3600
 ROW = SubscriptionRow(1, select.everything, Kept(ack_timeout=LEASE_S * 1_000_000), 0)

@@ -10,8 +10,8 @@ import pytest
 
 from pyesdb.runtime.concurrency.blocking import finish
 from pyesdb.runtime.concurrency.signals import SyncWaiter
-from pyesdb.worker import idle_loops
-from pyesdb.worker.idle_loops import BURST_S, QUICK_S, TAKE_OVER_S, IdleLoops
+from pyesdb.worker.scheduling import idle_loops
+from pyesdb.worker.scheduling.idle_loops import BURST_S, QUICK_S, TAKE_OVER_S, IdleLoops
 
 START = 100.0
 QUICK, SLOW = QUICK_S / 2, QUICK_S * 2

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyesdb.worker.queues import CONSUMERS, FairQueue, ThreadShares
+from pyesdb.worker.scheduling.queues import CONSUMERS, FairQueue, ThreadShares
 
 
 @pytest.mark.parametrize(

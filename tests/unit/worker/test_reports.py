@@ -22,10 +22,11 @@ from pyesdb.model.results import StoreReport, WatchedStore
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.monitoring.workers import WorkerView
 from pyesdb.wire import codec
-from pyesdb.worker import Loss, Worker, reporting
-from pyesdb.worker.jobs import record_failure
-from pyesdb.worker.metrics import RunCounters
-from pyesdb.worker.schedule import Schedule
+from pyesdb.worker import Loss, Worker
+from pyesdb.worker.jobs.state import record_failure
+from pyesdb.worker.reports import reporting
+from pyesdb.worker.reports.metrics import RunCounters
+from pyesdb.worker.scheduling.schedule import Schedule
 from tests.support.worker.harness import counting
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)

@@ -8,8 +8,8 @@ from typing import Any
 
 from pyesdb.model.calls.queries import Reached
 from pyesdb.model.results import StoreReport, WatchedStore
-from pyesdb.worker.jobs import Job
-from pyesdb.worker.schedule import BACKLOG_EVERY, OPEN_MAX, OPEN_S, Closing, Schedule
+from pyesdb.worker.jobs.state import Job
+from pyesdb.worker.scheduling.schedule import BACKLOG_EVERY, OPEN_MAX, OPEN_S, Closing, Schedule
 
 PLAN: Any = SimpleNamespace(name="notes")
 

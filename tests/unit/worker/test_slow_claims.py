@@ -8,9 +8,10 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
-from pyesdb.worker import Worker, schedule
-from pyesdb.worker.jobs import ConsumerJob
-from pyesdb.worker.polling import Poller
+from pyesdb.worker import Worker
+from pyesdb.worker.consumers.polling import Poller
+from pyesdb.worker.jobs.state import ConsumerJob
+from pyesdb.worker.scheduling import schedule
 
 
 def test_a_turn_handles_its_events_even_if_the_claim_exceeded_the_time_limit(

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from pyesdb.worker.target_digests import to_digest
+from pyesdb.worker.projections.target_digests import to_digest
 from tests.support.programs import library
 
 ADDRESS = "postgresql://app:secret@db/shop"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
@@ -13,24 +14,24 @@ application = Application(Path.cwd(), int(os.environ["RELEASE"]), os.environ["PR
 worker = application.worker(is_async=os.environ["HALF"] == "tasks")
 
 
-def record_fed_events() -> None:
+def record_fed_events(fed_claims: Any) -> None:
     """A handler cannot tell whether the feed or a poll has claimed its event."""
-    from pyesdb.worker.fed_claims import FedClaims
+    take, take_chosen = fed_claims.take, fed_claims.take_chosen
 
-    take, take_chosen = FedClaims.take, FedClaims.take_chosen
-
-    def take_and_record(claims: FedClaims) -> Any:
+    def take_and_record(claims: Any) -> Any:
         if (event := take(claims)) is not None:
             application.record("fed", claims.name.removesuffix("-2"), event)
         return event
 
-    def choose_and_record(claims: FedClaims, choose: Any) -> Any:
+    def choose_and_record(claims: Any, choose: Any) -> Any:
         for event in (events := take_chosen(claims, choose)):
             application.record("fed", claims.name.removesuffix("-2"), event)
         return events
 
-    FedClaims.take, FedClaims.take_chosen = take_and_record, choose_and_record
+    fed_claims.take, fed_claims.take_chosen = take_and_record, choose_and_record
 
 
-if find_spec("pyesdb.worker.fed_claims"):  # 0.2.0 has no feed
-    record_fed_events()
+if find_spec("pyesdb.worker.fed_claims"):  # 0.3.0
+    record_fed_events(import_module("pyesdb.worker.fed_claims").FedClaims)
+elif find_spec("pyesdb.worker.scheduling"):  # 0.2.0 has no feed
+    record_fed_events(import_module("pyesdb.worker.jobs.fed_claims").FedClaims)

@@ -9,8 +9,8 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from pyesdb.projections import timeouts
-from pyesdb.worker import model_checks
+from pyesdb.projections.read_models import timeouts
+from pyesdb.worker.projections import model_checks
 from tests.support.worker.seeded.losses.application import PROJECTIONS, Application
 
 is_plain = "PLAIN" in os.environ

@@ -1,0 +1,1 @@
+"""The implementations of `ReadModel`, one for each library."""

@@ -1,0 +1,85 @@
+"""Accepts the losses of a worker's consumer or projection."""
+
+from collections.abc import Sequence
+
+from pyesdb.api.for_workers import EitherDatabase, EitherStore
+from pyesdb.model.checks import check_progress
+from pyesdb.model.errors import ConflictError, RequestError
+from pyesdb.model.losses import ACCEPTABLE
+from pyesdb.model.names import check_store_id
+from pyesdb.runtime.concurrency.blocking import result_of
+from pyesdb.runtime.telemetry.log import Summary
+from pyesdb.runtime.telemetry.log import worker_logger as logger
+from pyesdb.worker.all_stores.lag import find_plan, list_states, measure
+from pyesdb.worker.all_stores.walk import OnProgress, StoreWalk, combine_errors
+from pyesdb.worker.consumers.skips import read_skips
+from pyesdb.worker.declaration import ConsumerPlan, Declaration
+
+
+async def accept_losses(
+    worker: Declaration,
+    name: str,
+    database: EitherDatabase,
+    chosen: str | Sequence[str] | None,
+    on_progress: OnProgress | None,
+) -> list[str]:
+    """See `Worker.accept_loss`."""
+    check_progress(on_progress)
+    worker = worker.resolved(database)
+    plan, states = find_plan(worker, name), await list_states(worker, database)
+    store_ids = list(states) if chosen is None else _check_store_ids(chosen)
+    for store_id in store_ids:
+        if store_id not in states:
+            await result_of(database.store(store_id).info())  # raises StoreNotFound
+            raise RequestError(
+                f"This worker does not serve store {store_id!r}, which lacks its prefix or its "
+                "tags. Nothing was accepted."
+            )
+    accepted: list[str] = []
+
+    async def accept(store: EitherStore) -> None:
+        entry = await measure(store, plan, is_frozen=states[store.id] == "frozen")
+        if entry is None or entry.loss is None:
+            return
+        if entry.loss not in ACCEPTABLE:
+            raise ConflictError(
+                f'The loss "{entry.loss}" of store {store.id!r} cannot be accepted, because '
+                f"projection {name!r} cannot continue there. Rebuild it."
+            )
+        if isinstance(plan, ConsumerPlan):
+            await _accept_skips(plan, store)
+        elif not await plan.accept_loss(store.id):
+            if (await plan.status(store)).loss is None:  # a rebuild has just ended the loss
+                return
+            raise ConflictError(
+                f"The loss of store {store.id!r} cannot be accepted yet, because the setup of "
+                f"projection {name!r} has not run since its table was dropped. Start a worker."
+            )
+        accepted.append(store.id)
+        summary.add(store.id)
+
+    label, keep_going = f"Accepting the loss of {name!r}", not isinstance(chosen, str)
+    with Summary(logger, "Accepted the loss in %s for %r", name) as summary:
+        errors = await StoreWalk(worker, database, plan).run(
+            store_ids, accept, keep_going=keep_going, label=label, on_progress=on_progress
+        )
+    if errors:
+        raise combine_errors(label, errors, len(store_ids))
+    return accepted
+
+
+def _check_store_ids(chosen: str | Sequence[str]) -> list[str]:
+    is_list = isinstance(chosen, Sequence) and not isinstance(chosen, str | bytes)  # pyright: ignore[reportUnnecessaryIsInstance]
+    return sorted(set(map(check_store_id, chosen if is_list else [chosen])))
+
+
+async def _accept_skips(plan: ConsumerPlan, store: EitherStore) -> None:
+    names = plan.name, *plan.replaces
+    skips = [skip for name in names for skip in await read_skips(plan, store, name) if skip.first]
+    if not skips:
+        raise ConflictError(
+            f"The loss of store {store.id!r} cannot be accepted yet, because the previous release "
+            f"of consumer {plan.name!r} may skip further events. Deploy this release first."
+        )
+    for skip in skips:
+        await result_of(store.remove_subscription(skip.name, missing_ok=True))

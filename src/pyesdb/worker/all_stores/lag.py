@@ -1,0 +1,173 @@
+"""Measures the lag of a consumer or a projection in all stores, without running it."""
+
+from datetime import datetime
+
+from pyesdb.api.empty_selections import FAR, explain_far_start, warn_of_no_stores
+from pyesdb.api.for_workers import EitherDatabase, EitherStore, get_watched_backend, store_backend
+from pyesdb.api.sync.store import Store
+from pyesdb.model.calls import queries as q
+from pyesdb.model.calls.administration import ChangedStores
+from pyesdb.model.calls.browsing import PositionsAt
+from pyesdb.model.checks import check_progress
+from pyesdb.model.durations import to_us
+from pyesdb.model.errors import HistoryChanged, RequestError, SubscriptionAlreadyExists
+from pyesdb.model.losses import REBUILDABLE
+from pyesdb.model.subscriptions import ParkedEvent, SubscriptionInfo
+from pyesdb.projections import ProjectionStatus
+from pyesdb.projections.checkpoints.failures import describe_error
+from pyesdb.runtime.concurrency.blocking import result_of
+from pyesdb.worker.all_stores.walk import OnProgress, StoreWalk
+from pyesdb.worker.consumers.deploys import find_subscription, inspect_subscription
+from pyesdb.worker.consumers.skips import describe_skip, find_first_skipped, read_skips
+from pyesdb.worker.declaration import ConsumerPlan, Declaration, Plan, ProjectionPlan
+from pyesdb.worker.status import StoreLag
+
+
+async def total_lag(declaration: Declaration, name: object, database: EitherDatabase) -> int:
+    """See `Worker.lag`."""
+    declaration = declaration.resolved(database)
+    plan, states = find_plan(declaration, name), await list_states(declaration, database)
+    total = 0
+
+    async def add(store: EitherStore) -> None:
+        nonlocal total
+        entry = await measure(store, plan, is_frozen=False)
+        total += (entry.lag or 0) if entry else 0
+
+    running = [store_id for store_id, state in states.items() if state == "running"]
+    await StoreWalk(declaration, database, plan).run(
+        running, add, keep_going=False, label="The check"
+    )
+    return total
+
+
+async def list_behind(
+    declaration: Declaration, name: object, database: EitherDatabase, on_progress: OnProgress | None
+) -> list[StoreLag]:
+    """See `Worker.behind`."""
+    check_progress(on_progress)
+    declaration = declaration.resolved(database)
+    plan, states = find_plan(declaration, name), await list_states(declaration, database)
+    entries: list[StoreLag] = []
+
+    async def add(store: EitherStore) -> None:
+        if entry := await measure(store, plan, is_frozen=states[store.id] == "frozen"):
+            entries.append(entry)
+
+    errors = await StoreWalk(declaration, database, plan).run(
+        list(states), add, keep_going=True, label="The check", on_progress=on_progress
+    )
+    for store_id, error in errors.items():
+        outdated = isinstance(error, HistoryChanged) and isinstance(plan, ProjectionPlan)
+        text, loss = describe_error(error), "history" if outdated else None
+        entries.append(StoreLag(store_id, plan.name, None, None, outdated, text, loss))
+    return sorted(entries, key=lambda entry: entry.store_id)
+
+
+async def list_frozen(declaration: Declaration, database: EitherDatabase) -> list[str]:
+    """See `Worker.frozen_stores`."""
+    states = await list_states(declaration, database)
+    return [store_id for store_id, state in states.items() if state == "frozen"]
+
+
+def to_store_lag(status: ProjectionStatus, version: int, *, is_frozen: bool) -> StoreLag | None:
+    """Return a store's entry in `behind`, or None if it is up to date for this version."""
+    built = status.built
+    if built is None and status.owner and version == 0 and status.superseded_by is None:
+        built = 0  # no other version has run
+    is_incomplete = status.missed is not None or status.loss in REBUILDABLE
+    outdated = is_incomplete or (built is not None and built < version)
+    is_unknown, lag = bool(status.owner) and built is None, 0 if is_frozen else status.lag
+    if outdated or is_unknown or lag or status.error or status.loss:
+        return StoreLag(status.store, status.name, lag, built, outdated, status.error, status.loss)
+    return None
+
+
+def needs_rebuild(entry: StoreLag) -> bool:
+    """Whether `rebuild(outdated=True)` includes a store that `behind` lists for a projection.
+
+    An unknown version is too weak a reason to destroy the totals of scavenged events.
+    """
+    return entry.outdated or (entry.version is None and entry.loss != "scavenged")
+
+
+def find_plan(declaration: Declaration, name: object) -> Plan:
+    """Return the consumer or the projection with this name. Raises RequestError."""
+    if not isinstance(name, str) or name not in declaration.plans:
+        raise RequestError(
+            f"This worker has no consumer or projection named {name!r:.60}. It has: "
+            f"{', '.join(declaration.plans) or 'none'}."
+        )
+    return declaration.plans[name]
+
+
+async def list_states(declaration: Declaration, database: EitherDatabase) -> dict[str, str]:
+    """Return "running" or "frozen" for each of the worker's stores, sorted by id."""
+    request = ChangedStores(declaration.prefix, declaration.tags, b"")
+    report = await result_of(get_watched_backend(database).administer(request))
+    states = dict[str, str](
+        sorted((s.store_id, s.state) for s in report.stores if s.state != "gone")
+    )
+    if not states:
+        warn_of_no_stores(declaration.prefix, declaration.tags)
+    return states
+
+
+async def measure(store: EitherStore, plan: Plan, *, is_frozen: bool) -> StoreLag | None:
+    """Return None if a store is up to date. A frozen store has no lag, but may need a rebuild."""
+    if isinstance(plan, ProjectionPlan):
+        status = await plan.status(store)
+        return to_store_lag(status, plan.projection.version, is_frozen=is_frozen)
+    return await _measure_consumer(store, plan, is_frozen=is_frozen)
+
+
+async def _measure_consumer(
+    store: EitherStore, plan: ConsumerPlan, *, is_frozen: bool
+) -> StoreLag | None:
+    error = None
+    try:
+        info = await inspect_subscription(plan, store)
+    except SubscriptionAlreadyExists as refusal:
+        error, info = describe_error(refusal), await find_subscription(store, plan.name)
+    skipped = info and await _describe_skips(store, plan, info, predicts=not (error or is_frozen))
+    if is_frozen:
+        return StoreLag(store.id, plan.name, 0, error=skipped, loss="skipped") if skipped else None
+    lag = await _lag_before_start(store, plan) if info is None else info.lag + info.in_flight
+    if info is not None and info.position > FAR and error is None:
+        progress = await result_of((await result_of(store_backend(store))).ask(q.Progress()))
+        error = explain_far_start(store.id, info.position, progress.position, info.name)
+    if info is not None and info.parked and error is None:
+        for first in await _read_first_parked(store, info.name):
+            error = f"{info.parked:,} parked, the first at {first.event.position}: {first.reason}"
+    if skipped:
+        text = f"{skipped} {error}" if error else skipped
+        return StoreLag(store.id, plan.name, lag, error=text, loss="skipped")
+    return StoreLag(store.id, plan.name, lag, error=error) if lag or error else None
+
+
+async def _describe_skips(
+    store: EitherStore, plan: ConsumerPlan, info: SubscriptionInfo, *, predicts: bool
+) -> str | None:
+    """Describe the recorded loss, or else the loss that a worker of this release would record."""
+    if positions := [skip.first for skip in await read_skips(plan, store, info.name) if skip.first]:
+        return describe_skip(plan, store.id, min(positions), is_recorded=True)
+    if not predicts:
+        return None
+    first = await find_first_skipped(plan, store, info.name, info.select, info.position)
+    return None if first is None else describe_skip(plan, store.id, first, is_recorded=False)
+
+
+async def _read_first_parked(store: EitherStore, name: str) -> list[ParkedEvent]:
+    if isinstance(store, Store):
+        return list(store.parked(name, limit=1))
+    return [parked async for parked in store.parked(name, limit=1)]
+
+
+async def _lag_before_start(store: EitherStore, plan: ConsumerPlan) -> int:
+    backend = await result_of(store_backend(store))
+    if plan.after == "end":
+        return 0
+    head, start = (await result_of(backend.ask(q.Progress()))).position, 0
+    if isinstance(plan.after, datetime):
+        [start] = await result_of(backend.ask(PositionsAt((to_us(plan.after),))))
+    return max(0, head - start)

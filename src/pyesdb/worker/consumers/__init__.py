@@ -1,0 +1,1 @@
+"""A consumer's turn: claims its events, calls its handler, and settles the events."""
