@@ -164,7 +164,8 @@ def test_a_base_that_arrives_during_a_round_waits_for_the_next(shop: Site) -> No
     with closing(rounds.stores):
         rounds.run(FOREVER_US)
         with pytest.MonkeyPatch.context() as patch:
-            after_each_call(patch, LocalStores, "forget_states_from_owners", write_and_finish_base)
+            after_each_call(patch, rounds.packer, "check_only_shipper", write_and_finish_base)
+            rounds.request_refresh()
             rounds.run(FOREVER_US)
         assert restore(shop)[:2] == ["a", "ab"]
         rounds.run(FOREVER_US)

@@ -216,10 +216,6 @@ class LocalStores:
             store_ids = [store.record.store_id for store in self.active]
             self._states_from_owners = node.siblings.read_open_states(store_ids)
 
-    def forget_states_from_owners(self) -> None:
-        """Call this before the bucket is read, because a base there may be newer than `scan`."""
-        self._states_from_owners = {}
-
     def _track(self, record: Record) -> None:
         folder = self._node.layout.folder(record.store_id)
         store = self.all.setdefault(record.incarnation, LocalStore(record, folder))

@@ -38,7 +38,6 @@ def may_rejoin(
     if index.catalog is not None and index.catalog.position > node.catalog.count()[1]:
         return False
     stores.scan()
-    stores.forget_states_from_owners()
     for key, history in index.stores.items():
         if not history.spans:
             continue

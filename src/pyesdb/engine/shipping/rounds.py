@@ -91,7 +91,6 @@ class RoundRunner:
         unrecorded = {store for store in without_base if store.record.incarnation in results}
         candidates = self.stores.active - (without_base - unrecorded)
         changed = {store for store in candidates if self._detect_change(store)}
-        self.stores.forget_states_from_owners()
         if changed or self._must_refresh or self._has_other_changes():
             self._must_refresh = True  # until this round has succeeded
             self._view.refresh()
