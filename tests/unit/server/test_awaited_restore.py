@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -79,9 +79,12 @@ def test_a_removed_or_expired_token_ends_the_client(
 
 
 @pytest.mark.slow
-def test_a_token_that_the_new_database_has_removed_ends_the_client(disaster: Disaster) -> None:
+@pytest.mark.parametrize("revoke", [operations.remove_token, operations.rotate_token])
+def test_a_token_that_the_new_database_has_revoked_ends_the_client(
+    disaster: Disaster, revoke: Callable[[pyesdb.Database, str], object]
+) -> None:
     operations.restore_database(disaster.new, disaster.url)
-    operations.remove_token(disaster.new, "app")
+    revoke(disaster.new, "app")
     disaster.move_to(disaster.new)
     until(lambda: isinstance(disaster.read(), pyesdb.Unauthenticated))
 
