@@ -22,7 +22,7 @@ from pyesdb.engine.node.cluster.file_states import FileStates
 from pyesdb.engine.node.cluster.periods import call_later
 from pyesdb.engine.node.lifecycle.listing import status_of
 from pyesdb.engine.node.replicas import files as replica_files
-from pyesdb.engine.sqlite.connection import Connection
+from pyesdb.engine.sqlite.connection import FileConnection
 from pyesdb.engine.sqlite.files import content_stamp
 from pyesdb.engine.store.offline.commit import commit_into, last_entry
 from pyesdb.model.commands import Barrier, with_digest
@@ -159,8 +159,8 @@ def test_an_idle_replica_empties_its_wal_before_it_closes_unless_its_file_was_re
     fill(upgraded, 2)
     node = node_of(upgraded.databases[0])
     runtime, prepared = node.runtime("shop"), list[Any]()
-    real = Connection.empty_wal
-    monkeypatch.setattr(Connection, "empty_wal", lambda one: (prepared.append(one), real(one)))
+    real = FileConnection.empty_wal
+    monkeypatch.setattr(FileConnection, "empty_wal", lambda one: (prepared.append(one), real(one)))
     writer = runtime.applier.file.connection
     if is_replaced:
         shutil.copy(runtime.path, runtime.path.with_name("copy")).replace(runtime.path)

@@ -17,7 +17,7 @@ from tests.support.kurrent.fake import FakeKurrent
 
 def serve(monkeypatch: pytest.MonkeyPatch) -> FakeKurrent:
     fake = FakeKurrent()
-    monkeypatch.setattr("pyesdb.transfer.kurrent.connection.Connection", lambda *_: fake)
+    monkeypatch.setattr("pyesdb.transfer.kurrent.connection.KurrentConnection", lambda *_: fake)
     return fake
 
 

@@ -13,7 +13,7 @@ from pyesdb.cluster.logs.stream_check import StreamCheck
 from pyesdb.cluster.logs.stream_log import StreamLog
 from pyesdb.cluster.nats.connection import StreamMessage
 from pyesdb.engine.log.contract import Batch
-from pyesdb.engine.log.periods import Progress
+from pyesdb.engine.log.periods import LogProgress
 from pyesdb.model.commands import Barrier, Entry, encode_entry, with_digest
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.runtime.telemetry.clock import now_us
@@ -65,10 +65,10 @@ class Store:
     """Follows a log, and keeps the numbers of its entries."""
 
     def __init__(self, server: Server) -> None:
-        self.others: dict[str, Progress] = {}
+        self.others: dict[str, LogProgress] = {}
         """The answers of other nodes, which are not needed for a majority."""
 
-        async def ask(_: Question) -> dict[str, Progress]:
+        async def ask(_: Question) -> dict[str, LogProgress]:
             return self.others
 
         fakes: Any = server, SimpleNamespace(own_name="a", get_voters=lambda _: "a", ask=ask)

@@ -14,7 +14,7 @@ from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.nats.connection import StreamMessage
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.contract import Batch, State
-from pyesdb.engine.log.periods import LogRecord, Period, Progress
+from pyesdb.engine.log.periods import LogProgress, LogRecord, Period
 from pyesdb.engine.log.sharing import build_shared_key
 from pyesdb.model.commands import Barrier, Entry, with_digest
 from pyesdb.model.errors import Corrupt, LeaderUnavailable, Unavailable
@@ -78,8 +78,8 @@ class Replica:
         self.file: list[Entry] = []
         self.calls: dict[bytes, Batch] = {}
 
-    def progress(self) -> Progress:
-        return Progress(len(self.file), max([entry.time for entry in self.file], default=0))
+    def progress(self) -> LogProgress:
+        return LogProgress(len(self.file), max([entry.time for entry in self.file], default=0))
 
     @property
     def state(self) -> State:
@@ -134,10 +134,10 @@ class Node:
         for job in jobs:
             self.connection.call_soon(job)
 
-    def _read_file(self, _: str, store: int) -> Progress:
+    def _read_file(self, _: str, store: int) -> LogProgress:
         if store in self.unreadable:
             raise Corrupt("The file is damaged.")
-        return self.replicas[store].progress() if store in self.replicas else Progress()
+        return self.replicas[store].progress() if store in self.replicas else LogProgress()
 
     def kill(self) -> None:
         self.connection.is_up = False

@@ -20,7 +20,7 @@ from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.nats.connection import NO_MESSAGE, NO_STREAM, StreamError, StreamMessage
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.contract import Batch, State
-from pyesdb.engine.log.periods import Progress
+from pyesdb.engine.log.periods import LogProgress
 from pyesdb.model.commands import Barrier, Entry, with_digest
 from pyesdb.model.errors import LeaderUnavailable, Unavailable
 from pyesdb.model.limits import POSITION_MAX
@@ -188,8 +188,8 @@ class Node:
         self.system = SimpleNamespace(catch_up=lambda _: None)
         self.start()
 
-    def progress(self) -> Progress:
-        return Progress(len(self.file), max([entry.time for entry in self.file], default=0))
+    def progress(self) -> LogProgress:
+        return LogProgress(len(self.file), max([entry.time for entry in self.file], default=0))
 
     def start(self, *, with_store: bool = True) -> None:
         self.calls: dict[bytes, Batch] = {}

@@ -14,7 +14,7 @@ from pyesdb.cluster.admin.short_logs import pick_newest_node
 from pyesdb.cluster.logs.confirmation import Extent, Verdict, clamp_to_period, find_missing, judge
 from pyesdb.cluster.logs.roll_call import UNKNOWN, Question, RollCall
 from pyesdb.cluster.placement import Placement
-from pyesdb.engine.log.periods import Progress
+from pyesdb.engine.log.periods import LogProgress
 
 TIMES = {3: 30, 4: 40, 5: 35, 6: 60}
 """Entry 5 is from a leader whose clock was behind."""
@@ -56,7 +56,7 @@ def test_each_state_of_the_replicas_gets_its_verdict(
     async def time_of(entry: int) -> int:
         return TIMES[entry]
 
-    answers = {node: Progress(*progress) for node, progress in replicas.items()}
+    answers = {node: LogProgress(*progress) for node, progress in replicas.items()}
     missing = asyncio.run(find_missing(Extent(3, 6, time_of), answers))
     assert judge("a", ["a", "b", "c"], answers, missing) is verdict
 
@@ -74,7 +74,7 @@ def test_each_state_of_the_replicas_gets_its_verdict(
 def test_entries_of_later_periods_are_not_expected_in_a_stream(
     progress: tuple[int, ...], end: int | None, limited: tuple[int, ...]
 ) -> None:
-    assert clamp_to_period(Progress(*progress), 10, end) == limited
+    assert clamp_to_period(LogProgress(*progress), 10, end) == limited
 
 
 def test_a_node_of_an_earlier_release_is_reported_with_unknown_progress() -> None:
@@ -92,8 +92,8 @@ def test_a_node_of_an_earlier_release_is_reported_with_unknown_progress() -> Non
 
 
 def test_the_newest_node_is_chosen_only_after_all_nodes_have_answered() -> None:
-    answers = {"c": Progress(7, 70), "b": Progress(7, 70)}
-    assert pick_newest_node("cba", answers | {"a": Progress(5, 50)}) == "b"
-    for third in {}, {"a": UNKNOWN}, {"a": Progress(5, 80)}, {"a": Progress(7, 60)}:
+    answers = {"c": LogProgress(7, 70), "b": LogProgress(7, 70)}
+    assert pick_newest_node("cba", answers | {"a": LogProgress(5, 50)}) == "b"
+    for third in {}, {"a": UNKNOWN}, {"a": LogProgress(5, 80)}, {"a": LogProgress(7, 60)}:
         with pytest.raises(Unavailable):
             pick_newest_node("abc", answers | third)

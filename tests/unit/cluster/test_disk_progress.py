@@ -14,7 +14,7 @@ import pytest
 from pyesdb import Corrupt
 from pyesdb.cluster.logs import roll_call
 from pyesdb.cluster.logs.roll_call import STALLED_S, THREADS, DiskProgress
-from pyesdb.engine.log.periods import Progress
+from pyesdb.engine.log.periods import LogProgress
 
 
 class Files:
@@ -26,7 +26,7 @@ class Files:
         self.disk, self._runner = DiskProgress(), runner
         self.disk.read = self._read
 
-    def _read(self, store_id: str, incarnation: int) -> Progress:
+    def _read(self, store_id: str, incarnation: int) -> LogProgress:
         self.reads[incarnation] += 1
         entry = self.reads[incarnation]
         if store_id == "damaged":
@@ -34,12 +34,12 @@ class Files:
         if store_id == "blocked":
             self.blocked.put(incarnation)
             self.gate.wait()
-        return Progress(entry)
+        return LogProgress(entry)
 
-    def ask(self, roll: str, stores: dict[int, str]) -> dict[int, Progress | None]:
+    def ask(self, roll: str, stores: dict[int, str]) -> dict[int, LogProgress | None]:
         return self._runner.run(self.disk.collect(roll, stores))
 
-    def result(self, roll: str, incarnation: int, store_id: str) -> Progress | None:
+    def result(self, roll: str, incarnation: int, store_id: str) -> LogProgress | None:
         """Ask until the read has ended. None if the replica is unreadable."""
         while (answer := self.ask(roll, {incarnation: store_id})) == {incarnation: None}:
             pass
@@ -61,9 +61,9 @@ def test_only_the_roll_call_that_began_a_read_gets_its_result(files: Files) -> N
     assert files.ask("first", {7: "blocked"}) == {7: None}
     files.blocked.get()
     files.gate.set()
-    assert files.result("second", 7, "blocked") == Progress(2)
-    assert files.result("first", 7, "blocked") == Progress(1)
-    assert files.result("first", 7, "blocked") == Progress(3)
+    assert files.result("second", 7, "blocked") == LogProgress(2)
+    assert files.result("first", 7, "blocked") == LogProgress(1)
+    assert files.result("first", 7, "blocked") == LogProgress(3)
 
 
 def test_a_roll_call_does_not_wait_for_a_damaged_file_or_a_starting_node(files: Files) -> None:
@@ -79,11 +79,11 @@ def test_a_roll_call_skips_a_hanging_file_until_its_read_ends(files: Files) -> N
     assert files.ask("first", {7: "blocked"}) == {7: None}
     files.now = STALLED_S
     assert files.ask("first", {7: "blocked"}) == files.ask("second", {7: "blocked"}) == {}
-    assert files.result("second", 8, "shop") == Progress(1)
+    assert files.result("second", 8, "shop") == LogProgress(1)
     files.gate.set()
     while (progress := files.result("third", 7, "blocked")) is None:
         pass
-    assert progress == Progress(2)
+    assert progress == LogProgress(2)
 
 
 def test_a_roll_call_skips_all_stores_of_a_hanging_disk(files: Files) -> None:
@@ -96,4 +96,4 @@ def test_a_roll_call_skips_all_stores_of_a_hanging_disk(files: Files) -> None:
 
 
 def test_a_request_of_an_earlier_release_gets_only_the_finished_results(files: Files) -> None:
-    assert files.ask("", {7: "blocked", 8: "shop"}) == {8: Progress(1)}
+    assert files.ask("", {7: "blocked", 8: "shop"}) == {8: LogProgress(1)}

@@ -21,7 +21,7 @@ from pyesdb.cluster.logs import (
 from pyesdb.cluster.nats.connection import LOG_FULL, StreamMessage
 from pyesdb.engine.log import parts
 from pyesdb.engine.log.contract import State
-from pyesdb.engine.log.periods import Progress
+from pyesdb.engine.log.periods import LogProgress
 from pyesdb.model.commands import encode_entry
 from pyesdb.model.errors import Unavailable
 from tests.support.replicated.shared_stream import KEY, PERIOD, Cluster, Node
@@ -328,7 +328,7 @@ async def test_a_replica_is_copied_if_the_stream_has_lost_the_end_of_its_period(
     second.kill()
     second.start(with_stores=False)
     entry, clock, _ = second.replicas[1].progress()
-    second.replicas[1].progress = lambda: Progress(entry, clock, closed=entry)
+    second.replicas[1].progress = lambda: LogProgress(entry, clock, closed=entry)
     await cluster.until(lambda: late.replicas[1].state is State.BEHIND)
     assert not cluster.is_unusable()
 

@@ -14,7 +14,7 @@ from pyesdb import LeaderUnavailable, StoreFailed
 from pyesdb.cluster.logs import stream_log
 from pyesdb.cluster.nats.connection import LOG_FULL
 from pyesdb.engine.log.contract import Batch, NotYetError, State
-from pyesdb.engine.log.periods import Progress
+from pyesdb.engine.log.periods import LogProgress
 from pyesdb.model.commands import Entry
 from pyesdb.runtime.telemetry.clock import now_us
 from tests.support.cluster.answers import to_info
@@ -29,7 +29,7 @@ def test_nothing_is_applied_after_entries_that_the_log_has_lost(applied: int) ->
         store.numbers = [*range(1, applied + 1)]
         store.log.start(applied, applied * 10, store.deliver)
         await until(lambda: store.numbers == [1, 2, 3] and store.log._confirmed.is_set())
-        store.others = {"b": Progress(4, 50)}
+        store.others = {"b": LogProgress(4, 50)}
         server.stored = [*server.stored[:2], stored(3, 40), stored(4, 50)]
         store.log.on_message(server.stored[2])
         store.log.propose(Batch([], now_us() + 60_000_000))
@@ -270,16 +270,17 @@ def test_a_shorter_log_with_a_newer_entry_is_marked_as_diverged_at_once() -> Non
     state = {"first_seq": 1, "last_seq": 1}
     server = Short([{"state": state}] * 2)
     server.stored = [stored(1, 1_000_000)]
-    server.store.others = {"b": Progress(1, 1_000_000)}
+    server.store.others = {"b": LogProgress(1, 1_000_000)}
     run(test)
     assert (server.store.log.status.state, server.store.numbers) == (State.DIVERGED, [])
 
 
 @pytest.mark.parametrize(
-    ("other", "state"), [(Progress(9, 90, 4), State.BEHIND), (Progress(1, 10), State.UNCONFIRMED)]
+    ("other", "state"),
+    [(LogProgress(9, 90, 4), State.BEHIND), (LogProgress(1, 10), State.UNCONFIRMED)],
 )
 def test_a_stream_that_has_lost_its_close_entry_is_not_followed(
-    monkeypatch: pytest.MonkeyPatch, other: Progress, state: State
+    monkeypatch: pytest.MonkeyPatch, other: LogProgress, state: State
 ) -> None:
     async def test() -> None:
         store = Store(Server(10, 20, 30))
@@ -299,7 +300,7 @@ def test_an_election_that_was_missed_is_found_before_entries_are_read() -> None:
         store.log.start(0, 0, store.deliver)
         await until(lambda: store.numbers == [1])
         server.stored.append(stored(2, 25))
-        store.others = {"b": Progress(2, 20)}
+        store.others = {"b": LogProgress(2, 20)}
         store.log.on_info(to_info(await server.ask("") | {"cluster": {"leader": "a-1"}}))
         await until(lambda: store.log.status.state is State.UNCONFIRMED or 2 in store.numbers)
         assert store.numbers == [1]

@@ -8,18 +8,18 @@ from pathlib import Path
 from weakref import getweakrefs
 
 from pyesdb.engine.sqlite import forking
-from pyesdb.engine.sqlite.connection import Connection
+from pyesdb.engine.sqlite.connection import FileConnection
 from pyesdb.engine.sqlite.weak_connections import WeakConnections
 
 FORGETS = """
 import gc, sys
 from pathlib import Path
-from pyesdb.engine.sqlite.connection import Connection
+from pyesdb.engine.sqlite.connection import FileConnection
 
 gc.set_threshold(1)
 
 def interrupted(path):
-    connection = Connection(str(path))
+    connection = FileConnection(str(path))
     connection.execute("SELECT 1").fetchall()
     raise KeyboardInterrupt
 
@@ -38,7 +38,7 @@ def test_forgotten_connections_do_not_crash_the_process(tmp_path: Path) -> None:
 
 def test_no_python_code_runs_while_a_connection_is_destroyed(tmp_path: Path) -> None:
     """apsw's destructor is not safe against it (seen with apsw 3.54 on Python 3.12 and later)."""
-    connection = Connection(str(tmp_path / "a"))
+    connection = FileConnection(str(tmp_path / "a"))
     references = getweakrefs(connection)
     assert references
     assert all(reference.__callback__ is None for reference in references)

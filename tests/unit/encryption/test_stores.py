@@ -230,12 +230,12 @@ def test_a_vfs_that_would_ignore_the_key_is_refused(
     from pyesdb.model.keys import Key
 
     files.load_vfs()
-    real = cipher.Connection
+    real = cipher.FileConnection
 
     def elsewhere(*args: Any, **options: Any) -> Any:
         return real(*args, **(options | {"vfs": files.VFS}))
 
-    monkeypatch.setattr(cipher, "Connection", elsewhere)
+    monkeypatch.setattr(cipher, "FileConnection", elsewhere)
     with pytest.raises(pyesdb.AccessDenied, match="was opened with the VFS"):
         files.create(tmp_path / "store.db", {"store": "x"}, Key(b"k" * 32))
 

@@ -69,7 +69,7 @@ def test_a_newly_opened_connection_waits_for_the_writer(
 ) -> None:
     open_reader, writers = files.open_reader, list[subprocess.Popen[bytes]]()
 
-    def open_before_the_writer(path: Path, **arguments: Any) -> files.Connection:
+    def open_before_the_writer(path: Path, **arguments: Any) -> files.FileConnection:
         connection = open_reader(path, **arguments)
         if path.parent.name == "shop" and not writers:
             writers.append(stack.enter_context(opening(data_dir)))

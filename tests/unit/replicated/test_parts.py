@@ -14,7 +14,7 @@ import pytest
 
 from pyesdb.engine.log import part_sender, parts
 from pyesdb.engine.log.contract import Batch, LogStatus, NotYetError, State
-from pyesdb.engine.log.periods import End, LogRecord, Period, PeriodLog, Progress
+from pyesdb.engine.log.periods import End, LogProgress, LogRecord, Period, PeriodLog
 from pyesdb.model import commands as c
 from pyesdb.model.calls.outcomes import Appended
 from pyesdb.model.errors import NewerFormat, StoreFailed
@@ -267,7 +267,7 @@ def test_a_store_can_restart_its_log_during_a_delivery(stream: SharedLog) -> Non
 def test_a_confirmation_from_before_a_restart_does_not_release_the_log(stream: SharedLog) -> None:
     store = Store(SimulatedCarrier(stream))
     store.log.start(3, START, store.deliver)
-    store.log.decide(Progress(), State.OPEN)
+    store.log.decide(LogProgress(), State.OPEN)
     assert store.log.is_held
 
 

@@ -55,7 +55,9 @@ def file(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def run(file: Path) -> Run:
     def run(sql: str, parameters: Any = (), identity: Any = None) -> SqlResult:
         checked = check_statement(sql, parameters)
-        return sandbox.run(sandbox.Request(os.fsencode(file), None, identity or {}, *checked, 2.0))
+        return sandbox.run(
+            sandbox.SqlRequest(os.fsencode(file), None, identity or {}, *checked, 2.0)
+        )
 
     return run
 
@@ -102,7 +104,7 @@ def test_an_error_quotes_no_hidden_name(tmp_path: Path, column: str, hidden: str
     file = os.fsencode(tmp_path / "stores/default/store.db")
     sql = f"SELECT 1 FROM events WHERE iif({hidden}, json_extract('1', {column}), 0)"
     for also in "", f" AND {column} BETWEEN '' AND 'z'":
-        assert sandbox.run(sandbox.Request(file, None, {}, sql + also, [], 2.0)).rows == []
+        assert sandbox.run(sandbox.SqlRequest(file, None, {}, sql + also, [], 2.0)).rows == []
 
 
 @pytest.mark.parametrize(
@@ -219,6 +221,6 @@ def test_the_data_of_every_json_type_is_text(tmp_path: Path) -> None:
     path = os.fsencode(tmp_path / "stores" / "default" / "store.db")
     statement = "SELECT data FROM events ORDER BY position"
     expected = [("[1]",)] * len(texts) + [(b"[1]",)] * len(others)
-    assert sandbox.run(sandbox.Request(path, None, {}, statement, [], 2.0)).rows == expected
+    assert sandbox.run(sandbox.SqlRequest(path, None, {}, statement, [], 2.0)).rows == expected
     with closing(sqlite3.connect(f"file:{path.decode()}?mode=ro", uri=True)) as other_program:
         assert other_program.execute(statement).fetchall() == expected

@@ -10,7 +10,7 @@ import pytest
 from pyesdb import Append, NewEvent
 from pyesdb.engine.node.upkeep import open_stores
 from pyesdb.engine.sqlite import files, wal_tail
-from pyesdb.engine.sqlite.connection import Connection
+from pyesdb.engine.sqlite.connection import FileConnection
 from pyesdb.engine.store.cache_sizes import LARGE, SMALL
 from tests.support.scale.tools import let_rest, node_of, open_ids, runtime_of, written_stores
 
@@ -70,7 +70,7 @@ def test_a_small_store_empties_its_wal_before_it_closes_unless_it_was_replaced(
 ) -> None:
     intact, replaced = written_stores(database, 4)[2:]
     emptied: list[str] = []
-    monkeypatch.setattr(Connection, "empty_wal", lambda file: emptied.append(file.filename))
+    monkeypatch.setattr(FileConnection, "empty_wal", lambda file: emptied.append(file.filename))
     log_of(replaced).unlink()
     log_of(replaced).touch()
     let_rest(intact)

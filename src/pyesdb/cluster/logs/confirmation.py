@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 from enum import Enum, auto
 from typing import NamedTuple
 
-from pyesdb.engine.log.periods import Progress
+from pyesdb.engine.log.periods import LogProgress
 
 _SEARCH_MAX = 256
 """Search at most this many entries for a replica's timestamp: enough for a lagging server."""
@@ -40,7 +40,7 @@ class Verdict(Enum):
     """The node stops, because its replica and another replica have applied different entries."""
 
 
-def clamp_to_period(progress: Progress, after: int, end: int | None) -> Progress:
+def clamp_to_period(progress: LogProgress, after: int, end: int | None) -> LogProgress:
     """Limit a replica's progress to the period that begins after entry `after`.
 
     `end` is the period's last entry, if the catalog has recorded one.
@@ -48,11 +48,13 @@ def clamp_to_period(progress: Progress, after: int, end: int | None) -> Progress
     if end is None and progress.closed > after:
         end = progress.closed
     if end is None or progress.entry < end:
-        return Progress(progress.entry, progress.clock)
-    return Progress(end, progress.clock if progress.entry == end else 0, end)
+        return LogProgress(progress.entry, progress.clock)
+    return LogProgress(end, progress.clock if progress.entry == end else 0, end)
 
 
-async def find_missing(extent: Extent, replicas: Mapping[str, Progress]) -> dict[str, Progress]:
+async def find_missing(
+    extent: Extent, replicas: Mapping[str, LogProgress]
+) -> dict[str, LogProgress]:
     """Select the replicas whose last entry is not in the stream. Raises Unavailable."""
     distinct = set(replicas.values())
     contained = [
@@ -61,7 +63,9 @@ async def find_missing(extent: Extent, replicas: Mapping[str, Progress]) -> dict
     return {node: progress for node, progress in replicas.items() if progress not in contained}
 
 
-async def _contains(extent: Extent, replica: Progress, replicas: Collection[Progress]) -> bool:
+async def _contains(
+    extent: Extent, replica: LogProgress, replicas: Collection[LogProgress]
+) -> bool:
     if replica.entry > extent.last:
         return False
     if replica.entry < extent.first or not replica.clock:
@@ -93,8 +97,8 @@ async def _contains(extent: Extent, replica: Progress, replicas: Collection[Prog
 def judge(
     own: str,
     voters: Collection[str],
-    replicas: Mapping[str, Progress],
-    missing: Mapping[str, Progress],
+    replicas: Mapping[str, LogProgress],
+    missing: Mapping[str, LogProgress],
 ) -> Verdict:
     """Decide if node `own` may use a stream. `voters` are the nodes that should have a replica.
 
@@ -113,7 +117,7 @@ def judge(
     return Verdict.CONFIRMED if is_majority(confirming, voters) else Verdict.TOO_FEW
 
 
-def _has_passed(replica: Progress, other: Progress) -> bool:
+def _has_passed(replica: LogProgress, other: LogProgress) -> bool:
     """True if a replica's entry or clock proves that it is not simply lagging behind `other`."""
     return replica.entry >= other.entry or 0 < other.clock < replica.clock
 

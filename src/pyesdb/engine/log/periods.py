@@ -42,7 +42,7 @@ class End(NamedTuple):
     successor: str = ""
 
 
-class Progress(NamedTuple):
+class LogProgress(NamedTuple):
     """How much of its log a replica has applied."""
 
     entry: int = 0

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 import msgspec
 
 from pyesdb.engine.machine import tidy
-from pyesdb.engine.machine.state import MACHINE_VERSION, REVISIONS_SINCE, Settings
+from pyesdb.engine.machine.state import MACHINE_VERSION, REVISIONS_SINCE, MachineSettings
 from pyesdb.engine.machine.transaction import Tx, newer_machine_error
 from pyesdb.engine.sqlite.statements import Meta
 from pyesdb.model.calls.outcomes import Done
@@ -40,14 +40,16 @@ def _apply_settings(tx: Tx, command: Configure | Adopt) -> None:
         tidy.start_indexing(tx, previous_paths, settings.indexed_payload)
 
 
-def _parse_settings(settings: Mapping[str, object]) -> Settings:
+def _parse_settings(settings: Mapping[str, object]) -> MachineSettings:
     try:
-        return msgspec.convert(settings, Settings)
+        return msgspec.convert(settings, MachineSettings)
     except msgspec.ValidationError as error:
         raise NewerFormat(f"The settings are too new: {error}" + UPGRADE) from None
 
 
-def _settings_rows(revision: int, settings: Settings, *, frozen: bool) -> dict[str, int | bytes]:
+def _settings_rows(
+    revision: int, settings: MachineSettings, *, frozen: bool
+) -> dict[str, int | bytes]:
     encoded = msgspec.msgpack.encode(settings)
     return {"settings": encoded, "revision": revision, "frozen": int(frozen)}
 

@@ -21,7 +21,7 @@ from typing import Any
 import msgspec
 
 from pyesdb.engine.machine.append import payload_rows
-from pyesdb.engine.machine.state import Settings
+from pyesdb.engine.machine.state import MachineSettings
 from pyesdb.engine.machine.subscriptions import DUE, OVERDUE, WAITING, Subscription, find_by_number
 from pyesdb.engine.machine.transaction import TIDY, Tx
 from pyesdb.model.calls.outcomes import Done, Refused
@@ -99,7 +99,7 @@ def start_indexing(tx: Tx, previous_paths: tuple[str, ...], paths: tuple[str, ..
 def indexed_paths(meta: Mapping[str, Any]) -> tuple[str, ...]:
     """The paths whose index is complete."""
     raw = meta.get("settings")
-    paths = msgspec.msgpack.decode(raw, type=Settings).indexed_payload if raw else ()
+    paths = msgspec.msgpack.decode(raw, type=MachineSettings).indexed_payload if raw else ()
     return tuple([path for path in paths if _INDEX + path not in meta])
 
 

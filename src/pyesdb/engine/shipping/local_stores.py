@@ -19,7 +19,7 @@ from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replicas.files import is_here
 from pyesdb.engine.shipping.history import Point
 from pyesdb.engine.sqlite import cipher
-from pyesdb.engine.sqlite.connection import Connection
+from pyesdb.engine.sqlite.connection import FileConnection
 from pyesdb.engine.sqlite.files import content_stamp
 from pyesdb.engine.store.offline.commit import last_state
 from pyesdb.engine.store.reader import Reader
@@ -47,9 +47,9 @@ class LocalStore:
     """The committed state at the last check; None if the store has no local file."""
     key: str = ""
     """See `Span.key`."""
-    connection: ref[Connection] | None = None
+    connection: ref[FileConnection] | None = None
     """The connection through which `state` was read, if the store was open."""
-    key_connection: ref[Connection] | None = None
+    key_connection: ref[FileConnection] | None = None
     """The value of `connection` when `key` was last read."""
     behind: tuple[int, int] | None = None
     """An unshipped entry, and the time up to which the bucket has all changes of the store."""

@@ -19,7 +19,7 @@ from pyesdb.model.errors import Corrupt, PyesdbError, Unavailable
 from pyesdb.model.keys import Key
 from pyesdb.platform.files import CREATE_NEW, remove_file, rename
 
-Progress = Callable[[int, int], None]
+OnProgress = Callable[[int, int], None]
 """Called with (bytes done, bytes total)."""
 
 Steps = Generator[tuple[int, int]]
@@ -74,7 +74,7 @@ class FileSnapshot:
                 translated = translate(error, self.path)
             raise translated from error
 
-    def _copy(self, target: files.Connection) -> Steps:
+    def _copy(self, target: files.FileConnection) -> Steps:
         page_size = self.connection.pragma("page_size")
         with closing(target.copy_from(self.connection, STEP_PAGES)) as steps:
             for done, total in steps:
@@ -93,7 +93,7 @@ class FileSnapshot:
         self.connection.close()
 
 
-def run_steps(steps: Steps, on_progress: Progress | None) -> None:
+def run_steps(steps: Steps, on_progress: OnProgress | None) -> None:
     """Run all steps. An exception from `on_progress` stops the work and propagates unchanged."""
     with closing(steps):
         for done, total in steps:
@@ -101,7 +101,7 @@ def run_steps(steps: Steps, on_progress: Progress | None) -> None:
                 on_progress(done, total)
 
 
-def _create_target(path: Path, key: Key | None) -> files.Connection:
+def _create_target(path: Path, key: Key | None) -> files.FileConnection:
     """Create a file to copy into, and write its header, which enables page checksums."""
     os.close(os.open(path, CREATE_NEW, 0o600))
     connection = files.open_new(path) if key is None else cipher.open_new(path, key)
@@ -134,7 +134,7 @@ def erase_removed_data(path: Path, key: Key | None) -> None:
         compact(connection, path, encrypted=key is not None)
 
 
-def compact(connection: files.Connection, path: Path, *, encrypted: bool) -> None:
+def compact(connection: files.FileConnection, path: Path, *, encrypted: bool) -> None:
     """Rewrite a staging file without its free pages and their content; closes `connection`.
 
     VACUUM writes pages before the header that enables checksums, so a second copy adds the

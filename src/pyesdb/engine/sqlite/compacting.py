@@ -91,7 +91,7 @@ class Compactor:
             finally:
                 remove_file(copy_path, missing_ok=True)
 
-    def _open_copy(self, copy_path: Path) -> files.Connection:
+    def _open_copy(self, copy_path: Path) -> files.FileConnection:
         if self._key is None:
             return files.open_raw(copy_path)
         return cipher.connect(copy_path, self._key, flags=apsw.SQLITE_OPEN_READONLY)

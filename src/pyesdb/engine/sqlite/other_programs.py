@@ -23,7 +23,7 @@ import apsw
 
 from pyesdb.engine.sqlite import cipher, formats, pages
 from pyesdb.engine.sqlite.errors import map_errors
-from pyesdb.engine.sqlite.files import CHECKSUM_BYTES, VFS, Connection, load_vfs
+from pyesdb.engine.sqlite.files import CHECKSUM_BYTES, VFS, FileConnection, load_vfs
 from pyesdb.engine.sqlite.forking import in_sqlite, open_raw_file
 from pyesdb.engine.sqlite.statements import statement, texts
 from pyesdb.model.patterns import compile_lazily
@@ -110,7 +110,7 @@ def _read_page(file: apsw.VFSFile, size: int, number: int) -> bytes:
         return file.xRead(size, (number - 1) * size)
 
 
-def has_store_schema(connection: Connection) -> bool:
+def has_store_schema(connection: FileConnection) -> bool:
     """Whether the tables, indexes and views match a store's schema, and there are no triggers.
 
     Indexes, tables and statistics that a user has added do not affect the store.
@@ -123,7 +123,7 @@ def has_store_schema(connection: Connection) -> bool:
     return expected <= actual and not any(kind == "trigger" for kind, _, _ in actual)
 
 
-def find_foreign_roots(connection: Connection) -> dict[str, int]:
+def find_foreign_roots(connection: FileConnection) -> dict[str, int]:
     """Return the root page of each table and index that another program has added."""
     # Scan all statements, not just the schema, because some tables are created on first use.
     own_names = {name for text in texts().values() for name in _CREATED_NAME.findall(text)}
@@ -135,7 +135,7 @@ def find_foreign_roots(connection: Connection) -> dict[str, int]:
     }
 
 
-def find_foreign_pages(connection: Connection) -> set[object]:
+def find_foreign_pages(connection: FileConnection) -> set[object]:
     """Return the page numbers of the tables and indexes that another program has added."""
     names = find_foreign_roots(connection)
     rows = connection.execute(statement("repair_pages")).fetchall() if names else []
@@ -176,7 +176,7 @@ def has_header_of_other_sqlite(path: Path) -> bool:
     return is_valid and release != apsw.SQLITE_VERSION_NUMBER
 
 
-def has_no_executable_schema(connection: Connection) -> bool:
+def has_no_executable_schema(connection: FileConnection) -> bool:
     """Whether a file has no triggers and no virtual tables, which no store has.
 
     Their code would run in the process that opens the file, which may come from an untrusted

@@ -1,6 +1,6 @@
 """The program that runs one user-supplied SQL statement, in a process of its own.
 
-`store.reading.sql` starts it, sends a `Request` to its stdin, and reads a `Reply` from its stdout.
+`store.reading.sql` starts it, sends a `SqlRequest` to stdin, and reads a `Reply` from stdout.
 
 Invariants:
 - A statement reads only the views `events` and `streams`, and no hidden event.
@@ -36,7 +36,7 @@ _STATEMENT_ERRORS = (
 )  # fmt: skip
 
 
-class Request(msgspec.Struct, frozen=True):
+class SqlRequest(msgspec.Struct, frozen=True):
     """A statement, and the store file on which to run it."""
 
     path: bytes
@@ -58,7 +58,7 @@ class Reply(msgspec.Struct, frozen=True):
 
 def main(request_bytes: int) -> None:
     """Answer the request on stdin."""
-    request = msgspec.msgpack.decode(sys.stdin.buffer.read(request_bytes), type=Request)
+    request = msgspec.msgpack.decode(sys.stdin.buffer.read(request_bytes), type=SqlRequest)
     apsw.hard_heap_limit(limits.SQL_MEMORY_BYTES_MAX)  # works on every system
     limit_memory(2 * limits.SQL_MEMORY_BYTES_MAX)  # SQLite's heap, and Python's copy of a row
     # SQLite's progress handler could not stop one slow function call. The limit is on CPU time, so
@@ -79,7 +79,7 @@ def decode_reply(output: bytes) -> Reply:
     return msgspec.msgpack.decode(frame[8 : 8 + int.from_bytes(frame[:8])], type=Reply)
 
 
-def run(request: Request) -> SqlResult:
+def run(request: SqlRequest) -> SqlResult:
     """Run the statement. Raises InvalidSql, or another PyesdbError if the file is unreadable."""
     path = Path(request.path.decode(sys.getfilesystemencoding(), "surrogateescape"))
     with map_errors(path):
@@ -168,7 +168,7 @@ def _restrict_to_select(connection: apsw.Connection) -> list[str]:
     return refusals
 
 
-def _read(path: Path, request: Request, columns: tuple[str, ...]) -> SqlResult:
+def _read(path: Path, request: SqlRequest, columns: tuple[str, ...]) -> SqlResult:
     key = None if request.key is None else Key(request.key)
     is_unlocked = files.is_unwritten(path)
     connection = files.open_keyed(path, key, read_only=True)

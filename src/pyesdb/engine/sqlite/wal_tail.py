@@ -39,7 +39,7 @@ _ZEROS = bytes(4096)
 ZERO_PAGES = _ZERO_FILL_BYTES // len(_ZEROS)
 """How many pages fit in the zeros that one `write_zeros` call appends."""
 PAGES_WRITTEN = apsw.SQLITE_DBSTATUS_CACHE_WRITE
-"""The counter of `Connection.status` for the pages that a connection has written."""
+"""The counter of `FileConnection.status` for the pages that a connection has written."""
 
 
 class _Wal(NamedTuple):

@@ -30,7 +30,7 @@ class Reader:
         read_only: bool,
         keys: Keys | None = None,
         held: bool = False,
-        connection: files.Connection | None = None,
+        connection: files.FileConnection | None = None,
     ) -> None:
         """With `held`, callers must hold `in_sqlite`. A given `connection` is used as it is."""
         # checked before opening, because another process may open the file meanwhile

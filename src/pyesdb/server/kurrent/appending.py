@@ -16,7 +16,7 @@ from pyesdb.model.states import StreamState
 from pyesdb.server.kurrent import messages as m
 from pyesdb.server.kurrent.metadata import METADATA_PREFIX, write_metadata
 from pyesdb.server.kurrent.repeats import store_parts
-from pyesdb.server.kurrent.request import Request, now
+from pyesdb.server.kurrent.request import GrpcRequest, now
 from pyesdb.server.kurrent.status import Code, Failure, pack_detail, stream_deleted, to_failure
 from pyesdb.server.kurrent.writing import (
     MESSAGE_BYTES_MAX,
@@ -52,7 +52,9 @@ def _decode_event(encoded: bytes) -> NewEvent:
     return new_event(decode_uuid(event.id), type_, event.data, event.metadata, is_json=is_json)
 
 
-async def _store_events(request: Request, target: m.Target, events: list[NewEvent]) -> m.Appended:
+async def _store_events(
+    request: GrpcRequest, target: m.Target, events: list[NewEvent]
+) -> m.Appended:
     """Append events, or set metadata. Raises WrongExpectedVersion at a conflict."""
     stream, expected = target.stream.name, decode_expected(target)
     try:
@@ -81,7 +83,7 @@ def _describe_conflict(error: e.WrongExpectedVersion) -> dict[str, object]:
     return {**actual, "exists" if error.expected is StreamState.EXISTS else "no_stream": m.Flag()}
 
 
-async def append(request: Request) -> None:
+async def append(request: GrpcRequest) -> None:
     """Answer the method Append, whose first message names the stream."""
     target, proposed = (await request.receive(m.AppendRequest)).target, ProposedEvents(request)
     while (data := await request.call.receive(MESSAGE_BYTES_MAX)) is not None:
@@ -103,7 +105,7 @@ async def append(request: Request) -> None:
 class _Batch:
     """One append of a BatchAppend call. It may arrive in several messages."""
 
-    def __init__(self, request: Request, first: m.BatchRequest | m.BatchHead) -> None:
+    def __init__(self, request: GrpcRequest, first: m.BatchRequest | m.BatchHead) -> None:
         if first.correlation.ByteSize() + first.target.ByteSize() > _HEAD_BYTES_MAX:
             name = m.StreamName(name=first.target.stream.name[: limits.STREAM_NAME_BYTES_MAX + 1])
             first = m.BatchHead(correlation={"text": str(decode_uuid(first.correlation))})
@@ -185,7 +187,7 @@ def _parse_timeout(target: m.Target) -> float | None:
     return remaining_s if remaining_s < limits.TIMEOUT_MAX_S else None
 
 
-async def batch_append(request: Request) -> None:
+async def batch_append(request: GrpcRequest) -> None:
     """Answer the method BatchAppend. Some clients send all their appends through one call."""
     open_batches: dict[bytes, _Batch] = {}
     in_flight: set[asyncio.Task[None]] = set()
@@ -218,7 +220,7 @@ async def batch_append(request: Request) -> None:
         raise to_failure(request.handle.ended.result())
 
 
-async def _receive_batch(request: Request, open_batches: dict[bytes, _Batch]) -> _Batch | None:
+async def _receive_batch(request: GrpcRequest, open_batches: dict[bytes, _Batch]) -> _Batch | None:
     """Receive messages until a batch is complete. Returns None at the end of the request."""
     while (data := await request.call.receive(MESSAGE_BYTES_MAX)) is not None:
         message_type = m.BatchRequest if len(data) <= limits.COMMAND_BYTES_MAX else m.BatchHead

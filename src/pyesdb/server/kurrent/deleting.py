@@ -5,14 +5,14 @@ from __future__ import annotations
 from pyesdb.model import errors as e
 from pyesdb.model.states import ExpectedVersion, StreamState
 from pyesdb.server.kurrent import messages as m
-from pyesdb.server.kurrent.request import Request
+from pyesdb.server.kurrent.request import GrpcRequest
 from pyesdb.server.kurrent.status import Code, Failure, stream_deleted
 from pyesdb.server.kurrent.writing import check_writable, decode_expected, stream_exists, to_code
 
 _MAY_BE_MISSING = StreamState.ANY, StreamState.NO_STREAM
 
 
-async def delete(request: Request, *, tombstone: bool = False) -> None:
+async def delete(request: GrpcRequest, *, tombstone: bool = False) -> None:
     """Answer the method Delete or Tombstone."""
     target = (await request.receive(m.DeleteRequest)).target
     stream, expected = target.stream.name, decode_expected(target)
@@ -33,7 +33,7 @@ async def delete(request: Request, *, tombstone: bool = False) -> None:
 
 
 async def _try_delete(
-    request: Request, stream: str, expected: ExpectedVersion, *, tombstone: bool
+    request: GrpcRequest, stream: str, expected: ExpectedVersion, *, tombstone: bool
 ) -> int | None:
     """Delete the stream. Return None on success, or its actual revision on a conflict."""
     try:

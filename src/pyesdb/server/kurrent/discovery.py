@@ -13,7 +13,7 @@ from pyesdb.server.access.tokens import uses_tls
 from pyesdb.server.health import HealthMonitor
 from pyesdb.server.kurrent import messages as m
 from pyesdb.server.kurrent.call import Call
-from pyesdb.server.kurrent.request import Request
+from pyesdb.server.kurrent.request import GrpcRequest
 from pyesdb.server.kurrent.status import Code, Failure
 
 VERSION = "26.1.0"
@@ -73,7 +73,7 @@ def encode_features(paths: Iterable[str]) -> bytes:
     return m.Features(methods=methods, version=VERSION).SerializeToString()
 
 
-async def enable_projection(request: Request) -> None:
+async def enable_projection(request: GrpcRequest) -> None:
     """Accept the two projections that applications enable for `$ce-` and `$et-`."""
     name = (await request.receive(m.EnableProjectionRequest)).projection.text
     if name not in _BUILT_IN_PROJECTIONS:

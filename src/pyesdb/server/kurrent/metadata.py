@@ -11,7 +11,7 @@ from pyesdb.model.kurrent_events import DELETED
 from pyesdb.model.results import StreamInfo
 from pyesdb.model.states import ExpectedVersion, StreamState
 from pyesdb.server.kurrent.encoding import synthetic_event
-from pyesdb.server.kurrent.request import END, Request
+from pyesdb.server.kurrent.request import END, GrpcRequest
 from pyesdb.server.kurrent.status import Code, Failure
 from pyesdb.server.kurrent.writing import check_writable, to_code
 
@@ -22,7 +22,7 @@ _RETENTION_MAX_S = SECONDS_MAX - 1
 """The longest `max_age` of a store, 316 years. A longer $maxAge is also kept in `custom`."""
 
 
-async def read_metadata(request: Request, name: str) -> RecordedEvent | None:
+async def read_metadata(request: GrpcRequest, name: str) -> RecordedEvent | None:
     """Return the only event of a metadata stream, or None. Raises StreamTombstoned."""
     info = await request.stream_info(name.removeprefix(METADATA_PREFIX))
     if info is not None and info.state == "tombstoned":
@@ -53,7 +53,7 @@ def _to_document(info: StreamInfo) -> JsonDict:
 
 
 async def write_metadata(
-    request: Request, name: str, expected: ExpectedVersion, events: list[NewEvent]
+    request: GrpcRequest, name: str, expected: ExpectedVersion, events: list[NewEvent]
 ) -> int:
     """Replace the metadata of a stream, and return its revision. Raises WrongExpectedVersion."""
     stream, store = name.removeprefix(METADATA_PREFIX), request.store

@@ -24,7 +24,7 @@ from pyesdb.model.states import ExpectedVersion, StreamState
 from pyesdb.server.gateway.throttling import in_steps
 from pyesdb.server.kurrent import messages as m
 from pyesdb.server.kurrent.repeats import StreamEnd, store_parts
-from pyesdb.server.kurrent.request import END, Request
+from pyesdb.server.kurrent.request import END, GrpcRequest
 from pyesdb.server.kurrent.status import SIZE_SETTINGS, Code, Failure, pack_detail, to_failure
 from pyesdb.server.kurrent.writing import (
     MESSAGE_BYTES_MAX,
@@ -61,9 +61,9 @@ def _typed_failure(code: Code, name: str, text: str, body: Message) -> Failure:
 
 
 def _map_size_errors(
-    handler: Callable[[Request], Awaitable[None]],
-) -> Callable[[Request], Awaitable[None]]:
-    async def handle(request: Request) -> None:
+    handler: Callable[[GrpcRequest], Awaitable[None]],
+) -> Callable[[GrpcRequest], Awaitable[None]]:
+    async def handle(request: GrpcRequest) -> None:
         try:
             await handler(request)
         except e.LimitExceeded as error:
@@ -129,7 +129,7 @@ def _decode_record(encoded: bytes, stream: str | None = None) -> tuple[str, NewE
     return stream or check_stream(record.stream), event
 
 
-async def _receive(request: Request) -> bytes | None:
+async def _receive(request: GrpcRequest) -> bytes | None:
     data = await request.call.receive(MESSAGE_BYTES_MAX)
     if data is not None and len(data) > limits.COMMAND_BYTES_MAX:
         raise over_limit("max_append_bytes", limits.APPEND_BYTES_MAX, len(data))
@@ -142,7 +142,7 @@ def _check_stream_count(streams: int) -> None:
 
 
 @_map_size_errors
-async def append_session(request: Request) -> None:
+async def append_session(request: GrpcRequest) -> None:
     """Answer the method AppendSession, which has one message for each stream."""
     checks: Checks = {}
     proposed, streams = ProposedEvents(request), list[str]()
@@ -187,7 +187,7 @@ async def append_session(request: Request) -> None:
 
 
 @_map_size_errors
-async def append_records(request: Request) -> None:
+async def append_records(request: GrpcRequest) -> None:
     """Answer the method AppendRecords, which keeps the order of records across their streams."""
     checks, proposed = await _receive_records(request)
     events = await proposed.decode(_decode_record)
@@ -216,7 +216,7 @@ async def append_records(request: Request) -> None:
         raise _typed_failure(Code.FAILED_PRECONDITION, name, text, body) from None
 
 
-async def _receive_records(request: Request) -> tuple[Checks, ProposedEvents]:
+async def _receive_records(request: GrpcRequest) -> tuple[Checks, ProposedEvents]:
     data = await _receive(request) or b""
     message, proposed = m.RecordsRequest.FromString(data), ProposedEvents(request)
     _check_stream_count(len(message.checks))
@@ -234,7 +234,7 @@ async def _receive_records(request: Request) -> tuple[Checks, ProposedEvents]:
     return checks, proposed
 
 
-async def _append(request: Request, events: Events, checks: Checks) -> None:
+async def _append(request: GrpcRequest, events: Events, checks: Checks) -> None:
     """Store the events in their order, and send the response."""
 
     def build_parts() -> list[Append]:
@@ -259,7 +259,7 @@ async def _append(request: Request, events: Events, checks: Checks) -> None:
 
 
 async def _find_violations(
-    request: Request, checks: Checks, written: set[str]
+    request: GrpcRequest, checks: Checks, written: set[str]
 ) -> list[m.Violation]:
     """Find the failed checks by reading their streams: a store reports only the first failure."""
     violations: list[m.Violation] = []

@@ -151,7 +151,7 @@ def _watch_calls(passed: Passed) -> None:
         store(self, batch)
         passed("import: between two batches")
 
-    def copying(steps: pages.Steps, on_progress: pages.Progress | None) -> None:
+    def copying(steps: pages.Steps, on_progress: pages.OnProgress | None) -> None:
         def told(done: int, total: int) -> None:
             passed("backup: copying")
             if on_progress is not None:

@@ -43,7 +43,7 @@ def commit_into(
         applier.close()
 
 
-def begin_after(connection: files.Connection, position: int, now: int) -> None:
+def begin_after(connection: files.FileConnection, position: int, now: int) -> None:
     """Start the positions of an empty staging file after `position`, at the time `now` (us)."""
     connection.execute("BEGIN IMMEDIATE").fetchall()
     tx = Tx(connection)

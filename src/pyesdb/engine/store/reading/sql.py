@@ -74,7 +74,9 @@ def run_sql(
     def run(key: Key | None) -> SqlResult:
         path, identity = os.fsencode(store.path), {"incarnation": store.incarnation}
         material = None if key is None else key.material
-        request = sandbox.Request(path, material, identity, sql, parameters, limits.SQL_CPU_MAX_S)
+        request = sandbox.SqlRequest(
+            path, material, identity, sql, parameters, limits.SQL_CPU_MAX_S
+        )
         return _run_in_child(request, check_cancelled)
 
     check_cancelled()
@@ -88,7 +90,7 @@ def run_sql(
         raise
 
 
-def _run_in_child(request: sandbox.Request, check_cancelled: Callable[[], None]) -> SqlResult:
+def _run_in_child(request: sandbox.SqlRequest, check_cancelled: Callable[[], None]) -> SqlResult:
     encoded = msgspec.msgpack.encode(request)  # piped, because the request may hold a key
     with _spawn_child(len(encoded)) as child:
         try:
