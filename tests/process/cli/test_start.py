@@ -113,11 +113,18 @@ def test_garbage_collection_is_frozen_only_in_a_process_without_an_application(
 
 def test_the_command_table_matches_the_help_of_each_command() -> None:
     assert [command.name for command in main.commands.values()] == list(command_table.TABLE)
-    context, lists = click.Context(main), list[str]()
+    context, lists = click.Context(main), list[list[str]]()
     for group in main, click.Group(commands=dict(main.commands)):
         group.format_commands(context, formatter := click.HelpFormatter(width=200))
-        lists.append(formatter.getvalue())
+        lists.append(sorted(line for line in formatter.getvalue().splitlines() if line[:1] == " "))
     assert lists[0] == lists[1]
+
+
+def test_the_help_lists_the_commands_by_subject() -> None:
+    sections = [section.splitlines() for section in run_here("--help").out.split("\n\n")]
+    names = {title: [row.split()[0] for row in rows] for title, *rows in sections}
+    assert names["Workers and subscriptions:"] == ["work", "sub", "check-types"]
+    assert names["Other commands:"] == ["completion", "config", "demo", "schema", "version"]
 
 
 @pytest.mark.skipif(not hasattr(click, "NoSuchCommand"), reason="older click suggests nothing")

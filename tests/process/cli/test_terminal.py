@@ -165,7 +165,7 @@ def test_the_version_needs_no_database() -> None:
 def test_running_without_a_command_shows_the_help() -> None:
     answer = run_here()
     assert answer.code == 2
-    assert "Commands:" in answer.err
+    assert "\nEvents:\n  append " in answer.err
     assert run_here("--help").code == 0
 
 
@@ -197,7 +197,8 @@ def test_lists_of_commands_fit_eighty_columns() -> None:
         context = click.Context(command, info_name=path, terminal_width=80)
         if not isinstance(command, click.Group):
             return []
-        listed = command.get_help(context).partition("Commands:")[2].splitlines()
+        command.format_commands(context, formatter := context.make_formatter())
+        listed = formatter.getvalue().splitlines()
         found = [f"{path}: {line.strip()}" for line in listed if line.endswith("...")]
         below = [(name, command.get_command(context, name)) for name in command.commands]
         return found + [each for name, one in below if one for each in cut(one, f"{path} {name}")]
