@@ -11,7 +11,7 @@ author = "the PyESDB authors"
 copyright = author
 release = version = installed("pyesdb")
 
-extensions = ["myst_parser", "sphinx.ext.autodoc", "python_reference"]
+extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx_copybutton", "python_reference"]
 exclude_patterns = ["_build"]
 html_theme = "furo"
 html_static_path = ["_static"]

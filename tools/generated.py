@@ -7,6 +7,7 @@ Add a page: a function that gives its text, and a line in GENERATED.
 
 import ast
 import json
+import re
 import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -139,6 +140,10 @@ def limits_page() -> str:
     return "\n".join(lines) + "\n"
 
 
+_OPTION = re.compile(r"\n  --.*(?:\n {4,}.*)*")
+"""An option in a command's help, with its continuation lines."""
+
+
 def _commands(command: click.Command, path: str) -> Iterator[tuple[str, str]]:
     """Every command of the tree with its help text."""
     context = click.Context(command, info_name=path, terminal_width=100, max_content_width=100)
@@ -150,6 +155,19 @@ def _commands(command: click.Command, path: str) -> Iterator[tuple[str, str]]:
             yield from _commands(below, f"{path} {name}")
 
 
+def _name_common_options(text: str, help_of_root: str) -> str:
+    """A command's help, in which one line names the options that it shares with `pyesdb`."""
+    common = [option.split() for option in _OPTION.findall(help_of_root)]
+    names: list[str] = []
+    for option in _OPTION.findall(text):
+        if (words := option.split()) in common:
+            text = text.replace(option, "")
+            names.append(words[0].rstrip(","))
+    text = re.sub(r"\n\nOptions:(?!\n  -)", "", text)
+    names.remove("--help")
+    return f"{text}\n\nCommon options: {', '.join(names)}" if names else text
+
+
 def command_page() -> str:
     """docs/reference/cli.md, from the commands themselves."""
     from pyesdb.cli import main
@@ -158,10 +176,13 @@ def command_page() -> str:
         "# Command line",
         "",
         "The script `pyesdb` is always installed. It prints for people; with `--json`, commands",
-        "print JSON, one document per line, and errors as JSON on stderr.",
+        "print JSON, one document per line, and errors as JSON on stderr. Every command has",
+        "`--help`. The common options are those of `pyesdb` itself.",
         "",
     ]
-    for path, text in _commands(main, "pyesdb"):
+    (root, help_of_root), *commands = _commands(main, "pyesdb")
+    shortened = [(path, _name_common_options(text, help_of_root)) for path, text in commands]
+    for path, text in (root, help_of_root), *shortened:
         lines += [f"{'#' * (1 + len(path.split()))} {path}", "", "```text", text, "```", ""]
     return "\n".join([*lines, "Generated from the commands by `tools/generated.py`."]) + "\n"
 

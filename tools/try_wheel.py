@@ -1,7 +1,7 @@
 """Builds the wheel and tries it as a stranger would: in an empty environment, outside the tree.
 
 The wheel and its locked dependencies alone (no extras), in a temporary folder: the demo, and every
-README block twice in a row from the same folder; then the tutorial, the page on asyncio and
+README block twice in a row from the same folder; then the second tutorial, the page on asyncio and
 `pyesdb bench`, and what needs an extra. At last it adds the extra `server`, and fetches the
 console's pages and files.
 """
@@ -110,7 +110,7 @@ def main() -> int:
         for _ in range(2):
             run(str(python), "-W", "error", str(blocks), cwd=folder)
             run("sh", str(shell), cwd=folder)
-        for each in ("tutorial.md", "howto/async.md"):
+        for each in ("tutorial-2.md", "howto/async.md"):
             run(str(python), "-W", "error", str(page(each, folder)), cwd=folder)
         run(str(python.parent / "pyesdb"), "bench", "--seconds", "0.05", cwd=folder)
         try_without_extras(python, folder)

@@ -20,7 +20,7 @@ class Together(LoadScopeScheduling):
         file, _, test = nodeid.partition("::")
         if file == "tests/process/cli/test_demo.py":
             return "one worker loads the flights"
-        if file.endswith(("/docs/test_python_reference.py", "/docs/test_search.py")):
+        if file.endswith(("/docs/test_python_reference.py", "/docs/test_built_manual.py")):
             return "one worker builds the manual"
         if file.startswith("tests/repo/tidy/"):
             return "one worker parses the sources"

@@ -32,7 +32,7 @@ def packages(page: Path) -> Any:
     return pytest.mark.skipif(bool(missing), reason=why)
 
 
-QUICK = "README", "tutorial", "async"
+QUICK = "README", "tutorial-2", "async"
 """Pages that every run of the tests runs; `make docs` runs all."""
 
 
@@ -72,7 +72,7 @@ def test_every_check_program_belongs_to_a_page() -> None:
 
 def test_only_pages_with_their_own_test_contain_file_blocks() -> None:
     """Those tests are test_tutorial.py and test_outbox.py."""
-    assert {page.stem for page in PAGES if files(page)} == {"tutorial-2", "postgresql-kafka"}
+    assert {page.stem for page in PAGES if files(page)} == {"tutorial", "postgresql-kafka"}
 
 
 @pytest.mark.slow

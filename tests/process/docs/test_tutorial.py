@@ -108,18 +108,11 @@ def reader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Reader]:
         yield Reader(cleanup)
 
 
-def test_part_one_prints_the_documented_output(reader: Reader, tmp_path: Path) -> None:
-    page, script = ROOT / "docs" / "tutorial.md", tmp_path / "part_one.py"
-    script.write_text(program(page), "utf-8")
-    run(script)
-    reader.follow(page)
-
-
 @pytest.mark.timeout(300)
-def test_part_two_prints_the_documented_output_and_its_data_shows_in_the_console(
+def test_part_one_prints_the_documented_output_and_its_data_shows_in_the_console(
     reader: Reader,
 ) -> None:
-    reader.follow(ROOT / "docs" / "tutorial-2.md")
+    reader.follow(ROOT / "docs" / "tutorial.md")
     assert reader.login_link.port
     with browser(reader.login_link.port) as user:
         stores = user.get(str(reader.login_link))
@@ -128,3 +121,10 @@ def test_part_two_prints_the_documented_output_and_its_data_shows_in_the_console
         assert "deadlines" in user.get(stores.link("Subscriptions")).text
         until(lambda: "loans" in user.get(stores.link("Workers")).text)
     reader.stop_all()
+
+
+def test_part_two_prints_the_documented_output(reader: Reader, tmp_path: Path) -> None:
+    page, script = ROOT / "docs" / "tutorial-2.md", tmp_path / "part_two.py"
+    script.write_text(program(page), "utf-8")
+    run(script)
+    reader.follow(page)

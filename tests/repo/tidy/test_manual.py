@@ -7,6 +7,10 @@ ROOT = Path(__file__).parents[3]
 README, DOCS = ROOT / "README.md", ROOT / "docs"
 PAGES = sorted(DOCS.rglob("*.md"))
 REFERENCE = {*DOCS.glob("reference/**/*.md"), DOCS / "internals.md", DOCS / "changelog.md"}
+GENERATED = {
+    DOCS / "reference" / f"{name}.md"
+    for name in ("benchmarks", "cli", "faults", "http", "limits", "settings")
+}
 
 EARLIER_RELEASE = re.compile(
     r"(?<![\d.])0\.[123]\.0(?!\.?\d)|\b(?:1a16b51|a22f5762|4356f45f|c22b414e|efccb35e)"
@@ -24,13 +28,35 @@ def words_of_guides() -> dict[str, int]:
     }
 
 
-def test_the_readme_has_at_most_120_lines() -> None:
-    assert len(README.read_text("utf-8").splitlines()) <= 120
+def test_the_readme_has_at_most_110_lines() -> None:
+    assert len(README.read_text("utf-8").splitlines()) <= 110
 
 
 def test_the_guides_have_at_most_45000_words_together() -> None:
     total = sum(words_of_guides().values())
     assert total <= 45_000
+
+
+def test_the_manual_has_fewer_words_than_that_of_release_0_3() -> None:
+    """The limits are that release's counts, with the changelog, which the manual includes."""
+    words = {page: len(page.read_text("utf-8").split()) for page in (*PAGES, ROOT / "CHANGELOG.md")}
+    assert sum(words.values()) < 112_052
+    assert sum(count for page, count in words.items() if page not in GENERATED) < 75_715
+
+
+def test_the_first_page_leads_to_production_in_at_most_eight_pages() -> None:
+    steps = re.findall(
+        r"^\d+\. \[.*?\]\((.*?)\)", (DOCS / "index.md").read_text("utf-8"), re.MULTILINE
+    )
+    assert steps[0] == "tutorial.md"
+    assert len(steps) <= 8
+
+
+def test_each_release_in_the_changelog_begins_with_its_upgrade_steps() -> None:
+    changelog = (ROOT / "CHANGELOG.md").read_text("utf-8")
+    *upgrades, _first = re.findall(r"^## (\d.*)\n\n(.*)", changelog, re.MULTILINE)
+    assert upgrades
+    assert [name for name, start in upgrades if not start.startswith("### Upgrading from")] == []
 
 
 def test_no_guide_has_more_than_1800_words() -> None:
