@@ -217,12 +217,20 @@ def test_the_events_of_a_closed_connection_go_to_the_other(client: Any, native: 
 
 def test_a_client_that_does_not_read_blocks_no_other(client: Any, native: Any) -> None:
     client.create_subscription_to_stream("g", "s", message_timeout=600)
-    with client.read_subscription_to_stream("g", "s", event_buffer_size=1000):
-        for _ in range(20):
-            native.append("s", [NewEvent("E", bytes(500_000)) for _ in range(4)])
-        native.append("s", NewEvent("Last"))
-        with Collector(client.read_subscription_to_stream("g", "s")) as reader:
-            until(lambda: any(one.type == "Last" for one in reader.events))
+    with (
+        client.read_subscription_to_stream("g", "s", event_buffer_size=1000),
+        Collector(client.read_subscription_to_stream("g", "s")) as reader,
+    ):
+
+        def has_reached_the_reader() -> bool:
+            """gRPC buffers an unknown amount, so append until the first client is stuck."""
+            if not native.subscription_info("s::g").lag:
+                native.append("s", [NewEvent("E", bytes(500_000)) for _ in range(4)])
+            return bool(reader.events)
+
+        until(has_reached_the_reader)
+        assert native.append("s", NewEvent("Last")).position < 1000  # its buffer is not full
+        until(lambda: any(one.type == "Last" for one in reader.events))
     assert {one.retry_count for one in reader.events} == {0}
 
 
