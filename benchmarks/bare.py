@@ -105,11 +105,6 @@ class Bare:
         rows = self._execute(f"{_FIELDS} ORDER BY position")
         return looked_at(row[8] for row in rows)
 
-    def scan_backwards(self) -> tuple[int, int]:
-        """As scan, newest first."""
-        rows = self._execute(f"{_FIELDS} ORDER BY position DESC")
-        return looked_at(row[8] for row in rows)
-
     def replay(self, stream: str) -> tuple[int, int]:
         """One statement by stream number."""
         rows = self._execute(

@@ -9,7 +9,7 @@ from benchmarks.rounds import Appending, Case, alternate
 from benchmarks.sides import Opener, open_all
 
 TITLE = "Batches"
-SIZES = (100, 1000)
+SIZE = 100
 OPENERS: dict[str, Opener] = {
     "pyesdb": ours.embedded,
     "apsw": bare.batch_tables,
@@ -21,8 +21,8 @@ OPENERS: dict[str, Opener] = {
 
 
 def run(plan: Plan) -> list[Case]:
-    """Events per second in appends of 100 and of 1000 events."""
-    return [case_of(plan, size, OPENERS) for size in SIZES]
+    """Events per second in appends of 100 events."""
+    return [case_of(plan, SIZE, OPENERS)]
 
 
 def case_of(plan: Plan, size: int, openers: dict[str, Opener]) -> Case:

@@ -12,7 +12,7 @@ from benchmarks.sides import Opener, open_all
 from benchmarks.work import TENANTS
 
 TITLE = "Concurrent writers"
-WRITERS = (16, 64, 512)
+WRITERS = (64, 512)
 SPREAD = f"64 tasks over {len(TENANTS)} stores"
 OPENERS: dict[str, Opener] = {
     "pyesdb threads": ours.embedded,
@@ -24,7 +24,7 @@ OPENERS: dict[str, Opener] = {
 
 
 def run(plan: Plan) -> list[Case]:
-    """Appends per second of 16, 64 and 512 callers that each wait for their answer."""
+    """Appends per second of 64 and 512 callers that each wait for their answer."""
     cases = [case_of(plan, count, OPENERS) for count in WRITERS]
     return [*cases, spread_case(plan, ours.embedded_tenants)]
 

@@ -1,8 +1,8 @@
 """Appends with a condition: nothing may have been written meanwhile that the decision depends on.
 
-Each writer has customers of its own and decides about their orders, in a small store and in a large
-one; `after` is where its last append went, so that no condition fails. That one can fail is tried
-first: who ignores conditions is not measured.
+Each writer has customers of its own and decides about their orders, in a large store. `after` is
+where its last append went, so that no condition fails. A contestant that accepts an append whose
+condition does not hold is not measured.
 """
 
 from collections.abc import Callable, Sequence
@@ -13,7 +13,7 @@ from typing import Any, cast
 from benchmarks import ours, prepared
 from benchmarks.concurrent_writers import Tasks, Threads
 from benchmarks.peers import eventsourcing_postgres, umadb
-from benchmarks.plan import SMALL, Plan
+from benchmarks.plan import Plan
 from benchmarks.rounds import Case, alternate
 from benchmarks.sides import Conditional, Opener, Refused, Writer, open_all
 from benchmarks.work import BODIES, EVENTS_PER_STREAM, Body, stream_name
@@ -23,7 +23,7 @@ ALONE, MANY = "1 writer, conditional", "64 writers, conditional"
 ORDERS = 10
 """Of a customer, as `work.tags` has it."""
 SECONDS = 0.5
-"""Of a round at most, or the small store would not stay small."""
+"""The maximum length of a round."""
 Fillers = dict[str, tuple[Callable[[Path], Any], Callable[[Path], Any]]]
 """What fills a store, and what then opens it."""
 FILLERS: dict[str, Fillers] = {
@@ -89,17 +89,13 @@ def deciding_callers(side: Any, events: int, writers: int) -> Threads | Tasks:
     return Threads(cast("Writer", Deciding(side, events, writers)), writers)
 
 
-def _openers(plan: Plan, case: str, fillers: Fillers, events: int) -> dict[str, Opener]:
-    small = events == SMALL
-    place = plan.folder / f"small-{WRITERS[case]}" if small else plan.prepared
+def _openers(plan: Plan, fillers: Fillers) -> dict[str, Opener]:
     found: dict[str, Opener] = {}
     for who, (filler, opener) in fillers.items():
-        # One caller and, in the next case, many threads use the same large store; tasks, which
+        # One caller and, in the next case, many threads use the same store; tasks, which
         # write at the same time as threads, would fail each other's conditions.
-        name = who.removesuffix(" threads")
-        found[f"{who} 10k" if small else who] = prepared.opener_of(
-            place, f"{name} tagged", filler, events, opener=opener
-        )
+        name = f"{who.removesuffix(' threads')} tagged"
+        found[who] = prepared.opener_of(plan.prepared, name, filler, plan.events, opener=opener)
     return found
 
 
@@ -113,12 +109,9 @@ def _filling(opener: Callable[[Path], Any], events: int) -> Opener:
 
 
 def run(plan: Plan) -> list[Case]:
-    """Appends per second; `10k` are those into the small store."""
+    """Appends per second."""
     with ExitStack() as stack:
-        postgres = {
-            f"eventsourcing pg{suffix}": _filling(eventsourcing_postgres.tagged, events)
-            for suffix, events in (("", plan.events), (" 10k", SMALL))
-        }
+        postgres = {"eventsourcing pg": _filling(eventsourcing_postgres.tagged, plan.events)}
         shared, missing = open_all(stack, postgres, plan.folder)
         return [case_of(plan, name, fillers, shared, missing) for name, fillers in FILLERS.items()]
 
@@ -128,14 +121,13 @@ def case_of(
 ) -> Case:
     """One caller or many of each contestant; those of `shared` are open and filled already."""
     writers = WRITERS[name]
-    openers = _openers(plan, name, fillers, SMALL) | _openers(plan, name, fillers, plan.events)
+    openers = _openers(plan, fillers)
     with ExitStack() as stack:
         opened, absent = open_all(stack, openers, plan.folder / str(writers))
         groups: dict[str, Threads | Tasks] = {}
         for who, side in (opened | shared).items():
-            size = SMALL if who.endswith(" 10k") else plan.events
             try:
-                groups[who] = deciding_callers(side, size, writers)
+                groups[who] = deciding_callers(side, plan.events, writers)
             except Exception as error:  # noqa: BLE001  (whatever it is, it belongs in the report)
                 absent[who] = f"failed: {type(error).__name__}: {error}"
         seconds = min(plan.seconds, SECONDS)

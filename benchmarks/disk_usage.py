@@ -122,8 +122,7 @@ def _openers(plan: Plan) -> dict[str, dict[str, Opener]]:
     alone |= {who: _fresh(plan, who) for who in ("apsw", "eventsourcing")}
     tasks = {"": ours.embedded_async, TAG: ours.embedded_async_tagged}
     many = {f"pyesdb tasks{tag}": _kept(plan, f"pyesdb{tag}", tasks[tag]) for tag in tasks}
-    for who in ("pyesdb", "umadb"):
-        many |= {f"{who} threads{tag}": _kept(plan, f"{who}{tag}") for tag in tasks}
+    many |= {f"umadb threads{tag}": _kept(plan, f"umadb{tag}") for tag in tasks}
     return {ALONE: alone, MANY: many}
 
 

@@ -1,10 +1,8 @@
 """Following: how soon what is appended is with who follows, and how fast what is stored is read so.
 
 A latency is the time from before the append is called until the event is in the hands of the
-follower, or of the consumer; or until it is handled, acknowledged, and the acknowledgement on disk.
-So the commit of the append is in it, and stands beside it alone; a consumer's claim and its
-acknowledgement are a commit each. A writer appends an event and pauses, for so long that nothing
-queues.
+follower, or of the consumer. So it includes the commit of the append, which is also measured alone.
+A consumer's claim is a second commit. A writer pauses after each event, so that nothing queues.
 UmaDB has no acknowledgements; what it sends is compared with what is consumed and acknowledged.
 """
 
@@ -29,7 +27,6 @@ from pyesdb import NewEvent, select
 TITLE = "Following"
 SOON, LATE = "append to follower, median", "append to follower, 99 %"
 GIVEN, GIVEN_LATE = "append to consumer, median", "append to consumer, 99 %"
-HANDLED, HANDLED_LATE = "append to acknowledged, median", "append to acknowledged, 99 %"
 FOLLOW, CONSUME = "follow what is stored", "consume and acknowledge"
 COMMIT = "pyesdb append"
 """The append alone, beside what is with a follower."""
@@ -73,17 +70,6 @@ class Following(ours.Ours):
             for event in consumer:
                 yield event.data
                 consumer.ack(event)
-
-    def handled(self, after: int) -> Iterator[bytes]:
-        """The same; an event is given when it was acknowledged for certain."""
-        store = self.store
-        store.save_subscription(GROUP, select.everything, exist_ok=True)
-        store.reset_subscription(GROUP, after=after)
-        with store.consume(GROUP) as consumer:
-            for event in consumer:
-                consumer.ack(event)
-                consumer.flush()
-                yield event.data
 
 
 class UmaFollowing(umadb.Uma):
@@ -244,12 +230,9 @@ def _soon(plan: Plan) -> list[Case]:
         seen = Case(SOON, "us", absent=dict(absent)), Case(LATE, "us")
         given = Case(GIVEN, "us"), Case(GIVEN_LATE, "us")
         consumed = {"pyesdb": lambda: latencies(mine, mine.consume, count, LONG_PAUSE_S)}
-        handled = Case(HANDLED, "us"), Case(HANDLED_LATE, "us")
-        acked = {"pyesdb": lambda: latencies(mine, mine.handled, count, LONG_PAUSE_S)}
         return [
             *_both(seen, measures, plan.rounds),
             *_both(given, consumed, plan.rounds),
-            *_both(handled, acked, plan.rounds),
         ]
 
 

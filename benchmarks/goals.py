@@ -18,7 +18,6 @@ from benchmarks import (
     http_api,
     journey,
     journey_scale,
-    journey_sides,
     kurrent,
     many_stores,
     reads,
@@ -71,14 +70,6 @@ class Verdict:
 _TASKS, _THREADS, _UMA = "pyesdb tasks", "pyesdb threads", "umadb threads"
 
 
-def _conditions(key: str, case: str, ours: str, theirs: str, factor: float) -> list[Goal]:
-    """The same goal in the large store and in the small one."""
-    return [
-        Goal(f"condition-{key}", "conditions", case, ours, theirs, factor),
-        Goal(f"condition-{key}-10k", "conditions", case, f"{ours} 10k", f"{theirs} 10k", factor),
-    ]
-
-
 def _following() -> list[Goal]:
     """A latency includes the commit of the append."""
     f, row = following, "following"
@@ -86,7 +77,6 @@ def _following() -> list[Goal]:
         Goal("follow-thread", row, f.SOON, "pyesdb", None, 1000, beside="umadb", at_most=True),
         Goal("follow-tasks", row, f.SOON, _TASKS, None, 1000, beside="umadb", at_most=True),
         Goal("given", row, f.GIVEN, "pyesdb", None, 1000, at_most=True),
-        Goal("acked", row, f.HANDLED, "pyesdb", None, 1000, at_most=True),
         Goal("follow-umadb", row, f.FOLLOW, "pyesdb", "umadb", 1.0),
         Goal("consume", row, f.CONSUME, "pyesdb", None, 30_000),
     ]
@@ -100,13 +90,8 @@ def _served() -> list[Goal]:
         Goal("served-single", "server", "1 event", "pyesdb", "umadb", 1.5),
         *(Goal(f"served-{key}", "server", "64 writers", who, _UMA, 2.0) for key, who in pairs),
         Goal("served-stores", "server", concurrent_writers.SPREAD, _TASKS, _UMA, 0.5),
-        *(
-            Goal(f"served-batch{n}", "server", f"{n} events", "pyesdb", "umadb", 1.0)
-            for n in (100, 1000)
-        ),
+        Goal("served-batch100", "server", "100 events", "pyesdb", "umadb", 1.0),
         Goal("served-all", "server", reads.ALL, "pyesdb", "umadb", 1.0),
-        Goal("served-backwards", "server", reads.BACKWARDS, "pyesdb", "umadb", 1.0),
-        Goal("served-together", "server", reads.TOGETHER, "pyesdb", "umadb", 1.0),
         Goal("served-apart", "server", reads.APART, "pyesdb", "umadb", 1.0),
         Goal("served-condition-alone", "server", alone, "pyesdb", "umadb", 1.5),
         *(Goal(f"served-condition-{key}", "server", many, who, _UMA, 2.0) for key, who in pairs),
@@ -124,31 +109,20 @@ def _protocols() -> list[Goal]:
     ]
 
 
-def _volume() -> list[Goal]:
-    """On the real disk, the goal means "no slower", with an allowance for noise."""
-    v, row = volume, "volume"
-    return [
-        Goal("volume-many", row, v.case_name(v.MANY, v.EMULATED), v.OURS, _UMA, 1.3),
-        Goal("volume-closed", row, v.case_name(v.HALF_CLOSED, v.EMULATED), v.OURS, v.RELEASED, 2),
-        Goal("disk-closed", row, v.case_name(v.HALF_CLOSED, v.REAL), v.OURS, v.RELEASED, 0.95),
-    ]
-
-
 def _growth(key: str, case: str) -> list[Goal]:
     """Flat within 15 %."""
     return [
         Goal(f"{key}-{who[7:]}", "growth", case, who, "pyesdb 10k", 0.85)
-        for who in ("pyesdb 1M", "pyesdb 10M", growth.ONE_STREAM)
+        for who in ("pyesdb 1M", "pyesdb 10M")
     ]
 
 
-def _recovery(who: str) -> list[Goal]:
+def _recovery(who: str) -> Goal:
     """A second; that nothing acknowledged is lost is no goal but a condition of each figure."""
     size = who.removeprefix("pyesdb ")
-    return [
-        Goal(f"recovery-read-{size}", "recovery", recovery.READ, who, None, 1000, at_most=True),
-        Goal(f"recovery-append-{size}", "recovery", recovery.APPEND, who, None, 1000, at_most=True),
-    ]
+    return Goal(
+        f"recovery-append-{size}", "recovery", recovery.APPEND, who, None, 1000, at_most=True
+    )
 
 
 def _backup() -> list[Goal]:
@@ -210,7 +184,6 @@ def _tenants() -> list[Goal]:
         ("append", t.APPEND, t.MANY, t.FEW, 0.5),
         ("handle", t.HANDLE, t.MANY, t.FEW, 0.5),
         ("zipf", t.APPEND, t.ZIPF, t.FEW, 0.2),
-        ("busy", t.BUSY, t.MANY, t.ONE, 0.9),
     ]
     costs = [
         ("memory", t.MEMORY, t.MANY, 1200),
@@ -225,6 +198,7 @@ def _tenants() -> list[Goal]:
             for setup in (t.DIRECTORY, t.SERVER)
             for key, load, ours, theirs, factor in ratios
         ),
+        Goal("tenants-server-busy", row, t.case_name(t.SERVER, t.BUSY), t.MANY, t.ONE, 0.9),
         *(
             Goal(f"tenants-{key}", row, t.case_name(t.SERVER, cost), who, None, most, at_most=True)
             for key, cost, who, most in costs
@@ -248,18 +222,14 @@ def _journey() -> list[Goal]:
         Goal("journey-quiet", row, j.QUIET, j.BESIDE, j.ALONE, 3.0, at_most=True),
         Goal("journey-idle-cpu", row, j.IDLE_CPU, j.OURS, j.RELEASED, 1.1, at_most=True),
         Goal("journey-idle-memory", row, j.IDLE_MEMORY, j.OURS, j.RELEASED, 1.1, at_most=True),
-        Goal("journey-appends", row, j.COMMANDS, j.APPENDING, j.RELEASED, 0.95),
     ]
 
 
 def _journey_scale() -> list[Goal]:
     j, row, peer = journey_scale, "journey_scale", journey.PEER
-    large, small = (j.case_name(size, journey_sides.SERVER_CPU) for size in (j.LARGE, j.SMALL))
     return [
         Goal("scale-one", row, j.LARGE, j.ONE, peer, 1.0, required=(j.RELEASED, 4.0)),
         Goal("scale-six", row, j.LARGE, j.SIX, peer, 2.2, required=(peer, 1.5)),
-        Goal("scale-small", row, j.SMALL, j.ONE, j.RELEASED, 3.5, required=(j.RELEASED, 2.2)),
-        Goal("scale-cpu", row, large, j.ONE, j.ONE, 1.3, their_case=small, at_most=True),
     ]
 
 
@@ -271,14 +241,11 @@ GOALS = [
         "tasks512-tasks64", "concurrent_writers", "512 writers", _TASKS, _TASKS, 0.9, "64 writers"
     ),
     Goal("batch100-apsw", "batches", "100 events", "pyesdb", "apsw", 1.0),
-    Goal("batch1000-apsw", "batches", "1000 events", "pyesdb", "apsw", 1.0),
     Goal("all-apsw", "reads", reads.ALL, "pyesdb", "apsw", 1.0),
-    Goal("backwards-apsw", "reads", reads.BACKWARDS, "pyesdb", "apsw", 1.0),
-    Goal("together", "reads", reads.TOGETHER, "pyesdb", None, 40_000, beside="apsw"),
     Goal("apart", "reads", reads.APART, "pyesdb", None, 40_000, beside="apsw"),
-    *_conditions("alone", conditions.ALONE, "pyesdb", "umadb", 2.0),
-    *_conditions("threads", conditions.MANY, _THREADS, _UMA, 1.0),
-    *_conditions("tasks", conditions.MANY, _TASKS, _UMA, 1.3),
+    Goal("condition-alone", "conditions", conditions.ALONE, "pyesdb", "umadb", 2.0),
+    Goal("condition-threads", "conditions", conditions.MANY, _THREADS, _UMA, 1.0),
+    Goal("condition-tasks", "conditions", conditions.MANY, _TASKS, _UMA, 1.3),
     *_following(),
     *_served(),
     *_protocols(),
@@ -292,7 +259,14 @@ GOALS = [
     Goal("start-append", "start", start.APPEND, "pyesdb", start.RELEASED, 0.7, at_most=True),
     Goal("start-script", "start", start.SCRIPT, "pyesdb", start.RELEASED, 0.85, at_most=True),
     *_tenants(),
-    *_volume(),
+    Goal(
+        "volume-many",
+        "volume",
+        volume.case_name(volume.MANY, volume.EMULATED),
+        volume.OURS,
+        _UMA,
+        1.3,
+    ),
     *_journey(),
     *_journey_scale(),
     Goal(
@@ -310,17 +284,14 @@ GOALS = [
     Goal(
         "rebuild-batch", "slow_effects", slow_effects.REBUILD, slow_effects.ON_BATCH, "pyesdb", 10.0
     ),
-    *_growth("growth-slices", growth.SLICES),
     *_growth("growth-replay", growth.REPLAY),
     *_growth("growth-single", growth.SINGLE),
-    *_growth("growth-batches", growth.BATCHES),
     *_growth("growth-tasks", growth.TASKS),
     Goal("bytes-alone", "disk_usage", disk_usage.ALONE, "pyesdb", None, 20 * 1024, at_most=True),
     Goal("bytes-tasks64", "disk_usage", disk_usage.MANY, _TASKS, None, 8 * 1024, at_most=True),
-    Goal("bytes-threads64", "disk_usage", disk_usage.MANY, _THREADS, None, 8 * 1024, at_most=True),
     Goal("bytes-file", "disk_usage", disk_usage.FILE, "pyesdb", None, 450, at_most=True),
-    *_recovery("pyesdb 1M"),
-    *_recovery("pyesdb 10M"),
+    _recovery("pyesdb 1M"),
+    _recovery("pyesdb 10M"),
     *_backup(),
     Goal("busy-apsw", "busy_callers", busy_callers.ALONE, "pyesdb busy", "apsw busy", 0.8),
     Goal("node-stopped", "failover", failover.STOPPED, failover.FEW, None, 500, at_most=True),

@@ -21,12 +21,9 @@ from benchmarks.sides import Opener, open_all
 from benchmarks.work import BODIES, EVENTS_PER_STREAM, stream_name
 
 TITLE = "Growth"
-SINGLE, BATCHES, TASKS = "append of 1 event", "append of 100 events", "64 tasks"
-SLICES, REPLAY = "read 2000 events of all", "replay 10 events"
-LARGEST, ONE_STREAM = 10_000_000, "pyesdb stream"
-LONGEST = 1_000_000
-"""Events of the store that is one stream."""
-BATCH, SLICE, CALLERS = 100, 2000, 64
+REPLAY, SINGLE, TASKS = "replay 10 events", "append of 1 event", "64 tasks"
+LARGEST = 10_000_000
+CALLERS = 64
 
 
 def name_of(events: int) -> str:
@@ -35,25 +32,22 @@ def name_of(events: int) -> str:
 
 
 class Aged:
-    """One store with its events; `streams` is 1 for all events in one stream."""
+    """A store that was filled with so many events."""
 
-    def __init__(self, side: Any, events: int, streams: int) -> None:
-        self._side, self._store = side, side.store
-        self._events, self._streams = events, streams
-        self._chance = random.Random(events + streams)
+    def __init__(self, side: Any, events: int) -> None:
+        self._side, self._streams = side, events // EVENTS_PER_STREAM
+        self._chance = random.Random(events + self._streams)
 
     def _names(self, count: int) -> list[str]:
-        if self._streams == 1:
-            return [prepared.ONE_STREAM] * count
         return [stream_name(self._chance.randrange(self._streams)) for _ in range(count)]
 
-    def append(self, calls: int, size: int) -> float:
-        """Events per second of one caller."""
+    def append(self, calls: int) -> float:
+        """Appends per second of one caller."""
         append, names = self._side.append, self._names(calls)
         start = time.perf_counter()
         for number, name in enumerate(names):
-            append(name, 0, BODIES[number % 900 : number % 900 + size])
-        return calls * size / (time.perf_counter() - start)
+            append(name, 0, BODIES[number % 900 : number % 900 + 1])
+        return calls / (time.perf_counter() - start)
 
     def tasks(self, calls: int) -> float:
         """Appends per second of 64 tasks that each make so many."""
@@ -70,36 +64,11 @@ class Aged:
         for number, name in enumerate(names):
             await append(name, 0, BODIES[number % 900 : number % 900 + 1])
 
-    def slices(self, count: int) -> float:
-        """Events per second of reads that begin anywhere."""
-        starts = [self._chance.randrange(self._events - SLICE + 1) for _ in range(count)]
-        start = time.perf_counter()
-        found = sum(self._count(self._store.read_all(after=at, limit=SLICE)) for at in starts)
-        elapsed = time.perf_counter() - start
-        if found != count * SLICE:
-            raise ValueError(f"read {found} events, expected {count * SLICE}")
-        return found / elapsed
-
     def replays(self, count: int) -> float:
-        """Streams per second; of one stream: ten events from any version on."""
-        reads: list[Callable[[], Iterator[Any]]]
-        if self._streams == 1:
-            last = self._events - EVENTS_PER_STREAM + 1
-            reads = [
-                partial(
-                    self._store.read,
-                    prepared.ONE_STREAM,
-                    from_version=self._chance.randrange(last),
-                    limit=EVENTS_PER_STREAM,
-                )
-                for _ in range(count)
-            ]
-        else:
-            # The limit is for a row that is measured again: some streams are longer by then.
-            reads = [
-                partial(self._store.read, name, limit=EVENTS_PER_STREAM)
-                for name in self._names(count)
-            ]
+        """Streams per second."""
+        # The limit is for a row that is measured again: some streams are longer by then.
+        read = self._side.store.read
+        reads = [partial(read, name, limit=EVENTS_PER_STREAM) for name in self._names(count)]
         start = time.perf_counter()
         found = sum(self._count(read()) for read in reads)
         elapsed = time.perf_counter() - start
@@ -113,7 +82,7 @@ class Aged:
 
 
 def _openers(plan: Plan, small: Path, opener: Callable[[Path], Any]) -> dict[str, Opener]:
-    found = {
+    return {
         name_of(size): prepared.opener_of(
             small if size == SMALL else plan.prepared,
             "pyesdb plain",
@@ -123,16 +92,11 @@ def _openers(plan: Plan, small: Path, opener: Callable[[Path], Any]) -> dict[str
         )
         for size in plan.sizes
     }
-    found[ONE_STREAM] = prepared.opener_of(
-        plan.prepared, "pyesdb stream", ours.embedded, LONGEST, prepared.one_stream, opener
-    )
-    return found
 
 
 def _aged(plan: Plan, opened: dict[str, Any]) -> dict[str, Aged]:
-    sizes = {name_of(size): (size, size // EVENTS_PER_STREAM) for size in plan.sizes}
-    sizes[ONE_STREAM] = (LONGEST, 1)
-    return {name: Aged(side, *sizes[name]) for name, side in opened.items()}
+    sizes = {name_of(size): size for size in plan.sizes}
+    return {name: Aged(side, sizes[name]) for name, side in opened.items()}
 
 
 def _into_memory(folder: Path) -> None:
@@ -162,13 +126,9 @@ def _case(
 def run(plan: Plan) -> list[Case]:
     """Rates by size. Reads come first: the writes make some streams longer."""
     plain, tasks = ours.embedded, ours.embedded_async
-    slices, replays, singles, batches, calls = (
-        max(1, int(count * plan.effort)) for count in (30, 1000, 500, 20, 15)
-    )
+    replays, singles, calls = (max(1, int(count * plan.effort)) for count in (1000, 500, 15))
     return [
-        _case(plan, SLICES, "events/s", plain, lambda aged: aged.slices(slices)),
         _case(plan, REPLAY, "streams/s", plain, lambda aged: aged.replays(replays)),
-        _case(plan, SINGLE, "appends/s", plain, lambda aged: aged.append(singles, 1)),
-        _case(plan, BATCHES, "events/s", plain, lambda aged: aged.append(batches, BATCH)),
+        _case(plan, SINGLE, "appends/s", plain, lambda aged: aged.append(singles)),
         _case(plan, TASKS, "appends/s", tasks, lambda aged: aged.tasks(calls)),
     ]

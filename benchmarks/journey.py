@@ -86,9 +86,9 @@ class Journey:
     def _ours(self, name: str, deployment: Deployment) -> Starter:
         return partial(sides.ours, self._folder / name, deployment)
 
-    def _released(self, name: str, tenants: int, workers: int = 1) -> Starter:
+    def _released(self, name: str, tenants: int) -> Starter:
         folder = self._folder / f"{name}-{RELEASE}"
-        return lambda: sides.ours(folder, Deployment(tenants, self._released_source, workers))
+        return lambda: sides.ours(folder, Deployment(tenants, self._released_source))
 
     def _add_case(self, name: str, unit: str, absent: dict[str, str] | None = None) -> Case:
         self.cases.append(case := Case(name, unit, absent=dict(absent or {})))
@@ -161,16 +161,14 @@ class Journey:
                 resident.samples.setdefault(who, []).append(memory(pid))
 
     def commands(self) -> None:
-        """`handle` beside plain appends, and these beside the release's, without a worker."""
-        tenants, case = self._sizes.tenants, self._add_case(COMMANDS, "events/s")
-        starters = {
-            APPENDING: self._ours("many", Deployment(tenants, workers=0)),
-            RELEASED: self._released("many", tenants, workers=0),
-        }
-        with started(case, starters) as running:
-            running[APPENDING].warm_up(sides.HANDLE)  # each store compiles its statements
-            loads = {who: (application, sides.APPEND) for who, application in running.items()}
-            self._compare(case, loads | {HANDLING: (running[APPENDING], sides.HANDLE)})
+        """`handle` beside plain appends, without a worker."""
+        case = self._add_case(COMMANDS, "events/s")
+        start = self._ours("many", Deployment(self._sizes.tenants, workers=0))
+        with started(case, {APPENDING: start}) as running:
+            application = running[APPENDING]
+            application.warm_up(sides.HANDLE)  # each store compiles its statements
+            loads = {APPENDING: (application, sides.APPEND), HANDLING: (application, sides.HANDLE)}
+            self._compare(case, loads)
 
     def one(self) -> None:
         """One tenant, beside the release."""

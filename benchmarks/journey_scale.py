@@ -1,9 +1,7 @@
-"""The journey with more tenants than one process can keep open, and with several processes.
-
-All contestants take turns in the same rounds, so the two sizes can be compared with each other.
-"""
+"""The journey with more tenants than one process can keep open, and with several processes."""
 
 from contextlib import AbstractContextManager
+from dataclasses import replace
 from functools import partial
 
 from benchmarks import journey_sides as sides
@@ -15,23 +13,15 @@ from benchmarks.rounds import Case
 
 TITLE = "Ten thousand active tenants"
 ONE, SIX, RELEASED = POSTGRES, "pyesdb six processes", "pyesdb 0.3.0"
-LARGE, SMALL = "10,000 tenants", "2,000 tenants, 4,000 descriptors"
-_SIZES = {LARGE: (10_000, 20_000), SMALL: (2000, 4000)}
-"""Tenants and descriptors. One process keeps about the same share of the stores open in both."""
-_CONTESTANTS = {LARGE: (RELEASED, ONE, SIX, PEER), SMALL: (RELEASED, ONE)}
+LARGE = "10,000 tenants"
+_TENANTS, _DESCRIPTORS = 10_000, 20_000
 _ROUND = 6
 """The length of a round, in the plan's seconds."""
 
 
-def case_name(size: str, figure: str) -> str:
-    """The name of the case with a cost."""
-    return f"{size}: {figure}"
-
-
-def _start(plan: Plan, size: str, who: str) -> AbstractContextManager[Application]:
-    tenants, descriptors = _SIZES[size]
-    folder = plan.folder / f"{tenants}-{who}".replace(" ", "-")
-    tenants = tenants if plan.effort >= 1 else plan.stores
+def _start(plan: Plan, who: str) -> AbstractContextManager[Application]:
+    folder = plan.folder / who.replace(" ", "-")
+    tenants = _TENANTS if plan.effort >= 1 else plan.stores
     if who == PEER:
         return sides.peer(folder, tenants)
     prepared.copy_tenants(plan.cache or plan.prepared, tenants, folder)
@@ -40,33 +30,19 @@ def _start(plan: Plan, size: str, who: str) -> AbstractContextManager[Applicatio
         releases.extract(releases.LATEST, folder) if who == RELEASED else releases.CURRENT,
         has_postgres=True,
         processes=6 if who == SIX else 1,
-        descriptors=descriptors,
+        descriptors=_DESCRIPTORS,
         keeps_idle_files=True,
         has_closed_stores=who != SIX,
     )
     return sides.ours(folder, deployment)
 
 
-def _select(case: Case, size: str, name: str) -> Case:
-    """The contestants of one size, under their usual names."""
-    keys = {who: f"{size}/{who}" for who in _CONTESTANTS[size]}
-    samples = {who: case.samples[key] for who, key in keys.items() if key in case.samples}
-    absent = {who: case.absent[key] for who, key in keys.items() if key in case.absent}
-    return Case(name, case.unit, samples, absent)
-
-
 def run(plan: Plan) -> list[Case]:
-    """For each size: the rates, and the CPU time of an event."""
+    """The rates, and the CPU time of an event."""
     starters: dict[str, Starter] = {
-        f"{size}/{who}": partial(_start, plan, size, who)
-        for size, contestants in _CONTESTANTS.items()
-        for who in contestants
+        who: partial(_start, plan, who) for who in (RELEASED, ONE, SIX, PEER)
     }
-    rates = Case(sides.JOURNEY, "events/s")
+    rates = Case(LARGE, "events/s")
     with started(rates, starters) as running:
         costs = sides.compare(rates, running, max(1, plan.rounds - 2), _ROUND * plan.seconds)
-    return [
-        _select(case, size, size if case is rates else case_name(size, case.name))
-        for size in _SIZES
-        for case in (rates, *costs)
-    ]
+    return [rates, *(replace(cost, name=f"{LARGE}: {cost.name}") for cost in costs)]

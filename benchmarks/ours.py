@@ -61,10 +61,6 @@ class Ours:
         """Iterate over read_all."""
         return looked_at(event.data for event in self.store.read_all())
 
-    def scan_backwards(self) -> tuple[int, int]:
-        """Iterate over read_all, newest first."""
-        return looked_at(event.data for event in self.store.read_all(backwards=True))
-
     def replay(self, stream: str) -> tuple[int, int]:
         """Iterate over read."""
         return looked_at(event.data for event in self.store.read(stream))

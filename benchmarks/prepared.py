@@ -18,13 +18,11 @@ from typing import Any
 from benchmarks import releases
 from benchmarks.reads import Batch, batches
 from benchmarks.sides import Missing, Opener
-from benchmarks.work import BODIES
 
 AT_ONCE = 1000
 """Events per call. More would help us and harm UmaDB, whose list of free pages grows by it."""
 ROOM = 1000
 """Bytes on the disk that an event may take while a store is filled, everyone's log included."""
-ONE_STREAM = "00000000-0000-4000-8000-00000000feed"
 _NOTE = "filled.json"
 _CREATE = """
 import sys, pyesdb
@@ -38,12 +36,6 @@ Layout = Callable[[int], Iterator[Batch]]
 def many_streams(events: int) -> Iterator[Batch]:
     """Streams of ten events, half of them written together, half apart."""
     return batches(events, AT_ONCE)
-
-
-def one_stream(events: int) -> Iterator[Batch]:
-    """All in one stream."""
-    for start in range(0, events, 1000):
-        yield [(ONE_STREAM, start, BODIES[: events - start])]
 
 
 def disk_bytes(folder: Path) -> int:

@@ -1,7 +1,7 @@
-"""Reads: the whole store in order, newest first, and streams of ten events.
+"""Reads: the whole store in order, and streams of ten events.
 
 Half of the streams were written in one append each, half of them one event at a time while others
-were written too, so that their events lie far apart.
+were written too, so that their events lie far apart. The replays read the latter.
 """
 
 import time
@@ -17,8 +17,7 @@ from benchmarks.sides import Opener, Reader, open_all
 from benchmarks.work import BODIES, EVENT_BYTES, EVENTS_PER_STREAM, Body, picks, stream_name
 
 TITLE = "Reads"
-ALL, BACKWARDS = "read all", "read all backwards"
-TOGETHER, APART = "replay, written together", "replay, written apart"
+ALL, APART = "read all", "replay, written apart"
 BATCH = 1000
 OPENERS: dict[str, Opener] = {
     "pyesdb": ours.embedded,
@@ -84,7 +83,6 @@ def run(plan: Plan) -> list[Case]:
 def cases_of(plan: Plan, openers: dict[str, Opener]) -> list[Case]:
     """All reads by each contestant."""
     half = plan.events // EVENTS_PER_STREAM // 2
-    together = [stream_name(number) for number in picks(half, plan.replays)]
     apart = [stream_name(half + number) for number in picks(half, plan.replays)]
     with ExitStack() as stack:
         opened, absent = open_all(stack, openers, plan.folder)
@@ -92,8 +90,6 @@ def cases_of(plan: Plan, openers: dict[str, Opener]) -> list[Case]:
         _fill(readers, absent, plan.events)
         cases: list[tuple[str, str, Callable[[Reader], float]]] = [
             (ALL, "events/s", lambda reader: _rate(reader.scan, plan.events)),
-            (BACKWARDS, "events/s", lambda reader: _rate(reader.scan_backwards, plan.events)),
-            (TOGETHER, "streams/s", lambda reader: _replay_rate(reader, together)),
             (APART, "streams/s", lambda reader: _replay_rate(reader, apart)),
         ]
         return [

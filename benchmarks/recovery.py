@@ -21,20 +21,22 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from benchmarks import fresh, growth, ours, prepared
+from benchmarks import fresh, ours, prepared
 from benchmarks.growth import LARGEST, name_of
 from benchmarks.peers import umadb
-from benchmarks.plan import SMALL, Plan
+from benchmarks.plan import Plan
 from benchmarks.recovery_process import WRITERS
 from benchmarks.rounds import WARM_UP, Case
 from benchmarks.sides import Missing
 from benchmarks.work import BODIES, stream_name
 
 TITLE = "Recovery after a kill"
-READ, APPEND = "open to the first read", "open to the first append"
+APPEND = "open to the first append"
 PROCESS, KEPT = "process start to the first append", "acknowledged, all of them kept"
-_UNITS = {READ: "ms", APPEND: "ms", PROCESS: "ms", KEPT: "appends"}
+_UNITS = {APPEND: "ms", PROCESS: "ms", KEPT: "appends"}
 _MODULE = [sys.executable, "-m", "benchmarks.recovery_process"]
+_EVENTS_MIN = 1_000_000
+"""Smaller stores are left out, unless the plan has no other."""
 _KILLS = count()
 """Numbers for streams that are new, also when the row is measured again."""
 Round = Callable[[int, float], dict[str, float]]
@@ -88,7 +90,6 @@ def _ours(plan: Plan, folder: Path, number: int, seconds: float) -> dict[str, fl
     found = {int(writer): events for writer, events in after["events"].items()}
     kept = _check(acknowledged, found)
     return {
-        READ: after["read_ms"],
         APPEND: after["append_ms"],
         PROCESS: after["process_ms"],
         KEPT: kept,
@@ -130,7 +131,7 @@ def _contestants(plan: Plan) -> tuple[dict[str, Round], dict[str, str]]:
     stores: list[tuple[str, str, Any, int, Callable[..., dict[str, float]]]] = [
         (name_of(size), "pyesdb plain", ours.embedded, size, _ours)
         for size in plan.sizes
-        if size > SMALL and size >= growth.LONGEST
+        if size >= min(_EVENTS_MIN, max(plan.sizes))
     ]
     stores.append(("umadb", "umadb plain", umadb.server, plan.events, _umadb))
     for who, name, opener, events, work in stores:
@@ -163,6 +164,5 @@ def run(plan: Plan) -> list[Case]:
             if number >= WARM_UP:
                 for name, figure in sample.items():
                     cases[name].samples.setdefault(who, []).append(figure)
-    for name in (READ, APPEND):
-        cases[name].absent.setdefault("umadb", "not offered: it is a server, see the next case")
+    cases[APPEND].absent.setdefault("umadb", "not offered: it is a server, see the next case")
     return list(cases.values())

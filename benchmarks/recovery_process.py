@@ -44,14 +44,13 @@ def write(directory: str, round_: str) -> None:
 
 
 def reopen(directory: str, round_: str, began: float) -> dict[str, object]:
-    """Milliseconds to the first read and the first append; versions that are there."""
+    """Milliseconds to the first append, which follows a read; versions that are there."""
     import pyesdb
 
     opening = time.monotonic()
     with pyesdb.open(directory) as database:
         store = database.store()
         newest = store.read_all(backwards=True, limit=1).first()
-        read = time.monotonic()
         store.append(f"after-{round_}", pyesdb.NewEvent("E", BODIES[0]))
         appended = time.monotonic()
         found = {
@@ -61,7 +60,6 @@ def reopen(directory: str, round_: str, began: float) -> dict[str, object]:
     if newest is None:
         raise ValueError("the store has no event")
     return {
-        "read_ms": (read - opening) * 1e3,
         "append_ms": (appended - opening) * 1e3,
         "process_ms": (appended - began) * 1e3,
         "gaps": [writer for writer, at in found.items() if at != list(range(len(at)))],

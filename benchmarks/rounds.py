@@ -8,7 +8,6 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from benchmarks.callers import WARM_UP, Appending, turns
-from benchmarks.sides import Unoffered
 
 __all__ = ["WARM_UP", "Appending", "Case", "alternate"]
 
@@ -34,8 +33,6 @@ def alternate(case: Case, measures: dict[str, Callable[[], float]], rounds: int)
         gc.collect()
         try:
             sample = measures[name]()
-        except Unoffered as reason:
-            case.absent[name] = f"not offered: {reason}"
         except Exception as error:  # noqa: BLE001  (whatever it is, it belongs in the report)
             case.absent[name] = f"failed: {type(error).__name__}: {error}"
             case.samples.pop(name, None)

@@ -46,7 +46,7 @@ def run(plan: Plan) -> list[Case]:
         batches.case_of(plan, 1, ALONE),
         concurrent_writers.case_of(plan, WRITERS, MANY),
         concurrent_writers.spread_case(plan, served.client_tenants),
-        *(batches.case_of(plan, size, ALONE) for size in batches.SIZES),
+        batches.case_of(plan, batches.SIZE, ALONE),
         *reads.cases_of(plan, ALONE),
         *(
             conditions.case_of(conditional, name, fillers, {}, {})

@@ -17,10 +17,6 @@ class Missing(Exception):
     """A contestant that cannot be started; the text says why and what to do."""
 
 
-class Unoffered(Exception):
-    """A contestant that has no such operation."""
-
-
 class Refused(Exception):
     """A conditional append whose condition did not hold."""
 
@@ -34,10 +30,6 @@ class Reader(Writer, Protocol):
 
     def scan(self) -> tuple[int, int]:
         """Read every event in order: how many, and their bytes."""
-        ...
-
-    def scan_backwards(self) -> tuple[int, int]:
-        """Read every event, newest first."""
         ...
 
     def replay(self, stream: str) -> tuple[int, int]:

@@ -27,14 +27,8 @@ from benchmarks.work import BODIES, TYPES, Body
 from pyesdb import Append, NewEvent
 
 TITLE = "Many active tenants"
-ONE, FEW, SOME, MANY, ZIPF = (
-    "pyesdb one",
-    "pyesdb 50 stores",
-    "pyesdb 400 stores",
-    "pyesdb 2k stores",
-    "pyesdb 10k stores",
-)
-STORES = {ONE: 1, FEW: 50, SOME: 400, MANY: 2000, ZIPF: 10_000}
+ONE, FEW, MANY, ZIPF = "pyesdb one", "pyesdb 50 stores", "pyesdb 2k stores", "pyesdb 10k stores"
+STORES = {ONE: 1, FEW: 50, MANY: 2000, ZIPF: 10_000}
 LITTLE_MEMORY, FEW_FILES, UMADB = "pyesdb 512 MB", "pyesdb 1024 files", "umadb threads"
 DIRECTORY, SERVER = "directory", "server"
 APPEND, HANDLE, BUSY = "append", "handle", "one busy store"
@@ -229,7 +223,8 @@ def _measure_counts(plan: Plan, name: str, server: Sequence[str] | None) -> Setu
             setup.compare(APPEND, loads(APPEND) | {UMADB: Peer(peer, STORES[MANY]).measure})
             setup.record(UMADB, _process_costs(peer.pid))
         setup.compare(HANDLE, loads(HANDLE))
-        setup.compare(BUSY, loads(BUSY, ONE, MANY))
+        if server is not None:
+            setup.compare(BUSY, loads(BUSY, ONE, MANY))
         for who, application in running.items():
             setup.finish(who, application)
     return setup

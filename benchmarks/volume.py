@@ -12,10 +12,9 @@ from functools import partial
 from pathlib import Path
 
 import pyesdb
-from benchmarks import prepared, releases, volume_emulator
+from benchmarks import prepared, volume_emulator
 from benchmarks.callers import WARM_UP
 from benchmarks.idle_server import processor
-from benchmarks.journey import RELEASE, RELEASED
 from benchmarks.ours import Ours
 from benchmarks.peers import umadb
 from benchmarks.plan import Plan
@@ -31,8 +30,8 @@ from benchmarks.work import BODIES, TYPES
 TITLE = "The real disk and an emulated cloud volume"
 OURS = "pyesdb"
 REAL, EMULATED = "real disk", "emulated volume"
-ONE, FEW, MANY, HALF_CLOSED = "one store", "50 stores", "2,000 stores", "200 stores, half closed"
-STORES = {ONE: 1, FEW: 50, MANY: 2000, HALF_CLOSED: 200}
+ONE, FEW, MANY = "one store", "50 stores", "2,000 stores"
+STORES = {ONE: 1, FEW: 50, MANY: 2000}
 IOS, CPU = "I/Os for an append", "server CPU for an append"
 """Costs that say what limits the rate of `MANY` on the volume."""
 _ROUND = 1.5
@@ -83,8 +82,8 @@ class _Filler:
 
 
 @contextmanager
-def _our_filler(prefix: list[str], folder: Path) -> Generator[_Filler]:
-    with server_process(folder, prefix=prefix) as (url, _), pyesdb.open(url) as database:
+def _our_filler(folder: Path) -> Generator[_Filler]:
+    with server_process(folder) as (url, _), pyesdb.open(url) as database:
         yield _Filler(database)
 
 
@@ -104,7 +103,7 @@ class Comparison:
 
     def _filled(self, who: str, opener: Callable[[Path], AbstractContextManager[object]]) -> Path:
         name = f"volume-{who}-{self._load}".replace(" ", "-").replace(",", "")
-        events = self._plan.events // (10 if self._load == HALF_CLOSED else 2)
+        events = self._plan.events // 2
         layout = partial(_history, self._stores)
         return prepared.filled(self._plan.prepared, name, opener, events, layout)[0]
 
@@ -113,14 +112,8 @@ class Comparison:
         if who == UMADB:
             folder = self._filled(who, _peer_filler)
             return folder, partial(self._start_peer, folder)
-        source = releases.CURRENT
-        if who == RELEASED:
-            source = releases.extract(RELEASE, self._plan.folder / RELEASE)
-        settings = ["env", f"PYTHONPATH={source}"]
-        if self._load == HALF_CLOSED:
-            settings.append(f"PYESDB_MAX_OPEN_STORES={self._stores // 2}")
-        folder = self._filled(who, partial(_our_filler, settings))
-        return folder, lambda prefix: self._start_ours(folder, [*settings, *prefix])
+        folder = self._filled(who, _our_filler)
+        return folder, partial(self._start_ours, folder)
 
     @contextmanager
     def _start_ours(self, folder: Path, prefix: list[str]) -> Generator[Server]:
@@ -141,7 +134,7 @@ class Comparison:
     def run(self) -> list[Case]:
         """The rates on the real disk, and then on the volume."""
         real, emulated = (Case(case_name(self._load, d), "appends/s") for d in (REAL, EMULATED))
-        names = OURS, RELEASED if self._load == HALF_CLOSED else UMADB
+        names = OURS, UMADB
         try:
             library = volume_emulator.build(self._plan.folder)
         except Missing as reason:

@@ -11,7 +11,7 @@ from typing import Any
 from uuid import UUID
 
 from benchmarks.peers.durable import make_durable
-from benchmarks.sides import Missing, Unoffered, looked_at
+from benchmarks.sides import Missing, looked_at
 from benchmarks.work import Body, encode, kind
 
 PAGE = 1000
@@ -53,10 +53,6 @@ class Recorder:
     def scan(self) -> tuple[int, int]:
         """Pages of 1000 notifications."""
         return looked_at(self._notifications())
-
-    def scan_backwards(self) -> tuple[int, int]:
-        """There is no such call."""
-        raise Unoffered("notifications are read forwards only")
 
     def replay(self, stream: str) -> tuple[int, int]:
         """One select_events call."""

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.peers import postgres
-from benchmarks.sides import Missing, Unoffered, looked_at
+from benchmarks.sides import Missing, looked_at
 from benchmarks.work import Body, encode, kind
 
 PACKAGE = Path(__file__).with_name("message_db")
@@ -72,10 +72,6 @@ class MessageDb:
         """Pages of 1000 messages of the category."""
         count, total = looked_at(self._messages())
         return count, total - count * _SPACES
-
-    def scan_backwards(self) -> tuple[int, int]:
-        """There is no such call."""
-        raise Unoffered("categories are read forwards only")
 
     def replay(self, stream: str) -> tuple[int, int]:
         """One get_stream_messages call."""

@@ -65,10 +65,6 @@ class Uma:
         """Iterate over a read of everything."""
         return looked_at(found.event.data for found in self._client.read())
 
-    def scan_backwards(self) -> tuple[int, int]:
-        """Iterate over a read of everything, newest first."""
-        return looked_at(found.event.data for found in self._client.read(backwards=True))
-
     def replay(self, stream: str) -> tuple[int, int]:
         """A read by the stream's tag."""
         query = self._query(self.tags(stream, 0)[0])

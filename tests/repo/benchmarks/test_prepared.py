@@ -36,9 +36,8 @@ def opener(most: int):
     return opened
 
 
-@pytest.mark.parametrize("layout", [prepared.many_streams, prepared.one_stream])
-def test_a_store_is_filled_once_for_all_rows(tmp_path: Path, layout: prepared.Layout) -> None:
-    side = opener(5000)
+def test_a_store_is_filled_once_for_all_rows(tmp_path: Path) -> None:
+    side, layout = opener(5000), prepared.many_streams
     first = prepared.filled(tmp_path, "x", side, 5000, layout)
     assert Side.fills == 5000
     assert prepared.filled(tmp_path, "x", side, 5000, layout) == first

@@ -13,7 +13,6 @@ import pytest
 
 from benchmarks import (
     disk_usage,
-    growth,
     recovery,
     report,
     results,
@@ -25,7 +24,6 @@ from benchmarks.conditions import Deciding
 from benchmarks.goals import GOALS
 from benchmarks.peers.durable import make_durable
 from benchmarks.peers.umadb import Uma
-from benchmarks.plan import SMALL
 from benchmarks.work import BODIES, stream_name
 from tests.support.benchmarks.plans import tiny
 
@@ -136,7 +134,6 @@ def test_each_benchmark_measures_pyesdb_and_explains_missing_systems(
     monkeypatch.setattr(
         importlib.util, "find_spec", lambda name: None if name in peers else find(name)
     )
-    monkeypatch.setattr(growth, "LONGEST", SMALL)
     cases = import_module(f"benchmarks.{row}").run(tiny(tmp_path))
     for case in cases:
         lacks_tool = {syncs.UNAVAILABLE, volume_emulator.UNAVAILABLE} & {*case.absent.values()}
