@@ -3,7 +3,7 @@
 A figure has at most one goal, and a goal compares only contestants that do the same work.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from benchmarks import (
     busy_callers,
@@ -40,6 +40,7 @@ class Goal:
 
     `beside` names a contestant whose ratio is shown beside such an absolute goal. `at_most`: less
     is better. `required` is a lower bar, as a contestant and a factor, which a run prints too.
+    `formerly` is the contestant that an earlier run measured instead of `ours`.
     """
 
     key: str
@@ -52,6 +53,13 @@ class Goal:
     beside: str | None = None
     at_most: bool = False
     required: tuple[str, float] | None = None
+    formerly: str | None = None
+
+    def as_recorded(self, result: Result) -> "Goal":
+        """This goal, with the contestant that the result has measured."""
+        if self.formerly and self.formerly in result.case(self.case).samples:
+            return replace(self, ours=self.formerly)
+        return self
 
 
 @dataclass(frozen=True)
@@ -229,7 +237,16 @@ def _journey_scale() -> list[Goal]:
     j, row, peer = journey_scale, "journey_scale", journey.PEER
     return [
         Goal("scale-one", row, j.LARGE, j.ONE, peer, 1.0, required=(j.RELEASED, 4.0)),
-        Goal("scale-six", row, j.LARGE, j.SIX, peer, 2.2, required=(peer, 1.5)),
+        Goal(
+            "scale-processes",
+            row,
+            j.LARGE,
+            j.THREE,
+            peer,
+            2.2,
+            required=(peer, 1.5),
+            formerly=j.SIX,
+        ),
     ]
 
 
@@ -303,7 +320,7 @@ GOALS = [
 
 def judge(goal: Goal, result: Result) -> Verdict:
     """The figure of a goal, its ratio, and whether it is met."""
-    case = result.case(goal.case)
+    goal, case = goal.as_recorded(result), result.case(goal.case)
     figure = results.figure(case, goal.ours)
     if figure is None:
         why = case.absent.get(goal.ours, "not measured")

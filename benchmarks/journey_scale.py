@@ -12,7 +12,9 @@ from benchmarks.plan import Plan
 from benchmarks.rounds import Case
 
 TITLE = "Ten thousand active tenants"
-ONE, SIX, RELEASED = POSTGRES, "pyesdb six processes", "pyesdb 0.3.0"
+ONE, THREE, RELEASED = POSTGRES, "pyesdb three processes", "pyesdb 0.3.0"
+SIX = "pyesdb six processes"
+"""Earlier runs measured this contestant instead of `THREE`. The pages name the recorded one."""
 LARGE = "10,000 tenants"
 _TENANTS, _DESCRIPTORS = 10_000, 20_000
 _ROUND = 6
@@ -29,10 +31,10 @@ def _start(plan: Plan, who: str) -> AbstractContextManager[Application]:
         tenants,
         releases.extract(releases.LATEST, folder) if who == RELEASED else releases.CURRENT,
         has_postgres=True,
-        processes=6 if who == SIX else 1,
+        processes=3 if who == THREE else 1,
         descriptors=_DESCRIPTORS,
         keeps_idle_files=True,
-        has_closed_stores=who != SIX,
+        has_closed_stores=who != THREE,
     )
     return sides.ours(folder, deployment)
 
@@ -40,7 +42,7 @@ def _start(plan: Plan, who: str) -> AbstractContextManager[Application]:
 def run(plan: Plan) -> list[Case]:
     """The rates, and the CPU time of an event."""
     starters: dict[str, Starter] = {
-        who: partial(_start, plan, who) for who in (RELEASED, ONE, SIX, PEER)
+        who: partial(_start, plan, who) for who in (RELEASED, ONE, THREE, PEER)
     }
     rates = Case(LARGE, "events/s")
     with started(rates, starters) as running:

@@ -60,7 +60,7 @@ class Change:
 
 def _rounds(goal: Goal, result: Result) -> list[float]:
     """The ratio of each round, or its size; [] when there are no samples."""
-    case = result.case(goal.case)
+    goal, case = goal.as_recorded(result), result.case(goal.case)
     ours, other = case.samples.get(goal.ours, []), goal.theirs or goal.beside
     if other is None:
         return ours

@@ -67,6 +67,7 @@ LABELS = {
     "pyesdb postgres": "PyESDB, one read model in PostgreSQL",
     "pyesdb 0.2.0": "PyESDB 0.2.0",
     "pyesdb 0.3.0": "PyESDB 0.3.0",
+    "pyesdb three processes": "PyESDB, three processes",
     "pyesdb six processes": "PyESDB, six processes",
     "pyesdb handle": "PyESDB, handle",
     "pyesdb batch": "PyESDB, batch=500",

@@ -121,7 +121,7 @@ class Line:
     is_alike: bool = True
     """False if the peers do less work. The line then has their figures, but no ratio."""
     stand_in: "Line | None" = None
-    """The same workload in another row. It is shown while this line's row has no result."""
+    """Another line for the workload. It is shown while no run has included this line's `ours`."""
 
 
 def _many(text: str, row: str, case: str = "64 writers") -> list[Line]:
@@ -166,15 +166,20 @@ _MANY_STORES = _on_both_disks(
 _JOURNEY = Line("from a command to the read model, 2,000 tenants", "journey", journey.MANY)
 _ONE_WRITER = Line("one writer", "single_writer", "1 event")
 
-_TEN_THOUSAND = [
+_ONE_PROCESS, _THREE_PROCESSES, _SIX_PROCESSES = (
     Line(
         f"the same, 10,000 tenants, one read model, {text}",
         "journey_scale",
         journey_scale.LARGE,
         who,
     )
-    for text, who in (("one process", journey_scale.ONE), ("six processes", journey_scale.SIX))
-]
+    for text, who in (
+        ("one process", journey_scale.ONE),
+        ("three processes", journey_scale.THREE),
+        ("six processes", journey_scale.SIX),
+    )
+)
+_TEN_THOUSAND = [_ONE_PROCESS, replace(_THREE_PROCESSES, stand_in=_SIX_PROCESSES)]
 
 HEADLINES = [_JOURNEY, *_TEN_THOUSAND, *_MANY_STORES, _ONE_WRITER]
 RATES = [
@@ -254,10 +259,17 @@ def cases_of(row: str) -> set[str]:
     return {line.case for line in [*RATES, *COSTS] if line.row == row}
 
 
+def _has_run(line: Line, found: dict[str, Result]) -> bool:
+    if line.row not in found:
+        return False
+    case = found[line.row].case(line.case)
+    return line.ours in case.samples or line.ours in case.absent
+
+
 def measured(lines: list[Line], found: dict[str, Result]) -> list[Line]:
-    """The lines whose rows have a result, and the stand-ins of the others."""
-    chosen = [line if line.row in found else line.stand_in for line in lines]
-    return [line for line in chosen if line and line.row in found]
+    """The lines whose rows have a result. A line that has not run yields to its stand-in."""
+    chosen = [line if _has_run(line, found) else line.stand_in or line for line in lines]
+    return [line for line in chosen if line.row in found]
 
 
 @dataclass(frozen=True)

@@ -11,7 +11,7 @@ from xml.etree import ElementTree as ET
 import pytest
 
 from benchmarks import __main__ as bench
-from benchmarks import chart, journey, journey_scale, report, results, summary, volume
+from benchmarks import chart, journey, journey_scale, regression, report, results, summary, volume
 from benchmarks.goals import GOALS
 from benchmarks.results import Result
 from benchmarks.rounds import Case
@@ -101,7 +101,7 @@ def with_journey_and_volume() -> dict[str, Result]:
     ]
     samples = {journey.OURS: [30.0], journey.POSTGRES: [20.0], journey.PEER: [10.0]}
     whole = Case(journey.MANY, "events/s", samples), Case(journey.DELAY, "ms", samples)
-    samples = {journey_scale.ONE: [8.0], journey_scale.SIX: [19.0], journey.PEER: [10.0]}
+    samples = {journey_scale.ONE: [8.0], journey_scale.THREE: [19.0], journey.PEER: [10.0]}
     scale = measured("journey_scale", Case(journey_scale.LARGE, "events/s", samples))
     chosen = measured("volume", *rates) | measured("journey", *whole) | scale
     return results.shown(results.KEPT) | chosen
@@ -112,6 +112,35 @@ def test_the_headlines_start_with_the_journey_benchmark_and_cover_both_disks() -
     assert len([report.START, *lines, report.END]) <= 12
     assert lines[2].endswith("tenants (events/s) | 30 | eventsourcing, PostgreSQL: 10 | 3.00 |")
     assert [line.split(" | ")[2] for line in lines[3:7]] == ["8", "19", "71", "77.7"]
+
+
+def with_processes(who: str, rate: float) -> dict[str, Result]:
+    samples = {journey_scale.ONE: [8.0], who: [rate], journey.PEER: [10.0]}
+    return measured("journey_scale", Case(journey_scale.LARGE, "events/s", samples))
+
+
+@pytest.mark.parametrize(
+    ("who", "count", "other"),
+    [(journey_scale.THREE, "three", "six"), (journey_scale.SIX, "six", "three")],
+)
+def test_a_figure_has_the_label_of_the_recorded_contestant(
+    who: str, count: str, other: str
+) -> None:
+    found = with_processes(who, 19.0)
+    for page in (report.page, report.table, summary.page, summary.headlines):
+        lines = [line for line in page(found).splitlines() if not line.startswith("- ")]
+        assert [line for line in lines if f"{count} processes" in line and " 1.90" in line]
+        assert [line for line in lines if f"{other} processes" in line] == []
+
+
+@pytest.mark.parametrize(("rate", "is_worse"), [(19.0, False), (9.0, True)])
+def test_a_contestant_is_compared_with_the_one_that_it_replaces(
+    rate: float, *, is_worse: bool
+) -> None:
+    then, now = with_processes(journey_scale.SIX, 15.0), with_processes(journey_scale.THREE, rate)
+    changes = regression.compare(then, now)
+    assert bool(regression.obstacle(changes)) is is_worse
+    assert regression.doubtful(changes) == []
 
 
 def test_each_result_on_the_emulated_volume_is_marked_as_emulated() -> None:
