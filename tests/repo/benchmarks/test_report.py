@@ -12,7 +12,7 @@ import pytest
 
 from benchmarks import __main__ as bench
 from benchmarks import chart, journey, journey_scale, regression, report, results, summary, volume
-from benchmarks.goals import GOALS
+from benchmarks.goals import GOALS, verdicts
 from benchmarks.results import Result
 from benchmarks.rounds import Case
 from tests.support.benchmarks.samples import ROW, result, slowed
@@ -179,6 +179,11 @@ def test_a_reason_is_shown_only_while_its_goal_is_missed(monkeypatch: pytest.Mon
 def test_the_page_explains_why_a_compared_system_has_no_result() -> None:
     found = measured(ROW, *result(absent={"umadb": "failed: no answer"}).cases)
     assert "- UmaDB: failed: no answer." in report.page(found)
+
+
+def test_every_missed_goal_has_a_reason() -> None:
+    missed = {v.goal.key for v in verdicts(results.shown(results.KEPT)) if v.met is False}
+    assert missed - report.reasons().keys() == set(), "add them to benchmarks/notes.toml"
 
 
 def test_every_note_refers_to_an_existing_goal_or_row() -> None:
