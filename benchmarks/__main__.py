@@ -7,18 +7,19 @@ import tempfile
 import time
 from collections.abc import Callable
 from functools import partial
-from importlib import import_module
 from pathlib import Path
 
-from benchmarks import machine, plan, regression, report, results
-from benchmarks.results import KEPT, ROWS, Result
+from benchmarks.measuring import plan
+from benchmarks.reporting import machine, regression, report, results
+from benchmarks.reporting.results import KEPT, Result
+from benchmarks.rows import ROWS, import_row
 
 LAST_OUT = Path("build", "bench")
 """The results of the last run, whatever became of them."""
 
 
 def _measure(row: str, make: Callable[[Path], plan.Plan], home: Path) -> Result:
-    module = import_module(f"benchmarks.{row}")
+    module = import_row(row)
     print(f"== {module.TITLE}", flush=True)
     folder = home / row
     folder.mkdir()

@@ -19,9 +19,10 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pyesdb
-from benchmarks import machine, syncs
 from benchmarks.idle_server import processor
-from benchmarks.work import BODIES
+from benchmarks.measuring import syncs
+from benchmarks.measuring.work import BODIES
+from benchmarks.reporting import machine
 from pyesdb.cluster.dev import LocalCluster, LocalNode
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.nats.ports import LOOPBACK, free_ports

@@ -13,13 +13,13 @@ from contextlib import AbstractContextManager
 from functools import partial
 from pathlib import Path
 
-from benchmarks import journey_sides as sides
-from benchmarks import prepared
-from benchmarks.against import NOW, THEN, verdict
-from benchmarks.against_process import Bounds
-from benchmarks.journey import Sizes, started
-from benchmarks.releases import CURRENT, extract
-from benchmarks.rounds import Case
+from benchmarks.against.__main__ import NOW, THEN, verdict
+from benchmarks.against.cases import Bounds
+from benchmarks.measuring import prepared
+from benchmarks.measuring.releases import CURRENT, extract
+from benchmarks.measuring.rounds import Case
+from benchmarks.rows.worker import journey_sides as sides
+from benchmarks.rows.worker.journey import Sizes, started
 
 RATE_MIN = 0.95
 

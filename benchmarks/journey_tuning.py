@@ -13,10 +13,10 @@ from collections.abc import Generator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from benchmarks import journey_sides as sides
-from benchmarks.journey_sides import Application, Deployment, Round
-from benchmarks.releases import CURRENT, extract
-from benchmarks.sides import Missing
+from benchmarks.measuring.releases import CURRENT, extract
+from benchmarks.measuring.sides import Missing
+from benchmarks.rows.worker import journey_sides as sides
+from benchmarks.rows.worker.journey_sides import Application, Deployment, Round
 
 
 def describe(measured: Round) -> str:

@@ -370,7 +370,7 @@ GENERATED = {
 
 def benchmark_files() -> dict[str, str]:
     """The pages and charts that are generated from the files in benchmarks/results."""
-    from benchmarks import report, results
+    from benchmarks.reporting import report, results
 
     found = report.generated(results.shown(results.KEPT))
     return {str(path.relative_to(ROOT)): text for path, text in found.items()}

@@ -5,10 +5,10 @@ import sys
 
 import pytest
 
-from benchmarks.against import NOW, THEN, verdict
-from benchmarks.against_process import COMPARISONS
-from benchmarks.report import ROOT
-from benchmarks.rounds import Case
+from benchmarks.against.__main__ import NOW, THEN, verdict
+from benchmarks.against.cases import COMPARISONS
+from benchmarks.measuring.rounds import Case
+from benchmarks.reporting.report import ROOT
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 import pyesdb
-from benchmarks import callers
+from benchmarks.measuring import callers
 
 
 def test_the_order_of_turns_rotates_and_the_first_round_is_a_warmup() -> None:

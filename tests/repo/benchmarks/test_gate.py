@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from benchmarks import __main__ as bench
-from benchmarks import report, results
-from benchmarks.results import Result
+from benchmarks.reporting import report, results
+from benchmarks.reporting.results import Result
 from tests.support.benchmarks.samples import ROW, STEADY, result, slowed
 
 FULL = {"cpu": "a", "cores": 2, "system": "b", "python": "c", "fdatasync_us": 1.0,

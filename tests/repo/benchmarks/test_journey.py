@@ -10,10 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import goals, journey, journey_ledger, journey_scale, report, results
-from benchmarks.journey_ledger import CONSUMER, PROJECTION, Ledger, mark
-from benchmarks.releases import ROOT
-from benchmarks.rounds import Case
+from benchmarks.measuring.releases import ROOT
+from benchmarks.measuring.rounds import Case
+from benchmarks.reporting import goals, report, results
+from benchmarks.rows.worker import journey, journey_ledger, journey_scale
+from benchmarks.rows.worker.journey_ledger import CONSUMER, PROJECTION, Ledger, mark
 
 
 @pytest.fixture

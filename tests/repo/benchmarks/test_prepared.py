@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from benchmarks import prepared
-from benchmarks.sides import Missing
+from benchmarks.measuring import prepared
+from benchmarks.measuring.sides import Missing
 
 
 class Side:

@@ -2,9 +2,9 @@
 
 import pytest
 
-from benchmarks import regression, results
-from benchmarks.goals import Goal
-from benchmarks.regression import Outcome, compare, compare_goal
+from benchmarks.reporting import regression, results
+from benchmarks.reporting.goals import Goal
+from benchmarks.reporting.regression import Outcome, compare, compare_goal
 from tests.support.benchmarks.samples import ROW, STEADY, result, slowed, worsened
 
 LANDED = {ROW: result()}

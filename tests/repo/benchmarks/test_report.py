@@ -11,10 +11,13 @@ from xml.etree import ElementTree as ET
 import pytest
 
 from benchmarks import __main__ as bench
-from benchmarks import chart, journey, journey_scale, regression, report, results, summary, volume
-from benchmarks.goals import GOALS, verdicts
-from benchmarks.results import Result
-from benchmarks.rounds import Case
+from benchmarks.measuring.rounds import Case
+from benchmarks.reporting import chart, regression, report, results, summary
+from benchmarks.reporting.goals import GOALS, verdicts
+from benchmarks.reporting.results import Result
+from benchmarks.rows import ROWS
+from benchmarks.rows.tenants import volume
+from benchmarks.rows.worker import journey, journey_scale
 from tests.support.benchmarks.samples import ROW, result, slowed
 
 SVG = "{http://www.w3.org/2000/svg}"
@@ -190,7 +193,7 @@ def test_every_note_refers_to_an_existing_goal_or_row() -> None:
     assert report.reasons().keys() - {goal.key for goal in GOALS} == set()
     notes = tomllib.loads(report.NOTES.read_text("utf-8"))["missed"]
     assert sum(len(note["goals"]) for note in notes) == len(report.reasons())
-    assert report.methods().keys() == set(results.ROWS)
+    assert report.methods().keys() == set(ROWS)
 
 
 def drawn(case: Case) -> ET.Element:

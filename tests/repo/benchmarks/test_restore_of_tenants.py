@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import continuous_backup_tenants as benchmark
-from benchmarks.sides import Missing
+from benchmarks.continuous_backup_tenants import __main__ as benchmark
+from benchmarks.measuring.sides import Missing
 from tests.support.options import absent
 
 

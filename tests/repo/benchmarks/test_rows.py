@@ -4,27 +4,23 @@ import importlib.util
 import sqlite3
 from collections import Counter
 from contextlib import closing
-from importlib import import_module
 from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
-from benchmarks import (
-    disk_usage,
-    recovery,
-    report,
-    results,
-    slow_effects,
-    syncs,
-    volume_emulator,
-)
-from benchmarks.conditions import Deciding
-from benchmarks.goals import GOALS
-from benchmarks.peers.durable import make_durable
-from benchmarks.peers.umadb import Uma
-from benchmarks.work import BODIES, stream_name
+from benchmarks.contestants.peers.durable import make_durable
+from benchmarks.contestants.peers.umadb import Uma
+from benchmarks.measuring import syncs, volume_emulator
+from benchmarks.measuring.work import BODIES, stream_name
+from benchmarks.reporting import report, results
+from benchmarks.reporting.goals import GOALS
+from benchmarks.rows import ROWS, import_row
+from benchmarks.rows.embedded import disk_usage
+from benchmarks.rows.embedded.conditions import Deciding
+from benchmarks.rows.operations import recovery
+from benchmarks.rows.worker import slow_effects
 from tests.support.benchmarks.plans import tiny
 
 
@@ -37,7 +33,7 @@ def test_goals_have_unique_keys_and_known_labels() -> None:
     assert [key for key, times in Counter(goal.key for goal in GOALS).items() if times > 1] == []
     sides = {side for goal in GOALS for side in (goal.ours, goal.theirs, goal.beside) if side}
     assert sides - report.LABELS.keys() == set()
-    assert {goal.row for goal in GOALS} - set(results.ROWS) == set()
+    assert {goal.row for goal in GOALS} - set(ROWS) == set()
 
 
 @pytest.mark.parametrize(
@@ -116,10 +112,7 @@ LONG_ROWS = {
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     "row",
-    [
-        pytest.param(row, marks=pytest.mark.release) if row in LONG_ROWS else row
-        for row in results.ROWS
-    ],
+    [pytest.param(row, marks=pytest.mark.release) if row in LONG_ROWS else row for row in ROWS],
 )
 def test_each_benchmark_measures_pyesdb_and_explains_missing_systems(
     row: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -134,7 +127,7 @@ def test_each_benchmark_measures_pyesdb_and_explains_missing_systems(
     monkeypatch.setattr(
         importlib.util, "find_spec", lambda name: None if name in peers else find(name)
     )
-    cases = import_module(f"benchmarks.{row}").run(tiny(tmp_path))
+    cases = import_row(row).run(tiny(tmp_path))
     for case in cases:
         lacks_tool = {syncs.UNAVAILABLE, volume_emulator.UNAVAILABLE} & {*case.absent.values()}
         is_uncountable = lacks_tool or case.name == slow_effects.REBUILD

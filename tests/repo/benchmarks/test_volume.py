@@ -10,8 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import volume, volume_emulator
-from benchmarks.volume_emulator import IOS_PER_S, LATENCY_S, NotEmulated, Volume
+from benchmarks.measuring import volume_emulator
+from benchmarks.measuring.volume_emulator import IOS_PER_S, LATENCY_S, NotEmulated, Volume
+from benchmarks.rows.tenants import volume
 from tests.support.benchmarks.plans import tiny
 
 pytestmark = [

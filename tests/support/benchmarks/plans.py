@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from benchmarks.plan import SMALL, Plan
+from benchmarks.measuring.plan import SMALL, Plan
 
 
 def tiny(folder: Path) -> Plan:

@@ -3,8 +3,8 @@
 from collections.abc import Callable
 from dataclasses import replace
 
-from benchmarks.results import Result
-from benchmarks.rounds import Case
+from benchmarks.measuring.rounds import Case
+from benchmarks.reporting.results import Result
 
 STEADY = [1000.0, 1010.0, 990.0, 1005.0, 995.0]
 ROW = "single_writer"

@@ -44,7 +44,7 @@ class Server:
     @contextmanager
     def stopped(self) -> Iterator[None]:
         """Shut the server down, and start it again after the block."""
-        from benchmarks.peers import postgres as peer
+        from benchmarks.contestants.peers import postgres as peer
 
         os.kill(self._cluster.pid, signal.SIGINT)
         until(lambda: not any(self._folder.glob("*/*/postmaster.pid")))
@@ -57,7 +57,7 @@ class Server:
 
 
 def require_postgres() -> None:
-    from benchmarks.peers import postgres as peer
+    from benchmarks.contestants.peers import postgres as peer
 
     if peer.version() is None:
         absent("postgresql", "PostgreSQL is not installed: apt-get install postgresql")
@@ -68,8 +68,8 @@ def require_postgres() -> None:
 @contextmanager
 def started_postgres(port: int | None = None) -> Iterator[Server]:
     """A new server on a Unix socket, or on this port of the loopback address."""
-    from benchmarks.peers import postgres as peer
-    from benchmarks.sides import Missing
+    from benchmarks.contestants.peers import postgres as peer
+    from benchmarks.measuring.sides import Missing
 
     require_postgres()
     # not below pytest's directories: root's server runs as another user, who may not look there

@@ -13,7 +13,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from benchmarks.peers import postgres as peer
+from benchmarks.contestants.peers import postgres as peer
 from tests.support.worker.processes import wait_for
 
 

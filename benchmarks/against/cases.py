@@ -1,0 +1,432 @@
+"""One side of `benchmarks.against`: a case, measured with the package that PYTHONPATH names.
+
+It reads the seconds of a round from each line of its input, and prints the round's figure. It uses
+only the public API, so that it runs with every release.
+"""
+
+import os
+import shutil
+import signal
+import sys
+import time
+from collections.abc import Callable, Generator, Sequence
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
+from dataclasses import dataclass
+from functools import partial
+from itertools import cycle
+from pathlib import Path
+from typing import Any
+
+import pyesdb
+from benchmarks.contestants import ours, served
+from benchmarks.idle_server import processor, with_children
+from benchmarks.measuring import prepared, volume_emulator
+from benchmarks.measuring.callers import Appending, Tasks, Threads
+from benchmarks.measuring.plan import SMALL
+from benchmarks.measuring.sides import Missing, Opener, Reader
+from benchmarks.measuring.volume_emulator import Volume
+from benchmarks.measuring.work import BODIES, EVENTS_PER_STREAM, TYPES, Body, picks, stream_name
+from benchmarks.rows.embedded import following
+from benchmarks.rows.embedded.conditions import deciding_callers
+from benchmarks.rows.tenants.tenants import Callers, limit_of_descriptors
+from benchmarks.rows.tenants.tenants_process import store_id
+from pyesdb import operations
+
+NOW, THEN = "now", "then"
+PREPARED = "BENCH_PREPARED"
+"""The variable with the folder for `prepared.tenants`."""
+STORED = 100_000
+"""Events of the store that is read."""
+RESTORED = 20_000
+"""Events of the store that is restored. The shipper writes no second base for so few."""
+Round = Callable[[float], float]
+"""Measures for so many seconds, and returns the figure."""
+
+
+@dataclass(frozen=True)
+class Bounds:
+    """Factors of the other side's figure, as lower limits or `at_most`."""
+
+    required: float | None = None
+    goal: float | None = None
+    at_most: bool = False
+
+
+@dataclass(frozen=True)
+class Comparison:
+    """A case. With `baseline`, the other side is the working tree too, opened in that way."""
+
+    title: str
+    unit: str
+    opener: Opener
+    prepare: Callable[[Any], Round]
+    bounds: Bounds = Bounds(1.0)
+    baseline: Opener | None = None
+
+
+class Timed:
+    """A writer that records how long each append takes."""
+
+    def __init__(self, side: Any) -> None:
+        self._side = side
+        self.runner: Any = getattr(side, "runner", None)
+        self.times: list[float] = []
+
+    def append(self, stream: str, version: int, bodies: Sequence[Body]) -> None:
+        """Time one append."""
+        start = time.perf_counter()
+        self._side.append(stream, version, bodies)
+        self.times.append(time.perf_counter() - start)
+
+    async def append_async(self, stream: str, version: int, bodies: Sequence[Body]) -> None:
+        """Time one append of a task."""
+        start = time.perf_counter()
+        await self._side.append_async(stream, version, bodies)
+        self.times.append(time.perf_counter() - start)
+
+
+def _rate(size: int) -> Callable[[Any], Round]:
+    return lambda side: Appending(side, size).rate
+
+
+def _percentile(side: Any) -> Round:
+    timed = Timed(side)
+    callers = Appending(timed, 1) if timed.runner is None else Tasks(timed, 64)
+
+    def measure(seconds: float) -> float:
+        timed.times.clear()
+        callers.rate(seconds)
+        return sorted(timed.times)[len(timed.times) * 99 // 100] * 1e6
+
+    return measure
+
+
+def _replays(side: Any) -> Round:
+    for batch in prepared.many_streams(STORED):
+        side.fill(batch)
+    names = cycle(map(stream_name, picks(STORED // EVENTS_PER_STREAM, 4000)))
+
+    def measure(seconds: float) -> float:
+        count, start = 0, time.perf_counter()
+        while (elapsed := time.perf_counter() - start) < seconds or not count:
+            if (found := side.replay(next(names))[0]) != EVENTS_PER_STREAM:
+                raise ValueError(f"replayed {found} events of a stream")
+            count += 1
+        return count / elapsed
+
+    return measure
+
+
+def _scans(side: Reader) -> Round:
+    for batch in prepared.many_streams(STORED):
+        side.fill(batch)
+
+    def measure(seconds: float) -> float:
+        count, start = 0, time.perf_counter()
+        while (elapsed := time.perf_counter() - start) < seconds or not count:
+            if (found := side.scan()[0]) != STORED:
+                raise ValueError(f"read {found} events of the store")
+            count += STORED
+        return count / elapsed
+
+    return measure
+
+
+def _events_in(seconds: float) -> int:
+    return max(10, int(seconds / following.LONG_PAUSE_S))
+
+
+def _to_follower(side: Any) -> Round:
+    return lambda seconds: side.runner.run(
+        following.latencies_async(side.store, _events_in(seconds))
+    )[0]
+
+
+def _to_consumer(side: Any) -> Round:
+    return lambda seconds: following.latencies(
+        side, side.consume, _events_in(seconds), following.LONG_PAUSE_S
+    )[0]
+
+
+def _delay(title: str, opener: Opener, prepare: Callable[[Any], Round]) -> Comparison:
+    return Comparison(f"median delay, {title}", "us", opener, prepare, Bounds(1.1, at_most=True))
+
+
+def _latency(title: str, opener: Opener) -> Comparison:
+    return Comparison(
+        f"99th percentile, {title}", "us", opener, _percentile, Bounds(1.0, at_most=True)
+    )
+
+
+def _concurrent(title: str, opener: Opener, callers: type[Tasks | Threads]) -> Comparison:
+    return Comparison(title, "appends/s", opener, lambda side: callers(side, 64).rate, Bounds(0.9))
+
+
+def _conditional(title: str, opener: Opener, callers: int) -> Comparison:
+    def prepare(side: Any) -> Round:
+        return deciding_callers(side, SMALL, callers).rate
+
+    def filled(folder: Path) -> AbstractContextManager[Any]:
+        with prepared.full(ours.embedded_tagged(folder), SMALL):
+            pass
+        return opener(folder)
+
+    return Comparison(f"with a condition, {title}", "appends/s", filled, prepare, Bounds(0.9))
+
+
+@contextmanager
+def _closed_stores(folder: Path) -> Generator[list[pyesdb.Store]]:
+    """So many stores that each is closed again before its next turn."""
+    prepared.copy_tenants(Path(os.environ[PREPARED]), 200, folder)
+    with pyesdb.open(folder / "data", config={"max_open_stores": 80}) as db:
+        yield [db.store(store_id(number)) for number in range(200)]
+
+
+@dataclass
+class _Deposited:
+    amount: int
+
+
+@contextmanager
+def _typed_store(folder: Path) -> Generator[pyesdb.Store]:
+    """Without syncs, which would hide the cost of a decision."""
+    types = pyesdb.EventTypes()
+    types.add(_Deposited, name="Deposited")
+    with pyesdb.open(folder / "data", types=types) as db:
+        yield db.create_store("bank", durability="os")
+
+
+def _decisions(store: pyesdb.Store) -> Round:
+    accounts = pyesdb.Decider(initial=int, evolve=lambda total, event: total + event.amount)
+    streams = (f"account-{number // EVENTS_PER_STREAM}" for number in range(sys.maxsize))
+
+    def measure(seconds: float) -> float:
+        count, start = 0, time.perf_counter()
+        while time.perf_counter() - start < seconds or not count:
+            store.handle(accounts, next(streams), lambda _: _Deposited(1))
+            count += 1
+        return count / (time.perf_counter() - start)
+
+    return measure
+
+
+def _cpu_us(stores: list[pyesdb.Store]) -> Round:
+    turns = cycle(stores)
+    for store in stores:
+        store.append("order", pyesdb.NewEvent(TYPES[0], BODIES[0]))
+
+    def measure(seconds: float) -> float:
+        count, start, cpu_s = 0, time.perf_counter(), time.process_time()
+        while time.perf_counter() - start < seconds or not count:
+            next(turns).append("order", pyesdb.NewEvent(TYPES[0], BODIES[0]))
+            count += 1
+        return 1e6 * (time.process_time() - cpu_s) / count
+
+    return measure
+
+
+@dataclass(frozen=True)
+class _Tenants:
+    """A server, and 64 tasks that append to its stores."""
+
+    pid: int
+    callers: Callers
+    load: str
+
+    def rate(self, seconds: float) -> float:
+        return self.callers.measure(self.load, seconds)[0]
+
+    def busiest_us(self, seconds: float) -> float:
+        before = {pid: processor(pid) for pid in with_children(self.pid)}
+        start = time.perf_counter()
+        appends = self.rate(seconds) * (time.perf_counter() - start)
+        return 1e6 * max(processor(pid) - used_s for pid, used_s in before.items()) / appends
+
+
+@contextmanager
+def _tenants(
+    folder: Path,
+    stores: int,
+    *,
+    law: str = "even",
+    load: str = "append",
+    processes: int = 1,
+    is_on_volume: bool = False,
+    open_stores: int | None = None,
+) -> Generator[_Tenants]:
+    prepared.copy_tenants(Path(os.environ[PREPARED]), stores, folder)
+    with ExitStack() as stack:
+        prefix = ["prlimit", f"--nofile={stack.enter_context(limit_of_descriptors())}"]
+        volume = None
+        if is_on_volume:
+            volume = Volume(volume_emulator.build(folder), folder / "data", folder / "control")
+            stack.callback(volume.close)
+            prefix += volume.prefix
+        if open_stores:
+            prefix += ["env", f"PYESDB_MAX_OPEN_STORES={open_stores}"]
+        url, pid = stack.enter_context(
+            served.server_process(folder, prefix=prefix, processes=processes)
+        )
+        callers = stack.enter_context(closing(Callers(url, stores, law)))
+        if volume:
+            with pyesdb.open(url) as db:
+                probe = partial(ours.Ours(db.store(store_id(0))).append, "probe", 0, BODIES[:1])
+                volume.verify("the server", probe)
+            volume.set_latency(volume_emulator.LATENCY_S)
+        yield _Tenants(pid, callers, load)
+
+
+def _served(title: str, bounds: Bounds, stores: int, **options: Any) -> Comparison:
+    opener = partial(_tenants, stores=stores, **options)
+    return Comparison(f"server, {title}", "appends/s", opener, lambda side: side.rate, bounds)
+
+
+def _beside_backup(title: str, stores: int) -> Comparison:
+    """The server runs only during its rounds, so that they include all of the backup's work."""
+
+    @contextmanager
+    def opener(folder: Path) -> Generator[Round]:
+        prepared.copy_tenants(Path(os.environ[PREPARED]), stores, folder)
+        url = (folder / "bucket").as_uri()
+        with pyesdb.open(folder / "data") as db:
+            operations.ship(db, url)
+        settings = "env", f"PYESDB_BACKUP_TO={url}", "PYESDB_BACKUP_ROUND=1"
+        with (
+            served.server_process(folder, prefix=settings) as (address, pid),
+            closing(Callers(address, stores, "even")) as callers,
+        ):
+
+            def measure(seconds: float) -> float:
+                os.kill(pid, signal.SIGCONT)
+                rate = callers.measure("append", max(seconds, 2.0))[0]
+                os.kill(pid, signal.SIGSTOP)
+                return rate
+
+            try:
+                yield measure
+            finally:
+                os.kill(pid, signal.SIGCONT)
+
+    return Comparison(f"beside a backup, {title}", "appends/s", opener, _itself, Bounds(0.95))
+
+
+def _restores(title: str, *, is_from_base: bool) -> Comparison:
+    @contextmanager
+    def opener(folder: Path) -> Generator[Round]:
+        url = (folder / "bucket").as_uri()
+        with pyesdb.open(folder / "data") as db:
+            if not is_from_base:
+                operations.ship(db, url)
+            for batch in prepared.many_streams(RESTORED):
+                ours.Ours(db.store()).fill(batch)
+            operations.ship(db, url)
+
+        def measure(_seconds: float) -> float:
+            with pyesdb.open(folder / "restored") as db:
+                start = time.perf_counter()
+                operations.restore_database(db, url)
+                seconds = time.perf_counter() - start
+                if (found := db.store().stats().events) != RESTORED:
+                    raise ValueError(f"restored {found} events")
+            shutil.rmtree(folder / "restored")
+            return RESTORED / seconds
+
+        yield measure
+
+    return Comparison(f"restore from {title}", "events/s", opener, _itself, Bounds(0.95))
+
+
+def _itself(measure: Round) -> Round:
+    return measure
+
+
+def _two_processes(
+    title: str, unit: str, measure: Callable[[_Tenants, float], float], bounds: Bounds
+) -> Comparison:
+    one, two = (partial(_tenants, stores=2000, load="cheap", processes=n) for n in (1, 2))
+    return Comparison(
+        f"two processes against one, {title}",
+        unit,
+        two,
+        lambda side: partial(measure, side),
+        bounds,
+        one,
+    )
+
+
+COMPARISONS = {
+    "single": Comparison("embedded, one caller", "events/s", ours.embedded, _rate(1)),
+    "batches": Comparison("embedded, batches of 1000", "events/s", ours.embedded, _rate(1000)),
+    "tasks": _concurrent("embedded, 64 tasks", ours.embedded_async, Tasks),
+    "threads": _concurrent("embedded, 64 threads", ours.embedded, Threads),
+    "condition": _conditional("one caller", ours.embedded_tagged, 1),
+    "condition-tasks": _conditional("64 tasks", ours.embedded_async_tagged, 64),
+    "condition-threads": _conditional("64 threads", ours.embedded_tagged, 64),
+    "server-single": Comparison("server, one caller", "events/s", served.client, _rate(1)),
+    "server-batches": Comparison(
+        "server, batches of 100", "events/s", served.client, _rate(100), Bounds(0.9)
+    ),
+    "server-tasks": _concurrent("server, 64 tasks", served.client_async, Tasks),
+    "server-threads": _concurrent("server, 64 threads", served.client, Threads),
+    "replay": Comparison(
+        "embedded, replay of a stream", "streams/s", ours.embedded, _replays, Bounds(0.9)
+    ),
+    "server-replay": Comparison(
+        "server, replay of a stream", "streams/s", served.client, _replays, Bounds(0.9)
+    ),
+    "read-all": Comparison("embedded, read all", "events/s", ours.embedded, _scans, Bounds(0.9)),
+    "server-read-all": Comparison(
+        "server, read all", "events/s", served.client, _scans, Bounds(0.9)
+    ),
+    "follower": _delay("async follower", ours.embedded_async, _to_follower),
+    "consumer": _delay("consumer", following.open_following, _to_consumer),
+    "p99": _latency("embedded, one caller", ours.embedded),
+    "p99-tasks": _latency("embedded, 64 tasks", ours.embedded_async),
+    "server-p99": _latency("server, one caller", served.client),
+    "server-p99-tasks": _latency("server, 64 tasks", served.client_async),
+    "handle": Comparison("embedded, handle", "commands/s", _typed_store, _decisions, Bounds(0.95)),
+    "server-handle": _served("handle in 200 stores", Bounds(0.95), 200, load="handle"),
+    "server-handle-volume": _served(
+        "handle in 200 stores, emulated", Bounds(0.95), 200, load="handle", is_on_volume=True
+    ),
+    "closed": Comparison(
+        "CPU of an append to a closed store",
+        "us",
+        _closed_stores,
+        _cpu_us,
+        Bounds(0.75, 0.5, at_most=True),
+    ),
+    "zipf": _served("10,000 stores by Zipf's law", Bounds(1.5, 2.5), 10_000, law="zipf"),
+    "open": _served("2,000 open stores", Bounds(0.95), 2000),
+    "open-volume": _served("2,000 open stores, emulated", Bounds(0.95), 2000, is_on_volume=True),
+    "closed-volume": _served(
+        "200 stores, half closed, emulated", Bounds(0.95), 200, is_on_volume=True, open_stores=100
+    ),
+    "backup": _beside_backup("one store", 1),
+    "backup-tenants": _beside_backup("200 stores", 200),
+    "restore": _restores("a base", is_from_base=True),
+    "restore-entries": _restores("entries", is_from_base=False),
+    "processes": _two_processes("rate", "appends/s", _Tenants.rate, Bounds(goal=1.4)),
+    "processes-cpu": _two_processes(
+        "busiest CPU", "us", _Tenants.busiest_us, Bounds(0.6, at_most=True)
+    ),
+}
+
+
+def main(name: str, side_name: str, folder: str) -> None:
+    """Open the case, and measure a round for each line of the input."""
+    if not Path(pyesdb.__file__).is_relative_to(os.environ["PYTHONPATH"]):
+        raise SystemExit(f"Imported {pyesdb.__file__}, which is not the source tree to measure.")
+    comparison = COMPARISONS[name]
+    opener = (side_name == THEN and comparison.baseline) or comparison.opener
+    with opener(Path(folder)) as side:
+        measure = comparison.prepare(side)
+        for line in sys.stdin:
+            print(measure(float(line)), flush=True)
+
+
+if __name__ == "__main__":
+    try:
+        main(*sys.argv[1:])
+    except Missing as reason:  # the first release has no server
+        sys.exit(str(reason))

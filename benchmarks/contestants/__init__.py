@@ -1,0 +1,1 @@
+"""What is measured: PyESDB in each setup, the limits, and the other stores."""

@@ -1,0 +1,1 @@
+"""A restore of many tenants from a slow S3 server."""

@@ -1,0 +1,1 @@
+"""What all benchmarks share: the workload, the callers, the rounds, and the probes."""

@@ -1,0 +1,135 @@
+"""Filled stores, each made once in a run, when the first row asks for it, and kept for the others.
+
+What must never happen here: a store that is counted as filled and is not.
+"""
+
+import fcntl
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
+from pathlib import Path
+from typing import Any
+
+from benchmarks.measuring import releases
+from benchmarks.measuring.sides import Missing, Opener
+from benchmarks.rows.embedded.reads import Batch, batches
+
+AT_ONCE = 1000
+"""Events per call. More would help us and harm UmaDB, whose list of free pages grows by it."""
+ROOM = 1000
+"""Bytes on the disk that an event may take while a store is filled, everyone's log included."""
+_NOTE = "filled.json"
+_CREATE = """
+import sys, pyesdb
+with pyesdb.open(sys.argv[1], config={"max_open_stores": 100}) as db:
+    for number in range(*map(int, sys.argv[2:])):
+        db.create_store(f"tenant-{number}", idle_close_after=86_400)
+"""
+Layout = Callable[[int], Iterator[Batch]]
+
+
+def many_streams(events: int) -> Iterator[Batch]:
+    """Streams of ten events, half of them written together, half apart."""
+    return batches(events, AT_ONCE)
+
+
+def disk_bytes(folder: Path) -> int:
+    """What the files below take on the disk."""
+    found = (path.stat() for path in folder.rglob("*") if path.is_file() and path.name != _NOTE)
+    return sum(status.st_blocks * 512 for status in found)
+
+
+def _check_room(place: Path, events: int) -> None:
+    need, free = events * ROOM, shutil.disk_usage(place).free
+    if need > free:
+        raise Missing(
+            f"a store of {events:,} events needs {need / 1e9:.1f} GB in the scratch directory "
+            f"while it is filled, and {free / 1e9:.1f} GB are free: see --scratch"
+        )
+
+
+def filled(
+    place: Path, name: str, opener: Callable[[Path], Any], events: int, layout: Layout
+) -> tuple[Path, int]:
+    """The folder of a store of that name, to be given to `opener`, and its bytes when new."""
+    folder = place / f"{name}-{events}"
+    note = folder / _NOTE
+    if not note.exists():
+        place.mkdir(parents=True, exist_ok=True)
+        _check_room(place, events)
+        folder.mkdir()
+        try:
+            with opener(folder) as side:
+                _fill(side, events, layout)
+        except Missing:
+            shutil.rmtree(folder)
+            raise
+        note.write_text(json.dumps(disk_bytes(folder)))
+    return folder, json.loads(note.read_text())
+
+
+def tenants(place: Path, count: int) -> Path:
+    """A directory of the latest release, with empty stores that stay open while they are idle."""
+    place.mkdir(parents=True, exist_ok=True)
+    directory, step = place / f"tenants-{count}-{releases.LATEST}", os.cpu_count() or 1
+    with directory.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # contestants start at the same time
+        if directory.exists():
+            return directory
+        with tempfile.TemporaryDirectory(dir=place) as staging:
+            source = releases.extract(releases.LATEST, Path(staging))
+            command = [sys.executable, "-c", _CREATE, data := Path(staging, "data")]
+            environment = {**os.environ, "PYTHONPATH": str(source)}
+            creators = [
+                subprocess.Popen([*command, str(first), str(count), str(step)], env=environment)
+                for first in range(step)
+            ]
+            if {creator.wait() for creator in creators} != {0}:
+                raise Missing(f"failed while creating {count:,} stores")
+            data.rename(directory)
+    return directory
+
+
+def copy_tenants(place: Path, count: int, folder: Path) -> None:
+    """Copy `tenants` to `folder`/data, and write the copy to disk, so that no round pays for it."""
+    folder.mkdir(parents=True, exist_ok=True)
+    subprocess.run(["cp", "-a", tenants(place, count), folder / "data"], check=True)
+    subprocess.run(["sync", "--file-system", folder], check=True)
+
+
+@contextmanager
+def full(opened: AbstractContextManager[Any], events: int) -> Iterator[Any]:
+    """What `opened` yields, filled."""
+    with opened as side:
+        _fill(side, events, many_streams)
+        yield side
+
+
+def _fill(side: Any, events: int, layout: Layout) -> None:
+    try:
+        for batch in layout(events):
+            side.fill(batch)
+    except Exception as error:
+        raise Missing(f"failed while filling: {type(error).__name__}: {error}") from error
+
+
+def opener_of(
+    place: Path,
+    name: str,
+    filler: Callable[[Path], Any],
+    events: int,
+    layout: Layout = many_streams,
+    opener: Callable[[Path], Any] | None = None,
+) -> Opener:
+    """Open a filled store, filling it first if need be, instead of an empty one."""
+
+    def opened(_empty: Path) -> AbstractContextManager[Any]:
+        folder, _size = filled(place, name, filler, events, layout)
+        return (opener or filler)(folder)
+
+    return opened

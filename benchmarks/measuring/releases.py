@@ -1,0 +1,24 @@
+"""The source of an earlier commit, for processes that run beside the working tree's."""
+
+import io
+import subprocess
+import tarfile
+from pathlib import Path
+
+from benchmarks.measuring.sides import Missing
+
+ROOT = Path(__file__).resolve().parents[2]
+CURRENT = ROOT / "src"
+LATEST = "efccb35e"
+"""Release 0.3.0."""
+
+
+def extract(commit: str, folder: Path) -> Path:
+    """Extract the source of a commit, and return the folder for PYTHONPATH. Raises Missing."""
+    command = ["git", "archive", "--end-of-options", commit, "src"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
+    if done.returncode:
+        raise Missing(f"Cannot read commit {commit!r}: {done.stderr.decode().strip()}")
+    with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
+        archive.extractall(folder, filter="data")
+    return folder / "src"

@@ -1,0 +1,1 @@
+"""The stored results, their goals, and the pages that are generated from them."""

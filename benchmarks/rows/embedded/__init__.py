@@ -1,0 +1,1 @@
+"""Appends and reads of one store, in the caller's process."""

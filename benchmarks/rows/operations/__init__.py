@@ -1,0 +1,1 @@
+"""The start of a process, its recovery after a kill, and continuous backup."""

@@ -1,0 +1,1 @@
+"""One server, through each of its interfaces."""

@@ -1,0 +1,1 @@
+"""Thousands of stores in one directory or on one server."""

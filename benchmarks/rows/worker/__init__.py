@@ -1,0 +1,1 @@
+"""Applications with a worker, a consumer and a projection."""

@@ -1,0 +1,268 @@
+"""A whole application with a store per tenant: from `handle` to a consumer and a read model.
+
+`python -m benchmarks.journey` runs selected parts at other sizes, and stores no results.
+"""
+
+import argparse
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Generator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from dataclasses import dataclass
+from functools import cached_property, partial
+from pathlib import Path
+
+from benchmarks.idle_server import memory
+from benchmarks.measuring import releases, syncs
+from benchmarks.measuring.callers import WARM_UP
+from benchmarks.measuring.plan import Plan
+from benchmarks.measuring.rounds import Case, alternate
+from benchmarks.measuring.sides import Missing
+from benchmarks.rows.server import neighbours
+from benchmarks.rows.worker import journey_sides as sides
+from benchmarks.rows.worker.journey_sides import Application, Deployment, Round
+
+TITLE = "From a command to the read model"
+RELEASE = "c22b414e"
+OURS, POSTGRES, RELEASED, PEER = "pyesdb", "pyesdb postgres", "pyesdb 0.2.0", "eventsourcing pg"
+HANDLING, APPENDING, TWO_WORKERS = "pyesdb handle", "pyesdb append", "pyesdb two workers"
+ALONE, BESIDE = "pyesdb alone", "pyesdb beside"
+
+MANY, ONE, CLUSTER = "many tenants", "one tenant", "three nodes"
+CALLS, SYNCS, DELAY = "calls for an event", "syncs for an event", "delay of a lone command"
+IDLE_CPU, IDLE_MEMORY = "CPU time of an idle worker", "memory of an idle worker"
+COMMANDS, WAITING = "commands without a worker", "a consumer that waits 20 ms"
+QUIET = "99th percentile of a quiet tenant"
+_WAIT_S, _WAITING_TENANTS_MAX = 0.02, 100
+
+Starter = Callable[[], AbstractContextManager[Application]]
+
+
+@dataclass(frozen=True)
+class Sizes:
+    """The sizes of a run. The cluster has half of the `tenants`."""
+
+    tenants: int = 2000
+    rounds: int = 5
+    seconds: float = 5.0
+    """The length of a round with many tenants. The other rounds are half as long."""
+    idle_after_s: float = 35.0
+    """A worker counts as idle once it has closed its read models."""
+
+
+@contextmanager
+def started(case: Case, starters: dict[str, Starter]) -> Generator[dict[str, Application]]:
+    """Start the contestants of a case together. At the end, an inexact read model fails the run."""
+    with ExitStack() as stack:
+        with ThreadPoolExecutor(len(starters)) as pool:
+            starts = {
+                who: pool.submit(lambda start=start: stack.enter_context(start()))
+                for who, start in starters.items()
+            }
+        running: dict[str, Application] = {}
+        for who, start in starts.items():
+            try:
+                running[who] = start.result()
+            except Missing as reason:
+                case.absent[who] = str(reason)
+        yield running
+        for who, application in running.items():
+            if sides.WORKER in application.pids and who not in case.absent:
+                application.verify()
+
+
+class Journey:
+    """The parts of one run. A later part uses the stores of an earlier one."""
+
+    def __init__(self, folder: Path, sizes: Sizes) -> None:
+        self._folder, self._sizes = folder, sizes
+        self.cases: list[Case] = []
+
+    @cached_property
+    def _released_source(self) -> Path:
+        return releases.extract(RELEASE, self._folder / RELEASE)
+
+    def _ours(self, name: str, deployment: Deployment) -> Starter:
+        return partial(sides.ours, self._folder / name, deployment)
+
+    def _released(self, name: str, tenants: int) -> Starter:
+        folder = self._folder / f"{name}-{RELEASE}"
+        return lambda: sides.ours(folder, Deployment(tenants, self._released_source))
+
+    def _add_case(self, name: str, unit: str, absent: dict[str, str] | None = None) -> Case:
+        self.cases.append(case := Case(name, unit, absent=dict(absent or {})))
+        return case
+
+    def _compare(self, case: Case, loads: dict[str, tuple[Application, str]]) -> None:
+        seconds = self._sizes.seconds / 2
+        measures = {who: partial(app.rate, load, seconds) for who, (app, load) in loads.items()}
+        alternate(case, dict(measures), self._sizes.rounds)
+
+    def _compare_journeys(self, name: str, starters: dict[str, Starter]) -> None:
+        case = self._add_case(name, "events/s")
+        with started(case, starters) as running:
+            self._compare(case, {who: (app, sides.JOURNEY) for who, app in running.items()})
+
+    def many(self) -> None:
+        """Rates, costs and delays with many tenants; then the same workers while they are idle."""
+        sizes, case = self._sizes, self._add_case(MANY, "events/s")
+        starters = {
+            OURS: self._ours("many", Deployment(sizes.tenants)),
+            POSTGRES: self._ours("postgres", Deployment(sizes.tenants, has_postgres=True)),
+            PEER: partial(sides.peer, self._folder / "peer", sizes.tenants),
+            RELEASED: self._released("many", sizes.tenants),
+        }
+        rounds: dict[str, list[tuple[Round, float]]] = {who: [] for who in starters}
+
+        def rate(who: str, application: Application) -> float:
+            if who == OURS:  # its worker closes read models while the others have their turns
+                application.warm_up()
+            measured = application.measure(sides.JOURNEY, sizes.seconds)
+            rounds[who].append((measured, application.delay_ms(1 + int(4 * sizes.seconds))))
+            return measured.rate
+
+        with started(case, starters) as running:
+            alternate(
+                case, {who: partial(rate, who, running[who]) for who in running}, sizes.rounds
+            )
+            self._record_costs({who: rounds[who][WARM_UP:] for who in case.samples}, case.absent)
+            idle = {who: running[who] for who in (OURS, RELEASED) if who in case.samples}
+            self._measure_idle(idle, {w: why for w, why in case.absent.items() if w == RELEASED})
+
+    def _record_costs(
+        self, rounds: dict[str, list[tuple[Round, float]]], absent: dict[str, str]
+    ) -> None:
+        calls = self._add_case(CALLS, "calls", {w: why for w, why in absent.items() if w != PEER})
+        synced, delay = self._add_case(SYNCS, "syncs", absent), self._add_case(DELAY, "ms", absent)
+        cpu = self._add_case("CPU time for an event", "us", absent)
+        for who, measured in rounds.items():
+            costs = [cost for cost, _ in measured]
+            delay.samples[who] = [delay_ms for _, delay_ms in measured]
+            cpu.samples[who] = [sum(cost.cpu_us.values()) for cost in costs]
+            if who != PEER:
+                calls.samples[who] = [cost.calls or 0.0 for cost in costs]
+            if syncs.can_count():
+                synced.samples[who] = [sum(cost.syncs.values()) for cost in costs]
+            else:
+                synced.absent[who] = syncs.UNAVAILABLE
+
+    def _measure_idle(self, running: dict[str, Application], absent: dict[str, str]) -> None:
+        cpu = self._add_case(IDLE_CPU, "ms in a second", absent)
+        resident, seconds = self._add_case(IDLE_MEMORY, "MB", absent), self._sizes.seconds
+        time.sleep(self._sizes.idle_after_s)
+        for _ in range(self._sizes.rounds):
+            before = {who: application.cpu_s() for who, application in running.items()}
+            time.sleep(seconds)
+            for who, application in running.items():
+                [(pid, used_s)] = application.cpu_s(before[who])[sides.WORKER].items()
+                # at least 0.1 % of a core: a ratio of two figures near 0 would say nothing
+                cpu.samples.setdefault(who, []).append(max(1.0, 1000 * used_s / seconds))
+                resident.samples.setdefault(who, []).append(memory(pid))
+
+    def commands(self) -> None:
+        """`handle` beside plain appends, without a worker."""
+        case = self._add_case(COMMANDS, "events/s")
+        start = self._ours("many", Deployment(self._sizes.tenants, workers=0))
+        with started(case, {APPENDING: start}) as running:
+            application = running[APPENDING]
+            application.warm_up(sides.HANDLE)  # each store compiles its statements
+            loads = {APPENDING: (application, sides.APPEND), HANDLING: (application, sides.HANDLE)}
+            self._compare(case, loads)
+
+    def one(self) -> None:
+        """One tenant, beside the release."""
+        starters = {OURS: self._ours("one", Deployment(1)), RELEASED: self._released("one", 1)}
+        self._compare_journeys(ONE, starters)
+
+    def workers(self) -> None:
+        """Two workers beside one, with a consumer that waits for another service."""
+        tenants = min(self._sizes.tenants, _WAITING_TENANTS_MAX)
+        starters = {
+            who: self._ours(f"workers-{count}", Deployment(tenants, workers=count, wait_s=_WAIT_S))
+            for who, count in {OURS: 1, TWO_WORKERS: 2}.items()
+        }
+        self._compare_journeys(WAITING, starters)
+
+    def cluster(self) -> None:
+        """The journey on three nodes, beside plain appends to as many other stores there."""
+        tenants, case = max(1, self._sizes.tenants // 2), self._add_case(CLUSTER, "events/s")
+        start = self._ours("cluster", Deployment(tenants, is_cluster=True))
+        with started(case, {OURS: start}) as running:
+            if application := running.get(OURS):
+                with sides.unserved(self._folder / "unserved", application.url, tenants) as other:
+                    loads = {OURS: (application, sides.JOURNEY), APPENDING: (other, sides.APPEND)}
+                    self._compare(case, loads)
+
+    def quiet(self) -> None:
+        """A quiet tenant, alone and beside one that keeps the HTTP API busy."""
+        sizes = self._sizes
+        found = neighbours.measure(
+            self._folder / "quiet", sizes.rounds, sizes.seconds / 2, ["http"]
+        )
+        self._add_case(QUIET, "ms").samples = {
+            ALONE: [percentile for _, percentile in found.alone],
+            BESIDE: [percentile for _, percentile in found.beside["http"]],
+        }
+
+
+PARTS: dict[str, Callable[[Journey], None]] = {
+    part.__name__: part
+    for part in (
+        Journey.many,
+        Journey.commands,
+        Journey.one,
+        Journey.workers,
+        Journey.cluster,
+        Journey.quiet,
+    )
+}
+
+
+def run(plan: Plan) -> list[Case]:
+    """All parts. Only the smallest plan, for tests, has fewer tenants."""
+    sizes = Sizes(rounds=max(1, plan.rounds - 2), seconds=5 * plan.seconds)
+    if plan.effort < 1:
+        sizes = Sizes(plan.stores, sizes.rounds, sizes.seconds, idle_after_s=0)
+    journey = Journey(plan.folder, sizes)
+    for part in PARTS.values():
+        part(journey)
+    return journey.cases
+
+
+def main() -> int:
+    """Run the chosen parts, and print their figures and goals. Returns 1 unless all are met."""
+    from benchmarks.reporting import goals, report, results
+
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.journey", description=__doc__)
+    parser.add_argument("--part", action="append", choices=PARTS, help="may be repeated")
+    parser.add_argument("--tenants", type=int, default=Sizes.tenants)
+    parser.add_argument("--rounds", type=int, default=Sizes.rounds)
+    parser.add_argument("--seconds", type=float, default=Sizes.seconds, help="of a long round")
+    parser.add_argument("--idle-after", type=float, default=Sizes.idle_after_s, metavar="SECONDS")
+    parser.add_argument("--scratch", type=Path, help="a folder on the disk to measure")
+    given = parser.parse_args()
+    if min(given.tenants, given.rounds, given.seconds) <= 0 or given.idle_after < 0:
+        parser.error(
+            "--tenants, --rounds and --seconds must be more than 0, --idle-after at least 0"
+        )
+    with tempfile.TemporaryDirectory(prefix="bench-", dir=given.scratch) as scratch:
+        Path(scratch).chmod(0o711)  # PostgreSQL has an account of its own
+        sizes = Sizes(given.tenants, given.rounds, given.seconds, given.idle_after)
+        journey = Journey(Path(scratch).resolve(), sizes)
+        for name in [name for name in PARTS if name in (given.part or PARTS)]:
+            printed = len(journey.cases)
+            PARTS[name](journey)
+            for case in journey.cases[printed:]:
+                print("\n".join(report.case_lines(case)), flush=True)
+    taken = results.now()
+    found = results.Result(
+        "journey", TITLE, "chosen", taken, sizes.rounds, 0, {}, {}, journey.cases
+    )
+    print(report.table({found.row: found}))
+    return 0 if all(verdict.met for verdict in goals.verdicts({found.row: found})) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,50 @@
+"""The journey with more tenants than one process can keep open, and with several processes."""
+
+from contextlib import AbstractContextManager
+from dataclasses import replace
+from functools import partial
+
+from benchmarks.measuring import prepared, releases
+from benchmarks.measuring.plan import Plan
+from benchmarks.measuring.rounds import Case
+from benchmarks.rows.worker import journey_sides as sides
+from benchmarks.rows.worker.journey import PEER, POSTGRES, Starter, started
+from benchmarks.rows.worker.journey_sides import Application, Deployment
+
+TITLE = "Ten thousand active tenants"
+ONE, THREE, RELEASED = POSTGRES, "pyesdb three processes", "pyesdb 0.3.0"
+SIX = "pyesdb six processes"
+"""Earlier runs measured this contestant instead of `THREE`. The pages name the recorded one."""
+LARGE = "10,000 tenants"
+_TENANTS, _DESCRIPTORS = 10_000, 20_000
+_ROUND = 6
+"""The length of a round, in the plan's seconds."""
+
+
+def _start(plan: Plan, who: str) -> AbstractContextManager[Application]:
+    folder = plan.folder / who.replace(" ", "-")
+    tenants = _TENANTS if plan.effort >= 1 else plan.stores
+    if who == PEER:
+        return sides.peer(folder, tenants)
+    prepared.copy_tenants(plan.cache or plan.prepared, tenants, folder)
+    deployment = Deployment(
+        tenants,
+        releases.extract(releases.LATEST, folder) if who == RELEASED else releases.CURRENT,
+        has_postgres=True,
+        processes=3 if who == THREE else 1,
+        descriptors=_DESCRIPTORS,
+        keeps_idle_files=True,
+        has_closed_stores=who != THREE,
+    )
+    return sides.ours(folder, deployment)
+
+
+def run(plan: Plan) -> list[Case]:
+    """The rates, and the CPU time of an event."""
+    starters: dict[str, Starter] = {
+        who: partial(_start, plan, who) for who in (RELEASED, ONE, THREE, PEER)
+    }
+    rates = Case(LARGE, "events/s")
+    with started(rates, starters) as running:
+        costs = sides.compare(rates, running, max(1, plan.rounds - 2), _ROUND * plan.seconds)
+    return [rates, *(replace(cost, name=f"{LARGE}: {cost.name}") for cost in costs)]

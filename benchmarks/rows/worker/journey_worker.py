@@ -1,0 +1,57 @@
+"""The worker of the journey, for `pyesdb work`: a consumer and a projection for each store."""
+
+import os
+import time
+from importlib import import_module
+from importlib.util import find_spec
+from typing import Any
+
+from benchmarks.measuring.work import TYPES
+from benchmarks.rows.worker import journey_ledger as ledger
+from pyesdb import DeliveredEvent, RecordedEvent, Store, select
+from pyesdb.projections import Projection
+from pyesdb.worker import Worker
+
+_WAIT_S = float(os.environ["JOURNEY_WAIT_S"])
+_POSTGRES = os.environ.get(ledger.POSTGRES)
+_COUNT = ledger.COUNT if _POSTGRES else ledger.COUNT.replace("%s", "?")
+_consumed, _projected = ledger.open_marks(ledger.CONSUMER), ledger.open_marks(ledger.PROJECTION)
+
+if os.environ.get(ledger.KEEP_S):
+    # an earlier commit, which the journey may run against, has no folders in this package
+    _folder = "many_stores." if find_spec("pyesdb.projections.many_stores") else ""
+    _cache: Any = import_module(f"pyesdb.projections.{_folder}model_cache")
+    _cache.IDLE_S = float(os.environ[ledger.KEEP_S])
+
+worker = Worker(prefix="tenant-")
+orders = Projection("orders")
+
+
+@worker.consumer("mails", select.event_type(*TYPES))
+def send_mail(_: Store, event: DeliveredEvent) -> None:
+    """Do nothing, or wait as for another service."""
+    if _WAIT_S:
+        time.sleep(_WAIT_S)
+    os.write(_consumed, ledger.mark(event.stream, event.version))
+
+
+@orders.setup
+def create_table(tx: Any) -> None:
+    """Create the table. PostgreSQL has it already, because two creations would conflict."""
+    if not _POSTGRES:
+        tx.execute(ledger.TABLE)
+
+
+@orders.on(*TYPES)
+def count(tx: Any, event: RecordedEvent) -> None:
+    """Count the events of each order."""
+    tx.execute(_COUNT, (event.stream,))
+    os.write(_projected, ledger.mark(event.stream, event.version))
+
+
+if _POSTGRES:
+    from psycopg_pool import ConnectionPool
+
+    worker.projection(orders, into=ConnectionPool(_POSTGRES, open=True))
+else:
+    worker.projection(orders, into=ledger.read_model_of)

@@ -1,0 +1,1 @@
+"""One worker with thousands of stores."""
