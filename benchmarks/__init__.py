@@ -1,1 +1,1 @@
-"""Side by side measurements, one file per question: `python -m benchmarks [--quick]`."""
+"""Side by side measurements, described in DESIGN.md: `python -m benchmarks [--quick]`."""

@@ -46,7 +46,7 @@ def _measure(row: str, make: Callable[[Path], plan.Plan], home: Path) -> Result:
 
 def _run(arguments: argparse.Namespace) -> int:
     """Measure, keep, compare with what was landed of this size; 1 when something is worse."""
-    kept = results.place(KEPT, results.QUICK if arguments.quick else "full")
+    kept = results.place(KEPT, plan.QUICK if arguments.quick else "full")
     rows = [row for row in ROWS if not arguments.row or row in arguments.row]
     sized = plan.quick if arguments.quick else plan.full
     landed, found = results.load(kept), dict[str, Result]()

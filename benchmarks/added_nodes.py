@@ -19,8 +19,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pyesdb
-from benchmarks.idle_server import processor
 from benchmarks.measuring import syncs
+from benchmarks.measuring.processes import processor
 from benchmarks.measuring.work import BODIES
 from benchmarks.reporting import machine
 from pyesdb.cluster.dev import LocalCluster, LocalNode

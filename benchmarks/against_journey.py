@@ -13,8 +13,7 @@ from contextlib import AbstractContextManager
 from functools import partial
 from pathlib import Path
 
-from benchmarks.against.__main__ import NOW, THEN, verdict
-from benchmarks.against.cases import Bounds
+from benchmarks.against.bounds import NOW, THEN, Bounds, verdict
 from benchmarks.measuring import prepared
 from benchmarks.measuring.releases import CURRENT, extract
 from benchmarks.measuring.rounds import Case

@@ -11,33 +11,12 @@ import subprocess
 import sys
 import tempfile
 import time
-from contextlib import ExitStack, suppress
-from pathlib import Path
+from contextlib import ExitStack
 
 import pyesdb
+from benchmarks.measuring.processes import memory, processor
 
 CLIENTS = 100
-
-
-def memory(pid: int) -> float:
-    """Resident memory without the pages of files that any process could use, in MB."""
-    rows = Path(f"/proc/{pid}/status").read_text().splitlines()
-    (kib,) = [int(row.split()[1]) for row in rows if row.startswith("RssAnon:")]
-    return kib / 1000 * 1.024
-
-
-def processor(pid: int) -> float:
-    """Processor time of a process so far, in seconds."""
-    return time.clock_gettime(~pid << 3 | 2)  # the clock that clock_getcpuclockid(3) names
-
-
-def with_children(pid: int) -> list[int]:
-    """A process, and the processes that any of its threads has started."""
-    pids = [pid]
-    for children in Path(f"/proc/{pid}/task").glob("*/children"):
-        with suppress(OSError):  # the thread has ended
-            pids += map(int, children.read_text().split())
-    return pids
 
 
 def measure(what: str, pid: int, seconds: float) -> None:

@@ -18,11 +18,12 @@ from pathlib import Path
 from typing import Any
 
 import pyesdb
+from benchmarks.against.bounds import THEN, Bounds
 from benchmarks.contestants import ours, served
-from benchmarks.idle_server import processor, with_children
 from benchmarks.measuring import prepared, volume_emulator
 from benchmarks.measuring.callers import Appending, Tasks, Threads
 from benchmarks.measuring.plan import SMALL
+from benchmarks.measuring.processes import processor, with_children
 from benchmarks.measuring.sides import Missing, Opener, Reader
 from benchmarks.measuring.volume_emulator import Volume
 from benchmarks.measuring.work import BODIES, EVENTS_PER_STREAM, TYPES, Body, picks, stream_name
@@ -32,24 +33,15 @@ from benchmarks.rows.tenants.tenants import Callers, limit_of_descriptors
 from benchmarks.rows.tenants.tenants_process import store_id
 from pyesdb import operations
 
-NOW, THEN = "now", "then"
 PREPARED = "BENCH_PREPARED"
 """The variable with the folder for `prepared.tenants`."""
 STORED = 100_000
 """Events of the store that is read."""
 RESTORED = 20_000
 """Events of the store that is restored. The shipper writes no second base for so few."""
+_NO_SLOWER = Bounds(1.0)
 Round = Callable[[float], float]
 """Measures for so many seconds, and returns the figure."""
-
-
-@dataclass(frozen=True)
-class Bounds:
-    """Factors of the other side's figure, as lower limits or `at_most`."""
-
-    required: float | None = None
-    goal: float | None = None
-    at_most: bool = False
 
 
 @dataclass(frozen=True)
@@ -60,7 +52,7 @@ class Comparison:
     unit: str
     opener: Opener
     prepare: Callable[[Any], Round]
-    bounds: Bounds = Bounds(1.0)
+    bounds: Bounds = _NO_SLOWER
     baseline: Opener | None = None
 
 

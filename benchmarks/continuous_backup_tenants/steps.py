@@ -14,7 +14,7 @@ from itertools import pairwise
 from pathlib import Path
 
 import pyesdb
-from benchmarks.idle_server import memory
+from benchmarks.measuring.processes import memory
 from pyesdb import NewEvent, operations
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.shipping.shipper import Shipper

@@ -3,6 +3,8 @@
 from dataclasses import dataclass
 from pathlib import Path
 
+QUICK = "quick"
+"""The size of a quick run."""
 SMALL = 10_000
 """Events of the store that larger ones are compared with."""
 
@@ -33,7 +35,7 @@ class Plan:
 def quick(folder: Path, prepared: Path | None = None, cache: Path | None = None) -> Plan:
     """About half an hour on two cores."""
     return Plan(
-        "quick",
+        QUICK,
         folder,
         rounds=5,
         seconds=0.4,

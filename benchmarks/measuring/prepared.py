@@ -10,14 +10,14 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Any
 
 from benchmarks.measuring import releases
 from benchmarks.measuring.sides import Missing, Opener
-from benchmarks.rows.embedded.reads import Batch, batches
+from benchmarks.measuring.work import BODIES, EVENTS_PER_STREAM, Body, stream_name
 
 AT_ONCE = 1000
 """Events per call. More would help us and harm UmaDB, whose list of free pages grows by it."""
@@ -30,12 +30,25 @@ with pyesdb.open(sys.argv[1], config={"max_open_stores": 100}) as db:
     for number in range(*map(int, sys.argv[2:])):
         db.create_store(f"tenant-{number}", idle_close_after=86_400)
 """
+Batch = list[tuple[str, int, Sequence[Body]]]
 Layout = Callable[[int], Iterator[Batch]]
 
 
 def many_streams(events: int) -> Iterator[Batch]:
-    """Streams of ten events, half of them written together, half apart."""
-    return batches(events, AT_ONCE)
+    """Streams of ten events, the first half written together, and the second half apart."""
+    streams = events // EVENTS_PER_STREAM
+    half, per_batch = streams // 2, AT_ONCE // EVENTS_PER_STREAM
+    for start in range(0, half, per_batch):
+        yield [
+            (stream_name(number), 0, BODIES[number % 990 : number % 990 + EVENTS_PER_STREAM])
+            for number in range(start, min(start + per_batch, half))
+        ]
+    for start in range(half, streams, AT_ONCE):
+        for version in range(EVENTS_PER_STREAM):
+            yield [
+                (stream_name(number), version, [BODIES[number % 1000]])
+                for number in range(start, min(start + AT_ONCE, streams))
+            ]
 
 
 def disk_bytes(folder: Path) -> int:

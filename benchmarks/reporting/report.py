@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
+from benchmarks.measuring.plan import QUICK
 from benchmarks.measuring.rounds import Case
 from benchmarks.reporting import chart, results, summary
 from benchmarks.reporting.goals import Verdict, judge, verdicts
@@ -230,7 +231,7 @@ def _remarks(cases: list[Case], judged: list[Verdict]) -> list[str]:
 
 def _run_text(result: Result) -> str:
     """The command, and what differed between the runs of the rows."""
-    is_quick, others = result.size == results.QUICK, result.machine["others_cores"]
+    is_quick, others = result.size == QUICK, result.machine["others_cores"]
     text = (
         f"`python -m benchmarks{' --quick' if is_quick else ''} --row {result.row}`, "
         f"{result.taken[:10]}, PyESDB {result.versions.get('pyesdb', 'from its sources')}"

@@ -6,13 +6,12 @@ from datetime import UTC, datetime
 from pathlib import Path
 from statistics import median
 
+from benchmarks.measuring.plan import QUICK
 from benchmarks.measuring.rounds import Case
 from benchmarks.rows import ROWS
 
 KEPT = Path(__file__).parents[1] / "results"
 """What was landed: of full runs here, of quick ones in `quick` below."""
-
-QUICK = "quick"
 
 
 @dataclass

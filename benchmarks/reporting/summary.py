@@ -5,6 +5,7 @@ from functools import partial
 from statistics import median
 
 from benchmarks.measuring import volume_emulator
+from benchmarks.measuring.plan import QUICK
 from benchmarks.reporting import chart, results
 from benchmarks.reporting.results import Result
 from benchmarks.rows.cluster import failover, sleeping_stores, tenants_cluster
@@ -350,7 +351,7 @@ def machine(used: dict[str, Result]) -> str:
         rows_by_cpu.setdefault(result.machine["cpu"], []).append(f'"{result.title}"')
     for cpu, titles in sorted(rows_by_cpu.items(), key=lambda item: -len(item[1]))[1:]:
         text += f"\nOnly {' and '.join(titles)} ran on the {cpu}."
-    if quick := [f"`{row}`" for row, result in used.items() if result.size == results.QUICK]:
+    if quick := [f"`{row}`" for row, result in used.items() if result.size == QUICK]:
         text += (
             "\nThese benchmarks have only quick runs, which are shorter and use smaller stores: "
             f"{', '.join(quick)}."
@@ -383,7 +384,7 @@ def headlines(found: dict[str, Result]) -> str:
         notes.append("Rows come from different machines, so compare only their ratios.")
     if "volume" in used:
         notes.append(f"The cloud volume is emulated: {volume_emulator.DESCRIPTION}.")
-    if any(result.size == results.QUICK for result in used.values()):
+    if any(result.size == QUICK for result in used.values()):
         notes.append("Some figures come from quick runs.")
     notes.append(
         "A ratio is the median of several repetitions. "

@@ -21,7 +21,7 @@ from statistics import median
 
 import pyesdb
 from benchmarks.contestants.served import serving
-from benchmarks.idle_server import processor
+from benchmarks.measuring.processes import processor
 from benchmarks.measuring.work import BODIES
 from pyesdb import NewEvent
 

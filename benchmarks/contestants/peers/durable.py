@@ -1,4 +1,4 @@
-"""What makes `eventsourcing` on SQLite durable. No imports: `benchmarks.rows.operations.start` would pay."""
+"""What makes `eventsourcing` on SQLite durable. No imports: the row `start` would pay."""
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

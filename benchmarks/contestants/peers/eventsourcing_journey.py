@@ -3,7 +3,7 @@
     python -m benchmarks.contestants.peers.eventsourcing_journey callers TENANTS
     python -m benchmarks.contestants.peers.eventsourcing_journey worker
 
-The callers answer the requests of `benchmarks.rows.worker.journey_callers`. The worker has two of the library's
+The callers answer the requests of `journey_callers`. The worker has two of the library's
 projection runners. One stands for the consumer, and records only its position.
 """
 
@@ -23,8 +23,8 @@ from eventsourcing.postgres import PostgresTrackingRecorder
 from eventsourcing.projection import Projection, ProjectionRunner
 from psycopg.conninfo import conninfo_to_dict
 
+from benchmarks.measuring import journey_ledger as ledger
 from benchmarks.measuring.work import BODIES, Body
-from benchmarks.rows.worker import journey_ledger as ledger
 
 THREADS = 4
 """The library has no asyncio API. More threads wait for its lock on the table."""

@@ -9,28 +9,16 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pyesdb
+from benchmarks.contestants.nodes import nodes
 from benchmarks.contestants.ours import Ours, OursAsync, opened_async
 from benchmarks.contestants.peers import jetstream, umadb
 from benchmarks.measuring.plan import Plan
 from benchmarks.measuring.rounds import Case
 from benchmarks.measuring.sides import Opener
 from benchmarks.rows.embedded import batches, concurrent_writers
-from pyesdb.cluster.dev import LocalCluster
 
 TITLE = "Three nodes"
 WRITERS = 64
-
-
-@contextmanager
-def nodes(folder: Path) -> Iterator[LocalCluster]:
-    """Start three nodes. They are stopped after."""
-    jetstream.check_installed()
-    running = LocalCluster(folder / "data")
-    try:
-        running.start()
-        yield running
-    finally:
-        running.stop()
 
 
 @contextmanager

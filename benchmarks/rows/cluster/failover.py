@@ -12,12 +12,12 @@ from functools import partial
 from pathlib import Path
 
 import pyesdb
-from benchmarks.idle_server import memory, processor
+from benchmarks.contestants.nodes import nodes
 from benchmarks.measuring.plan import Plan
+from benchmarks.measuring.processes import memory, processor
 from benchmarks.measuring.rounds import Case
 from benchmarks.measuring.sides import Missing
 from benchmarks.measuring.work import BODIES
-from benchmarks.rows.cluster.cluster import nodes
 from pyesdb.cluster.dev import LocalCluster, LocalNode
 from pyesdb.operations.cluster import describe
 

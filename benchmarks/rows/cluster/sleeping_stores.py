@@ -10,13 +10,12 @@ from functools import partial
 from pathlib import Path
 
 import pyesdb
-from benchmarks.idle_server import memory
-from benchmarks.measuring.plan import Plan
+from benchmarks.contestants.nodes import nodes
+from benchmarks.measuring.plan import QUICK, Plan
+from benchmarks.measuring.processes import memory
 from benchmarks.measuring.rounds import Case
 from benchmarks.measuring.sides import Missing
 from benchmarks.measuring.work import BODIES
-from benchmarks.reporting.results import QUICK
-from benchmarks.rows.cluster.cluster import nodes
 from benchmarks.rows.cluster.failover import (
     CREATE,
     IDLE,

@@ -9,10 +9,10 @@ from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 
 import pyesdb
+from benchmarks.contestants.nodes import nodes
 from benchmarks.measuring.plan import Plan
 from benchmarks.measuring.rounds import Case
 from benchmarks.measuring.sides import Missing
-from benchmarks.rows.cluster.cluster import nodes
 from benchmarks.rows.tenants.tenants import APPEND, ONE, Callers, Setup
 from benchmarks.rows.tenants.tenants_process import store_id
 from pyesdb.operations.cluster import describe

@@ -14,10 +14,10 @@ from functools import partial
 
 from benchmarks.contestants import bare, ours
 from benchmarks.contestants.peers import umadb
+from benchmarks.measuring.callers import Tasks, Threads
 from benchmarks.measuring.plan import Plan
 from benchmarks.measuring.rounds import Case, alternate
 from benchmarks.measuring.sides import Opener, open_all
-from benchmarks.rows.embedded.concurrent_writers import Tasks, Threads
 
 TITLE = "Busy callers"
 TASKS, ALONE, MANY = "64 tasks", "1 thread", "16 threads"

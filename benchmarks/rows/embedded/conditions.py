@@ -13,11 +13,11 @@ from typing import Any, cast
 from benchmarks.contestants import ours
 from benchmarks.contestants.peers import eventsourcing_postgres, umadb
 from benchmarks.measuring import prepared
+from benchmarks.measuring.callers import Tasks, Threads
 from benchmarks.measuring.plan import Plan
 from benchmarks.measuring.rounds import Case, alternate
 from benchmarks.measuring.sides import Conditional, Opener, Refused, Writer, open_all
 from benchmarks.measuring.work import BODIES, EVENTS_PER_STREAM, Body, stream_name
-from benchmarks.rows.embedded.concurrent_writers import Tasks, Threads
 
 TITLE = "Appends with a condition"
 ALONE, MANY = "1 writer, conditional", "64 writers, conditional"

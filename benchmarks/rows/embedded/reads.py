@@ -5,7 +5,7 @@ were written too, so that their events lie far apart. The replays read the latte
 """
 
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable
 from contextlib import ExitStack
 from typing import cast
 
@@ -17,20 +17,18 @@ from benchmarks.contestants.peers import (
     umadb,
 )
 from benchmarks.measuring.plan import Plan
+from benchmarks.measuring.prepared import many_streams
 from benchmarks.measuring.rounds import Case, alternate
 from benchmarks.measuring.sides import Opener, Reader, open_all
 from benchmarks.measuring.work import (
-    BODIES,
     EVENT_BYTES,
     EVENTS_PER_STREAM,
-    Body,
     picks,
     stream_name,
 )
 
 TITLE = "Reads"
 ALL, APART = "read all", "replay, written apart"
-BATCH = 1000
 OPENERS: dict[str, Opener] = {
     "pyesdb": ours.embedded,
     "apsw": bare.store_tables,
@@ -39,30 +37,12 @@ OPENERS: dict[str, Opener] = {
     "eventsourcing pg": eventsourcing_postgres.recorder,
     "message-db": message_db.message_store,
 }
-Batch = list[tuple[str, int, Sequence[Body]]]
-
-
-def batches(events: int, size: int = BATCH) -> Iterator[Batch]:
-    """What to fill with, `size` events at a time: first the streams written together."""
-    streams = events // EVENTS_PER_STREAM
-    half, per_batch = streams // 2, size // EVENTS_PER_STREAM
-    for start in range(0, half, per_batch):
-        yield [
-            (stream_name(number), 0, BODIES[number % 990 : number % 990 + EVENTS_PER_STREAM])
-            for number in range(start, min(start + per_batch, half))
-        ]
-    for start in range(half, streams, size):
-        for version in range(EVENTS_PER_STREAM):
-            yield [
-                (stream_name(number), version, [BODIES[number % 1000]])
-                for number in range(start, min(start + size, streams))
-            ]
 
 
 def _fill(readers: dict[str, Reader], absent: dict[str, str], events: int) -> None:
     for name, reader in list(readers.items()):
         try:
-            for batch in batches(events):
+            for batch in many_streams(events):
                 reader.fill(batch)
         except Exception as error:  # noqa: BLE001  (whatever it is, it belongs in the report)
             absent[name] = f"failed while filling: {type(error).__name__}: {error}"

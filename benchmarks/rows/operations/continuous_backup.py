@@ -14,10 +14,10 @@ from unittest.mock import Mock, patch
 import pyesdb
 from benchmarks.contestants import ours
 from benchmarks.contestants.served import server_process
-from benchmarks.idle_server import processor
 from benchmarks.measuring import fresh, prepared
 from benchmarks.measuring.callers import turns
 from benchmarks.measuring.plan import Plan
+from benchmarks.measuring.processes import processor
 from benchmarks.measuring.rounds import Case
 from benchmarks.measuring.work import BODIES, TYPES
 from benchmarks.rows.tenants.tenants import (

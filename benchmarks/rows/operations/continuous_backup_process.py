@@ -1,4 +1,4 @@
-"""One step of `benchmarks.rows.operations.continuous_backup`. It prints the events, seconds and peak memory in MB.
+"""One step of `continuous_backup`. It prints the events, seconds and peak memory in MB.
 
 python -m benchmarks.rows.operations.continuous_backup_process ship|restore DIRECTORY URL
 """
@@ -10,7 +10,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor, wait
 
 import pyesdb
-from benchmarks.idle_server import memory
+from benchmarks.measuring.processes import memory
 from pyesdb import operations
 
 

@@ -1,9 +1,11 @@
 """Two processes of `recovery`: one that writes until it is killed, and one that comes after it.
 
-`python -m benchmarks.rows.operations.recovery_process write DIRECTORY ROUND` appends from many threads until it is
-killed, and prints a line for each acknowledged append.
-`python -m benchmarks.rows.operations.recovery_process reopen DIRECTORY ROUND BEGAN` opens the directory, reads and
-appends. It prints one line of JSON: when each step ended, and what the killed writer stored.
+    python -m benchmarks.rows.operations.recovery_process write DIRECTORY ROUND
+    python -m benchmarks.rows.operations.recovery_process reopen DIRECTORY ROUND BEGAN
+
+`write` appends from many threads until it is killed, and prints a line for each acknowledged
+append. `reopen` opens the directory, reads and appends. It prints one line of JSON: when the append
+ended, and what the killed writer stored.
 """
 
 import json

@@ -1,8 +1,9 @@
 """A process that imports a package, opens a new or an existing database, appends once, and ends.
 
-Run by `start`: `python -m benchmarks.rows.operations.start_process WHO DIRECTORY` prints one line of JSON, the
-milliseconds of each step and the memory of the process after it. It imports nothing before that a
-contestant would have to.
+    python -m benchmarks.rows.operations.start_process WHO DIRECTORY
+
+It prints one line of JSON: the milliseconds of each step, and the memory of the process after it.
+It imports nothing beforehand that a contestant would have to import.
 """
 
 import json
@@ -14,7 +15,7 @@ from pathlib import Path
 from benchmarks.contestants.peers.durable import make_durable
 
 BODY = {"order": "000000000001", "total": 1000, "currency": "EUR", "note": "." * 192}
-"""256 bytes of JSON, without `benchmarks.measuring.work`, which would import what is to be measured."""
+"""256 bytes of JSON, without `measuring.work`, which would import what is to be measured."""
 
 
 def _python(_directory: str) -> Iterator[str]:

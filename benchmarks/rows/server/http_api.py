@@ -14,8 +14,8 @@ from pathlib import Path
 import pyesdb
 from benchmarks.contestants.http_client import HttpClient
 from benchmarks.contestants.served import server_process
-from benchmarks.idle_server import memory, processor
 from benchmarks.measuring.plan import Plan
+from benchmarks.measuring.processes import memory, processor
 from benchmarks.measuring.rounds import Case, alternate
 from benchmarks.measuring.work import BODIES, kind, stream_name
 from pyesdb import NewEvent, operations

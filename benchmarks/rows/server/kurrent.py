@@ -10,8 +10,8 @@ from itertools import count
 
 import pyesdb
 from benchmarks.contestants.served import server_process
-from benchmarks.idle_server import processor
 from benchmarks.measuring.plan import Plan
+from benchmarks.measuring.processes import processor
 from benchmarks.measuring.rounds import Case, alternate
 from benchmarks.measuring.work import BODIES, encode, kind, stream_name
 from pyesdb import NewEvent

@@ -1,15 +1,12 @@
 """How much a tenant that appends as fast as it can delays another tenant of the same server.
 
-    .venv/bin/python -m benchmarks.neighbours [ROUNDS] [SECONDS]
-
 The server has 50 stores in use, each with a token and a connection of its own. A quiet tenant
 appends single events with pauses, and 48 others append and read once a second. Each round has three
 phases: without a noisy tenant; with one that appends batches of 100 events from 32 tasks; and with
 one that has 32 HTTP connections, half of which append such batches while half read 1,000 events.
 The quiet tenant, the noisy one and the others are three processes.
 
-Prints the quiet tenant's median and 99th percentile, and how many times as long they are with each
-noisy one. Exits with 1 if the 99th percentile is more than three times as long.
+The row `journey` and `python -m benchmarks.neighbours` run it.
 """
 
 import asyncio
@@ -17,7 +14,6 @@ import json
 import os
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Generator, Sequence
 from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
@@ -33,8 +29,6 @@ from pyesdb import NewEvent, operations
 
 TASKS, BATCH, PAUSE_S = 32, 100, 0.002
 STORES, OTHERS_PAUSE_S = 50, 1.0
-GOAL = 3.0
-"""How many times as long the 99th percentile may be beside the noisy tenant."""
 
 
 async def make_noise(url: str) -> None:
@@ -175,29 +169,6 @@ def measure(folder: Path, rounds: int, seconds: float, roles: Sequence[str]) -> 
     return Phases(alone, beside, used)
 
 
-def main(rounds: int = 10, seconds: float = 2) -> int:
-    """Print the medians of all rounds. Returns the exit code."""
-    with tempfile.TemporaryDirectory() as folder:
-        alone, beside, used = measure(Path(folder), rounds, seconds, ["native", "http"])
-    return max(report(role, alone, found, used) for role, found in beside.items())
-
-
-def report(role: str, alone: list[list[float]], beside: list[list[float]], used: int) -> int:
-    """Print the figures and the verdict. `used`: how many stores got events meanwhile."""
-    ratio = 0.0
-    print(f"== beside a noisy tenant: {role}")
-    for number, name in enumerate(("median", "99th percentile")):
-        before, after = (median(found[number] for found in each) for each in (alone, beside))
-        ratio = after / before
-        print(f"{name:<16} {before:6.2f} ms alone, {after:6.2f} ms beside: {ratio:.2f}")
-    met = ratio <= GOAL and used >= STORES
-    print(
-        f"{'met' if met else 'SHORT'}: with {used} stores in use the 99th percentile is "
-        f"{ratio:.2f} times as long; the goal is at most {GOAL:g} with {STORES}"
-    )
-    return 0 if met else 1
-
-
 if __name__ == "__main__":
     match sys.argv[1:]:
         case ["http", url]:
@@ -208,5 +179,5 @@ if __name__ == "__main__":
             append_quietly(url)
         case ["others", *urls]:
             asyncio.run(use_others(urls))
-        case arguments:
-            sys.exit(main(*map(int, arguments)))
+        case _:
+            sys.exit(__doc__)

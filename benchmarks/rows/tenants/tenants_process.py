@@ -1,4 +1,4 @@
-"""The application that `benchmarks.rows.tenants.tenants` runs: 64 tasks that write to the stores of tenants.
+"""The application that `tenants` runs: 64 tasks that write to the stores of tenants.
 
     python -m benchmarks.rows.tenants.tenants_process TARGET STORES even|zipf FIRST_STORE
 

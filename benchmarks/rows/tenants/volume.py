@@ -15,15 +15,15 @@ import pyesdb
 from benchmarks.contestants.ours import Ours
 from benchmarks.contestants.peers import umadb
 from benchmarks.contestants.served import server_process
-from benchmarks.idle_server import processor
 from benchmarks.measuring import prepared, volume_emulator
 from benchmarks.measuring.callers import WARM_UP
 from benchmarks.measuring.plan import Plan
+from benchmarks.measuring.prepared import Batch
+from benchmarks.measuring.processes import processor
 from benchmarks.measuring.rounds import Case, alternate
 from benchmarks.measuring.sides import Missing
 from benchmarks.measuring.volume_emulator import LATENCY_S, Volume
 from benchmarks.measuring.work import BODIES, TYPES
-from benchmarks.rows.embedded.reads import Batch
 from benchmarks.rows.tenants.tenants import UMADB, Callers, Measure, Peer, limit_of_descriptors
 from benchmarks.rows.tenants.tenants_process import store_id
 

@@ -3,9 +3,6 @@
 `python -m benchmarks.journey` runs selected parts at other sizes, and stores no results.
 """
 
-import argparse
-import sys
-import tempfile
 import time
 from collections.abc import Callable, Generator
 from concurrent.futures import ThreadPoolExecutor
@@ -14,10 +11,10 @@ from dataclasses import dataclass
 from functools import cached_property, partial
 from pathlib import Path
 
-from benchmarks.idle_server import memory
 from benchmarks.measuring import releases, syncs
 from benchmarks.measuring.callers import WARM_UP
 from benchmarks.measuring.plan import Plan
+from benchmarks.measuring.processes import memory
 from benchmarks.measuring.rounds import Case, alternate
 from benchmarks.measuring.sides import Missing
 from benchmarks.rows.server import neighbours
@@ -229,40 +226,3 @@ def run(plan: Plan) -> list[Case]:
     for part in PARTS.values():
         part(journey)
     return journey.cases
-
-
-def main() -> int:
-    """Run the chosen parts, and print their figures and goals. Returns 1 unless all are met."""
-    from benchmarks.reporting import goals, report, results
-
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.journey", description=__doc__)
-    parser.add_argument("--part", action="append", choices=PARTS, help="may be repeated")
-    parser.add_argument("--tenants", type=int, default=Sizes.tenants)
-    parser.add_argument("--rounds", type=int, default=Sizes.rounds)
-    parser.add_argument("--seconds", type=float, default=Sizes.seconds, help="of a long round")
-    parser.add_argument("--idle-after", type=float, default=Sizes.idle_after_s, metavar="SECONDS")
-    parser.add_argument("--scratch", type=Path, help="a folder on the disk to measure")
-    given = parser.parse_args()
-    if min(given.tenants, given.rounds, given.seconds) <= 0 or given.idle_after < 0:
-        parser.error(
-            "--tenants, --rounds and --seconds must be more than 0, --idle-after at least 0"
-        )
-    with tempfile.TemporaryDirectory(prefix="bench-", dir=given.scratch) as scratch:
-        Path(scratch).chmod(0o711)  # PostgreSQL has an account of its own
-        sizes = Sizes(given.tenants, given.rounds, given.seconds, given.idle_after)
-        journey = Journey(Path(scratch).resolve(), sizes)
-        for name in [name for name in PARTS if name in (given.part or PARTS)]:
-            printed = len(journey.cases)
-            PARTS[name](journey)
-            for case in journey.cases[printed:]:
-                print("\n".join(report.case_lines(case)), flush=True)
-    taken = results.now()
-    found = results.Result(
-        "journey", TITLE, "chosen", taken, sizes.rounds, 0, {}, {}, journey.cases
-    )
-    print(report.table({found.row: found}))
-    return 0 if all(verdict.met for verdict in goals.verdicts({found.row: found})) else 1
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -16,14 +16,14 @@ from pathlib import Path
 from typing import TypeVar
 
 import pyesdb
-from benchmarks.measuring.work import BODIES, TYPES
-from benchmarks.rows.worker.journey_ledger import (
+from benchmarks.measuring.journey_ledger import (
     BACKLOG_MAX,
     POLL_S,
     Ledger,
     Order,
     answer_requests,
 )
+from benchmarks.measuring.work import BODIES, TYPES
 from pyesdb import Decider, NewEvent
 
 T = TypeVar("T")

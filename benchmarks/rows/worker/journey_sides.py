@@ -14,16 +14,16 @@ from pathlib import Path
 from typing import Any
 
 import pyesdb
+from benchmarks.contestants.nodes import nodes
 from benchmarks.contestants.peers import postgres
 from benchmarks.contestants.served import server_process
-from benchmarks.idle_server import processor, with_children
+from benchmarks.measuring import journey_ledger as ledger
 from benchmarks.measuring import syncs
+from benchmarks.measuring.processes import processor, with_children
 from benchmarks.measuring.releases import CURRENT, ROOT
 from benchmarks.measuring.rounds import WARM_UP, Case, alternate
 from benchmarks.measuring.sides import Missing
-from benchmarks.rows.cluster.cluster import nodes
 from benchmarks.rows.tenants.tenants import limit_of_descriptors
-from benchmarks.rows.worker import journey_ledger as ledger
 from pyesdb.api.sync.database import backend_of
 from pyesdb.model.calls.administration import ListClients
 

@@ -6,8 +6,8 @@ from importlib import import_module
 from importlib.util import find_spec
 from typing import Any
 
+from benchmarks.measuring import journey_ledger as ledger
 from benchmarks.measuring.work import TYPES
-from benchmarks.rows.worker import journey_ledger as ledger
 from pyesdb import DeliveredEvent, RecordedEvent, Store, select
 from pyesdb.projections import Projection
 from pyesdb.worker import Worker

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from benchmarks.against.__main__ import NOW, THEN, verdict
+from benchmarks.against.bounds import NOW, THEN, verdict
 from benchmarks.against.cases import COMPARISONS
 from benchmarks.measuring.rounds import Case
 from benchmarks.reporting.report import ROOT

@@ -10,11 +10,12 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks.measuring import journey_ledger
+from benchmarks.measuring.journey_ledger import CONSUMER, PROJECTION, Ledger, mark
 from benchmarks.measuring.releases import ROOT
 from benchmarks.measuring.rounds import Case
 from benchmarks.reporting import goals, report, results
-from benchmarks.rows.worker import journey, journey_ledger, journey_scale
-from benchmarks.rows.worker.journey_ledger import CONSUMER, PROJECTION, Ledger, mark
+from benchmarks.rows.worker import journey, journey_scale
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 import pyesdb
-from benchmarks.idle_server import processor
+from benchmarks.measuring.processes import processor
 from pyesdb import operations
 from tests.support.cluster.authority import Authority
 from tests.support.programs import library
