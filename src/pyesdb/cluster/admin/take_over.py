@@ -18,7 +18,7 @@ Invariant: a log begins after an entry that is synced to disk.
 from __future__ import annotations
 
 import os
-from contextlib import closing, suppress
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
@@ -45,7 +45,7 @@ from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.cipher import Keys, Owner, read_check, write_owner
 from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.store.offline import commit
-from pyesdb.engine.store.reader import Reader
+from pyesdb.engine.store.reader import open_file
 from pyesdb.model.calls.administration import UpdateStore
 from pyesdb.model.commands import Command
 from pyesdb.model.errors import DatabaseLocked, InvalidConfig, InvalidTarget, PyesdbError
@@ -255,7 +255,7 @@ def _record_as_asleep(base: Path, stores: list[PlannedLog], keys: Keyring) -> bo
     The records of a take-over that was undone are outdated, so they are always replaced.
     """
     path = directory.Layout(base).file(SYSTEM)
-    with closing(Reader(path, read_only=False, keys=None)) as reader, map_errors(path):
+    with open_file(path) as reader:
         meta = dict(reader.all("meta"))
         rows = reader.all("log_records_after", 0) if LOG_RECORDS in meta else []
     if not rows and (len(stores) <= STREAMS_MAX or meta["machine"] < PERIODS_SINCE):

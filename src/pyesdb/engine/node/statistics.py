@@ -17,9 +17,8 @@ from pyesdb.engine.node.catalog.catalog import Record
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.engine.node.lifecycle.listing import Visible, allow_all, status_of
 from pyesdb.engine.node.node import Node
-from pyesdb.engine.node.replicas.files import open_file
 from pyesdb.engine.sqlite.files import content_stamp, read_identity
-from pyesdb.engine.store.reader import Reader
+from pyesdb.engine.store.reader import Reader, open_file
 from pyesdb.engine.store.reading import answers
 from pyesdb.engine.store.reading.browsing.deliveries import subscription_state
 from pyesdb.model.calls.administration import ListFigures

@@ -10,7 +10,7 @@ from typing import TypeVar
 from pyesdb.engine.machine.erased import MARK, erased_name
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.cipher import Keys
-from pyesdb.engine.sqlite.errors import FAILURES, ClosedError
+from pyesdb.engine.sqlite.errors import FAILURES, ClosedError, map_errors
 from pyesdb.engine.sqlite.statements import ROWS, Row, repeat_rows, texts
 from pyesdb.engine.store.cache_sizes import LARGE
 from pyesdb.model.sql import SqlValue
@@ -142,3 +142,10 @@ class NameCache:
 
 def _drop_erased(name_rows: list[Row]) -> dict[int, str]:
     return {id_: name for id_, name in name_rows if not name.startswith(MARK)}
+
+
+@contextmanager
+def open_file(path: Path, keys: Keys | None = None) -> Generator[Reader]:
+    """Read a store's file without a runtime. Raises PyesdbError."""
+    with closing(Reader(path, read_only=False, keys=keys)) as reader, map_errors(path):
+        yield reader

@@ -7,7 +7,7 @@ Invariant: an entry claims only positions at which both stores were given the sa
 """
 
 from collections.abc import Mapping
-from contextlib import closing, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
 
@@ -16,8 +16,7 @@ from msgspec.structs import replace
 
 from pyesdb.engine.machine.state import load_last_state
 from pyesdb.engine.sqlite.cipher import Keys
-from pyesdb.engine.sqlite.errors import map_errors
-from pyesdb.engine.store.reader import Reader
+from pyesdb.engine.store.reader import open_file
 from pyesdb.model.durations import LAST_US, to_datetime
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.results import SharedHistory
@@ -81,7 +80,7 @@ def from_meta_rows(meta: Mapping[str, object]) -> Ancestors:
 
 def read_draft(path: Path, keys: Keys, source_id: str) -> Ancestors:
     """Return the ancestors of a draft, whose file still has the identity of its source."""
-    with closing(Reader(path, read_only=False, keys=keys)) as reader, map_errors(path):
+    with open_file(path, keys) as reader:
         meta, position = dict(reader.all("meta")), load_last_state(reader.all).position
     try:
         source = msgspec.convert(meta | {"store_id": source_id, "position": position}, Ancestor)

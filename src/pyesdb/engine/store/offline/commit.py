@@ -18,7 +18,7 @@ from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.cipher import Keys, read_owner
 from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.store.damage import try_repair
-from pyesdb.engine.store.reader import Reader
+from pyesdb.engine.store.reader import open_file
 from pyesdb.engine.store.writing.applier import Applier, Control, parse_last_close
 from pyesdb.engine.store.writing.journal import JournalSwitch
 from pyesdb.model.commands import Adopt, Command, catalog_command, digest_of
@@ -34,13 +34,10 @@ def commit_into(
     journals: JournalSwitch | None = None,
 ) -> None:
     """Durably commit an entry to a closed file whose WAL was written with `durability`."""
-    applier = Applier(path, "fsync", keys=keys)
-    applier.file.is_synced = durability == "fsync"
-    applier.journals = journals or JournalSwitch()
-    try:
+    with closing(Applier(path, "fsync", keys=keys)) as applier:
+        applier.file.is_synced = durability == "fsync"
+        applier.journals = journals or JournalSwitch()
         applier.commit(commands)
-    finally:
-        applier.close()
 
 
 def begin_after(connection: files.FileConnection, position: int, now: int) -> None:
@@ -75,7 +72,7 @@ def last_entry(path: Path, keys: Keys | None) -> int:
 
 def last_state(path: Path, keys: Keys | None) -> State:
     """Read the latest machine state from a closed file."""
-    with closing(Reader(path, read_only=False, keys=keys)) as reader, map_errors(path):
+    with open_file(path, keys) as reader:
         return load_last_state(reader.all)
 
 
@@ -90,12 +87,12 @@ def has_other_history(path: Path, other: Path, keys: Keys | None) -> bool:
     False if that is unknown: the file is damaged, the events were removed, or `other` is older.
     """
     try:
-        with closing(Reader(path, read_only=False, keys=keys)) as reader, map_errors(path):
+        with open_file(path, keys) as reader:
             rows = reader.all("recent_states", -1, 1)
         if not rows:
             return False
         last = decode_state(rows[0][0])
-        with closing(Reader(other, read_only=False, keys=keys)) as reader, map_errors(other):
+        with open_file(other, keys) as reader:
             newest = load_last_state(reader.all)
             if newest.seq < last.seq:
                 return False
