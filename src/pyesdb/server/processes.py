@@ -22,8 +22,8 @@ from pyesdb.client.address import Address
 from pyesdb.engine.node.node import Node
 from pyesdb.model.access import Secret, new_secret
 from pyesdb.model.errors import Internal
-from pyesdb.platform.processes import fork_dependent, kill_child, wait_for_child
-from pyesdb.platform.signals import TERMINATE, request_reload
+from pyesdb.platform.processes import fork_dependent, wait_for_child
+from pyesdb.platform.signals import TERMINATE, kill, request_reload
 from pyesdb.platform.sockets import (
     defer_accept,
     peek,
@@ -156,7 +156,7 @@ class ProcessGroup:
             except TimeoutError:
                 missed += 1
         self._hung[number] = missed * BEAT_S
-        kill_child(self._pids[number])
+        kill(self._pids[number])
         return b""
 
     @contextmanager

@@ -7,7 +7,6 @@ the whole request fails, and the worker opens a new feed as after a lost answer.
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
 from functools import partial
@@ -66,8 +65,7 @@ class MergedFeed:
             await self._merge(call, request)
 
     async def _merge(self, call: ClientCall, request: Pull | ChangedStores) -> None:
-        client, waited_s = self._client, time.perf_counter() - call.started_at
-        left_s = max(0.001, call.message.left_ms / 1000 - waited_s)
+        client, left_s = self._client, max(0.001, call.left_s)
         try:
             if isinstance(request, Pull):
                 parts = _divide(request, self._siblings)

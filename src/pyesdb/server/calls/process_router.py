@@ -10,7 +10,6 @@ because only it decodes the call, and otherwise the client's process.
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable
 from functools import partial
 
@@ -82,12 +81,11 @@ class ProcessRouter:
     def _send(self, call: ClientCall, number: int) -> None:
         self._count_connection(number)
         message = call.message
-        left_s = message.left_ms / 1000 - (time.perf_counter() - call.started_at)
         call.pending = forwarded = ForwardedCall(
             self.forwarder,
             [self._siblings.table.addresses[number]],
             replace(message, kind="find", body=b"") if message.kind == "watch" else message,
-            max(0.001, left_s),
+            max(0.001, call.left_s),
             partial(call.attempt, partial(self._on_answer, number)),
             call.report_progress,
             patient=True,

@@ -22,10 +22,9 @@ class StreamedResponse(StreamingResponse):
         parts: AsyncGenerator[bytes],
         media_type: str,
         headers: Mapping[str, str] | None = None,
-        status_code: int = 200,
     ) -> None:
         headers = {"x-accel-buffering": "no", **(headers or {})}
-        super().__init__(parts, status_code, headers, media_type)
+        super().__init__(parts, headers=headers, media_type=media_type)
         self._parts = parts
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:

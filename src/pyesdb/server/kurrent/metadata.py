@@ -31,9 +31,7 @@ async def read_metadata(request: GrpcRequest, name: str) -> RecordedEvent | None
         return None
     data = encoding.encode(_to_document(info), "metadata")
     # Before format 3, changes of metadata were not counted.
-    return synthetic_event(
-        name, max(0, info.revision - 1), 0, "$metadata", data, to_us(info.updated)
-    )
+    return synthetic_event(name, max(0, info.revision - 1), "$metadata", data, to_us(info.updated))
 
 
 def _to_document(info: StreamInfo) -> JsonDict:
