@@ -14,7 +14,7 @@ from pyesdb.engine.machine.stored_appends import array_header_bytes
 from pyesdb.engine.machine.tidy import indexed_paths
 from pyesdb.engine.sqlite.errors import FAILURES
 from pyesdb.engine.sqlite.statements import Row
-from pyesdb.engine.store.checking.problems import COPY, REINDEX, RESTORE, Findings, OnStep
+from pyesdb.engine.store.checking.problems import COPY, REINDEX, Findings, OnStep
 from pyesdb.engine.store.reader import Reader
 from pyesdb.model.commands import digest_of, encoded_size
 from pyesdb.model.errors import PyesdbError
@@ -104,7 +104,7 @@ class EventCheck:
         self._follows_damage = True
         self._checked_to = high
         where = f"position {start + 1}" if high <= start + 1 else f"positions {start + 1}-{high}"
-        self.findings.add("unreadable events", where, "the events cannot all be read", RESTORE)
+        self.findings.add("unreadable events", where, "the events cannot all be read")
 
     def _is_readable(self, after: int) -> bool:
         try:
@@ -146,7 +146,6 @@ class EventCheck:
                 f"unreadable: {name}",
                 f"positions {self._checked_to + 1}-{self.until}",
                 f"{_TABLES_BY_STATEMENT.get(name, 'a table')} cannot be read there ({error})",
-                RESTORE,
             )
             return []
 
@@ -159,17 +158,17 @@ class EventCheck:
             original_count = end - first + 1
             if recorded_digest != digest:
                 message = "the digest differs from the one that a scavenge recorded"
-                self.findings.add("pruned", self._format_location(group), message, RESTORE)
+                self.findings.add("pruned", self._format_location(group), message)
         records = self._decode_records(group)
         self.bytes += sum(map(encoded_size, records)) + array_header_bytes(original_count)
         if partial:
             return 0
         if digest is None:
             message = "the end of this append is missing"
-            self.findings.add("no digest", self._format_location(group), message, RESTORE)
+            self.findings.add("no digest", self._format_location(group), message)
         elif not _is_one_append(group) or expected_digest != _compute_digest(group, records):
             message = "the events are not what was appended: their digest differs"
-            self.findings.add("digest", self._format_location(group), message, RESTORE)
+            self.findings.add("digest", self._format_location(group), message)
         return original_count - len(group)
 
     def _format_location(self, group: list[Row]) -> str:
@@ -185,7 +184,7 @@ class EventCheck:
         for row in group:
             if row[TYPE] is None:
                 self.findings.add(
-                    "type", f"position {row[POSITION]}", "the name of its type is missing", RESTORE
+                    "type", f"position {row[POSITION]}", "the name of its type is missing"
                 )
             records.append(
                 (row[TYPE] or "", row[ID], row[TIME], row[CONTENT], row[DATA], row[METADATA],
@@ -197,9 +196,7 @@ class EventCheck:
         try:
             return decode_tags(row[TAGS])
         except (PyesdbError, TypeError):
-            self.findings.add(
-                "tags", f"position {row[POSITION]}", "its tags are not a list", RESTORE
-            )
+            self.findings.add("tags", f"position {row[POSITION]}", "its tags are not a list")
             return ()
 
     def _check_gap(self, before: int, after: int, scavenged: int) -> None:
@@ -213,22 +210,19 @@ class EventCheck:
                 "missing events",
                 f"positions {before + 1}-{after - 1}",
                 f"{missing - pruned[0][0]} events are missing, and no scavenge removed them",
-                RESTORE,
             )
 
     def _check_order(self, row: Row) -> None:
         position, created, entry = row[POSITION], row[CREATED], row[ENTRY]
         if not self._last_created <= created <= self.clock:
-            self.findings.add(
-                "created", f"position {position}", "`created` is not in order", RESTORE
-            )
+            self.findings.add("created", f"position {position}", "`created` is not in order")
         self._last_created = max(self._last_created, min(created, self.clock))
         if entry is None:
             return
         try:
             state = decode_state(entry)
         except msgspec.MsgspecError as error:
-            self.findings.add("entry", f"position {position}", f"its state: {error}", RESTORE)
+            self.findings.add("entry", f"position {position}", f"its state: {error}")
             return
         previous = self._state
         if (
@@ -242,7 +236,6 @@ class EventCheck:
                 "entry",
                 f"position {position}, entry {state.seq}",
                 f"the state of the entry does not follow that of entry {previous.seq}",
-                RESTORE,
             )
         if state.seq % 1000 == 0:
             self.marks[state.seq] = state.chain
@@ -263,7 +256,7 @@ class EventCheck:
                 message = f"version {version - 1} is missing before it"
             else:
                 message = f"version {version - 1} comes after it, at position {previous_position}"
-            self.findings.add("versions", location, message, RESTORE)
+            self.findings.add("versions", location, message)
 
     def _check_indexes(self, first: int, last: int, payloads: list[tuple[str, str, int]]) -> None:
         for name in ("verify_not_by_stream", "verify_not_by_type"):

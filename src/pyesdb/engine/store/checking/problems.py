@@ -53,7 +53,7 @@ class Findings:
         self._counts: dict[str, int] = {}
         self._advice: dict[str, str] = {}
 
-    def add(self, kind: str, place: str, what: str, advice: str) -> None:
+    def add(self, kind: str, place: str, what: str, advice: str = RESTORE) -> None:
         """Add a problem. `kind` groups problems with one cause; `place` locates it in the file."""
         count = self._counts[kind] = self._counts.get(kind, 0) + 1
         if count <= LISTED_MAX:

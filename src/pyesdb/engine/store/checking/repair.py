@@ -27,7 +27,7 @@ from pyesdb.engine.sqlite import files, other_programs, wal_tail
 from pyesdb.engine.sqlite.errors import PageVerdict, map_errors
 from pyesdb.engine.sqlite.other_programs import Mismatch
 from pyesdb.engine.store.checking.events import EventCheck
-from pyesdb.engine.store.checking.problems import RESTORE, Findings
+from pyesdb.engine.store.checking.problems import Findings
 from pyesdb.engine.store.checking.state import check_head, last_state
 from pyesdb.engine.store.checking.tables import TableCheck
 from pyesdb.engine.store.reader import Reader
@@ -285,4 +285,4 @@ class _PageVerifier:
             digests = digests_by_time.get(created)
             if digests and with_digest(RecordSnapshot, b"", *content).digest not in digests:
                 place = f"snapshot of {content[1]!r} by {content[0]!r} at version {content[2]}"
-                self._findings.add("snapshot", place, "it is not what was recorded", RESTORE)
+                self._findings.add("snapshot", place, "it is not what was recorded")

@@ -5,7 +5,7 @@ import msgspec
 from pyesdb.engine.machine.state import State, decode_state, load_last_state
 from pyesdb.engine.sqlite.errors import FAILURES
 from pyesdb.engine.sqlite.statements import Row
-from pyesdb.engine.store.checking.problems import RESTORE, Findings
+from pyesdb.engine.store.checking.problems import Findings
 from pyesdb.engine.store.reader import Reader
 
 
@@ -16,7 +16,7 @@ def query_or_report(reader: Reader, findings: Findings, name: str) -> list[Row]:
     except FAILURES as error:
         findings.is_unreadable = True
         message = f"the store's counters ({name}) cannot be read ({error})"
-        findings.add("unreadable", "", message, RESTORE)
+        findings.add("unreadable", "", message)
         return []
 
 
@@ -27,7 +27,7 @@ def last_state(reader: Reader, findings: Findings) -> State:
         try:
             return decode_state(value)
         except msgspec.MsgspecError as error:
-            findings.add("state", "the last state", f"it cannot be read: {error}", RESTORE)
+            findings.add("state", "the last state", f"it cannot be read: {error}")
             return State()
 
     return load_last_state(lambda name: query_or_report(reader, findings, name), decode)
@@ -39,11 +39,11 @@ def check_head(reader: Reader, state: State, findings: Findings) -> int:
         _to_position(value) != stored
         for value, stored in query_or_report(reader, findings, "state_row")
     ):
-        findings.add("head", "table state", "its head differs from the one in its value", RESTORE)
+        findings.add("head", "table state", "its head differs from the one in its value")
     ((head,),) = query_or_report(reader, findings, "head") or [(state.position,)]
     if head != state.position:
         message = f"the last position is {head}, but the last entry has {state.position}"
-        findings.add("head", "the last state", message, RESTORE)
+        findings.add("head", "the last state", message)
     return max(head, state.position)
 
 

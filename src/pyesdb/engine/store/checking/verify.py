@@ -25,7 +25,7 @@ from pyesdb.engine.sqlite.errors import FAILURES, format_remedy, translate
 from pyesdb.engine.sqlite.files import close_on_error
 from pyesdb.engine.sqlite.forking import yield_to_fork
 from pyesdb.engine.store.checking.events import EventCheck
-from pyesdb.engine.store.checking.problems import COUNTERS, IDENTITY, LISTED_MAX, RESTORE, Findings
+from pyesdb.engine.store.checking.problems import COUNTERS, IDENTITY, LISTED_MAX, Findings
 from pyesdb.engine.store.checking.repair import try_repair
 from pyesdb.engine.store.checking.state import check_head, last_state, query_or_report
 from pyesdb.engine.store.checking.tables import TableCheck
@@ -71,7 +71,7 @@ def _open_checked(path: Path, keys: Keys | None) -> Reader:
 def unreadable_result(path: Path, error: Corrupt, on_progress: OnProgress | None) -> VerifyResult:
     """Build the result for a file that SQLite cannot open. Only its pages are checked."""
     findings = Findings(path)
-    findings.add("file", "", str(error), RESTORE)
+    findings.add("file", "", str(error))
     progress = StepReporter(path.stat().st_size // 4096, on_progress)
     _check_pages(path, findings, progress)
     progress.end()
@@ -116,7 +116,7 @@ def verify(
         end = last_state(reader, findings)
     if last_recorded > end.position and not findings.is_unreadable:
         message = f"a command stored events up to position {last_recorded}, after the last entry"
-        findings.add("head", "the last state", message, RESTORE)
+        findings.add("head", "the last state", message)
     if events.is_complete and tables.is_complete and not findings.is_unreadable:
         _check_counters(reader, start, end, events, streams, removals, findings)
     progress.end()
@@ -175,7 +175,7 @@ def _check_pages(
         reported = done
 
     for number, message in pages.find_damaged(path, on_pages, LISTED_MAX, checkpoint):
-        findings.add("page", f"page {number}", message, RESTORE)
+        findings.add("page", f"page {number}", message)
 
 
 def _check_identity(reader: Reader, identity: Mapping[str, int | str], findings: Findings) -> int:
