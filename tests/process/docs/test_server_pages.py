@@ -50,6 +50,17 @@ def test_every_documented_command_line_parses(page: Path, tmp_path: Path) -> Non
         parse(main, [str(tmp_path) if word.startswith("/backups/") else word for word in words])
 
 
+def test_the_commands_that_undo_or_erase_have_the_documented_options() -> None:
+    lines = re.findall(r"`pyesdb (.*?)`", (HOWTO / "undo.md").read_text("utf-8"))
+    assert lines
+    for words in map(str.split, lines):
+        command: click.Command = main
+        while isinstance(command, click.Group):
+            command = command.commands[words.pop(0)]
+        options = {name for parameter in command.params for name in parameter.opts}
+        assert {word for word in words if word.startswith("--")} <= options, command.name
+
+
 def test_every_metric_exists(tmp_path: Path) -> None:
     text = (HOWTO / "server-monitoring.md").read_text("utf-8")
     text += (HOWTO.parent / "reference" / "server.md").read_text("utf-8")
