@@ -78,13 +78,15 @@ def set_back(tenants: Tenants, base: Path, names: str, damage: Callable[[], obje
 
 def lose_first_message(tenants: Tenants) -> None:
     """It belongs to the bank."""
-    tenants.logs.streams._ask("PURGE", tenants.stream, {"seq": 2})
+    tenants.logs.streams.call_api("PURGE", tenants.stream, {"seq": 2})
 
 
 def lose_all_messages(tenants: Tenants) -> None:
     logs = tenants.logs
     logs.streams.delete_stream(tenants.key)
-    logs.streams._ask("CREATE", tenants.stream, logs._new_streams.build_config(tenants.key, 3, 1))
+    logs.streams.call_api(
+        "CREATE", tenants.stream, logs._new_streams.build_config(tenants.key, 3, 1)
+    )
 
 
 def test_active_idle_and_removed_stores_all_survive_the_loss_of_their_shared_stream(
@@ -187,7 +189,7 @@ def test_a_shared_stream_is_never_truncated_so_a_replica_can_be_rebuilt_from_it(
     tenants.check([0, 1])
     truncate(tenants.nodes, monkeypatch)
     tenants.logs.streams.truncate(tenants.incarnations["shop"], 2)
-    assert tenants.logs.streams._ask("INFO", tenants.stream)["state"]["first_seq"] == 1
+    assert tenants.logs.streams.call_api("INFO", tenants.stream)["state"]["first_seq"] == 1
     sizes = {
         log.store_id: (log.first, log.last)
         for log in tenants.logs.streams.list_sizes()

@@ -113,7 +113,7 @@ def test_a_missing_replica_is_requested_only_after_its_node_returns() -> None:
     assert (asked.call_count, node.system.catch_up.call_count) == (0, 0)
     server.group.list_connected = lambda: {"b-1", "c-1"}
     duty.move()
-    assert asked.call_args.args[1]["num_replicas"] == 3
+    assert asked.call_args.args[2]["num_replicas"] == 3
 
 
 def test_a_log_with_only_two_replicas_is_not_moved_off_a_drained_node() -> None:

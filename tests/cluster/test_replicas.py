@@ -90,7 +90,7 @@ def test_an_unresponsive_log_blocks_no_other_log() -> None:
 
     duty, _, asked = moving(placed("       ", drained="d", own=5), streams)
     duty.move()
-    assert asked.call_args.args[1]["num_replicas"] == 5
+    assert asked.call_args.args[2]["num_replicas"] == 5
     assert not duty._server.group.emptied  # the other log may be on d
 
 
@@ -102,7 +102,7 @@ def test_a_log_is_moved_off_the_server_of_a_drained_node_that_has_stopped() -> N
     asked.assert_not_called()  # node d manages the logs that its server leads
     duty.is_running = lambda node: node != "d"
     duty.move()
-    assert asked.call_args.args[1] == {"peer": "d-1"}
+    assert asked.call_args.args[2] == {"peer": "d-1"}
 
 
 def test_the_replicas_setting_does_not_prevent_a_take_over_or_a_read_only_open(

@@ -46,8 +46,8 @@ def test_stores_share_a_stream_through_an_election_and_a_restart(
     write(nodes, 100_000)
     (key,) = records.shared_streams()
     name = f"{nodes.prefix}-{key}"
-    while has_first_leader(to_info(logs.streams._ask("INFO", name))):
-        logs.streams._ask("LEADER.STEPDOWN", name)
+    while has_first_leader(to_info(logs.streams.call_api("INFO", name))):
+        logs.streams.call_api("LEADER.STEPDOWN", name)
         write(nodes)
     count = len(list(nodes.databases[0].store("shop").read("s")))
 

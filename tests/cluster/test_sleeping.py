@@ -487,7 +487,7 @@ def test_an_unused_stream_is_deleted_once_it_is_too_old_to_be_recorded(
         for now in (periods(upgraded).records.now() + 3_600_000_000, 0)
     )
     for key in new | expired:
-        logs.streams._ask(
+        logs.streams.call_api(
             "CREATE", f"{upgraded.prefix}-{key}", logs._new_streams.build_config(key, 3, 1)
         )
     unused_streams.delete_unused_streams(node, logs)

@@ -222,7 +222,7 @@ class Five:
         self.all = [node_of(database) for database in nodes.databases]
         self.placement: Placement = nodes.replications[0].placement
         self._moving = [
-            LogMover(server, replication._connection, replication, node)
+            LogMover(server, replication, node)
             for server, replication, node in zip(servers, nodes.replications, self.all, strict=True)
         ]
 

@@ -14,9 +14,7 @@ def moving(placement: Placement, streams: Any) -> tuple[LogMover, Mock, Mock]:
     others = {f"{name}-1" for name in placement.nodes[1:]}
     server = Mock(server_name="a-1", group=Mock(list_connected=lambda: others, emptied=frozenset()))
     server.cluster.node = "a"
-    node, connection = Mock(), Mock()
+    node, manager = Mock(), Mock(fetch_infos=streams)
     node.catalog.placement = lambda: placement.rules
-    found = LogMover(
-        server, connection, Mock(placement=placement, streams=Mock(fetch_infos=streams)), node
-    )
-    return found, node, connection.ask
+    mover = LogMover(server, Mock(placement=placement, streams=manager), node)
+    return mover, node, manager.call_api

@@ -95,10 +95,6 @@ class Connection:
     async def publish(self, _subject: str, body: bytes, _timeout_s: float) -> None:
         self.process.world.broadcast(self.process, body)
 
-    async def ask(self, endpoint: str, body: dict[str, Any]) -> None:
-        assert endpoint.startswith("STREAM.PEER.REMOVE.")
-        self.process.world.servers.replace_replica(int(endpoint.rpartition("-")[2]), body["peer"])
-
 
 class LogServer:
     """Stands for a node's `LogServer`."""
@@ -199,7 +195,7 @@ class Process:
         )
         this: Any = self
         self._replication: Any = SimpleNamespace(placement=self.placement, streams=self)
-        self.mover = LogMover(this.server, this.connection, self._replication, this)
+        self.mover = LogMover(this.server, self._replication, this)
         self.server.knowledge.has_all_leaders = self.mover.has_all_leaders
         if not self.is_old:
             self.membership.follow_catalog(this)
@@ -276,6 +272,10 @@ class Process:
         return [other for other in others if other is not None]
 
     # -- as `Node`, `Peers`, `Streams` and `LostLogRecovery`
+
+    def call_api(self, verb: str, name: str, body: dict[str, Any]) -> None:
+        assert verb == "PEER.REMOVE"
+        self.world.servers.replace_replica(int(name.rpartition("-")[2]), body["peer"])
 
     def machine(self) -> int:
         return self.catalog.state.machine

@@ -38,7 +38,7 @@ class JetStream:
         self.full_servers = SimpleNamespace(nodes=lambda: self.full)
         self.obeys = True
         patch.setattr(balancing, "time", SimpleNamespace(monotonic=lambda: self.now))
-        self._balancer = balancing.LogBalancer(this, this, lambda: self.is_healthy)
+        self._balancer = balancing.LogBalancer(this, lambda: self.is_healthy)
 
     def run(self, seconds: int) -> int:
         """Return the number of steps so far."""
@@ -54,12 +54,11 @@ class JetStream:
             info.whole_config["name"] = name
         return [self.first or infos[0], *infos[1:]]
 
-    def ask(self, endpoint: str, body: dict[str, Any]) -> None:
+    def call_api(self, _verb: str, name: str, body: dict[str, Any]) -> None:
         self.steps += 1
         if not self.obeys:
             return
-        name, wish = endpoint.rpartition(".")[2], body["placement"]
-        old = self.logs[name]
+        old, wish = self.logs[name], body["placement"]
         if "preferred" in wish:
             leader, nodes = wish["preferred"][0], set(old)
         else:
@@ -67,9 +66,6 @@ class JetStream:
         assert leader in nodes
         assert len(nodes) == len(old) <= len(nodes & set(old)) + 1
         self.logs[name] = leader + "".join(sorted(nodes - {leader}))
-
-    def call(self, *_: object) -> None:
-        pass
 
 
 def on_three(count: int, seed: int = 0) -> list[str]:

@@ -40,4 +40,4 @@ def test_a_stream_update_preserves_settings_that_the_node_does_not_know() -> Non
     stream.whole_config["deny_delete"] = True
     mover, _, ask = moving(placed("   "), lambda **_: [stream])
     mover.move()
-    assert ask.call_args.args[1] == stream.whole_config | {"num_replicas": 3, "placement": None}
+    assert ask.call_args.args[2] == stream.whole_config | {"num_replicas": 3, "placement": None}

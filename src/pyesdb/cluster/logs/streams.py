@@ -129,7 +129,7 @@ class StreamManager:
 
         Raises StreamError if the stream does not exist.
         """
-        info = self._ask(
+        info = self.call_api(
             "INFO", self.to_name(incarnation, period or self.get_newest_period(incarnation))
         )
         return to_reply(info["config"], StreamConfig).metadata
@@ -148,7 +148,7 @@ class StreamManager:
     def has_vanished(self, key: str) -> bool:
         """True if JetStream reports a stream as missing. A busy server may miss a new stream."""
         try:
-            self._ask("INFO", f"{self.prefix}-{key}")
+            self.call_api("INFO", f"{self.prefix}-{key}")
         except Unavailable as error:
             return isinstance(error, StreamError) and error.number == NO_STREAM
         return False
@@ -277,7 +277,7 @@ class StreamManager:
         if period is None or is_shared(period.stream):  # the store may share a stream by now
             return
         if first > period.after + 1:  # 0 would remove all messages
-            self._ask("PURGE", self.to_name(incarnation, period), {"seq": first - period.after})
+            self.call_api("PURGE", self.to_name(incarnation, period), {"seq": first - period.after})
 
     def delete_stream(self, key: str) -> None:
         """Delete a stream, if it is still there. Raises Unavailable."""
@@ -309,7 +309,10 @@ class StreamManager:
             if error.number != NO_STREAM:
                 raise
 
-    def _ask(self, verb: str, name: str, body: dict[str, int] | None = None) -> dict[str, object]:
+    def call_api(
+        self, verb: str, name: str, body: Mapping[str, object] | None = None
+    ) -> dict[str, object]:
+        """Send a request about a stream to JetStream. Raises Unavailable or StreamError."""
         request = self._connection.ask(f"STREAM.{verb}.{name}", body)
         return self._connection.call(request, 2 * API_S)
 

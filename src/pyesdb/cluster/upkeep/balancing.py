@@ -26,7 +26,6 @@ from pyesdb.cluster.logs.streams import (
     is_moving,
 )
 from pyesdb.cluster.nats.configuration import build_placement, to_node_name
-from pyesdb.cluster.nats.connection import API_S, NatsConnection
 from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.sharing import is_shared
@@ -55,13 +54,7 @@ class Step(NamedTuple):
 class LogBalancer:
     """A periodic task. `are_all_healthy()` is true if every node may take more work."""
 
-    def __init__(
-        self,
-        connection: NatsConnection,
-        replication: Replication,
-        are_all_healthy: Callable[[], bool],
-    ) -> None:
-        self._connection = connection
+    def __init__(self, replication: Replication, are_all_healthy: Callable[[], bool]) -> None:
         self._replication = replication
         self._are_all_healthy = are_all_healthy
         self._nodes: Sequence[str] = ()
@@ -98,20 +91,17 @@ class LogBalancer:
 
     def _take_steps(self, streams: Sequence[StreamInfo]) -> bool:
         """Return False if the logs are balanced. Raises Unavailable."""
-        placement = self._replication.placement
+        placement, call_api = self._replication.placement, self._replication.streams.call_api
         for stream, source, target in (moves := plan_replica_moves(streams, placement)):
             tags = build_placement(get_nodes(stream) ^ {source, target}, placement.nodes)
-            self._ask("UPDATE", stream, stream.whole_config | {"placement": tags})
+            call_api("UPDATE", stream.config.name, stream.whole_config | {"placement": tags})
         if moves:
             return True
         for stream, _, target in (moves := plan_leader_moves(streams, placement)):
             servers = {to_node_name(peer.name): peer.name for peer in stream.group.replicas}
-            self._ask("LEADER.STEPDOWN", stream, {"placement": {"preferred": servers[target]}})
+            wish = {"placement": {"preferred": servers[target]}}
+            call_api("LEADER.STEPDOWN", stream.config.name, wish)
         return bool(moves)
-
-    def _ask(self, verb: str, stream: StreamInfo, body: dict[str, object]) -> None:
-        request = self._connection.ask(f"STREAM.{verb}.{stream.config.name}", body)
-        self._connection.call(request, 2 * API_S)
 
 
 def _is_in_place(stream: StreamInfo, placement: Placement) -> bool:

@@ -31,7 +31,7 @@ from pyesdb.cluster.logs.streams import (
     is_moving,
 )
 from pyesdb.cluster.nats.configuration import build_placement, to_node_name
-from pyesdb.cluster.nats.connection import API_S, NatsConnection, StreamError
+from pyesdb.cluster.nats.connection import API_S, StreamError
 from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.placement import Placement
@@ -50,11 +50,8 @@ _REPLICAS_TO_LEAVE = 3
 class LogMover:
     """Moves, grows and shrinks the logs that this node's server leads."""
 
-    def __init__(
-        self, server: LogServer, connection: NatsConnection, replication: Replication, node: Context
-    ) -> None:
+    def __init__(self, server: LogServer, replication: Replication, node: Context) -> None:
         self._server = server
-        self._connection = connection
         self._replication = replication
         self._node = node
         self.is_running: Callable[[str], bool] = lambda _: True
@@ -136,20 +133,18 @@ class LogMover:
 
     def _adjust_replicas(self, stream: StreamInfo, running: Collection[str]) -> None:
         config, placement = stream.config, self._replication.placement
+        call_api = self._replication.streams.call_api
         try:
             if change := plan_next_change(stream, placement, running):
-                self._call_api(f"STREAM.UPDATE.{config.name}", stream.whole_config | change)
+                call_api("UPDATE", config.name, stream.whole_config | change)
                 logger.debug("The log %s changes: %s", config.name, change)
             elif not placement.has_zones and (
                 leaving := pick_drained_server(stream, placement.rules.drained)
             ):
-                self._call_api(f"STREAM.PEER.REMOVE.{config.name}", {"peer": leaving})
+                call_api("PEER.REMOVE", config.name, {"peer": leaving})
                 logger.debug("The log %s leaves the server %s.", config.name, leaving)
         except StreamError as error:  # no other server can host the log yet
             logger.debug("The log %s stays where it is: %s", config.name, error)
-
-    def _call_api(self, endpoint: str, body: dict[str, object]) -> None:
-        self._connection.call(self._connection.ask(endpoint, body), 2 * API_S)
 
 
 def is_misplaced(stream: StreamInfo, placement: Placement) -> bool:
