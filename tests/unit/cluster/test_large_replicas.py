@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -145,6 +146,20 @@ def test_two_threads_that_need_a_replica_download_it_once(monkeypatch: pytest.Mo
     monkeypatch.setattr(replica_files, "new_lock", new_lock)
     monkeypatch.setattr(replica_files, "is_here", lambda *_: bool(downloads))
     monkeypatch.setattr(replica_files, "_fetch_replica", lambda *_, **__: downloads.append(None))
+    deadline = time.monotonic() + 60
     with ThreadPoolExecutor(2) as pool:
-        list(pool.map(lambda _: replica_files._fetch_missing(node, record, 0.0), range(2)))
+        list(pool.map(lambda _: replica_files._fetch_missing(node, record, deadline), range(2)))
     assert len(downloads) == 1
+
+
+@pytest.mark.parametrize("first_entry", [1, 50])
+def test_a_thread_waits_for_the_download_of_another_only_until_its_deadline(
+    first_entry: int,
+) -> None:
+    lock = threading.Lock()
+    node = Mock(download_locks={7: lock}, periods=None)
+    node.replication.first_entry.return_value = first_entry
+    node.replication.fetch_last_entry.return_value = replica_files.REPLAY_MAX + 1
+    record = Mock(store_id="shop", incarnation=7, recovered=0, draft="")
+    with lock, pytest.raises(pyesdb.StoreStarting, match="is being copied"):
+        replica_files.create_replica(node, record, time.monotonic())
