@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from contextlib import closing
+from itertools import chain, repeat
 from random import Random
 from types import SimpleNamespace
 from typing import Any
@@ -11,17 +11,17 @@ from unittest.mock import Mock
 
 import pytest
 
+from pyesdb.cluster.admin import status
 from pyesdb.cluster.logs.comparison import compare_replicas
-from pyesdb.cluster.logs.replication import Replication
-from pyesdb.cluster.logs.streams import get_nodes
+from pyesdb.cluster.logs.streams import LogSize, get_nodes
 from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep import balancing
 from pyesdb.cluster.upkeep.moving_logs import plan_next_change
+from pyesdb.engine.log.periods import FIRST
 from pyesdb.engine.log.sharing import build_shared_key
+from pyesdb.engine.node.cluster.log_records import ONLY_FIRST
 from tests.support.cluster.zones import log, placed
-
-SILENT = [{"name": "b-1"}, {"name": "c-1"}]
 
 
 class JetStream:
@@ -134,24 +134,43 @@ def test_no_log_moves_to_offset_shared_streams(monkeypatch: pytest.MonkeyPatch) 
     assert cluster.run(40) == 0
 
 
+WELL = LogSize("shop", 3, first=1, last=5, bytes=0, began=0, leader="a")
+
+
+def describe(patch: pytest.MonkeyPatch, *listings: list[LogSize]) -> tuple[list[str], float]:
+    """The problems of the logs 3 and 4 in a status, and how long it has waited.
+
+    JetStream gives these listings in turn, and repeats the last.
+    """
+    pauses = list[float]()
+    patch.setattr(
+        status, "time", SimpleNamespace(monotonic=lambda: sum(pauses), sleep=pauses.append)
+    )
+    streams = Mock(get_record=lambda _: ONLY_FIRST)
+    streams.list_sizes.side_effect = chain(listings, repeat(listings[-1]))
+    logs = status.list_settled_logs(streams, {3: FIRST, 4: FIRST}, status.SETTLE_S)
+    stores = [compare_replicas(("", n), {}, [], logs.get(n), "it has no log") for n in (3, 4)]
+    return [store.problem for store in stores], sum(pauses)
+
+
 @pytest.mark.parametrize(
-    ("stream", "placement", "is_problem"),
-    [
-        (log("abc", without="ce", desired={}), placed("     "), False),
-        (log("abcd", without="ce", desired={}), placed("     "), False),
-        (log("abcd", without="ce", desired={}), placed("     ", drained="c"), True),
-        (log("abcd", without="ce", desired={}), placed("xyzxy"), True),
-        (log("ab", without="ce", desired={}), placed("     "), True),
-        (log("abc", desired={}), placed("     "), True),  # its number of replicas changes
-        (log("a", without="ce", desired={}, replicas=SILENT), placed("     "), True),
-    ],
+    "step",
+    [{"is_moving": True, "is_crowded": True}, {"leader": ""}, {"late": {"d"}}, {"incarnation": 9}],
 )
-def test_a_move_that_only_balances_is_no_problem(
-    stream: StreamInfo, placement: Placement, *, is_problem: bool
+def test_the_status_waits_for_a_step_of_balancing_but_not_forever(
+    monkeypatch: pytest.MonkeyPatch, step: dict[str, Any]
 ) -> None:
-    with closing(Replication(Mock(), placement, Mock())) as logs:
-        size = logs.streams.describe(stream)
-    assert ("moving" in compare_replicas(("shop", 3), {}, [], size, "").problem) == is_problem
+    other = WELL._replace(incarnation=4)
+    first, second = [WELL._replace(**step), other], [WELL, other._replace(**step)]
+    assert describe(monkeypatch, first, first, second) == (["", ""], 2 * status.RETRY_S)
+    problems, waited_s = describe(monkeypatch, first)
+    assert (list(map(bool, problems)), waited_s) == ([True, False], status.SETTLE_S)
+
+
+def test_the_status_reports_a_full_log_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    full = WELL._replace(leader="", full=frozenset("a"))
+    (problem, _), waited_s = describe(monkeypatch, [full, WELL._replace(incarnation=4)])
+    assert ("is full" in problem, waited_s) == (True, 0)
 
 
 def lagging() -> StreamInfo:

@@ -70,7 +70,7 @@ class LogSize(NamedTuple):
     is_crowded: bool = False
     """Whether one zone contains more replicas than necessary."""
     is_moving: bool = False
-    """Whether JetStream is adding or removing replicas, unless that only balances the nodes."""
+    """Whether JetStream is adding or removing replicas."""
     full: frozenset[str] = frozenset()
     """The nodes among `nodes` whose servers have reached their size limit."""
     late: frozenset[str] = frozenset()
@@ -238,7 +238,7 @@ class StreamManager:
             nodes,
             max(0, count_wanted_replicas(stream, self._placement) - config.num_replicas),
             self._placement.is_crowded(nodes, config.num_replicas),
-            is_moving(stream) and not _is_only_balanced(stream, self._placement),
+            is_moving(stream),
             self.full_servers.nodes() & (nodes or {self._placement.own}),
             find_lagging_nodes(stream),
             is_shared=is_shared_stream,
@@ -371,17 +371,6 @@ def count_wanted_replicas(stream: StreamInfo, placement: Placement) -> int:
 def is_moving(stream: StreamInfo) -> bool:
     """Return True if JetStream is adding or removing replicas of a log."""
     return stream.group.desired is not None
-
-
-def _is_only_balanced(stream: StreamInfo, placement: Placement) -> bool:
-    """True if tags move a log that has all its replicas current, and that may stay where it is."""
-    nodes, count = get_nodes(stream), stream.config.num_replicas
-    return (
-        bool(stream.config.placement.tags)
-        and len(nodes) >= count
-        and placement.rules.drained.isdisjoint([*nodes, *placement.nodes])
-        and not (find_lagging_nodes(stream) or placement.is_crowded(nodes, count))
-    )
 
 
 def get_nodes(stream: StreamInfo) -> frozenset[str]:

@@ -70,7 +70,7 @@ class LogBalancer:
         nodes = placement.active_nodes if is_healthy else ()
         if nodes != self._nodes:
             self._nodes, self._not_before = nodes, now + STABLE_S
-        is_first = len(nodes) > placement.log_replicas_min and min(nodes) == placement.own
+        is_first = is_healthy and placement.has_spare_nodes and min(nodes) == placement.own
         if not is_first or now < self._not_before:
             return
         try:
