@@ -21,7 +21,8 @@ from pyesdb.cluster.upkeep.moving_logs import plan_next_change
 from pyesdb.engine.log.periods import FIRST
 from pyesdb.engine.log.sharing import build_shared_key
 from pyesdb.engine.node.cluster.log_records import ONLY_FIRST
-from tests.support.cluster.zones import log, placed
+from tests.support.cluster.moving import moving
+from tests.support.cluster.zones import excluding, log, placed
 
 
 class JetStream:
@@ -204,6 +205,36 @@ def test_shared_streams_stay_until_they_are_retired(monkeypatch: pytest.MonkeyPa
 
 
 def test_a_move_keeps_its_tags_until_it_has_ended() -> None:
-    moving, moved = log("abcd", without="ce", desired={}), log("abd", without="ce")
-    assert plan_next_change(moving, placed("     "), "abcde") is None
+    under_way, moved = log("abcd", without="ce", desired={}), log("abd", without="ce")
+    assert plan_next_change(under_way, placed("     "), "abcde") is None
     assert plan_next_change(moved, placed("     "), get_nodes(moved)) == {"placement": None}
+
+
+def desired(nodes: str, offline: str = "", **origin: Any) -> dict[str, Any]:
+    peers = [{"name": f"{node}-1", "offline": node in offline} for node in nodes]
+    return {"replicas": peers, "origin": origin}
+
+
+@pytest.mark.parametrize(
+    ("stream", "stopped", "is_cancelled"),
+    [
+        (log("abc", without="ce", desired=desired("abd")), "d", True),
+        (log("abcd", without="ce", desired=desired("abd")), "d", True),
+        (log("abcd", without="ce", desired=desired("abd", offline="d")), "", True),  # replaced
+        (log("abcd", without="ce", desired=desired("abd")), "", False),
+        (log("abcd", without="ce", desired=desired("abd")), "c", False),
+        (log("abd", without="ce", desired=desired("abd")), "d", False),  # c has left already
+        (log("abcd", desired=desired("abc")), "c", False),  # it was cancelled before
+        (log("abcd", without="de", desired=desired("abc", **excluding("de"))), "c", False),
+    ],
+)
+def test_a_move_is_cancelled_if_its_target_stops(
+    stream: StreamInfo, stopped: str, *, is_cancelled: bool
+) -> None:
+    mover, _, call_api = moving(placed("     "), lambda **_: [stream])
+    server: Any = mover._server
+    server.group.list_connected = lambda: {f"{node}-1" for node in "bcde" if node != stopped}
+    mover.move()
+    assert [call.args for call in call_api.mock_calls] == [
+        ("CANCEL_MOVE", "pyesdb-3")
+    ] * is_cancelled

@@ -80,6 +80,25 @@ class Peer(Struct):
     lag: int = 0
 
 
+class StreamPlacement(Struct):
+    """The tags that a server needs to hold a stream."""
+
+    tags: list[str] = []
+
+
+class GroupOrigin(Struct):
+    """The settings to which a stream returns if a change of its replicas is cancelled."""
+
+    placement: StreamPlacement = field(default_factory=StreamPlacement)
+
+
+class DesiredGroup(Struct):
+    """The servers that a stream has when a change of its replicas has ended."""
+
+    replicas: list[Peer] = []
+    origin: GroupOrigin = field(default_factory=GroupOrigin)
+
+
 class RaftGroup(Struct):
     """The Raft group of a stream, or of all servers."""
 
@@ -89,14 +108,8 @@ class RaftGroup(Struct):
     replicas: list[Peer] = []
     cluster_size: int = 0
     """Only the group of all servers has this."""
-    desired: object = None
+    desired: DesiredGroup | None = None
     """Present while JetStream adds or removes replicas."""
-
-
-class StreamPlacement(Struct):
-    """The tags that a server needs to hold a stream."""
-
-    tags: list[str] = []
 
 
 class StreamConfig(Struct):

@@ -11,7 +11,7 @@ When `placement` changes, JetStream moves the log, adding new replicas before it
 Invariants:
 - A replica leaves a drained node only if two other replicas remain and all others are current.
   If that node is down, replicas on other drained nodes that are down are not waited for.
-- New replicas are placed only on connected servers.
+- New replicas are placed only on connected servers. A move to a server that stops is cancelled.
 - The number of replicas changes only after this node has caught up with the catalog.
 """
 
@@ -135,7 +135,10 @@ class LogMover:
         config, placement = stream.config, self._replication.placement
         call_api = self._replication.streams.call_api
         try:
-            if change := plan_next_change(stream, placement, running):
+            if must_cancel_move(stream, running):
+                call_api("CANCEL_MOVE", config.name)
+                logger.info("The move of log %s is cancelled: a server has stopped.", config.name)
+            elif change := plan_next_change(stream, placement, running):
                 call_api("UPDATE", config.name, stream.whole_config | change)
                 logger.debug("The log %s changes: %s", config.name, change)
             elif not placement.has_zones and (
@@ -157,6 +160,19 @@ def is_misplaced(stream: StreamInfo, placement: Placement) -> bool:
         or not placement.rules.drained.isdisjoint(nodes)
         or len(nodes) < count  # a server was removed, and the stream's tags allow no other
     )
+
+
+def must_cancel_move(stream: StreamInfo, running: Collection[str]) -> bool:
+    """True if tags move a log to servers of which one has stopped, and no replica has left yet.
+
+    JetStream would wait for that server, and refuse every other change of the log meanwhile.
+    """
+    desired, tags = stream.group.desired, stream.config.placement.tags
+    if desired is None or not tags or tags == desired.origin.placement.tags:  # already cancelled
+        return False
+    targets = {to_node_name(peer.name) for peer in desired.replicas}
+    has_stopped = not targets.issubset(running) or any(peer.offline for peer in desired.replicas)
+    return has_stopped and not targets.issuperset(get_nodes(stream))
 
 
 def plan_replica_count(stream: StreamInfo, placement: Placement, running: Collection[str]) -> int:
