@@ -22,7 +22,7 @@ from pyesdb.cluster.upkeep.log_scrubbing import LogScrubber
 from pyesdb.engine.node.cluster.periods import log_of
 from pyesdb.engine.node.replicas import reconciler
 from pyesdb.engine.node.replicas.abandoned_streams import abandon_shared_stream
-from pyesdb.engine.node.replicas.files import list_copies
+from pyesdb.engine.node.replicas.files import list_replicas
 from pyesdb.model.calls.administration import AbandonSharedStream, ListCopies
 from pyesdb.model.errors import RequestError
 from tests.support.cluster.copies import are_equal, truncate
@@ -55,7 +55,7 @@ def recovery_of(tenants: Tenants) -> LostLogRecovery:
         server.cluster, server, Mock(), tenants.logs, nodes, nodes.databases[0]
     )
     recovery._sync_replicas = lambda: {
-        name: list_copies(tenants.node(number), wanted) for number, name in enumerate(nodes.names)
+        name: list_replicas(tenants.node(number), wanted) for number, name in enumerate(nodes.names)
     }
     return recovery
 
@@ -155,7 +155,9 @@ def test_entries_that_no_replica_has_are_given_up_only_by_an_explicit_recovery(
     tenants: Tenants, data_dir: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     set_back(tenants, data_dir, "abc", lambda: lose_first_message(tenants))
-    repair_until(tenants, lambda: "no copy of store shop" in caplog.text or not tenants.waiting())
+    repair_until(
+        tenants, lambda: "no replica of store shop" in caplog.text or not tenants.waiting()
+    )
     assert tenants.key in tenants.logs.streams.list_keys()
     assert {log.store_id for log in recovery_of(tenants).recover().logs} == {*tenants.store_ids}
     tenants.append(1)

@@ -166,7 +166,7 @@ def test_the_last_replica_of_a_store_is_not_removed(cluster: Cluster) -> None:
         db.store(store.store_id).append("s", NewEvent("E"))
         (host,) = store.hosts
         nodes[host].stop()
-        with pytest.raises(ConflictError, match="No running node has a current copy of store"):
+        with pytest.raises(ConflictError, match="No running node has a current replica of store"):
             remove_nodes(db, host)
         assert states(db) == active("abcde")
 

@@ -72,7 +72,7 @@ def test_lagging_missing_and_broken_replicas_are_reported() -> None:
     assert found == [
         (True, ""),
         (True, "it lacks 2 of the log's entries"),
-        (None, "there is no copy yet"),
+        (None, "there is no replica yet"),
     ]
     assert judged(copy(0, "", "the disk is gone"))[0] == (None, "the disk is gone")
     assert judged(copy(3, "abcd"), log=None) == [(None, "")]
@@ -188,7 +188,7 @@ def test_replicas_that_a_running_node_does_not_list_are_not_reported_as_healthy(
     found = of(nodes).describe("shop")
     assert [(node.silent_since, node.problem) for node in found.nodes] == [
         (None, ""),
-        (None, "its copies are not known: it is busy"),
+        (None, "its replicas are not known: it is busy"),
         (None, ""),
     ]
     assert [each.node for each in found.stores[0].copies] == ["a", "c"]

@@ -27,7 +27,7 @@ from pyesdb.embedded.database import node_of
 from pyesdb.engine.node import directory, reconcile
 from pyesdb.engine.node.cluster.log_records import ONLY_FIRST
 from pyesdb.engine.node.replicas.catalog import renew_catalog
-from pyesdb.engine.node.replicas.files import list_copies, set_aside
+from pyesdb.engine.node.replicas.files import list_replicas, set_aside
 from pyesdb.engine.store.offline.commit import commit_into, last_entry
 from pyesdb.model.calls.administration import ListCopies
 from pyesdb.model.commands import append_events, stream_append
@@ -300,7 +300,7 @@ def recovery(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
         server: Any = Servers(cluster)
         logs: Any = Logs({0, *known})
         found: Any = LostLogRecovery(cluster, server, rest, logs, rest, db)
-        found._sync_replicas = lambda: {"a": list_copies(node, ListCopies())}
+        found._sync_replicas = lambda: {"a": list_replicas(node, ListCopies())}
         yield found
 
 

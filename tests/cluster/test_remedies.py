@@ -112,19 +112,21 @@ FOLLOWED = {
         "test_encryption::test_the_status_reports_a_missing_key_of_a_store_in_the_trash"
     ),
     Remedy.NEW_LOGS: "test_remedies::test_replicas_that_all_contradict_their_log_get_new_logs",
-    Remedy.SAVE_AND_REPLACE_COPY: (
+    Remedy.SAVE_AND_REPLACE_ONE: (
         "test_remedies::test_the_remedy_backs_up_a_diverged_replica_before_it_is_replaced"
     ),
     Remedy.SAVE_AND_REPLACE_ALL: (
         "test_remedies::test_the_remedy_repairs_a_node_with_another_catalog"
     ),
-    Remedy.KEEP_COPY: (
+    Remedy.KEEP_REPLICA: (
         "test_remedies::test_the_remedy_backs_up_a_diverged_replica_before_it_is_replaced"
     ),
     Remedy.AWAIT_NEW_LOG: (
         "test_cut_logs::test_a_replica_that_is_ahead_of_its_log_keeps_its_events_and_gets_a_new_log"
     ),
-    Remedy.AWAIT_COPY: "test_remedies::test_a_damaged_replica_needs_no_backup_if_another_is_intact",
+    Remedy.AWAIT_REPLICA: (
+        "test_remedies::test_a_damaged_replica_needs_no_backup_if_another_is_intact"
+    ),
     Remedy.RESTORE_BACKUP: (
         "test_remedies::test_the_remedy_for_damaged_replicas_restores_a_backup_under_a_new_id"
     ),
@@ -236,19 +238,19 @@ DAMAGED = CopyState("shop", 3, 0, "", "store.db is damaged: restore a backup", c
 @pytest.mark.parametrize(
     ("copies", "remedies"),
     [
-        ((WHOLE, MISFIT), ("", Remedy.KEEP_COPY)),
-        ((WHOLE, WHOLE, MISFIT), ("", "", Remedy.SAVE_AND_REPLACE_COPY)),
+        ((WHOLE, MISFIT), ("", Remedy.KEEP_REPLICA)),
+        ((WHOLE, WHOLE, MISFIT), ("", "", Remedy.SAVE_AND_REPLACE_ONE)),
         ((WHOLE, MISFIT, MISFIT), ("", OUTVOTE_A, OUTVOTE_A)),
         ((FAR_AHEAD, MISFIT, MISFIT), ("", OUTVOTE_A, OUTVOTE_A)),
         (
             (WHOLE, replace(WHOLE, marks={4: b"other"}), DAMAGED),
-            ("", Remedy.SAVE_AND_REPLACE_COPY, Remedy.AWAIT_COPY),
+            ("", Remedy.SAVE_AND_REPLACE_ONE, Remedy.AWAIT_REPLICA),
         ),
-        ((MISFIT, MISFIT), [Remedy.KEEP_COPY] * 2),
+        ((MISFIT, MISFIT), [Remedy.KEEP_REPLICA] * 2),
         ((MISFIT, MISFIT, MISFIT), [Remedy.NEW_LOGS] * 3),
-        ((MISFIT, MISFIT, DAMAGED), (Remedy.NEW_LOGS, Remedy.NEW_LOGS, Remedy.AWAIT_COPY)),
-        ((WHOLE, replace(WHOLE, marks={4: b"other"})), [Remedy.KEEP_COPY] * 2),
-        ((DAMAGED, DAMAGED), [Remedy.KEEP_COPY] * 2),
+        ((MISFIT, MISFIT, DAMAGED), (Remedy.NEW_LOGS, Remedy.NEW_LOGS, Remedy.AWAIT_REPLICA)),
+        ((WHOLE, replace(WHOLE, marks={4: b"other"})), [Remedy.KEEP_REPLICA] * 2),
+        ((DAMAGED, DAMAGED), [Remedy.KEEP_REPLICA] * 2),
         ((DAMAGED, DAMAGED, DAMAGED), [Remedy.RESTORE_BACKUP] * 3),
     ],
 )
@@ -325,7 +327,7 @@ def test_the_remedy_backs_up_a_diverged_replica_before_it_is_replaced(
     """Only node c has the fourth event. The others have stored `later` events since."""
     cut(nodes, data_dir, later)
     nodes.open()
-    advised(nodes, Remedy.SAVE_AND_REPLACE_COPY)
+    advised(nodes, Remedy.SAVE_AND_REPLACE_ONE)
 
     def silent(*_: object) -> None:
         raise pyesdb.Unavailable("no route")
@@ -333,9 +335,9 @@ def test_the_remedy_backs_up_a_diverged_replica_before_it_is_replaced(
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(nodes, "ask", silent)
         ((alone,),) = [store.copies for store in overview(nodes, 2).describe("shop").stores]
-    assert alone.remedy == Remedy.KEEP_COPY
+    assert alone.remedy == Remedy.KEEP_REPLICA
 
-    said = advised(nodes, Remedy.SAVE_AND_REPLACE_COPY)
+    said = advised(nodes, Remedy.SAVE_AND_REPLACE_ONE)
     assert said.count("what to do") == 1
     nodes.close()
     run_printed(said, "store backup", FILE=tmp_path / "saved", DIRECTORY=data_dir / "c")
@@ -408,7 +410,7 @@ def test_a_damaged_replica_needs_no_backup_if_another_is_intact(nodes: Nodes) ->
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(replica_files, "renew_replica", lambda *_: None)
         damage_copies(nodes, "c")
-        assert "backup" not in advised(nodes, Remedy.AWAIT_COPY)
+        assert "backup" not in advised(nodes, Remedy.AWAIT_REPLICA)
     check_well(nodes, 3)
 
 

@@ -102,9 +102,9 @@ def test_a_repeated_restore_is_answered_only_after_the_hosts_have_the_store(
 def test_a_copy_that_exists_on_only_one_node_is_not_reported_as_done(
     nodes: Nodes, slow: SlowCopies, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(replica_files, "_COPIES_S", 0.0)
+    monkeypatch.setattr(replica_files, "_REPLICAS_S", 0.0)
     shop(nodes, 3)
-    with pytest.raises(Unavailable, match="too few nodes have a copy"):
+    with pytest.raises(Unavailable, match="too few nodes have a replica"):
         slow.send_twice(a.CopyStore("shop", "new", None, None)).result(60)
 
 
@@ -117,6 +117,6 @@ def test_a_copy_does_not_wait_for_replicas_of_a_store_removed_meanwhile(
         database.remove_store("new")
         raise Unavailable("the other nodes have no copy")
 
-    monkeypatch.setattr(nodes, "wait_for_copies", removed_meanwhile)
+    monkeypatch.setattr(nodes, "wait_for_replicas", removed_meanwhile)
     database._backend.administer(a.CopyStore("shop", "new", None, None))
     assert "new" not in database.list_stores()

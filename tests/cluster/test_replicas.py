@@ -205,4 +205,4 @@ def test_the_replicas_setting_is_validated_and_works_with_templates_and_backups(
     db.restore_backup(tmp_path / "backup", as_="five")
     assert db.get_store_config("five").replicas == 5
     (warning,) = overview(nodes, nodes.names.index(home)).describe("").warnings
-    assert warning.startswith("store five has 3 of its 5 copies")
+    assert warning.startswith("store five has 3 of its 5 replicas")

@@ -121,7 +121,7 @@ def test_a_listing_opens_no_closed_replica(nodes: Nodes, node: Any) -> None:
     shop = node.running("shop")
     until(lambda: node.open_stores.close(shop))
     node.open_stores.budget.stores = len(node.open_stores)
-    listed = replica_files.list_copies(node, ListCopies(marks=True, store_ids=("shop", "busy")))
+    listed = replica_files.list_replicas(node, ListCopies(marks=True, store_ids=("shop", "busy")))
     assert [bool(replica.chain) for replica in listed] == [True, True]
     assert (shop.files.is_open, node.running("busy").files.is_open) == (False, True)
 

@@ -21,7 +21,7 @@ from pyesdb.cluster.upkeep.trash import TrashScrubber
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.log.periods import LogRecord, Period
 from pyesdb.engine.node.cluster.saved_periods import SavedPeriod
-from pyesdb.engine.node.replicas.files import list_copies
+from pyesdb.engine.node.replicas.files import list_replicas
 from pyesdb.model.calls.administration import ListCopies, SavePeriod
 from pyesdb.model.results import CopyState
 from tests.support.cluster import status
@@ -188,7 +188,7 @@ def test_a_damaged_stream_is_kept_for_a_store_without_its_key(keyed: Nodes, tmp_
     recovery = tenants.upkeep()._shared
     recovery._losses[tenants.key] = lost_shared_streams._LostStream()
     until(lambda: all(are_equal(keyed, store_id) for store_id in ("bank", "mill")))
-    with pytest.raises(Unavailable, match=r"no copy of store shop has\. Give all nodes its key"):
+    with pytest.raises(Unavailable, match=r"no replica of store shop has\. Give all nodes its key"):
         recovery._delete_stream(tenants.key)
 
 
@@ -203,11 +203,11 @@ def test_the_durable_replicas_include_an_open_file_without_its_key_but_no_missin
     keyed.catch_up()
     a, _, c = map(node_of, keyed.databases)
     synced = ListCopies("shop", durable=True)
-    assert list_copies(a, synced)[0].chain
+    assert list_replicas(a, synced)[0].chain
     del keyed.keys["a"]["shop"]
-    assert not list_copies(a, synced)[0].problem
-    assert list_copies(a, ListCopies("shop"))[0].cause == CopyState.NO_KEY
-    assert list_copies(c, synced) == []
+    assert not list_replicas(a, synced)[0].problem
+    assert list_replicas(a, ListCopies("shop"))[0].cause == CopyState.NO_KEY
+    assert list_replicas(c, synced) == []
 
 
 def test_a_removed_store_with_damaged_replicas_releases_its_stream(

@@ -215,7 +215,7 @@ def test_a_file_that_is_leaving_the_trash_counts_as_a_replica(
     )
     shop.nodes[1] = node
     monkeypatch.setattr(abandoned_streams, "is_here", lambda *_: False)
-    monkeypatch.setattr(abandoned_streams, "list_copies", Mock(return_value=[]))
+    monkeypatch.setattr(abandoned_streams, "list_replicas", Mock(return_value=[]))
     monkeypatch.setattr(abandoned_streams, "read_idle_state", lambda *_: None)
     monkeypatch.setattr(abandoned_streams, "trash_folder", lambda *_: tmp_path / "trashed")
     assert shop.abandon(1) is None

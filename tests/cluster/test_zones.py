@@ -92,10 +92,10 @@ def test_a_drained_node_moves_its_replicas_within_its_zone() -> None:
         (placed("xxy"), "the loss of zone x, which has 2 of its 3 nodes"),
         (placed("xyyyz"), "the loss of zone y, which has 3 of its 5 nodes"),
         (placed("xyyyz", drained="bc"), "the loss of zone y, which has 3 of its 5 nodes"),
-        (placed("xxyyz", drained="e"), "stores with 3 copies do not survive"),
-        (placed("xxxyyzz", 5, drained="df"), "stores with 5 copies do not survive"),
-        (placed("xyz", 1), "stores with one copy do not survive"),
-        (placed("xxyyz", own=1), "stores with one copy do not survive"),
+        (placed("xxyyz", drained="e"), "stores with 3 replicas do not survive"),
+        (placed("xxxyyzz", 5, drained="df"), "stores with 5 replicas do not survive"),
+        (placed("xyz", 1), "stores with one replica do not survive"),
+        (placed("xxyyz", own=1), "stores with one replica do not survive"),
         (placed("xx y "), "no zone is known for c, e"),
     ],
 )
@@ -272,7 +272,7 @@ class Five:
                 if not any(map(is_moving, streams)) and true(logs):
                     return logs
 
-    def wait_for_copies(self, *store_ids: str) -> None:
+    def wait_for_replicas(self, *store_ids: str) -> None:
         until(lambda: all(having(self.nodes, s) == hosts(self.nodes, s) for s in store_ids))
 
 
@@ -312,7 +312,7 @@ def test_replicas_and_logs_follow_the_zones(five: Five, servers: list[LogServer]
         ZoneRecorder(cluster, five.placement, node).record()
     five.nodes.catch_up()
     before = five.move_until(spread)
-    five.wait_for_copies(*names)
+    five.wait_for_replicas(*names)
     assert all(survives(having(five.nodes, name), five.placement) for name in names)
     append(1)
 
@@ -325,7 +325,7 @@ def test_replicas_and_logs_follow_the_zones(five: Five, servers: list[LogServer]
     gone = min(node for node in before[0] if zones[node] == "x")
     set_drained(five.all[0], gone, drained=True)
     five.move_until(lambda logs: spread(logs) and not any(gone in one for one in logs.values()))
-    five.wait_for_copies(*names)
+    five.wait_for_replicas(*names)
     append(2)
 
 
@@ -341,7 +341,7 @@ def test_changing_the_replicas_setting_moves_the_replicas_and_the_log(five: Five
                 and len({zones[node] for node in logs[incarnation]}) == 3
             )
         )
-        five.wait_for_copies("shop")
+        five.wait_for_replicas("shop")
         assert len(having(five.nodes, "shop")) == count
         db.store("shop").append("s", NewEvent("E", count))
 
@@ -356,7 +356,7 @@ def test_changing_the_replicas_setting_moves_the_replicas_and_the_log(five: Five
     arrive(1)
     db.save_template("t", replicas=5)
     arrive(5)
-    with pytest.raises(RequestError, match=r"'shop' has 5 copies.*lower its setting replicas"):
+    with pytest.raises(RequestError, match=r"'shop' has 5 replicas.*lower its setting replicas"):
         overview(five.nodes).drain(DrainNode("a", drained=True))
     assert db.update_store("shop", replicas=3).origin("replicas") == "store"
     arrive(3)
@@ -371,7 +371,7 @@ def test_shared_streams_follow_replica_counts_zones_and_a_drain(
 ) -> None:
     def append(number: int) -> None:
         five.nodes.catch_up()
-        five.wait_for_copies(*counts)
+        five.wait_for_replicas(*counts)
         for name in counts:
             store = five.nodes.databases[FIVE.index(min(hosts(five.nodes, name)))].store(name)
             assert store.append("s", NewEvent("E", number), timeout=60).version == number
@@ -422,7 +422,7 @@ def test_the_status_shows_zones_and_their_warnings(
             answer = run_here("cluster", "drain", last, "--url", url)
             drained.set()
         moved.result()
-        assert "stores with 3 copies do not survive the loss of a zone" in answer.err
+        assert "stores with 3 replicas do not survive the loss of a zone" in answer.err
         set_zone(five.all[0], last, "")
         answer = status()
     assert f"warning: no zone is known for {last}" in answer.out

@@ -119,13 +119,13 @@ def cluster_of(
 def _check_replica_count(count: int, nodes: int) -> None:
     if count % 2 == 0 or not 0 < count <= REPLICAS_MAX:
         raise RequestError(
-            f"A store has 1, 3 or 5 copies, not {count}: more than half of them must answer, so "
+            f"A store has 1, 3 or 5 replicas, not {count}: more than half of them must answer, so "
             "an even number survives no more failures than the odd number below it."
         )
     if count > nodes:
         raise RequestError(
-            f"A cluster of {nodes} nodes cannot have {count} copies of a store: add nodes, or use "
-            f"{min(REPLICAS, nodes)}"
+            f"A cluster of {nodes} nodes cannot have {count} replicas of a store: add nodes, or "
+            f"use {min(REPLICAS, nodes)}"
         )
 
 

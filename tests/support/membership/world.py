@@ -119,7 +119,7 @@ class World:
             (group, "step_down", lambda settings, name: settings.servers.step_down(name)),
             (growth, "is_log_port_open", lambda member: member.name in self.processes),
             (growth, "wait_for_log_port", lambda _: None),
-            (growth, "list_copies", lambda node, request: node.copies(request)),
+            (growth, "list_replicas", lambda node, request: node.copies(request)),
             (recording, "append_together", CatalogReplica.append),
             (catalog, "append_to_catalog", CatalogReplica.append_one),
         ]

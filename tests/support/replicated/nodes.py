@@ -114,7 +114,7 @@ class Replicated:
     def fetch(self, store_id: str, incarnation: int, path: Path, **_: bool) -> None:
         raise Unavailable("no other node has a copy")
 
-    def wait_for_copies(self, store_id: str, incarnation: int, wait_s: float) -> None:
+    def wait_for_replicas(self, store_id: str, incarnation: int, wait_s: float) -> None:
         pass
 
     def has_log(self, incarnation: int) -> bool:

@@ -251,11 +251,11 @@ def test_a_failed_write_is_completed_by_the_next_run(
 
 
 def test_waiting_ends_when_the_node_has_its_stores(cluster: ScriptedCluster) -> None:
-    cluster.copy_problem, cluster.down = "there is no copy yet", {"b"}
+    cluster.copy_problem, cluster.down = "there is no replica yet", {"b"}
     cluster.steps = [cluster.activate, lambda: setattr(cluster, "copy_problem", "")]
     answer = run("add", D, "--wait")
     assert "node d: it is joining, and does not run" in answer.err
-    assert "store orders: on node d, there is no copy yet" in answer.err
+    assert "store orders: on node d, there is no replica yet" in answer.err
     assert answer.lines[-1] == "node d is a member, and has its stores"
 
 

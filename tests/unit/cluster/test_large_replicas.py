@@ -132,7 +132,7 @@ def test_the_status_says_why_a_copy_fails(source: Source, monkeypatch: pytest.Mo
             download()
     assert "A wrong hash." in describe()
     download()
-    assert describe() == "there is no copy yet"
+    assert describe() == "there is no replica yet"
 
 
 def test_two_threads_that_need_a_replica_download_it_once(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -46,7 +46,7 @@ class World:
         self.nodes: list[Any] = [self._node(name) for name in "abc"]
         patch.setattr(abandoned_streams, "_state_of", self._state_of)
         patch.setattr(lost_shared_streams, "gather_answers", self._answers_of)
-        patch.setattr(lost_shared_streams, "list_copies", lambda *_: ())
+        patch.setattr(lost_shared_streams, "list_replicas", lambda *_: ())
         world: Any = self
         self.upkeep = SharedStreamRecovery(self.nodes[0], world, with_others(world, self.nodes[1:]))
 

@@ -60,10 +60,10 @@ def test_a_store_has_three_replicas_by_default() -> None:
 @pytest.mark.parametrize(
     ("nodes", "replicas", "said"),
     [
-        (5, 2, "A store has 1, 3 or 5 copies, not 2"),
-        (5, 0, "A store has 1, 3 or 5 copies, not 0"),
-        (9, 7, "A store has 1, 3 or 5 copies, not 7"),
-        (3, 5, "A cluster of 3 nodes cannot have 5 copies"),
+        (5, 2, "A store has 1, 3 or 5 replicas, not 2"),
+        (5, 0, "A store has 1, 3 or 5 replicas, not 0"),
+        (9, 7, "A store has 1, 3 or 5 replicas, not 7"),
+        (3, 5, "A cluster of 3 nodes cannot have 5 replicas"),
     ],
 )
 def test_an_impossible_number_of_replicas_is_refused(nodes: int, replicas: int, said: str) -> None:

@@ -240,7 +240,7 @@ def test_a_single_node_keeps_its_logs_if_a_replica_cannot_be_synced(
 ) -> None:
     world = make_world("a")
     failed = CopyState("shop-1", 1, 0, "", "The disk is full.", cause=DiskFull.code)
-    monkeypatch.setattr(growth, "list_copies", lambda *_: [failed])
+    monkeypatch.setattr(growth, "list_replicas", lambda *_: [failed])
     begin_growth(world)
     world.tick(5)
     assert world.servers.generation == 1

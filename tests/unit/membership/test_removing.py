@@ -157,7 +157,7 @@ def test_a_removal_needs_a_majority_of_the_remaining_nodes_running(make_world: M
 def test_the_last_replica_of_a_store_is_not_removed(make_world: MakeWorld) -> None:
     world = make_world("abcde")
     world.stop(name := only_host(world))
-    with pytest.raises(ConflictError, match="No running node has a current copy of store"):
+    with pytest.raises(ConflictError, match="No running node has a current replica of store"):
         world.remove(name)
     world["a"].drain(name, drained=True)
     world.remove(name)

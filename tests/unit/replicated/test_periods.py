@@ -31,7 +31,7 @@ SCHEDULES = 15
 def simulated(monkeypatch: pytest.MonkeyPatch, unrecorded: None) -> None:
     monkeypatch.setattr(sleeping, "TURN_S", 0.0)
     monkeypatch.setattr(sleeping, "EMPTY_S", 0.0)
-    monkeypatch.setattr(sleeping, "list_copies", SimulatedNode.copies)
+    monkeypatch.setattr(sleeping, "list_replicas", SimulatedNode.copies)
 
 
 @pytest.fixture

@@ -34,7 +34,7 @@ _numbers = count(1)
 def simulated(monkeypatch: pytest.MonkeyPatch, unrecorded: None) -> None:
     for name in "TURN_S", "EMPTY_S", "IDLE_S", "SURVEY_S", "CLOSE_RETRY_S":
         monkeypatch.setattr(sleeping, name, 0.0)
-    monkeypatch.setattr(sleeping, "list_copies", SharingNode.copies)
+    monkeypatch.setattr(sleeping, "list_replicas", SharingNode.copies)
     monkeypatch.setattr(rotation, "STALLED_S", 3600.0)
 
 

@@ -30,12 +30,12 @@ def check_enough_nodes(
     replicas = max(cluster.replicas, placement.log_replicas_min)
     if len(remaining) < replicas:
         raise RequestError(
-            f"Some stores or their logs have {replicas} copies, and {cause}: add nodes first."
+            f"Some stores or their logs have {replicas} replicas, and {cause}: add nodes first."
         )
     for record in node.catalog.records().values():
         if record.exists and (count := node.config_of(record).replicas) > len(remaining):
             raise RequestError(
-                f"Store {record.store_id!r} has {count} copies, and {cause}: add nodes first, or "
+                f"Store {record.store_id!r} has {count} replicas, and {cause}: add nodes first, or "
                 "lower its setting replicas."
             )
 
@@ -63,11 +63,11 @@ def count_stores_left(
     records = node.catalog.records().values()
     ready = {store.incarnation for store in records if store.ready}.intersection(listed) | {0}
     present = {
-        (name, copy.incarnation)
+        (name, replica.incarnation)
         for name, answer in answers.items()
         if isinstance(answer, list)
-        for copy in answer
-        if not copy.problem
+        for replica in answer
+        if not replica.problem
     }
     missing = {
         incarnation
@@ -81,7 +81,7 @@ def count_stores_left(
             continue
         answer = answers.get(name)
         if isinstance(answer, list):
-            stores = {copy.incarnation for copy in answer if copy.incarnation}
+            stores = {replica.incarnation for replica in answer if replica.incarnation}
         else:
             stores = {store for store in missing if store < record.position}
         stores |= {log.incarnation for log in logs.values() if name in log.nodes}

@@ -24,7 +24,7 @@ from pyesdb.cluster.nats.ports import wait_for_log_port
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.upkeep.checks import is_log_port_open
 from pyesdb.engine.node.node import Node
-from pyesdb.engine.node.replicas.files import list_copies
+from pyesdb.engine.node.replicas.files import list_replicas
 from pyesdb.model.calls.administration import ListCopies
 from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.model.members import MemberList
@@ -107,18 +107,18 @@ class Growth:
         if state.problem:
             raise Unavailable("The logs do not answer.")
         for store in state.stores:
-            if store.problem or any(copy.problem for copy in store.copies):
+            if store.problem or any(replica.problem for replica in store.copies):
                 raise Unavailable(f"Store {store.store_id} has a problem.")
 
     def _commit(self, new_members: MemberList, generation: int) -> None:
         """Sync all replicas, and save the new list. The nats-server must be stopped."""
         request, before = ListCopies(durable=True, removed=True), None
         # entries that arrived before the stop may still be applied
-        while (copies := list_copies(self._node, request)) != before:
-            before = copies
+        while (replicas := list_replicas(self._node, request)) != before:
+            before = replicas
         # `problem` may only mean that the log is down. After a failed read or sync, `chain` is
         # empty.
-        if failed := [copy for copy in copies if not copy.chain]:
+        if failed := [replica for replica in replicas if not replica.chain]:
             raise Unavailable(
                 f"The cluster cannot grow yet, because of store {failed[0].store_id}: "
                 f"{failed[0].problem}"

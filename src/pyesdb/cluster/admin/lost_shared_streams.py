@@ -30,7 +30,7 @@ from pyesdb.engine.log.parts import PartIndex
 from pyesdb.engine.log.periods import LogRecord
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.replicas.abandoned_streams import ANSWER_US, abandon_shared_stream
-from pyesdb.engine.node.replicas.files import list_copies
+from pyesdb.engine.node.replicas.files import list_replicas
 from pyesdb.model.calls.administration import AbandonSharedStream, ListCopies, Request
 from pyesdb.model.errors import DatabaseClosed, PyesdbError, Unavailable
 from pyesdb.model.limits import POSITION_MAX
@@ -48,19 +48,19 @@ _ASK_S = 5.0
 
 
 def drop_lost_stream(
-    record: LogRecord, key: str, copies: Mapping[str, CopyState]
+    record: LogRecord, key: str, replicas: Mapping[str, CopyState]
 ) -> LogRecord | None:
     """Return a record that begins after its last period in a lost stream.
 
-    `copies` are the synced replicas, by node. Returns None unless a replica has applied that whole
+    `replicas` are synced, and keyed by node. Returns None unless a replica has applied that whole
     period. The other replicas are then copied, because the record lacks their next entry.
     """
     index = max(index for index, period in enumerate(record.periods) if period.stream == key)
     if record.periods[index] == record.current:
-        return build_sleep_record(record, copies)
+        return build_sleep_record(record, replicas)
     later, best = (
         replace(record, periods=record.periods[index + 1 :]),
-        choose_history("", 0, copies),
+        choose_history("", 0, replicas),
     )
     return later if best.node and best.entry >= later.first else None
 
@@ -149,7 +149,9 @@ class SharedStreamRecovery:
         """Return the answers of all other nodes. Raises Unavailable."""
         answers = gather_answers(self._peers, self._peers.others(), request, _ASK_S)
         if silent := [member.name for member in self._peers.others() if member.name not in answers]:
-            raise Unavailable(f"They resume when {' and '.join(silent)} can report on its copies.")
+            raise Unavailable(
+                f"They resume when {' and '.join(silent)} can report on its replicas."
+            )
         return answers
 
     def _batch_stores(self, key: str) -> list[list[int]]:
@@ -169,21 +171,21 @@ class SharedStreamRecovery:
             loss.parts = self._replication.streams.read_parts(key)
         for stores in self._batch_stores(key):
             request = ListCopies(store_ids=tuple(map(self._node.catalog.id_of, stores)))
-            replicas: dict[int, list[CopyState]] = {}
-            for copy in chain(
-                list_copies(self._node, request), *self._ask_others(request).values()
+            by_store: dict[int, list[CopyState]] = {}
+            for replica in chain(
+                list_replicas(self._node, request), *self._ask_others(request).values()
             ):
-                replicas.setdefault(copy.incarnation, []).append(copy)
-            for store, copies in replicas.items():
+                by_store.setdefault(replica.incarnation, []).append(replica)
+            for store, replicas in by_store.items():
                 # A ruined store must not block the others, but a missing key may return.
-                lacks_key = any(copy.cause == CopyState.NO_KEY for copy in copies)
-                is_stuck = not lacks_key and all(copy.problem for copy in copies)
+                lacks_key = any(replica.cause == CopyState.NO_KEY for replica in replicas)
+                is_stuck = not lacks_key and all(replica.problem for replica in replicas)
                 last = self._find_last_readable(store, key, loss.parts)
-                if not is_stuck and all(copy.entry < last for copy in copies):
+                if not is_stuck and all(replica.entry < last for replica in replicas):
                     hint = " Give all nodes its key, or purge the store." if lacks_key else ""
                     raise Unavailable(
-                        f"It has entries that no copy of store {copies[0].store_id} has.{hint} If "
-                        "that lasts, `pyesdb cluster recover` accepts their loss."
+                        f"It has entries that no replica of store {replicas[0].store_id} has."
+                        f"{hint} If that lasts, `pyesdb cluster recover` accepts their loss."
                     )
         self._replication.streams.delete_stream(key)
         self._records.abandoned.add(key)
@@ -206,7 +208,7 @@ class SharedStreamRecovery:
             logger.warning("The shared stream %s is lost, so %d of its stores left it.", key, count)
         elif groups and groups == self._batch_stores(key):
             raise Unavailable(
-                f"The copies of store {self._node.catalog.id_of(groups[0][0])} differ, or cannot "
+                f"The replicas of store {self._node.catalog.id_of(groups[0][0])} differ, or cannot "
                 "be read. If that lasts, run `pyesdb cluster status`."
             )
 
@@ -223,8 +225,10 @@ class SharedStreamRecovery:
         answers[self._replication.placement.own] = abandon_shared_stream(self._node, request)
         changes: dict[int, LogRecord] = {}
         for store in set(stores).intersection(*answers.values()):
-            copies = {name: copy for name, answer in answers.items() if (copy := answer.get(store))}
-            if (record := drop_lost_stream(records[store], key, copies)) is not None:
+            replicas = {
+                name: replica for name, answer in answers.items() if (replica := answer.get(store))
+            }
+            if (record := drop_lost_stream(records[store], key, replicas)) is not None:
                 changes[store] = record
         return len(write_records(self._records, changes, until))
 

@@ -119,7 +119,7 @@ class CatalogWatch:
 
     def _is_stream_deleted(self) -> bool:
         """True if other nodes have ended the period this node follows, and deleted its stream."""
-        node, closes = self._node, [copy.closed for copy in self._catalogs.values()]
+        node, closes = self._node, [replica.closed for replica in self._catalogs.values()]
         applied = node.system.applier.newest_entry
         if node.replication is None or not has_missed_close(applied, closes):
             return False
@@ -134,7 +134,7 @@ class CatalogWatch:
         """True if the local catalog cannot catch up, and has a token that a newer catalog lacks."""
         earlier, self._catalogs = self._catalogs, self._peers.fetch_catalogs()
         applied = self._node.system.peek(answers.last_applied)
-        names = {name for name, copy in earlier.items() if copy.entry > applied}
+        names = {name for name, replica in earlier.items() if replica.entry > applied}
         ahead = [member for member in self._peers.others() if member.name in names]
         suspected = self._node.has_removed_tokens or (bool(ahead) and self._differs_from(ahead))
         return suspected and not self._try_catch_up()

@@ -135,8 +135,8 @@ class LogTruncator:
         return by_node
 
 
-def _to_last_entries(copies: list[CopyState]) -> dict[int, int]:
-    return {copy.incarnation: copy.entry for copy in copies if not copy.problem}
+def _to_last_entries(replicas: list[CopyState]) -> dict[int, int]:
+    return {replica.incarnation: replica.entry for replica in replicas if not replica.problem}
 
 
 def find_first_needed(

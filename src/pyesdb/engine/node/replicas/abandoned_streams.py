@@ -15,7 +15,7 @@ from pyesdb.engine.node.reconcile import trash_folder
 from pyesdb.engine.node.replicas.files import (
     is_here,
     is_under_old_id,
-    list_copies,
+    list_replicas,
     read_idle_state,
     read_live_state,
 )
@@ -56,14 +56,14 @@ def abandon_shared_stream(
     if not is_shared(request.stream):
         raise RequestError(f"{request.stream!r:.80} is not the name of a shared stream.")
     node.periods.records.abandoned.add(request.stream)
-    copies: dict[int, CopyState | None] = {}
+    replicas: dict[int, CopyState | None] = {}
     deadline = time.monotonic() + _SYNCING_S
     for incarnation in request.incarnations:
         with suppress(PyesdbError):
-            copies[incarnation] = _state_of(node, node.catalog.id_of(incarnation), incarnation)
+            replicas[incarnation] = _state_of(node, node.catalog.id_of(incarnation), incarnation)
         if time.monotonic() >= deadline:
             break
-    return copies
+    return replicas
 
 
 def _state_of(node: Context, store_id: str, incarnation: int) -> CopyState | None:
@@ -83,8 +83,10 @@ def _read_synced_state(node: Context, record: Record) -> CopyState | None:
     elif is_here(node, record):
         state = read_idle_state(node, record, durable=True)
     else:
-        in_trash = list_copies(node, request)
-        state = next((copy for copy in in_trash if copy.incarnation == record.incarnation), None)
+        in_trash = list_replicas(node, request)
+        state = next(
+            (replica for replica in in_trash if replica.incarnation == record.incarnation), None
+        )
         if state is None and not has_replica(node, record):
             return None
     if state is not None and state.chain:
@@ -92,7 +94,7 @@ def _read_synced_state(node: Context, record: Record) -> CopyState | None:
     if last is None and (cached := read_idle_state(node, record)):
         last = cached.entry
     if last is None:
-        raise Unavailable(f"The copy of store {record.store_id!r} cannot be read, or is moving.")
+        raise Unavailable(f"The replica of store {record.store_id!r} cannot be read, or is moving.")
     return CopyState(record.store_id, record.incarnation, last, "", "it cannot be read")
 
 

@@ -79,9 +79,9 @@ def delete_unneeded(node: Context) -> None:
             node.saved_periods.delete(incarnation)
         elif store_id:
             request = ListCopies(durable=True, removed=True, store_ids=(store_id,))
-            for copy in replica_files.list_copies(node, request):
-                if copy.incarnation == incarnation and not copy.problem:
-                    node.saved_periods.delete(incarnation, copy.entry)
+            for replica in replica_files.list_replicas(node, request):
+                if replica.incarnation == incarnation and not replica.problem:
+                    node.saved_periods.delete(incarnation, replica.entry)
 
 
 def _has_left(node: Context, store_id: str, incarnation: int) -> bool:
