@@ -26,7 +26,7 @@ class Together(LoadScopeScheduling):
             return "one worker parses the sources"
         if "/projections/" in file and ("psycopg" in test or "postgres" in test):
             return "one worker has a server of PostgreSQL"
-        if file == "tests/cluster/test_shared_tenants.py" and "[1000" in test:
+        if file == "tests/cluster/periods/test_shared_tenants.py" and "[1000" in test:
             return "one worker starts the cluster with 1,000 tenants"
         return nodeid
 

@@ -185,7 +185,8 @@ def functions(path: Path) -> dict[str, ast.FunctionDef]:
 def test_every_remedy_has_a_test() -> None:
     assert set(FOLLOWED) == {*Remedy, RENEW}
     for module, name in {tuple(test.split("::")) for test in FOLLOWED.values()}:
-        assert name in functions(Path(__file__).with_name(f"{module}.py"))
+        (path,) = Path(__file__).parents[1].glob(f"*/{module}.py")
+        assert name in functions(path)
 
 
 @pytest.mark.parametrize("file", WRITERS)
