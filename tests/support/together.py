@@ -28,6 +28,8 @@ class Together(LoadScopeScheduling):
             return "one worker has a server of PostgreSQL"
         if file == "tests/cluster/periods/test_shared_tenants.py" and "[1000" in test:
             return "one worker starts the cluster with 1,000 tenants"
+        if file == "tests/cluster/periods/test_erasure.py":
+            return "one worker starts the cluster of the erasures"
         return nodeid
 
     def _reschedule(self, node: Any) -> None:
