@@ -1,6 +1,6 @@
 """Formats text and results for people, in terminals and on web pages."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from pyesdb.model.patterns import compile_lazily
 from pyesdb.model.results import RecoveryResult, RedactionResult
@@ -20,6 +20,13 @@ def printable(words: str) -> str:
 def plural(number: int, noun: str) -> str:
     """Format a number of things: "1 event", "2,000 events"."""
     return f"{number:,} {noun}{'' if number == 1 else 's'}"
+
+
+def abridge(names: Iterable[str], most: int = 5) -> str:
+    """Format the first few names for a message, followed by the number of the others."""
+    ordered = sorted(names)
+    more = f" and {len(ordered) - most:,} more" if len(ordered) > most else ""
+    return ", ".join(ordered[:most]) + more
 
 
 def describe_recovery(result: RecoveryResult) -> str:

@@ -15,7 +15,8 @@ from importlib import metadata
 from pathlib import Path
 
 import pyesdb
-from pyesdb.operations.diagnosis import Finding, abridge
+from pyesdb.model.wording import abridge
+from pyesdb.operations.diagnosis import Finding
 from pyesdb.platform import IS_WINDOWS
 from pyesdb.platform.files import (
     belongs_to_another_user,

@@ -50,6 +50,7 @@ from pyesdb.model.calls.administration import UpdateStore
 from pyesdb.model.commands import Command
 from pyesdb.model.errors import DatabaseLocked, InvalidConfig, InvalidTarget, PyesdbError
 from pyesdb.model.names import SYSTEM
+from pyesdb.model.wording import abridge
 from pyesdb.platform.files import remove_file, remove_tree
 from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
@@ -60,7 +61,6 @@ The list is emptied once all store logs exist. The file is deleted once the cata
 """
 _ANSWER_S = 60.0
 """How long the other nodes may take to answer once their log servers are connected."""
-_NAMED_MAX = 5
 STREAMS_MAX: int = SETTINGS["max_awake_stores"].default
 """If a directory has more stores than this, they all start asleep, without streams."""
 
@@ -135,8 +135,7 @@ class TakeOver:
                 "Start this node with an empty directory, and move the stores with `pyesdb store "
                 "backup` and `pyesdb store restore`."
             )
-        records = [record for record in node.catalog.records().values() if record.exists]
-        for record in [*records, *node.catalog.trash()]:
+        for record in self._list_records():
             path = self._locate_file(record)
             if not path.exists():
                 if record.exists:
@@ -152,16 +151,20 @@ class TakeOver:
         if keyless:
             raise InvalidTarget(
                 f"{self._base} has encrypted stores whose keys this node lacks: "
-                f"{_join_ids(keyless)}. Give all nodes these keys, or remove the stores with "
+                f"{abridge(keyless)}. Give all nodes these keys, or remove the stores with "
                 "--purge, then start this node again."
             )
         if broken:
             raise InvalidTarget(
-                f"{self._base} has stores that are damaged or missing: {_join_ids(broken)}. "
+                f"{self._base} has stores that are damaged or missing: {abridge(broken)}. "
                 "Restore them from a backup, or remove them (with --purge if they are in the "
                 "trash), then start this node again."
             )
         return stores
+
+    def _list_records(self) -> list[Record]:
+        catalog = self._database.node.catalog
+        return [*(each for each in catalog.records().values() if each.exists), *catalog.trash()]
 
     def _locate_file(self, record: Record) -> Path:
         node = self._database.node
@@ -172,8 +175,7 @@ class TakeOver:
     def _record_keys(self) -> None:
         """Record the key check of each encrypted store, so other nodes can verify their key."""
         node = self._database.node
-        records = [record for record in node.catalog.records().values() if record.exists]
-        for record in [*records, *node.catalog.trash()]:
+        for record in self._list_records():
             path = self._locate_file(record)
             if (check := read_check(path)) is None:
                 continue
@@ -196,7 +198,7 @@ class TakeOver:
         if ids:
             logger.warning(
                 'durability="os" was changed to "fsync", which a cluster always has: %s',
-                _join_ids(ids),
+                abridge(ids),
             )
 
 
@@ -337,8 +339,3 @@ def _sync_and_read_state(path: Path, keys: Keys | None = None) -> State:
         with suppress(FileNotFoundError):
             files.sync(file)
     return commit.last_state(path, keys)
-
-
-def _join_ids(ids: list[str]) -> str:
-    more = f" and {len(ids) - _NAMED_MAX:,} more" if len(ids) > _NAMED_MAX else ""
-    return ", ".join(ids[:_NAMED_MAX]) + more

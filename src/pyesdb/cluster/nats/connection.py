@@ -9,9 +9,9 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping
 from concurrent.futures import CancelledError, Future
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from functools import wraps
 from typing import Any, NamedTuple, ParamSpec, TypeVar, TypeVarTuple
@@ -235,6 +235,17 @@ class NatsConnection:
         data = b"" if body is None else msgspec.json.encode(body)
         return _decode_answer(await self.request(f"$JS.API.{endpoint}", data, timeout_s))
 
+    @asynccontextmanager
+    async def _open_inbox(self) -> AsyncGenerator[tuple[str, Any]]:
+        """Yield a subject for replies, and its subscription. A timeout or error ends the block."""
+        inbox = self._client.new_inbox()
+        answers = await self._client.subscribe(inbox)
+        try:
+            with suppress(nats.errors.Error, TimeoutError, OSError):
+                yield inbox, answers
+        finally:
+            await answers.unsubscribe()
+
     @_cancellable
     async def ask_all(
         self, subject: str, count: int, timeout_s: float, is_wanted: Callable[[bytes], bool] = bool
@@ -243,19 +254,13 @@ class NatsConnection:
 
         Collect the wanted answers until `count` have arrived or the timeout expires.
         """
-        inbox = self._client.new_inbox()
-        answers = await self._client.subscribe(inbox)
         bodies: list[bytes] = []
-        try:
+        async with self._open_inbox() as (inbox, answers):
             await self._client.publish(subject, b"", reply=inbox)
             while len(bodies) < count:
                 answer = (await answers.next_msg(timeout=timeout_s)).data
                 if is_wanted(answer):
                     bodies.append(answer)
-        except (nats.errors.Error, TimeoutError, OSError):
-            pass
-        finally:
-            await answers.unsubscribe()
         return bodies
 
     @_cancellable
@@ -267,9 +272,7 @@ class NatsConnection:
         The request is repeated, because it can go unanswered right after an election. The answer
         to any of the requests counts, so a slow leader is heard too.
         """
-        inbox = self._client.new_inbox()
-        answers = await self._client.subscribe(inbox)
-        try:
+        async with self._open_inbox() as (inbox, answers):
             for wait_s in _LEADER_WAITS_S:
                 await self._client.publish(f"$JS.API.{endpoint}", body, reply=inbox)
                 with suppress(nats.errors.TimeoutError):
@@ -277,10 +280,6 @@ class NatsConnection:
                         answer = (await answers.next_msg(timeout=wait_s)).data
                         if is_from_leader(answer):
                             return answer
-        except (nats.errors.Error, TimeoutError, OSError):
-            pass
-        finally:
-            await answers.unsubscribe()
         return None
 
     @_cancellable
@@ -299,22 +298,17 @@ class NatsConnection:
         Returns at most `count` messages, and about `size` bytes at most. `wait_s` is the timeout
         for each message.
         """
-        inbox = self._client.new_inbox()
-        answers = await self._client.subscribe(inbox)
         messages: list[StreamMessage] = []
-        try:
+        async with self._open_inbox() as (inbox, answers):
             body = {"seq": first, "batch": count, "max_bytes": size}
             subject = f"$JS.API.DIRECT.GET.{stream}"
             await self._client.publish(subject, msgspec.json.encode(body), reply=inbox)
             while True:
                 message = await answers.next_msg(timeout=wait_s)
                 if "Status" in (message.headers or {}):
-                    return messages
+                    break
                 messages.append(to_stream_message(message))
-        except (nats.errors.Error, TimeoutError, OSError):
-            return messages
-        finally:
-            await answers.unsubscribe()
+        return messages
 
     async def read_one(self, stream: str, number: int) -> StreamMessage:
         """Read one message from the stream's leader; raises StreamError.
