@@ -96,13 +96,13 @@ def test_a_damaged_log_entry_is_never_served_and_is_reported_and_removed(
         return "the log of store shop has lost entry" in caplog.text
 
     until(is_reported)
-    real = nodes.copies
+    real = nodes.list_replicas
 
     def late(member: Member, wanted: Any) -> list[Any]:
         return [replace(copy, entry=5) for copy in real(member, wanted)]
 
     with monkeypatch.context() as patch:
-        patch.setattr(nodes, "copies", late)
+        patch.setattr(nodes, "list_replicas", late)
         scrubbing.repair()
     assert firsts(nodes)["shop"] == 1  # other replicas have what these nodes need
     scrubbing.repair()

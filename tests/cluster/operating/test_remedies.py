@@ -92,7 +92,7 @@ FOLLOWED = {
         "test_recovery::test_the_cluster_recovers_after_two_of_three_nodes_lose_their_logs"
     ),
     Remedy.SAME_REPLICAS: (
-        "test_five_copies::test_three_copies_become_five_and_survive_the_loss_of_two_nodes"
+        "test_five_replicas::test_three_copies_become_five_and_survive_the_loss_of_two_nodes"
     ),
     Remedy.MAKE_ROOM: (
         "test_refused_batches::test_full_logs_are_reported_and_accept_events_after_a_restart"

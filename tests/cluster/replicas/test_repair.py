@@ -50,7 +50,7 @@ def test_no_entry_is_removed_that_a_node_has_not_applied(
 ) -> None:
     fill(nodes, 20)
     until(lambda: are_equal(nodes, "shop"))
-    real = nodes.copies
+    real = nodes.list_replicas
 
     def behind(member: Member, wanted: Any) -> list[Any]:
         assert wanted.durable
@@ -58,7 +58,7 @@ def test_no_entry_is_removed_that_a_node_has_not_applied(
 
         return [msgspec.structs.replace(copy, entry=5) for copy in real(member, wanted)]
 
-    monkeypatch.setattr(nodes, "copies", behind)
+    monkeypatch.setattr(nodes, "list_replicas", behind)
     truncate(nodes, monkeypatch)
     assert firsts(nodes)["shop"] == 5
 
@@ -68,13 +68,13 @@ def test_the_log_of_a_removed_store_is_checked_for_truncation_only_once(
 ) -> None:
     fill(nodes, 3)
     nodes.databases[0].remove_store("shop")
-    real, asked = nodes.copies, []
+    real, asked = nodes.list_replicas, []
 
     def copies(member: Member, wanted: Any) -> list[Any]:
         asked.append(member.name)
         return real(member, wanted)
 
-    monkeypatch.setattr(nodes, "copies", copies)
+    monkeypatch.setattr(nodes, "list_replicas", copies)
     monkeypatch.setattr(truncation, "GROWN_BYTES", 0)
     monkeypatch.setattr(
         truncation.LogTruncator, "_is_my_turn", lambda _, log: log.store_id == "shop"

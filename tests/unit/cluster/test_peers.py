@@ -57,7 +57,7 @@ def test_the_newest_replica_is_copied(monkeypatch: pytest.MonkeyPatch, tmp_path:
         asked.append(member.name)
         raise Unavailable("it has ended")
 
-    monkeypatch.setattr(peers, "copies", copies)
+    monkeypatch.setattr(peers, "list_replicas", copies)
     monkeypatch.setattr(peers, "database", database)
     with pytest.raises(Unavailable):
         peers.fetch("shop", 3, tmp_path / "backup")

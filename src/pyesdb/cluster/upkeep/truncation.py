@@ -131,7 +131,7 @@ class LogTruncator:
         by_node = {self._cluster.node: _to_last_entries(backend.administer(request))}
         for member in self._cluster.others:
             with suppress(PyesdbError):
-                by_node[member.name] = _to_last_entries(self._peers.copies(member, request))
+                by_node[member.name] = _to_last_entries(self._peers.list_replicas(member, request))
         return by_node
 
 
