@@ -165,7 +165,8 @@ def is_misplaced(stream: StreamInfo, placement: Placement) -> bool:
 def must_cancel_move(stream: StreamInfo, running: Collection[str]) -> bool:
     """True if tags move a log to servers of which one has stopped, and no replica has left yet.
 
-    JetStream would wait for that server, and refuse every other change of the log meanwhile.
+    JetStream would finish the move without that server. If an old replica is down, too, it would
+    wait for one of them instead, and refuse other moves and counts of replicas meanwhile.
     """
     desired, tags = stream.group.desired, stream.config.placement.tags
     if desired is None or not tags or tags == desired.origin.placement.tags:  # already cancelled
