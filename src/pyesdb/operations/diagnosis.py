@@ -1,5 +1,6 @@
 """The findings of `doctor`. Each has an area, a level and advice."""
 
+from collections.abc import Iterable
 from typing import Literal
 
 import msgspec
@@ -25,3 +26,10 @@ class Diagnosis(msgspec.Struct, frozen=True):
     def ok(self) -> bool:
         """True if no finding is a problem. Hints do not count."""
         return all(finding.level != "problem" for finding in self.findings)
+
+
+def abridge(names: Iterable[str], most: int = 5) -> str:
+    """Format the first few names for a message, followed by the number of the others."""
+    ordered = sorted(names)
+    more = f" and {len(ordered) - most:,} more" if len(ordered) > most else ""
+    return ", ".join(ordered[:most]) + more

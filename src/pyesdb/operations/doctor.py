@@ -13,12 +13,11 @@ from typing import Any
 
 import pyesdb
 from pyesdb.model.error_text import Message, to_message
-from pyesdb.model.wording import abridge
 from pyesdb.opening import is_address
 from pyesdb.operations.access import check_expiries, tokens
 from pyesdb.operations.catalog import verify_catalog
 from pyesdb.operations.continuous_backup import backup_status
-from pyesdb.operations.diagnosis import Diagnosis, Finding
+from pyesdb.operations.diagnosis import Diagnosis, Finding, abridge
 from pyesdb.operations.engine_checks import (
     check_keys,
     check_members,

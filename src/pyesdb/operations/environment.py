@@ -15,8 +15,7 @@ from importlib import metadata
 from pathlib import Path
 
 import pyesdb
-from pyesdb.model.wording import abridge
-from pyesdb.operations.diagnosis import Finding
+from pyesdb.operations.diagnosis import Finding, abridge
 from pyesdb.platform import IS_WINDOWS
 from pyesdb.platform.files import (
     belongs_to_another_user,
