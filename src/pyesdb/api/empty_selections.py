@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from functools import lru_cache
 
+from pyesdb.api.operation_warnings import warn
 from pyesdb.model.names import SYSTEM, is_store_id_prefix
 from pyesdb.runtime.telemetry.log import selection_logger as logger
 
@@ -31,8 +32,7 @@ def warn_of_no_stores(
     prefix: str | None, tags: Iterable[str] | None, *, system: bool = False
 ) -> None:
     """Call this if no store has matched a prefix and tags."""
-    for reason in explain_no_stores(prefix, tags, system=system):
-        warn_once(reason)
+    warn(explain_no_stores(prefix, tags, system=system), warn_once)
 
 
 def explain_far_start(store_id: str, after: int, head: int, subscription: str | None) -> str | None:
@@ -53,7 +53,7 @@ def warn_of_far_start(
 ) -> None:
     """Warn if a read, a follower or a subscription starts far past the head."""
     if reason := explain_far_start(store_id, after, head, subscription):
-        warn_once(reason)
+        warn([reason], warn_once)
 
 
 @lru_cache(maxsize=256)

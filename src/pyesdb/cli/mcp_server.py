@@ -15,7 +15,8 @@ from mcp.server.mcpserver.exceptions import ToolError
 from mcp.types import CallToolResult, InputRequiredResult, ToolAnnotations
 
 import pyesdb
-from pyesdb.api.empty_selections import explain_no_stores
+from pyesdb.api.empty_selections import explain_no_stores, warn_of_far_start
+from pyesdb.api.operation_warnings import collect_warnings
 from pyesdb.cli.output.documents import Subscription
 from pyesdb.cli.output.show import fields_of, to_base64
 from pyesdb.model.access import mask_secrets
@@ -128,8 +129,7 @@ class Tools:
             for name, info in self._db.list_stores(prefix=prefix or None).items()
             if name > after
         ]
-        warnings = explain_no_stores(prefix, None)
-        return _page("stores", stores, "store", None, **{"warnings": warnings} if warnings else {})
+        return _page("stores", stores, "store", None, warnings=explain_no_stores(prefix, None))
 
     def list_streams(self, store: str = "", prefix: str = "", after: str = "") -> str:
         """List a store's streams by name, with their versions and numbers of events."""
@@ -183,7 +183,10 @@ class Tools:
             hidden=False,
         )
         page = self._ask(store, query)
-        return _page("events", [*map(_to_row, page.events)], "position", page.next, head=page.head)
+        with collect_warnings() as warnings:
+            warn_of_far_start(self._db.store(store or None).id, query.after, page.head)
+        events = [*map(_to_row, page.events)]
+        return _page("events", events, "position", page.next, head=page.head, warnings=warnings)
 
     def list_subscriptions(self, store: str = "", after: str = "") -> str:
         """List a store's persistent subscriptions with their lag, and why events have failed.
@@ -269,4 +272,6 @@ def _page(
     page = _fit_items(items).items
     if len(page) < len(items):
         next_key = items[len(page) - 1][key]
+    if not more.get("warnings"):
+        more.pop("warnings", None)
     return msgspec.json.encode({name: page, "next": next_key, **more}).decode()

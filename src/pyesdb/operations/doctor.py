@@ -14,7 +14,7 @@ from typing import Any
 import pyesdb
 from pyesdb.model.error_text import Message, to_message
 from pyesdb.opening import is_address
-from pyesdb.operations.access import check_expiries, tokens
+from pyesdb.operations.access import check_expiries
 from pyesdb.operations.catalog import verify_catalog
 from pyesdb.operations.continuous_backup import backup_status
 from pyesdb.operations.diagnosis import Diagnosis, Finding, abridge
@@ -153,7 +153,7 @@ def _check_database(
     yield from _check_spellings(stores)
     yield from check_keys(db, (store_id for store_id in stores if store_id[0] != "$"))
     yield from _check_backup(db)
-    yield from check_expiries(tokens(db))
+    yield from check_expiries(db)
     healthy_count = 0
     for done, (store_id, info) in enumerate(stores.items(), 1):
         findings = list(_check_store(db, info)) if store_id[0] != "$" else []

@@ -87,9 +87,9 @@ def test_every_interface_names_the_projections(
         command = "store", "scavenge", "shop", "--data", str(data_dir)
         answer = run_here(*command)
         assert answer.code == 0
-        assert "projections still need hidden events: <b>" in answer.out
-        assert "\x1b" not in answer.out
-        assert "--rewrite" not in answer.out
+        assert "projections still need hidden events: <b>" in answer.err
+        assert "\x1b" not in answer.out + answer.err
+        assert "rewrite" not in answer.err
         assert "kept hidden events for projections" in caplog.text
         documents = run_here(*command, "--json").documents
         token = operations.add_token(db, "admin", stores=["*"], may=["admin"])
@@ -97,8 +97,8 @@ def test_every_interface_names_the_projections(
             with http_client(server.port, token) as client:
                 documents.append(client.post("/stores/shop/scavenge").json())
             with browser(server.port, token) as admin:
-                message = admin.act("/stores/shop/scavenge").one("#message").text
-    assert "these projections have caught up: <b>" in message
+                message = admin.act("/stores/shop/scavenge").one(".sheet").text
+    assert "projections still need hidden events: <b>" in message
     assert "rewrite" not in message
     fields = [(one["held_by_projections"], one["held_by"], one["erased"]) for one in documents]
     assert fields == [(["<b>\x1b"], [], False)] * 2

@@ -136,14 +136,14 @@ def test_scavenge_reports_remaining_data_and_the_remedy(
     shell("append", "stays", "Moved")
     shell("sub", "create", "movers", "--type", "Moved", "--after", "0")
     shell("stream", "delete", "gone")
-    held = shell("store", "scavenge", "default").out
-    assert "0 events removed" in held
-    assert "subscriptions still need hidden events: movers" in held
+    held = shell("store", "scavenge", "default")
+    assert "0 events removed" in held.out
+    assert "subscriptions still need hidden events: movers" in held.err
     shell("sub", "remove", "movers")
-    traces = shell("store", "scavenge", "default").out
-    assert "1 event removed" in traces
-    assert "run it again with --rewrite" in traces
-    assert "traces" not in shell("store", "scavenge", "default", "--rewrite").out
+    traces = shell("store", "scavenge", "default")
+    assert "1 event removed" in traces.out
+    assert "Scavenge again with a rewrite" in traces.err
+    assert shell("store", "scavenge", "default", "--rewrite").err == ""
     assert shell("store", "scavenge", "default", "--json").documents[0]["erased"] is True
 
 

@@ -69,8 +69,8 @@ def test_a_node_of_an_earlier_release_cannot_confirm_a_purge(
 
 def test_the_command_line_reports_data_that_the_cluster_keeps(node: Any, url: str) -> None:
     node.store("shop").delete_stream("customer")
-    said = run_here("store", "scavenge", "shop", "--url", url).out
-    assert "a node may still have the removed data" in said
+    said = run_here("store", "scavenge", "shop", "--url", url).err
+    assert "A node may still have the removed data" in said
     [scavenged] = run_here("store", "scavenge", "shop", "--url", url, "--json").documents
     assert (scavenged["erased"], scavenged["kept_by_cluster"]) == (False, True)
 

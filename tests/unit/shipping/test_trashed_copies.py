@@ -51,7 +51,8 @@ def test_the_commands_print_the_remedy(site: Site, command: str) -> None:
     shell = Shell(site.data)
     answer = shell(*command.split(), "--json")
     assert (answer.documents[0]["kept_by_trash"], answer.err.count(REMEDY)) == (True, 1)
-    assert "trash may still have the data" in shell(*command.split()).out
+    answer = shell(*command.split())
+    assert "trash may still have the data" in answer.out + answer.err
     shell("store", "erase", "acme", "--yes")
     answer = shell(*command.split(), "--json")
     assert not answer.documents[0].get("kept_by_trash")

@@ -5,7 +5,8 @@ from typing import Any
 
 import click
 
-from pyesdb.cli.failures import warn_of_near_misses
+from pyesdb.api.operation_warnings import explain_position
+from pyesdb.cli.failures import warn, warn_of_near_misses
 from pyesdb.cli.options.completion import complete_stream_names
 from pyesdb.cli.options.selection import (
     build_selector,
@@ -13,7 +14,7 @@ from pyesdb.cli.options.selection import (
     selection_options,
 )
 from pyesdb.cli.options.settings import common_options, current, database
-from pyesdb.cli.options.values import NUMBER, AsOf, warn_of_position
+from pyesdb.cli.options.values import NUMBER, AsOf
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Event, StreamName
 
@@ -76,7 +77,7 @@ def read(
     with database(read_only=True) as db:
         store = db.store(settings.store)
         if isinstance(as_of, int):
-            warn_of_position(as_of, store.stats().position)
+            warn(*explain_position(as_of, store.stats().position))
         if name is None:
             events = store.read_all(
                 after=after or 0, before=before, select=selector, hidden=not no_hidden, **common

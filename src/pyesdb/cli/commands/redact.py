@@ -15,7 +15,7 @@ from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Redacted
 from pyesdb.cli.output.progress import progress
 from pyesdb.model.formats.encoding import json_problem
-from pyesdb.model.wording import describe_redaction, format_preview
+from pyesdb.model.summaries import describe_redaction, format_preview
 
 
 @click.command(cls=show.JsonCommand, prints=Redacted)

@@ -6,6 +6,7 @@ import click
 
 import pyesdb
 from pyesdb.cli.commands.append import EXPECTED, Expected
+from pyesdb.cli.failures import warn
 from pyesdb.cli.options.completion import complete_stream_names
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import parse_json, split_object
@@ -14,7 +15,7 @@ from pyesdb.cli.output import text as formats
 from pyesdb.cli.output.documents import RecoveredStream, StreamInfo
 from pyesdb.config import text
 from pyesdb.model.results import stored_metadata
-from pyesdb.model.wording import describe_losses, describe_recovery
+from pyesdb.model.summaries import describe_recovery
 
 _stream_argument = click.argument("name", metavar="STREAM", shell_complete=complete_stream_names)
 
@@ -93,8 +94,8 @@ def recover(name: str) -> None:
     """
     with database() as db:
         result = db.store(current().store).recover_stream(name)
-    lines = [describe_recovery(result), *describe_losses(result)]
-    show.print_result(" ".join(lines), RecoveredStream.of(result))
+    show.print_result(describe_recovery(result), RecoveredStream.of(result))
+    warn(*result.warnings)
 
 
 @stream.command(cls=show.JsonCommand, prints=StreamInfo)

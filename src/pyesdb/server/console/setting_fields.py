@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping
 from typing import Any
 
+from pyesdb.api.operation_warnings import Limits, explain_limits
 from pyesdb.config import text
 from pyesdb.config.settings import BY_NAME
 from pyesdb.config.text import format_duration
 from pyesdb.model.errors import InvalidConfig
-from pyesdb.model.wording import plural
 from pyesdb.server.console import formats
 from pyesdb.server.console.routes import Field, Form
 
@@ -21,9 +20,6 @@ _FORMATS = {
     "size": "Units such as kB or MiB are allowed.",
     "list": "Separated by commas.",
 }
-RETENTION_SETTINGS = ("max_age", "max_count")
-Limits = Mapping[str, Any]
-"""Limits by setting name. None means unlimited; an omitted setting uses the server's value."""
 
 
 def format_value(name: str, value: Any) -> str:
@@ -97,35 +93,8 @@ def check_unit(duration: str, name: str) -> None:
 
 
 def confirm_limits(
-    form: Form, streams: str, before: Limits, after: Limits, *, is_own_count: bool = False
+    form: Form, before: Limits, after: Limits, stream: str = "each stream", *, is_own: bool = False
 ) -> None:
-    """Raise ConfirmationRequired if a retention limit on `streams` may become stricter.
-
-    A stream's own max_count applies at once. An inherited one applies at the stream's next append.
-    """
-    sentences: list[str] = []
-    for name in RETENTION_SETTINGS:
-        old, new = before.get(name), after.get(name)
-        if name in before and name not in after:
-            sentences.append(
-                f"If the server has a lower {name}, that limit hides events in {streams}."
-            )
-        elif new and (old is None or new < old):
-            events = (
-                f"all events older than {format_long_duration(new)}"
-                if name == "max_age"
-                else f"all but the newest {plural(new, 'event')}"
-            )
-            is_delayed = name == "max_count" and not is_own_count
-            when = "from the stream's next append on" if is_delayed else "now and in the future"
-            sentences.append(f"This hides {events} in {streams}, {when}.")
-    if sentences:
-        form.confirm(" ".join([*sentences, "Hidden events never come back."]))
-
-
-def format_long_duration(seconds: float) -> str:
-    """Format a duration exactly, with its unit spelled out: "6 minutes"."""
-    for length, unit in (86_400, "day"), (3_600, "hour"), (60, "minute"), (1, "second"):
-        if seconds % length == 0:
-            return plural(int(seconds // length), unit)
-    return f"{seconds:,} seconds"
+    """Raise ConfirmationRequired if a retention limit may become stricter; see `explain_limits`."""
+    if warnings := explain_limits(before, after, stream, is_own_count=is_own):
+        form.confirm(" ".join(warnings))

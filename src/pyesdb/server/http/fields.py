@@ -1,5 +1,6 @@
 """The base classes of parameters and bodies, and the field types that routes share."""
 
+from collections.abc import Sequence
 from typing import Annotated, Any, Literal
 
 import msgspec
@@ -74,6 +75,19 @@ def sent_fields(body: msgspec.Struct | None) -> dict[str, Any]:
     """Return the fields of a body that are not UNSET."""
     fields = {} if body is None else msgspec.structs.asdict(body)
     return {name: value for name, value in fields.items() if value is not msgspec.UNSET}
+
+
+Warnings = Annotated[
+    tuple[str, ...] | msgspec.UnsetType, doc("Consequences that may need action. Omitted if none.")
+]
+"""Declare it as `warnings: Warnings = UNSET`. `application` adds the operation's warnings."""
+WARNINGS_HEADER = {"Warnings": "A JSON array of texts, only if the request has caused warnings."}
+"""For `answer_headers`, if the answer has no field `warnings`."""
+
+
+def add_warnings(answer: Any, warnings: Sequence[str]) -> Any:
+    """Return a copy of an answer, with more texts in its field `warnings`."""
+    return msgspec.structs.replace(answer, warnings=(*(answer.warnings or ()), *warnings))
 
 
 Hidden = Annotated[bool, doc("False leaves out deleted, truncated and expired events.")]

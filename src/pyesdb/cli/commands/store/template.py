@@ -3,7 +3,6 @@
 import click
 
 import pyesdb
-from pyesdb.cli.failures import warn_of_delayed_max_count
 from pyesdb.cli.options.completion import complete_template_names
 from pyesdb.cli.options.settings import (
     database,
@@ -32,12 +31,8 @@ def save(name: str) -> None:
     settings = read_setting_options()
     check_template_name(name)
     with database(create=True) as db:
-        previous = db.templates().get(name, {})
         db.save_template(name, **settings)
         saved = db.templates()[name]
-        has_new_count = saved.get("max_count") not in (None, previous.get("max_count"))
-        if has_new_count and any(info.template == name for info in db.list_stores().values()):
-            warn_of_delayed_max_count()
     show.print_result(f"{name}: {_format_settings(saved)}", Template(template=name, settings=saved))
 
 

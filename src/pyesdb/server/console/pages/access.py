@@ -7,6 +7,7 @@ from collections import Counter
 from datetime import datetime
 from typing import Any
 
+from pyesdb.api.operation_warnings import explain_expiries
 from pyesdb.config.settings import select_settings
 from pyesdb.config.text import parse_expiry
 from pyesdb.model import access as model
@@ -51,7 +52,7 @@ async def show_access(visit: Visit) -> View:
         counts={name: len(items) for name, items in lists.items()},
         rows=[row for _, row in rows[:PAGE_ROWS]],
         following=rows[PAGE_ROWS - 1][0] if rows[PAGE_ROWS:] else None,
-        warnings=token_expiry.describe_token_expiry(tokens, formats.now()),
+        warnings=explain_expiries(tokens),
         connected=Counter(client.name for client in clients),
         spell=setting_fields.format_value,
     )
@@ -195,8 +196,7 @@ async def save_template(visit: Visit) -> ActionForm:
         values = settings | {key: setting_fields.parse(form, key) for key in names}
         new_settings: Any = {key: value for key, value in values.items() if value is not None}
         if await _count_stores(visit, name):  # stores keep the name of a removed template
-            streams = f"each stream of the stores with the template {name}"
-            setting_fields.confirm_limits(form, streams, settings, new_settings)
+            setting_fields.confirm_limits(form, settings, new_settings)
         await visit.db.save_template(name, **new_settings)
         return ActionResult(f"Saved the template {name}.", back)
 

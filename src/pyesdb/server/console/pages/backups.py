@@ -28,13 +28,15 @@ async def backup_status(visit: Visit) -> BackupStatus | None:
 
 async def finish_erasure(
     visit: Visit, store_id: str, back: str, *, erased: str, pending: str
-) -> ActionResult | View:
+) -> ActionResult:
     """Wait briefly for the bucket. Show `erased` once the data is gone, or else `pending`."""
     if await attempt(visit.handle.administer(a.FinishBackupErasure(store_id))) is True:
         return ActionResult(erased, back)
     obstacles = await attempt(visit.handle.administer(a.ExplainBackupErasure(store_id)))
     if isinstance(obstacles, list) and obstacles:
-        return View("kept-by-backup.html", done=pending, obstacles=obstacles, back=back)
+        return ActionResult(
+            f"{pending} A bucket may still have the data.", back, warnings=obstacles
+        )
     return ActionResult(f"{pending} The bucket has not confirmed the erasure yet.", back)
 
 
@@ -90,14 +92,10 @@ async def erase_backups(visit: Visit) -> ActionForm:
     """Delete a store's backup history from the bucket."""
     store_id, back = visit.store_id, visit.url("/stores/{store}/backups")
 
-    async def submit(_: Form) -> ActionResult | View:
+    async def submit(_: Form) -> ActionResult:
         await visit.handle.administer(a.EraseBackups(store_id))
         erased = f"The bucket has no earlier data of {store_id}."
         pending = "The erasure is recorded."
-        copies = await attempt(visit.handle.administer(a.ExplainTrashedCopies(store_id)))
-        if isinstance(copies, list) and copies:
-            note = " The trash may have a copy of the store; you can erase it under Trash."
-            erased, pending = erased + note, pending + note
         return await finish_erasure(visit, store_id, back, erased=erased, pending=pending)
 
     return ActionForm(

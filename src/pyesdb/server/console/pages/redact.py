@@ -8,7 +8,7 @@ import msgspec
 
 from pyesdb.model.errors import RequestError
 from pyesdb.model.formats.json_text import explain_malformed
-from pyesdb.model.wording import describe_redaction, format_preview
+from pyesdb.model.summaries import describe_redaction, format_preview
 from pyesdb.server.console import filter_line
 from pyesdb.server.console.pages.progress import report_progress
 from pyesdb.server.console.panel import read_event_at

@@ -6,6 +6,7 @@ from typing import Any
 
 from starlette.responses import Response
 
+from pyesdb.api.operation_warnings import RETENTION_SETTINGS, changes_limits, get_limits
 from pyesdb.config.settings import BY_NAME, select_settings
 from pyesdb.model.calls import administration as a
 from pyesdb.model.calls import monitoring as m
@@ -18,7 +19,6 @@ from pyesdb.server.console.frame import remember_store, store_view
 from pyesdb.server.console.pages.backups import FROZEN_FIELD
 from pyesdb.server.console.pages.progress import report_progress
 from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
-from pyesdb.server.console.setting_fields import RETENTION_SETTINGS
 from pyesdb.server.console.visit import Visit, attempt
 from pyesdb.server.gateway import backups
 
@@ -77,7 +77,7 @@ async def edit_setting(visit: Visit) -> ActionForm:
     async def submit(form: Form) -> ActionResult:
         value = form.text(name) or None if name == "template" else setting_fields.parse(form, name)
         change: Any = {name: value}
-        if name in (*RETENTION_SETTINGS, "template"):
+        if changes_limits(change):
             await _confirm_limits(visit, form, info, change)
         await visit.db.update_store(visit.store_id, **change)
         return ActionResult(f"Saved the setting {name}.", _settings_url(visit))
@@ -93,7 +93,7 @@ async def _confirm_limits(
     """Ask before a stricter limit applies, including one from a template or the server."""
     template = change.get("template", info.template)
     inherited = dict((await visit.db.templates()).get(template or "", {}))
-    before = {name: getattr(info.config, name) for name in RETENTION_SETTINGS}
+    before = get_limits(info.config)
     after = dict(before)
     for name in RETENTION_SETTINGS:
         origin = info.config.origin(name)
@@ -104,7 +104,7 @@ async def _confirm_limits(
             after[name] = inherited[name]
         elif inherits_now and origin in ("store", "template"):
             del after[name]
-    setting_fields.confirm_limits(form, f"each stream of {visit.store_id}", before, after)
+    setting_fields.confirm_limits(form, before, after)
 
 
 @action("/stores/{store}/freeze", needs="manage")
@@ -184,21 +184,8 @@ async def scavenge_store(visit: Visit) -> ActionForm:
             result = await visit.store.scavenge(on_progress=report, rewrite=rewrite)
         freed = formats.size(max(0, result.bytes))
         message = f"Removed {plural(result.events, 'event')}, and freed {freed}."
-        if names := ", ".join(result.held_by_projections):
-            message += f" Scavenge again when these projections have caught up: {names}."
-        if result.held_by:
-            message += f" Hidden events are kept for: {', '.join(result.held_by)}."
-        elif result.kept_by_cluster:
-            message += " A node may still have the removed data. Scavenge again when all nodes run."
-        elif not (result.erased or result.held_by_projections):
-            message += " The file still has traces of hidden events. Scavenge again with a rewrite."
-        if result.kept_by_backup:
-            message += " The bucket keeps the store's past; you can erase it under Backups."
-        if result.kept_by_trash:
-            message += " The trash may have a copy of the store; you can erase it under Trash."
-        return ActionResult(
-            message, _settings_url(visit), audit=("StoreScavenged", {"events": result.events})
-        )
+        entry = "StoreScavenged", dict[str, object](events=result.events)
+        return ActionResult(message, _settings_url(visit), audit=entry, warnings=result.warnings)
 
     hint = "It leaves no trace of the removed events. A small file is always rewritten."
     return ActionForm(

@@ -9,7 +9,8 @@ from pyesdb.config.text import parse_duration
 from pyesdb.model.calls import administration as a
 from pyesdb.model.calls import browsing as b
 from pyesdb.model.states import StreamState
-from pyesdb.model.wording import describe_losses, describe_recovery, plural
+from pyesdb.model.summaries import describe_recovery
+from pyesdb.model.wording import plural
 from pyesdb.server.console import audit_log
 from pyesdb.server.console.frame import store_view
 from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
@@ -60,7 +61,7 @@ async def edit_retention(visit: Visit) -> ActionForm:
         )
         if info.count > (new["max_count"] or info.count):
             before["max_count"] = None  # an inherited limit may not have applied yet
-        confirm_limits(form, info.stream, before, after, is_own_count=bool(new["max_count"]))
+        confirm_limits(form, before, after, info.stream, is_own=bool(new["max_count"]))
         entry = "StreamRetentionChanged", await audit_log.stream(visit, info.stream, settings=new)
         await visit.store.set_stream_metadata(info.stream, **new)
         return ActionResult("Saved the retention of this stream.", _stream_url(visit), audit=entry)
@@ -130,12 +131,9 @@ async def recover_stream(visit: Visit) -> ActionForm:
     """Undo the last deletion or truncation, unless another followed since the form was shown."""
     info = await visit.store.stream_info(visit.required("name"))
 
-    async def submit(_: Form) -> ActionResult | View:
+    async def submit(_: Form) -> ActionResult:
         result = await visit.store.recover_stream(info.stream)  # the node writes the audit entry
-        message, back = describe_recovery(result), _stream_url(visit)
-        if losses := describe_losses(result):
-            return View("recovered.html", name=info.stream, done=message, losses=losses, back=back)
-        return ActionResult(message, back)
+        return ActionResult(describe_recovery(result), _stream_url(visit), warnings=result.warnings)
 
     change = "truncation" if info.state == "active" else "deletion"
     return ActionForm(

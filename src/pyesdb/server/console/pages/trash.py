@@ -81,7 +81,7 @@ async def erase_store(visit: Visit) -> ActionForm:
     """Erase one removed store. Other stores that have or had the same id stay."""
     store, back = await _find_in_trash(visit, visit.number("incarnation")), visit.url("/trash")
 
-    async def submit(form: Form) -> ActionResult | View:
+    async def submit(form: Form) -> ActionResult:
         keep = bool(form.text("keep_backups"))
         await visit.db.erase_from_trash(
             store.store_id, incarnation=store.incarnation, keep_backups=keep

@@ -22,7 +22,16 @@ from pyesdb.server.http.events import (
     encode_sse,
     to_one_line,
 )
-from pyesdb.server.http.fields import EVENT_STREAM, CursorText, Hidden, Number, Reading, Strict, doc
+from pyesdb.server.http.fields import (
+    EVENT_STREAM,
+    WARNINGS_HEADER,
+    CursorText,
+    Hidden,
+    Number,
+    Reading,
+    Strict,
+    doc,
+)
 from pyesdb.server.http.problems import Problem, to_problem
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routing import STORE, Routes
@@ -65,6 +74,7 @@ class Progress(msgspec.Struct):
     f"{STORE}/follow",
     right="read",
     answers={EVENT_STREAM: (Event, CloudEvent, Progress, Problem)},
+    answer_headers=WARNINGS_HEADER,
     errors=[e.InvalidSelector],
 )
 async def follow(request: Request, query: FollowQuery, headers: FollowHeaders) -> Response:

@@ -21,6 +21,7 @@ from pyesdb.server.http.fields import (
     Seconds,
     StreamName,
     Strict,
+    Warnings,
     absent,
     doc,
 )
@@ -195,6 +196,7 @@ class RecoveredStream(msgspec.Struct):
     expired: Annotated[int, doc("Events that `max_age` or `max_count` hides.")]
     snapshots_dropped: Annotated[int, doc("Snapshots that were deleted, or no longer fit.")]
     deadlines_cancelled: Annotated[bool, doc("True if the deletion dropped deferred events.")]
+    warnings: Warnings = UNSET
 
 
 @routes.add(
@@ -214,6 +216,6 @@ async def recover_stream(request: Request, query: OfStream) -> RecoveredStream:
         job = requests.recover_stream(query.stream)
         job = msgspec.structs.replace(job, command_id=request.command_id().bytes)
         result = await (await request.handle.backend(request.store_id)).run(job, None)
-        return RecoveredStream(**msgspec.structs.asdict(result))
+        return RecoveredStream(**msgspec.structs.asdict(result), warnings=result.warnings or UNSET)
 
     return await request.run_once(("recover", query.stream), run)

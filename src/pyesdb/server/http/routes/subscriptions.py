@@ -6,6 +6,7 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from pyesdb.api import requests
+from pyesdb.api.empty_selections import FAR, warn_of_far_start
 from pyesdb.model import errors as e
 from pyesdb.model import limits
 from pyesdb.model.calls import browsing as b
@@ -24,6 +25,7 @@ from pyesdb.server.http.fields import (
     Position,
     Reading,
     Strict,
+    Warnings,
     absent,
     doc,
     rule,
@@ -117,6 +119,7 @@ class Subscription(msgspec.Struct):
     custom: JsonObject
     retrying: Annotated[int, doc("The events that are being retried, up to 1,000.")]
     retries: Annotated[list[Retry], doc("The first 20 of the counted events, by position.")]
+    warnings: Warnings = UNSET
 
 
 def _to_api_subscription(info: SubscriptionInfo) -> Subscription:
@@ -192,6 +195,13 @@ class NewSubscription(SubscriptionChanges, kw_only=True):
     ] = ()
 
 
+async def _describe_started(request: Request, name: str) -> Subscription:
+    info = await request.store.subscription_info(name)
+    if info.position > FAR:
+        warn_of_far_start(request.store_id, info.position, await request.ask(q.Head()), name)
+    return _to_api_subscription(info)
+
+
 async def _resolve_start(request: Request, after: object) -> object:
     """Convert a time to its position. The request's reads are linearizable."""
     if not isinstance(after, str) or after == "end":
@@ -241,7 +251,7 @@ async def create_subscription(
         replaces=replaces,
     )
     await request.submit(command)
-    return _to_api_subscription(await request.store.subscription_info(query.name))
+    return await _describe_started(request, query.name)
 
 
 @routes.add(
@@ -277,7 +287,7 @@ async def reset_subscription(request: Request, query: OfSubscription, body: Rese
     """
     after = await _resolve_start(request, body.after)
     await request.submit(requests.reset_subscription(query.name, after))
-    return _to_api_subscription(await request.store.subscription_info(query.name))
+    return await _describe_started(request, query.name)
 
 
 class ParkedQuery(paging.StoreListing, kw_only=True):

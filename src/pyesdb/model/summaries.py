@@ -1,0 +1,42 @@
+"""Describes results in sentences, for the command line and the console."""
+
+from collections.abc import Iterator
+
+from pyesdb.model.results import RecoveryResult, RedactionResult
+from pyesdb.model.wording import plural, printable
+
+_PREVIEW_BYTES = 2000
+
+
+def describe_recovery(result: RecoveryResult) -> str:
+    """Describe the events that a stream's recovery has made visible again."""
+    return (
+        f"Recovered {plural(result.events, 'event')}. The stream begins at version "
+        f"{result.first_version:,}."
+    )
+
+
+def describe_redaction(result: RedactionResult, *, dry_run: bool) -> str:
+    """Describe what a redaction has changed or would change, and the remaining step."""
+    verb = "This would redact" if dry_run else "Redacted"
+    text = f"{verb} {result.events:,} of {plural(result.selected, 'selected event')}"
+    if result.snapshots_dropped:
+        verb = "drop" if dry_run else "dropped"
+        text += f", and {verb} {plural(result.snapshots_dropped, 'snapshot')}"
+    text += "."
+    if result.snapshots_kept:
+        text += f" The store keeps {plural(result.snapshots_kept, 'snapshot')} of their streams."
+    if result.selected and (unused := [path for path, count in result.paths.items() if not count]):
+        text += f" No event has a value to replace at {', '.join(unused)}."
+    if result.events and not dry_run:
+        text += " A scavenge with a rewrite erases the old bytes."
+    return text
+
+
+def format_preview(result: RedactionResult) -> Iterator[str]:
+    """Yield the lines that show the first events after the redaction."""
+    for event in result.preview:
+        yield f"Position {event.position:,}"
+        for name, content in ("data", event.data), ("metadata", event.metadata):
+            rest = "…" if len(content) > _PREVIEW_BYTES else ""
+            yield printable(f"  {name}: {content[:_PREVIEW_BYTES].decode(errors='replace')}{rest}")

@@ -1,0 +1,290 @@
+"""Every interface reports the same warnings for the same operation."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import json
+import logging
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent, operations, select
+from pyesdb.api import empty_selections
+from pyesdb.api.operation_warnings import collect_warnings
+from tests.support.cli.fixtures import run_here
+from tests.support.operation_examples import EXAMPLES, Example
+from tests.support.server.console import Page, browser, fields_of
+from tests.support.server.http import http_client
+from tests.support.server.route_examples import BY_NAME
+from tests.support.server.tools import serving
+from tests.support.waiting import until
+
+FAR = 2_000_000_000
+
+
+class Case(NamedTuple):
+    """An operation, a part of each of its warnings, and its form in the console, if it has one."""
+
+    example: Example
+    warns: tuple[str, ...] = ()
+    form: tuple[str, dict[str, str]] | None = None
+
+
+def in_store(method: str, *values: Any, **options: Any) -> Callable[[Any, str, Path], Any]:
+    return lambda find, store, _: getattr(find(store), method)(*values, **options)
+
+
+def copy(target: str, flags: str = "", **options: Any) -> Example:
+    return Example(
+        "copy_store", f"store copy STORE {target} {flags}", "copy_store",
+        {"json": {"to": target, **options}},
+        lambda run, store, _: run(store, target.replace("ID", store), **options),
+    )  # fmt: skip
+
+
+def update(flags: str, **settings: Any) -> Example:
+    return Example(
+        "update_store", f"store update STORE {flags}", "update_store", {"json": settings},
+        lambda run, store, _: run(store, **settings),
+    )  # fmt: skip
+
+
+def save_template(max_count: int) -> Example:
+    return Example(
+        "save_template", f"store template save ID-plan --max-count {max_count}", "save_template",
+        {"params": {"name": "ID-plan"}, "json": {"max_count": max_count}},
+        lambda run, name, _: run(name, max_count=max_count), store="ID-plan",
+    )  # fmt: skip
+
+
+def of_store(route: str, command: str, call: Any, store: str = "ID", **http: Any) -> Example:
+    return Example("store", command, route, http, call, store)
+
+
+BY_METHOD = {example.method: example for example in EXAMPLES}
+REPEATS, DELAYED = "repeat their deadlines", "from the stream's next append on"
+_NAME, _PLAN = {"name": "mail"}, "/access/template?name=ID-plan"
+_EDIT = "/stores/STORE/settings/edit?name="
+CASES = (
+    Case(BY_METHOD["backup_store"]),
+    Case(BY_METHOD["restore_backup"], (REPEATS,), ("/restore", {"id": "STORE", "frozen": ""})),
+    Case(copy("ID-a"), (REPEATS,), ("/stores/ID/copy", {"id": "ID-a", "frozen": ""})),
+    Case(copy("ID-b", "--frozen", frozen=True), (), ("/stores/ID/copy", {"id": "ID-b"})),
+    Case(
+        copy("ID-c", "--frozen --as-of 2024", frozen=True, as_of=2024),
+        ("2024 is a position, and the last one is 3",),
+        ("/stores/ID/copy", {"id": "ID-c", "as_of": "2024"}),
+    ),
+    Case(
+        of_store(
+            "recover_stream", "stream recover s --store STORE", in_store("recover_stream", "s"),
+            "ID-a", params={"stream": "s"},
+        ),
+        ("lost 1 snapshot",),
+        ("/stores/STORE/stream/recover?name=s", {}),
+    ),
+    Case(
+        of_store("scavenge_store", "store scavenge STORE", in_store("scavenge")),
+        ("still need hidden events: mail",),
+        ("/stores/STORE/scavenge", {}),
+    ),
+    Case(BY_METHOD["remove_store"]._replace(store="ID-restored")),
+    Case(
+        of_store("scavenge_store", "store scavenge STORE", in_store("scavenge")),
+        ("still need hidden events", "trash may still have", "pyesdb store erase ID-restored"),
+        ("/stores/STORE/scavenge", {}),
+    ),
+    Case(
+        of_store(
+            "reset_subscription", f"sub reset mail --after {FAR} --store STORE",
+            in_store("reset_subscription", "mail", after=FAR), params=_NAME, json={"after": FAR},
+        ),
+        ("looks like a Unix time",),
+    ),
+    Case(
+        of_store("read_store", f"read --all --after {FAR} --store STORE",
+            lambda find, store, _: find(store).read_all(after=FAR).to_list(),
+            params={"after": FAR},
+        ),
+        ("looks like a Unix time",),
+    ),
+    Case(
+        Example(
+            "list_stores", "store list --prefix ID*", "list_stores", {"params": {"prefix": "ID*"}},
+            lambda run, store, _: run(prefix=f"{store}*"),
+        ),
+        ("no wildcards",),
+    ),
+    Case(save_template(8), ("newest 8 events",), (_PLAN, {"max_count": "8"})),
+    Case(save_template(8), (), (_PLAN, {"max_count": "8"})),
+    Case(
+        update("--max-count 5", max_count=5), (DELAYED,), (f"{_EDIT}max_count", {"max_count": "5"})
+    ),
+    Case(update("--max-count 6", max_count=6), (), (f"{_EDIT}max_count", {"max_count": "6"})),
+    Case(
+        update("--max-age 1d", max_age=86_400), ("older than 1 day",),
+        (f"{_EDIT}max_age", {"max_age": "1d"}),
+    ),
+)  # fmt: skip
+"""In this order, on a store that `prepare` has created."""
+
+
+def prepare(db: pyesdb.Database, store_id: str) -> None:
+    db.save_template(f"{store_id}-plan", max_count=9)
+    store = db.create_store(store_id, template=f"{store_id}-plan")
+    store.append("s", [NewEvent("T") for _ in range(3)])
+    store.record_snapshot("Order", "s", 2, {})
+    store.save_subscription("mail", select.everything)
+    store.delete_stream("s")
+
+
+class Interfaces:
+    """Runs an example on a store with the interface's name, and returns its warnings."""
+
+    def __init__(self, stack: ExitStack, folder: Path, caplog: pytest.LogCaptureFixture) -> None:
+        self.db = stack.enter_context(pyesdb.open(folder / "data", durability="os"))
+        token = operations.add_token(self.db, "admin", stores=["*"], may=["admin"])
+        port = stack.enter_context(serving(self.db)).port
+        self.url, self._caplog, self._folder = f"pyesdb://{token}@127.0.0.1:{port}", caplog, folder
+        self.client = stack.enter_context(http_client(port, token))
+        self.user = stack.enter_context(browser(port, token))
+
+    def _file(self, own: str) -> Path:
+        (self._folder / own).mkdir(exist_ok=True)
+        return self._folder / own / "example.backup"
+
+    def _logged_and_returned(self, result: object) -> list[str]:
+        records = [each for each in self._caplog.records if each.levelno >= logging.WARNING]
+        return [*(each.getMessage() for each in records), *getattr(result, "warnings", ())]
+
+    def sync(self, case: Case, own: str) -> list[str]:
+        store_id = case.example.fill("STORE", own)
+        result = case.example.run(self.db, store_id, self._file(own).parent)
+        return self._logged_and_returned(result)
+
+    def aio(self, case: Case, own: str) -> list[str]:
+        async def run() -> object:
+            async with pyesdb.open_async(self.url) as db:
+                if case.example.method == "audit":  # the example iterates synchronously
+                    return [entry async for entry in db.audit(store_id=own)]
+                result = case.example.run(
+                    db, case.example.fill("STORE", own), self._file(own).parent
+                )
+                return await result if inspect.isawaitable(result) else result
+
+        return self._logged_and_returned(asyncio.run(run()))
+
+    def cli(self, case: Case, own: str) -> list[str]:
+        words = case.example.fill(case.example.command, own).split()
+        words = [str(self._file(own)) if word == "{file}" else word for word in words]
+        answer = run_here(*words, "--url", self.url, "--json")
+        assert answer.code == 0, answer
+        return [json.loads(line)["message"] for line in answer.err.splitlines()]
+
+    def http(self, case: Case, own: str) -> list[str]:
+        example, route = case.example, BY_NAME[case.example.route]
+        arguments = json.loads(example.fill(json.dumps(example.http or {}), own))
+        if route.name == "restore_backup":
+            arguments["content"] = self._file(own).read_bytes()
+        path = route.path.format(store=example.fill("STORE", own))
+        response = self.client.request(route.method, path, **arguments)
+        assert response.is_success, response.text
+        if route.name == "download_backup":
+            self._file(own).write_bytes(response.content)
+        elif "warnings" in response.headers:
+            assert "Warnings" in route.answer_headers
+            return json.loads(response.headers["warnings"])
+        elif response.content:
+            return response.json().get("warnings", [])
+        return []
+
+    def console(self, case: Case, own: str) -> list[str]:
+        """A stricter limit is confirmed in advance, and not repeated afterwards."""
+        if case.form is None:
+            return self.http(case, own)
+        address, values = json.loads(case.example.fill(json.dumps(case.form), own))
+        if address == "/restore":
+            fields = fields_of(self.user.get(address).one(".sheet")) | values
+            files, origin = {"file": self._file(own).read_bytes()}, {"origin": self.user.origin}
+            page = Page(self.user.client.post(address, data=fields, files=files, headers=origin))
+        else:
+            page = self.user.act(address, **values)
+        asked = [
+            each.text.removeprefix("Nothing is saved yet. ") for each in page.all("#consequence")
+        ]
+        if asked:
+            page = self.user.confirm(page)
+        assert page.errors == []
+        return asked + [each.text for sheet in page.all(".sheet") for each in sheet.all(".banner")]
+
+    def run(self, name: str, case: Case, own: str) -> list[str]:
+        """The warnings without what depends on the interface: ids, their prefixes, and markup."""
+        self._caplog.clear()
+        empty_selections.warn_once.cache_clear()
+        texts = [text.replace(own, "ID") for text in getattr(self, name)(case, own)]
+        if name not in ("sync", "aio"):
+            assert self._logged_and_returned(None) == []
+        for prefix in "Store ID: ", "Template ID-plan: ", "ID: ":
+            texts = [text.removeprefix(prefix) for text in texts]
+        return sorted(text.replace("`", "") for text in texts)
+
+
+@pytest.fixture
+def interfaces(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> Iterator[Interfaces]:
+    with ExitStack() as stack:
+        yield Interfaces(stack, tmp_path, caplog)
+
+
+@pytest.mark.slow
+def test_every_operation_has_the_same_warnings_in_every_interface(interfaces: Interfaces) -> None:
+    names = "sync", "aio", "cli", "http", "console"
+    for name in names:
+        prepare(interfaces.db, f"x-{name}")
+    for prefix, cases in ("new", map(Case, EXAMPLES)), ("x", CASES):
+        for case in cases:
+            texts = {name: interfaces.run(name, case, f"{prefix}-{name}") for name in names}
+            assert texts == dict.fromkeys(names, texts["sync"]), case.example.command
+            assert len(texts["sync"]) == len(case.warns), texts["sync"]
+            assert all(part in " ".join(texts["sync"]) for part in case.warns), texts["sync"]
+
+
+def test_every_interface_warns_of_a_token_that_expires_soon(interfaces: Interfaces) -> None:
+    operations.add_token(interfaces.db, "shop", stores=["*"], may=["read"], expires=3600)
+    with collect_warnings() as warnings:
+        operations.tokens(interfaces.db)
+    (warning,) = warnings
+    assert warning.startswith("The token shop expires at")
+    assert run_here("access", "list", "--url", interfaces.url, "--json").error["message"] == warning
+    assert interfaces.client.get("/tokens").json()["warnings"] == [warning]
+    assert interfaces.user.get("/access").one("#expiries").text == warning.replace("`", "")
+
+
+def test_a_restore_warns_only_if_the_store_is_a_copy_of_another(tmp_path: Path) -> None:
+    def count_warnings(file: str, store_id: str) -> int:
+        db.remove_store(store_id, missing_ok=True)
+        with collect_warnings() as warnings:
+            db.restore_backup(tmp_path / file, as_=store_id)
+        return len(warnings)
+
+    with pyesdb.open(tmp_path / "data", durability="os") as db:
+        prepare(db, "seed")
+        db.backup_store("seed", tmp_path / "seed")
+        assert [count_warnings("seed", "shop") for _ in range(2)] == [1, 1]
+        db.store("shop").append("own", NewEvent("T"))
+        db.backup_store("shop", tmp_path / "shop")
+        assert (count_warnings("shop", "shop"), count_warnings("seed", "seed")) == (0, 0)
+
+
+def test_the_check_for_warnings_adds_no_refusal_to_the_audit(interfaces: Interfaces) -> None:
+    token = operations.add_token(interfaces.db, "shop", stores=["other"], may=["manage"])
+    url = f"pyesdb://{token}@{interfaces.url.partition('@')[2]}"
+    with pyesdb.open(url) as db, pytest.raises(pyesdb.AccessDenied, match="manage"):
+        db.update_store("default", max_count=1)
+    (first,) = until(lambda: [e for e in interfaces.db.audit() if e.type == "AccessRefused"])
+    assert (first.json()["count"], b"manage" in first.data) == (1, True)
