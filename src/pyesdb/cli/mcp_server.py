@@ -200,7 +200,7 @@ class Tools:
             info = state.info
             reasons = b.ParkedGroups(info.name, _REASONS_MAX)
             groups = self._ask(store, reasons).groups if info.parked else []
-            row = fields_of(Subscription.of(info, subscription=info.name))
+            row = fields_of(Subscription.of(info))
             rows.append(row | {"parked_reasons": groups})
         return _page("subscriptions", rows, "subscription", page.next)
 

@@ -100,7 +100,7 @@ def restore_all(
         progress = scale_progress(on_progress, number, len(missing))
         with collect_error(report.errors, store_id):
             with source.fetch(store_id, progress) as (path, restored):
-                restore.restore_store(path, missing[store_id], scale_to_second_half(progress))
+                restore.restore_file(path, missing[store_id], scale_to_second_half(progress))
             report.stores.append(restored)
             if on_store is not None:
                 on_store(restored)

@@ -19,10 +19,9 @@ def filled(shell: Shell) -> Shell:
 def test_a_recovery_reports_the_events_that_it_could_not_recover(filled: Shell) -> None:
     filled("stream", "delete", "order-0")
     filled("stream", "metadata", "order-0", "--max-count", "1", "--missing-ok")
-    assert filled("stream", "recover", "order-0").out == (
-        "Recovered 1 event. The stream begins at version 1. The stream's retention hides 1 older "
-        "event.\n"
-    )
+    answer = filled("stream", "recover", "order-0")
+    assert answer.out == "Recovered 1 event. The stream begins at version 1.\n"
+    assert answer.err == "warning: The stream's retention hides 1 older event.\n"
     assert "no deletion or truncation" in filled("stream", "recover", "order-0", code=4).err
 
 

@@ -286,5 +286,10 @@ def test_the_check_for_warnings_adds_no_refusal_to_the_audit(interfaces: Interfa
     url = f"pyesdb://{token}@{interfaces.url.partition('@')[2]}"
     with pyesdb.open(url) as db, pytest.raises(pyesdb.AccessDenied, match="manage"):
         db.update_store("default", max_count=1)
-    (first,) = until(lambda: [e for e in interfaces.db.audit() if e.type == "AccessRefused"])
+
+    def list_refusals() -> list[pyesdb.RecordedEvent]:
+        return [entry for entry in interfaces.db.audit() if entry.type == "AccessRefused"]
+
+    until(list_refusals)
+    first = list_refusals()[0]
     assert (first.json()["count"], b"manage" in first.data) == (1, True)

@@ -4,12 +4,13 @@ import os
 from typing import Any
 
 import click
+from msgspec import UNSET
 
 import pyesdb
 from pyesdb.cli.options.settings import NO_DATABASE, common_options, current, database, refuse_url
 from pyesdb.cli.output import show as output
 from pyesdb.cli.output import text
-from pyesdb.cli.output.documents import Setting, Settings
+from pyesdb.cli.output.documents import Document, OptionalField, Setting
 from pyesdb.config.load import find_unknown_variables, load
 from pyesdb.config.serve_table import SERVE
 from pyesdb.config.settings import SETTINGS
@@ -19,6 +20,16 @@ from pyesdb.config.text import render_sample
 @click.group()
 def config() -> None:
     """Show the settings, and where each comes from."""
+
+
+class Settings(Document, kw_only=True):
+    """All settings by name, either for new stores or for one store."""
+
+    store: OptionalField[str] = UNSET
+    data_dir: OptionalField[str] = UNSET
+    encryption: OptionalField[bool] = UNSET
+    unknown_variables: OptionalField[dict[str, str]] = UNSET
+    settings: dict[str, Setting]
 
 
 @config.command(cls=output.JsonCommand, prints=Settings)

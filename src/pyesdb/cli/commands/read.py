@@ -16,7 +16,7 @@ from pyesdb.cli.options.selection import (
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import NUMBER, AsOf
 from pyesdb.cli.output import show
-from pyesdb.cli.output.documents import Event, StreamName
+from pyesdb.cli.output.documents import Document, Event
 
 Options = dict[str, Any]
 
@@ -88,6 +88,12 @@ def read(
         if limit is None:  # with a limit, this search could take much longer than the read
             bounds: Options = {"after": after or 0, "before": before, "as_of": as_of}
             warn_of_near_misses(store, selector, hidden=not no_hidden, **bounds)
+
+
+class StreamName(Document):
+    """A stream."""
+
+    stream: str
 
 
 @click.command(cls=show.JsonCommand, prints=StreamName)

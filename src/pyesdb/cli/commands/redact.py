@@ -12,10 +12,19 @@ from pyesdb.cli.failures import print_warnings
 from pyesdb.cli.options.selection import build_selector, selection_options
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.output import show
-from pyesdb.cli.output.documents import Redacted
+from pyesdb.cli.output.documents import Document
 from pyesdb.cli.output.progress import progress
 from pyesdb.model.formats.encoding import json_problem
 from pyesdb.model.summaries import describe_redaction, format_preview
+from pyesdb.model.views import view_of
+
+
+@view_of(pyesdb.RedactionResult, omit=["preview"])
+class Redacted(Document):
+    """How many of the selected events were changed, or would be. `paths` counts them by path."""
+
+    store: str
+    dry_run: bool
 
 
 @click.command(cls=show.JsonCommand, prints=Redacted)

@@ -1,6 +1,7 @@
 """`pyesdb snapshot ...`: records, shows and deletes the snapshots of streams."""
 
 import sys
+from typing import Literal
 
 import click
 
@@ -8,7 +9,7 @@ from pyesdb.cli.options.completion import complete_stream_names
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import NUMBER, json_text, split_object
 from pyesdb.cli.output import show
-from pyesdb.cli.output.documents import Snapshot, SnapshotDeleted
+from pyesdb.cli.output.documents import Document, Snapshot
 
 
 @click.group()
@@ -68,6 +69,15 @@ def list_snapshots(source: str | None, stream: str | None) -> None:
         ("source", "stream", "version", "created", "bytes"),
         ((s.source, s.stream, s.version, s.created, len(s.data)) for s in snapshots),
     )
+
+
+class SnapshotDeleted(Document):
+    """A deleted snapshot. `version` is None if all versions were deleted."""
+
+    source: str
+    stream: str
+    version: int | None
+    deleted: Literal[True]
 
 
 @snapshot.command(cls=show.JsonCommand, prints=SnapshotDeleted)

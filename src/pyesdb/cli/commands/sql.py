@@ -11,13 +11,21 @@ import pyesdb
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import to_utf8
 from pyesdb.cli.output import show, text
-from pyesdb.cli.output.documents import SqlRows
+from pyesdb.cli.output.documents import Document
 from pyesdb.model.limits import SQL_TEXT_BYTES_MAX
 from pyesdb.model.sql import VIEWS, to_csv_lines, to_json_rows
+from pyesdb.model.views import view_of
 
 _COLUMNS = "\n\n".join(f"{view}: {', '.join(columns)}" for view, columns in VIEWS.items())
 _STDIN_BYTES = 2 * SQL_TEXT_BYTES_MAX + 4
 """Input longer than this exceeds the statement limit, even in UTF-16 with a byte order mark."""
+
+
+@view_of(pyesdb.SqlResult)
+class SqlRows(Document):
+    """The result of a statement. Bytes are `{"base64": ...}`."""
+
+    rows: list[list[Any]]
 
 
 @click.command(epilog=_COLUMNS, cls=show.JsonCommand, prints=SqlRows)

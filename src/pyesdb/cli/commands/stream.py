@@ -12,10 +12,11 @@ from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import parse_json, split_object
 from pyesdb.cli.output import show
 from pyesdb.cli.output import text as formats
-from pyesdb.cli.output.documents import RecoveredStream, StreamInfo
+from pyesdb.cli.output.documents import Document
 from pyesdb.config import text
 from pyesdb.model.results import stored_metadata
 from pyesdb.model.summaries import describe_recovery
+from pyesdb.model.views import view_of
 
 _stream_argument = click.argument("name", metavar="STREAM", shell_complete=complete_stream_names)
 
@@ -25,9 +26,13 @@ def stream() -> None:
     """Inspect a stream, delete it, limit what it keeps."""
 
 
+@view_of(pyesdb.StreamInfo)
+class StreamInfo(Document):
+    """Everything about a stream except its events; `max_age` in seconds."""
+
+
 def _print_info(info: pyesdb.StreamInfo) -> None:
-    age = None if info.max_age is None else info.max_age.total_seconds()
-    document = StreamInfo.of(info, max_age=age, custom=show.format_metadata(stored_metadata(info)))
+    document = StreamInfo.of(info, custom=show.format_metadata(stored_metadata(info)))
     rows = show.fields_of(document)
     for name in ("max_age", "max_count"):
         rows[name] = formats.setting(name, rows[name])
@@ -81,6 +86,14 @@ def truncate(name: str, before: int) -> None:
     """Hide the events of STREAM below a version."""
     with database() as db:
         _print_info(db.store(current().store).truncate_stream(name, before_version=before))
+
+
+@view_of(pyesdb.RecoveryResult)
+class RecoveredStream(Document):
+    """The number of events that are visible again, and the losses.
+
+    `reclaimed` events were lost to a scavenge, and `expired` events are hidden by retention.
+    """
 
 
 @stream.command(cls=show.JsonCommand, prints=RecoveredStream)

@@ -7,6 +7,7 @@ from datetime import datetime
 from typing import Any, Literal
 
 import click
+from msgspec import UNSET
 
 import pyesdb
 from pyesdb import select
@@ -18,7 +19,7 @@ from pyesdb.cli.options.settings import F, common_options, current, database
 from pyesdb.cli.options.values import DURATION, Start, split_object
 from pyesdb.cli.output import show
 from pyesdb.cli.output import text as formats
-from pyesdb.cli.output.documents import Parked, Subscription, SubscriptionRemoved, Unparked
+from pyesdb.cli.output.documents import Document, OptionalField, Subscription
 
 _ORDERS, _POISON = ("stream", "none"), ("park_stream", "park_event")
 _WATCH_S = 1.0
@@ -158,7 +159,7 @@ def list_subscriptions() -> None:
     with database(read_only=True) as db:
         infos = db.store(current().store).subscriptions()
     show.print_documents(
-        map(_to_document, infos),
+        map(Subscription.of, infos),
         "subscription", "position", "lag", "in_flight", "parked", "consumers", "deferred",
         "retrying",
     )  # fmt: skip
@@ -171,7 +172,7 @@ def status(name: str) -> None:
     """Print a subscription's settings, position and current retries."""
     with database(read_only=True) as db:
         info = db.store(current().store).subscription_info(name)
-    document = _to_document(info)
+    document = Subscription.of(info)
     rows = show.fields_of(document)
     settings, _ = rows.pop("settings"), rows.pop("retries")
     show.print_list([document], ("field", "value"), [*rows.items(), *settings.items()])
@@ -210,7 +211,7 @@ def watch(name: str, every: float, limit: int | None) -> None:
 
 def _print_progress(info: pyesdb.SubscriptionInfo, last: pyesdb.SubscriptionInfo | None) -> None:
     if current().json:
-        show.line(_to_document(info))
+        show.line(Subscription.of(info))
         return
     delta = "" if last is None else f" ({info.position - last.position:+,})"
     oldest = "" if info.oldest_unacked is None else f", oldest {formats.when(info.oldest_unacked)}"
@@ -252,6 +253,13 @@ def reset(name: str, after: int | datetime | Literal["end"], yes: bool) -> None:
         _print_summary(db.store(current().store).reset_subscription(name, after=after))
 
 
+class SubscriptionRemoved(Document):
+    """A subscription that was removed."""
+
+    subscription: str
+    removed: Literal[True]
+
+
 @sub.command(cls=show.JsonCommand, prints=SubscriptionRemoved)
 @name_argument
 @yes_option
@@ -265,6 +273,18 @@ def remove(name: str, yes: bool) -> None:
     with database() as db:
         db.store(current().store).remove_subscription(name)
     show.print_result(f"{name} is removed", SubscriptionRemoved(subscription=name, removed=True))
+
+
+class Parked(Document):
+    """An event that a subscription has parked, and why."""
+
+    position: int
+    stream: str
+    version: int
+    type: str
+    attempts: int
+    reason: str
+    parked: datetime
 
 
 @sub.command(cls=show.JsonCommand, prints=Parked)
@@ -290,6 +310,14 @@ def parked(name: str, after: int, limit: int | None) -> None:
         )
         headers = "position", "stream", "type", "attempts", "parked", "reason"
         show.print_list(documents, headers, rows)
+
+
+class Unparked(Document):
+    """How many parked events are delivered again, or discarded."""
+
+    subscription: str
+    events: int
+    store: OptionalField[str] = UNSET
 
 
 @sub.command(cls=show.JsonCommand, prints=Unparked)
@@ -378,13 +406,9 @@ def _check_positions(positions: Sequence[int], everything: bool) -> list[int] | 
     return None if everything else list(positions)
 
 
-def _to_document(info: pyesdb.SubscriptionInfo) -> Subscription:
-    return Subscription.of(info, subscription=info.name)
-
-
 def _print_summary(info: pyesdb.SubscriptionInfo) -> None:
     text = f"{info.name} is at {info.position}, lag {info.lag}"
-    show.print_result(text, _to_document(info))
+    show.print_result(text, Subscription.of(info))
 
 
 sub.add_command(push)

@@ -5,7 +5,13 @@ import click
 import pyesdb
 from pyesdb.cli.options.settings import NO_DATABASE, json_option, refuse_url
 from pyesdb.cli.output import show
-from pyesdb.cli.output.documents import Version
+from pyesdb.cli.output.documents import Document
+
+
+class Version(Document):
+    """The version of the package."""
+
+    version: str
 
 
 @click.command(cls=show.JsonCommand, prints=Version)

@@ -13,6 +13,7 @@ from pyesdb.model.events import NewEvent, RecordedEvent, raw_metadata, to_exact_
 from pyesdb.model.formats import encoding
 from pyesdb.model.formats.encoding import Json
 from pyesdb.model.formats.json_text import escape_separators
+from pyesdb.model.views import View
 from pyesdb.server.http.fields import (
     JsonObject,
     JsonObjectOrNull,
@@ -27,9 +28,16 @@ from pyesdb.server.http.fields import (
 
 Format = Annotated[Literal["json", "cloudevents"], doc("The form of each event.")]
 Time = Annotated[datetime, Meta(tz=True)]
+_OptionalTime = Time | None
 _EMPTY = Raw(b"{}")
 _SPACES = bytes.maketrans(b"\r\n", b"  ")
 _encode = msgspec.json.Encoder().encode
+
+
+class Answer(View):
+    """An answer that is built from a result. Its times have the format `date-time`."""
+
+    TYPES = View.TYPES | {datetime: Time, datetime | None: _OptionalTime}
 
 
 class Event(msgspec.Struct):

@@ -87,7 +87,7 @@ WARNINGS_HEADER = {"Warnings": "A JSON array of texts, only if the request has c
 
 def add_warnings(answer: Any, warnings: Sequence[str]) -> Any:
     """Return a copy of an answer, with more texts in its field `warnings`."""
-    return msgspec.structs.replace(answer, warnings=(*(answer.warnings or ()), *warnings))
+    return msgspec.structs.replace(answer, warnings=(*warnings, *(answer.warnings or ())))
 
 
 Hidden = Annotated[bool, doc("False leaves out deleted, truncated and expired events.")]

@@ -1,5 +1,8 @@
 """`pyesdb store template ...`: named settings that stores share."""
 
+from collections.abc import Mapping
+from typing import Any, Literal
+
 import click
 
 import pyesdb
@@ -11,7 +14,7 @@ from pyesdb.cli.options.settings import (
     setting_options,
 )
 from pyesdb.cli.output import show, text
-from pyesdb.cli.output.documents import Template, TemplateRemoved
+from pyesdb.cli.output.documents import Document
 from pyesdb.model.names import check_template_name
 
 _name = click.argument("name", shell_complete=complete_template_names)
@@ -20,6 +23,13 @@ _name = click.argument("name", shell_complete=complete_template_names)
 @click.group()
 def template() -> None:
     """Named settings for `pyesdb store create --template`."""
+
+
+class Template(Document):
+    """A template."""
+
+    template: str
+    settings: Mapping[str, Any]
 
 
 @template.command(cls=show.JsonCommand, prints=Template)
@@ -60,6 +70,13 @@ def show_one(name: str) -> None:
         )
     rows = ((key, text.setting(key, value)) for key, value in settings.items())
     show.print_list([Template(template=name, settings=settings)], ("setting", "value"), rows)
+
+
+class TemplateRemoved(Document):
+    """A template that was removed."""
+
+    template: str
+    removed: Literal[True]
 
 
 @template.command(cls=show.JsonCommand, prints=TemplateRemoved)

@@ -6,9 +6,11 @@ from msgspec import Meta, Struct
 
 from pyesdb.model.calls import administration as a
 from pyesdb.model.errors import ConflictError, NotFound
-from pyesdb.model.members import MemberList
+from pyesdb.model.members import ListedNode, MemberList
 from pyesdb.model.names import SYSTEM
-from pyesdb.model.results import ClusterState, ClusterUpgrade, MemberState
+from pyesdb.model.results import ClusterState, ClusterUpgrade
+from pyesdb.model.views import view_of
+from pyesdb.server.http.events import Answer
 from pyesdb.server.http.fields import Parameters, doc
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routing import Routes
@@ -57,14 +59,9 @@ async def drain_node(request: Request, query: DrainQuery) -> ClusterState:
     return await request.handle.administer(a.DescribeCluster(""))
 
 
-class ClusterMember(Struct):
+@view_of(ListedNode, omit=["added", "moved"])
+class ClusterMember(Answer):
     """A node in the list of members."""
-
-    name: str
-    host: str
-    port: int
-    log_port: int
-    state: MemberState
 
 
 class ClusterMembers(Struct):
@@ -75,8 +72,7 @@ class ClusterMembers(Struct):
 
 
 def _to_members(members: MemberList) -> ClusterMembers:
-    nodes = [ClusterMember(n.name, n.host, n.port, n.log_port, n.state) for n in members.nodes]
-    return ClusterMembers(members.cluster, nodes)
+    return ClusterMembers(members.cluster, [*map(ClusterMember.of, members.nodes)])
 
 
 @routes.add("GET", "/cluster/members", right="admin", errors=[NotFound])

@@ -9,9 +9,11 @@ from pyesdb.model import errors as e
 from pyesdb.model.calls import administration as a
 from pyesdb.model.formats.encoding import OCTETS
 from pyesdb.model.names import check_store_id
+from pyesdb.model.results import TrashedStore
+from pyesdb.model.views import view_of
 from pyesdb.server.gateway import backups
 from pyesdb.server.http import paging
-from pyesdb.server.http.events import Time
+from pyesdb.server.http.events import Answer, Time
 from pyesdb.server.http.fields import Number, Parameters, StoreId, Strict, doc
 from pyesdb.server.http.problems import set_status
 from pyesdb.server.http.request import Request
@@ -54,14 +56,12 @@ async def copy_store(request: Request, body: Copy) -> Store:
     return await describe_store(request, body.to)
 
 
-class RemovedStore(msgspec.Struct):
+@view_of(TrashedStore)
+class RemovedStore(Answer):
     """A store in the trash."""
 
-    store: str
-    incarnation: int
-    removed: Time
-    expires: Annotated[Time, doc("When it is erased.")]
-    bytes: Annotated[int, doc("The size of its files.")]
+    expires = doc("When it is erased.")
+    bytes = doc("The size of its files.")
 
 
 class Trash(msgspec.Struct):
@@ -75,8 +75,7 @@ class Trash(msgspec.Struct):
 async def list_trash(request: Request, query: paging.Listing) -> Trash:
     """List the removed stores that can be recovered."""
     trash = await request.handle.db.trash()
-    stores = [RemovedStore(*msgspec.structs.astuple(store)) for store in trash]
-    by_key = {f"{store.store} {store.incarnation:020}": store for store in stores}
+    by_key = {f"{each.store_id} {each.incarnation:020}": RemovedStore.of(each) for each in trash}
     return Trash(*paging.CursorCodec("trash").cut(by_key, query))
 
 

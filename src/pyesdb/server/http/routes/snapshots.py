@@ -11,8 +11,9 @@ from pyesdb.model import results
 from pyesdb.model.calls import browsing as b
 from pyesdb.model.formats.encoding import Json
 from pyesdb.model.names import check_label, check_stream
+from pyesdb.model.views import view_of
 from pyesdb.server.http import paging
-from pyesdb.server.http.events import Time, data_fields, metadata_json
+from pyesdb.server.http.events import Answer, Time, data_fields, metadata_json
 from pyesdb.server.http.fields import (
     JsonObject,
     JsonObjectOrNull,
@@ -43,15 +44,9 @@ class SnapshotsQuery(paging.StoreListing):
     stream: Annotated[StreamName | None, doc("Only the snapshots of this stream.")] = None
 
 
-class SnapshotSummary(msgspec.Struct):
+@view_of(b.SnapshotRow)
+class SnapshotSummary(Answer):
     """A snapshot without its data and metadata."""
-
-    stream: str
-    source: str
-    version: int
-    created: Time
-    data_size: int
-    metadata_size: int
 
 
 class SnapshotList(msgspec.Struct):
@@ -71,8 +66,7 @@ async def list_snapshots(request: Request, query: SnapshotsQuery) -> SnapshotLis
     pages = paging.CursorCodec("snapshots", request.store_id, query.source, query.stream)
     after = pages.after(query.page, b.SnapshotKey)
     page = await request.ask(b.SnapshotRows(query.source, query.stream, after, query.limit))
-    rows = msgspec.convert(page.snapshots, list[SnapshotSummary], from_attributes=True)
-    return SnapshotList(rows, pages.next(page.next))
+    return SnapshotList([*map(SnapshotSummary.of, page.snapshots)], pages.next(page.next))
 
 
 class Snapshot(msgspec.Struct):

@@ -1,6 +1,6 @@
 """The routes that describe, configure, truncate, delete and recover one stream."""
 
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any
 
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
@@ -9,8 +9,9 @@ from pyesdb.api import requests
 from pyesdb.model import errors as e
 from pyesdb.model.calls.browsing import StreamRow
 from pyesdb.model.calls.outcomes import Outcome
-from pyesdb.model.results import StreamInfo, stored_metadata
-from pyesdb.server.http.events import Time, metadata_json
+from pyesdb.model.results import RecoveryResult, StreamInfo, stored_metadata
+from pyesdb.model.views import view_of
+from pyesdb.server.http.events import Answer, metadata_json
 from pyesdb.server.http.fields import (
     Expected,
     JsonObject,
@@ -35,49 +36,28 @@ _ERRORS: list[Failure] = [e.InvalidStreamName, e.StreamNotFound]
 _WRITE_ERRORS: list[Failure] = [*_ERRORS, e.StreamDeleted, e.StreamTombstoned, e.CommandMismatch]
 
 
-class StreamSummary(msgspec.Struct):
+@view_of(StreamRow)
+class StreamSummary(Answer):
     """A stream, without its custom metadata."""
 
-    stream: str
-    state: Annotated[
-        Literal["active", "deleted", "tombstoned"],
-        doc("A stream that has metadata, but has never had events, is `deleted` at version -1."),
-    ]
-    version: int
-    first_version: Annotated[int, doc("The version of the first visible event.")]
-    count: Annotated[int, doc("The number of visible events.")]
-    created: Time
-    updated: Time
-    max_age: Annotated[float | None, doc("How many seconds its events are kept.")]
-    max_count: Annotated[int | None, doc("How many events it keeps.")]
+    state = doc("A stream that has metadata, but has never had events, is `deleted` at version -1.")
+    first_version = doc("The version of the first visible event.")
+    count = doc("The number of visible events.")
+    max_age = doc("How many seconds its events are kept.")
+    max_count = doc("How many events it keeps.")
 
 
+@view_of(StreamInfo)
 class Stream(StreamSummary):
     """Everything about a stream except its events."""
 
     custom: JsonObject
-    revision: Annotated[int, doc("How often it was configured, truncated, deleted or recovered.")]
-
-
-def to_api_summary(info: StreamInfo | StreamRow) -> StreamSummary:
-    """Convert a stream's description to its API representation in a list."""
-    return StreamSummary(
-        info.stream,
-        info.state,
-        info.version,
-        info.first_version,
-        info.count,
-        info.created,
-        info.updated,
-        None if info.max_age is None else info.max_age.total_seconds(),
-        info.max_count,
-    )
+    revision = doc("How often it was configured, truncated, deleted or recovered.")
 
 
 def to_api_stream(info: StreamInfo) -> Stream:
     """Convert a stream's description to its full API representation."""
-    fields = msgspec.structs.asdict(to_api_summary(info))
-    return Stream(**fields, custom=metadata_json(stored_metadata(info)), revision=info.revision)
+    return Stream.of(info, custom=metadata_json(stored_metadata(info)))
 
 
 async def _describe_stream(request: Request, stream: str, outcome: Outcome | None = None) -> Stream:
@@ -186,16 +166,16 @@ async def truncate_stream(request: Request, query: OfStream, body: Truncation) -
     return await _describe_stream(request, query.stream)
 
 
-class RecoveredStream(msgspec.Struct):
+@view_of(RecoveryResult)
+class RecoveredStream(Answer):
     """What a recovery has made visible again, and what has not come back."""
 
-    stream: str
-    events: Annotated[int, doc("The number of events that are visible again.")]
-    first_version: Annotated[int, doc("The version of the first visible event.")]
-    reclaimed: Annotated[int, doc("Events that a scavenge removed, or that precede such an event.")]
-    expired: Annotated[int, doc("Events that `max_age` or `max_count` hides.")]
-    snapshots_dropped: Annotated[int, doc("Snapshots that were deleted, or no longer fit.")]
-    deadlines_cancelled: Annotated[bool, doc("True if the deletion dropped deferred events.")]
+    events = doc("The number of events that are visible again.")
+    first_version = doc("The version of the first visible event.")
+    reclaimed = doc("Events that a scavenge removed, or that precede such an event.")
+    expired = doc("Events that `max_age` or `max_count` hides.")
+    snapshots_dropped = doc("Snapshots that were deleted, or no longer fit.")
+    deadlines_cancelled = doc("True if the deletion dropped deferred events.")
     warnings: Warnings = UNSET
 
 
@@ -216,6 +196,6 @@ async def recover_stream(request: Request, query: OfStream) -> RecoveredStream:
         job = requests.recover_stream(query.stream)
         job = msgspec.structs.replace(job, command_id=request.command_id().bytes)
         result = await (await request.handle.backend(request.store_id)).run(job, None)
-        return RecoveredStream(**msgspec.structs.asdict(result), warnings=result.warnings or UNSET)
+        return RecoveredStream.of(result, warnings=result.warnings or UNSET)
 
     return await request.run_once(("recover", query.stream), run)

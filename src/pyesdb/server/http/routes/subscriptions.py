@@ -9,13 +9,15 @@ from pyesdb.api import requests
 from pyesdb.api.empty_selections import FAR, warn_of_far_start
 from pyesdb.model import errors as e
 from pyesdb.model import limits
+from pyesdb.model import subscriptions as model
 from pyesdb.model.calls import browsing as b
 from pyesdb.model.calls import queries as q
 from pyesdb.model.calls.outcomes import Done
 from pyesdb.model.formats import encoding
 from pyesdb.model.subscriptions import REPLACES_MAX, SubscriptionInfo
+from pyesdb.model.views import view_of
 from pyesdb.server.http import paging
-from pyesdb.server.http.events import Event, Time, metadata_json, to_api_event
+from pyesdb.server.http.events import Answer, Event, Time, metadata_json, to_api_event
 from pyesdb.server.http.fields import (
     JsonObject,
     JsonObjectOrNull,
@@ -90,54 +92,41 @@ class SubscriptionSettings(msgspec.Struct):
     on_poison: _OnPoison
 
 
-class Retry(msgspec.Struct):
+@view_of(model.Retry)
+class Retry(Answer):
     """An event that has failed, and that its subscription delivers again."""
 
-    position: int
-    stream: str
-    type: str
-    attempt: Annotated[int, doc("The number of the running or next attempt.")]
-    reason: Annotated[str, doc("Why the last attempt failed, with tokens and passwords masked.")]
-    in_flight: Annotated[bool, doc("Whether a consumer holds the event now.")]
-    due: Annotated[Time | None, doc("When the delay ends. Null in flight, or without a delay.")]
+    attempt = doc("The number of the running or next attempt.")
+    reason = doc("Why the last attempt failed, with tokens and passwords masked.")
+    in_flight = doc("Whether a consumer holds the event now.")
+    due = doc("When the delay ends. Null in flight, or without a delay.")
 
 
-class Subscription(msgspec.Struct):
+@view_of(SubscriptionInfo)
+class Subscription(Answer):
     """A persistent subscription."""
 
-    name: str
     select: list[Alternative]
     settings: SubscriptionSettings
-    position: Annotated[int, doc("The selected events up to here were delivered or are queued.")]
-    lag: Annotated[int, doc("The positions after `position`, plus the queued events.")]
-    in_flight: Annotated[int, doc("The events that are claimed and not settled.")]
-    parked: int
-    deferred: int
-    next_deferred: Annotated[Time | None, doc("When the first deferred event is due.")]
-    consumers: Annotated[int, doc("How many consumers and leases hold events.")]
-    oldest_unacked: Annotated[Time | None, doc("When the oldest event in flight was claimed.")]
+    position = doc("The selected events up to here were delivered or are queued.")
+    lag = doc("The positions after `position`, plus the queued events.")
+    in_flight = doc("The events that are claimed and not settled.")
+    next_deferred = doc("When the first deferred event is due.")
+    consumers = doc("How many consumers and leases hold events.")
+    oldest_unacked = doc("When the oldest event in flight was claimed.")
     custom: JsonObject
-    retrying: Annotated[int, doc("The events that are being retried, up to 1,000.")]
+    retrying = doc("The events that are being retried, up to 1,000.")
     retries: Annotated[list[Retry], doc("The first 20 of the counted events, by position.")]
     warnings: Warnings = UNSET
 
 
 def _to_api_subscription(info: SubscriptionInfo) -> Subscription:
-    return Subscription(
-        info.name,
-        selector_to_json(info.select),
-        msgspec.convert(info.settings, SubscriptionSettings),
-        info.position,
-        info.lag,
-        info.in_flight,
-        info.parked,
-        info.deferred,
-        info.next_deferred,
-        info.consumers,
-        info.oldest_unacked,
-        metadata_json(encoding.encode(info.custom, "custom")),
-        info.retrying,
-        [Retry(*msgspec.structs.astuple(retry)) for retry in info.retries],
+    return Subscription.of(
+        info,
+        select=selector_to_json(info.select),
+        settings=msgspec.convert(info.settings, SubscriptionSettings),
+        custom=metadata_json(encoding.encode(info.custom, "custom")),
+        retries=[*map(Retry.of, info.retries)],
     )
 
 

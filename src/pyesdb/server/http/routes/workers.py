@@ -6,11 +6,12 @@ import msgspec
 from msgspec import Meta
 
 from pyesdb.model.calls import monitoring as m
-from pyesdb.model.calls.worker_reports import LABEL_MAX, WorkerState
+from pyesdb.model.calls.worker_reports import LABEL_MAX
 from pyesdb.model.losses import explain_loss
 from pyesdb.model.names import check_store_id
+from pyesdb.model.views import view_of
 from pyesdb.server.http import paging
-from pyesdb.server.http.events import Time
+from pyesdb.server.http.events import Answer, Time
 from pyesdb.server.http.fields import StoreId, doc
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routing import Routes
@@ -49,35 +50,25 @@ class WorkerLoss(Loss):
     store_ids: Annotated[list[str], doc("The first 1,000 of these stores.")]
 
 
-class Worker(msgspec.Struct):
+@view_of(m.WorkerRow, partial="is_partial")
+class Worker(Answer):
     """One run of a worker."""
 
-    id: str
-    name: str
     release: str | None
-    library: Annotated[str, doc("Its version of PyESDB.")]
+    library = doc("Its version of PyESDB.")
     host: Annotated[str | None, doc(_HIDDEN)]
-    process: Annotated[int | None, doc(_HIDDEN)]
+    process = doc(_HIDDEN)
     token: Annotated[str | None, doc(_HIDDEN)]
     node: Annotated[str | None, doc(f"In a cluster, the node of its connection. {_HIDDEN}")]
-    state: Annotated[
-        WorkerState,
-        doc("`gone`: it lost its connection. `silent`: it is connected, but does not respond."),
-    ]
-    since: Annotated[Time, doc("When it entered this state.")]
-    started: Time
-    consumers: list[str]
-    projections: Annotated[dict[str, int], doc("The version of each projection.")]
-    stores: int
-    failing: Annotated[
-        int, doc("The stores in which one of its projections or consumers fails, while it runs.")
-    ]
-    failing_consumers: Annotated[
-        dict[str, int],
-        doc("For each consumer that cannot use its subscription: in how many stores."),
-    ]
-    unserved: Annotated[int, doc("Its stores that no running worker has taken over.")]
-    partial: Annotated[bool, doc("True if the server lacked the memory for some of its stores.")]
+    state = doc("`gone`: it lost its connection. `silent`: it is connected, but does not respond.")
+    since = doc("When it entered this state.")
+    projections = doc("The version of each projection.")
+    failing = doc("The stores in which one of its projections or consumers fails, while it runs.")
+    failing_consumers = doc(
+        "For each consumer that cannot use its subscription: in how many stores."
+    )
+    unserved = doc("Its stores that no running worker has taken over.")
+    partial = doc("True if the server lacked the memory for some of its stores.")
     losses: list[WorkerLoss]
 
 
@@ -91,27 +82,8 @@ class WorkerList(msgspec.Struct):
 
 
 def _to_api_worker(row: m.WorkerRow) -> Worker:
-    return Worker(
-        id=row.id,
-        name=row.name,
-        release=row.release or None,
-        library=row.library,
-        host=row.host or None,
-        process=row.process,
-        token=row.token or None,
-        node=row.node or None,
-        state=row.state,
-        since=row.since,
-        started=row.started,
-        consumers=list(row.consumers),
-        projections=row.projections,
-        stores=row.stores,
-        failing=row.failing,
-        failing_consumers=row.failing_consumers,
-        unserved=row.unserved,
-        partial=row.is_partial,
-        losses=list(map(_to_api_loss, row.losses)),
-    )
+    optional = {name: getattr(row, name) or None for name in ("release", "host", "token", "node")}
+    return Worker.of(row, **optional, losses=[*map(_to_api_loss, row.losses)])
 
 
 def _to_api_loss(row: m.LossRow) -> WorkerLoss:
@@ -159,25 +131,21 @@ class ProjectionFailure(msgspec.Struct):
     stream: Annotated[str | None, doc("Null unless you get the error's text.")]
 
 
-class Projection(msgspec.Struct):
+@view_of(m.ProjectionRow, omit=["worker"], worker="worker_id")
+class Projection(Answer):
     """A projection in one store. Of several workers, the one with the worst report counts."""
 
-    store: str
-    name: str
-    state: Annotated[
-        m.ProjectionState,
-        doc(
-            "`incomplete`: it has a loss, and does not fail. `unserved`: no worker has replaced an "
-            "ended one. `behind`: a change has waited for 5 s or longer."
-        ),
-    ]
-    version: Annotated[int, doc("The version that the worker runs.")]
-    built: Annotated[int | None, doc("The version that built the rows. A lower one is `outdated`.")]
-    checkpoint: Annotated[int | None, doc("Null until the worker has read it.")]
-    lag: Annotated[int | None, doc("The events past the checkpoint; null if that is not known.")]
-    waiting_since: Annotated[Time | None, doc("When the oldest unprocessed change arrived.")]
+    state = doc(
+        "`incomplete`: it has a loss, and does not fail. `unserved`: no worker has replaced an "
+        "ended one. `behind`: a change has waited for 5 s or longer."
+    )
+    version = doc("The version that the worker runs.")
+    built = doc("The version that built the rows. A lower one is `outdated`.")
+    checkpoint = doc("Null until the worker has read it.")
+    lag = doc("The events past the checkpoint; null if that is not known.")
+    waiting_since = doc("When the oldest unprocessed change arrived.")
     failure: ProjectionFailure | None
-    worker: Annotated[str, doc("The worker's id.")]
+    worker = doc("The worker's id.")
     loss: Loss | None
 
 
@@ -198,19 +166,7 @@ def _to_api_projection(row: m.ProjectionRow) -> Projection:
         event = row.failure.event
         fields = (event.position, event.type, event.stream or None) if event else (None, None, None)
         failure = ProjectionFailure(row.failure.error, row.failure.since, *fields)
-    return Projection(
-        store=row.store_id,
-        name=row.name,
-        state=row.state,
-        version=row.version,
-        built=row.built,
-        checkpoint=row.checkpoint,
-        lag=row.lag,
-        waiting_since=row.waiting_since,
-        failure=failure,
-        worker=row.worker_id,
-        loss=loss,
-    )
+    return Projection.of(row, failure=failure, loss=loss)
 
 
 @routes.add("GET", "/projections", right="any")
