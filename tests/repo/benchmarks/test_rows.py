@@ -2,7 +2,9 @@
 
 import importlib.util
 import sqlite3
+import tempfile
 from collections import Counter
+from collections.abc import Iterator
 from contextlib import closing
 from itertools import count
 from pathlib import Path
@@ -22,6 +24,7 @@ from benchmarks.rows.embedded.conditions import Deciding
 from benchmarks.rows.operations import recovery
 from benchmarks.rows.worker import slow_effects
 from tests.support.benchmarks.plans import tiny
+from tests.support.projections.fixtures import require_postgres
 
 
 def test_a_measurement_has_at_most_one_goal() -> None:
@@ -107,6 +110,14 @@ LONG_ROWS = {
 """Each takes ten seconds or more, even with a tiny plan."""
 
 
+@pytest.fixture
+def reachable_folder() -> Iterator[Path]:
+    """Root's PostgreSQL runs as another user, who may not enter pytest's folders."""
+    with tempfile.TemporaryDirectory(prefix="bench-") as folder:
+        Path(folder).chmod(0o711)
+        yield Path(folder)
+
+
 @pytest.mark.slow
 @pytest.mark.usefixtures("unrecorded")
 @pytest.mark.timeout(600)
@@ -115,7 +126,7 @@ LONG_ROWS = {
     [pytest.param(row, marks=pytest.mark.release) if row in LONG_ROWS else row for row in ROWS],
 )
 def test_each_benchmark_measures_pyesdb_and_explains_missing_systems(
-    row: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    row: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest
 ) -> None:
     if row == "disk_usage":  # tmpfs, where tests often run, writes nothing
         pages = count(0, 4096)
@@ -123,7 +134,11 @@ def test_each_benchmark_measures_pyesdb_and_explains_missing_systems(
     if row == "sleeping_stores":  # so few stores would have no shared stream to retire
         monkeypatch.setenv("PYESDB_RAFT_GROUP", "shared")
     find = importlib.util.find_spec
-    peers = ("umadb", "eventsourcing", "psycopg")
+    peers = {"umadb", "eventsourcing", "psycopg"}
+    if row == "journey_scale":  # each contestant has its read model in PostgreSQL
+        require_postgres()
+        peers.remove("psycopg")
+        tmp_path = request.getfixturevalue("reachable_folder")
     monkeypatch.setattr(
         importlib.util, "find_spec", lambda name: None if name in peers else find(name)
     )
