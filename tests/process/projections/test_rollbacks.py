@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from pyesdb.projections import HandlerFailed
-from pyesdb.projections.one_store import projector
+from pyesdb.projections.transactions.batch import ATTEMPTS_MAX
 from pyesdb.projections.read_models.interface import is_retryable_conflict
 from tests.support.projections.fixtures import kit_of, marked
 from tests.support.projections.kits import KINDS, Kit, needs_postgres
@@ -71,7 +71,7 @@ def test_a_batch_that_keeps_rolling_back_is_an_error(kit: Kit) -> None:
     kit.append("a", 0, type="Undone")
     with pytest.raises(HandlerFailed, match="undone"):
         kit.catch_up(made)
-    assert tries(kit) == projector.ATTEMPTS_MAX
+    assert tries(kit) == ATTEMPTS_MAX
     assert kit.totals() == {}
     assert kit.catch_up(kit.projection()).position == 2
 

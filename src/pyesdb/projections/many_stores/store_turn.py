@@ -5,17 +5,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 
-import msgspec
-
 import pyesdb
-from pyesdb.projections.checkpoints.checkpoint import (
-    CheckpointRow,
-    History,
-    Release,
-)
+from pyesdb.projections.checkpoints.checkpoint import CheckpointRow, History, Release
 from pyesdb.projections.checkpoints.failures import FailureKind, is_worth_recording
-from pyesdb.projections.checkpoints.losses import NO_LOSSES, NOTHING_REMOVED, Losses, Removed
-from pyesdb.projections.transactions.origin import BatchReader, Origin
+from pyesdb.projections.checkpoints.losses import NO_LOSSES, Losses
+from pyesdb.projections.transactions.origin import BatchReader, Origin, Window
 
 Error = Exception | asyncio.CancelledError
 """A handler raises CancelledError if it awaits a task that was cancelled."""
@@ -67,6 +61,11 @@ class StoreProgress:
     single_until: int = 0
     """Up to this position, each event gets its own transaction; see `is_deferred_violation`."""
 
+    def get_gapless_position(self, release: Release) -> int:
+        """Return the position up to which the gap of a release has been checked."""
+        checked_release, position = self.gap_check or (None, 0)
+        return position if checked_release == release else 0
+
     def after_failure(self) -> "StoreProgress":
         """Return the state in which the next turn checks everything."""
         return StoreProgress(
@@ -102,15 +101,6 @@ class Step(Enum):
 
 FINAL_STEPS = Step.DONE, Step.BUSY, Step.LAGGING, Step.POSTPONED, Step.FAILED
 _FAILURE_KINDS: dict[Step, FailureKind] = {Step.TAKE_OVER: "setup", Step.PROJECT: "events"}
-
-
-class Window(msgspec.Struct, frozen=True):
-    """The selected events after one position and up to another."""
-
-    after: int
-    upto: int
-    events: Sequence[pyesdb.RecordedEvent]
-    removed: Removed = NOTHING_REMOVED
 
 
 _NO_EVENTS = Window(0, 0, ())
@@ -163,10 +153,10 @@ class StoreTurn:
         else:
             self.step = Step.READ_BACKLOG
 
-    def continue_from(self, row: CheckpointRow | None) -> None:
-        """Choose the next step for a checkpoint that this release may continue, or a new one."""
-        self.continue_at(row.position if row else 0)
-        if row is None or not row.handled.id:
+    def continue_from(self, row: CheckpointRow) -> None:
+        """Choose the next step for a checkpoint that this release may continue."""
+        self.continue_at(row.position)
+        if not row.handled.id:
             self.progress.is_verified = True
         elif not self.progress.is_verified and self.step is not Step.CHECK_HEAD:
             self.step = Step.CHECK_EVENT
