@@ -178,10 +178,6 @@ class DjangoModel(LibraryModel):
             cursor.execute(*_to_django(statement, values))
             return int(cursor.rowcount)
 
-    async def fetch(self, statement: str, **values: object) -> Any:
-        """See `ReadModel.fetch`."""
-        return next(iter(await self.fetch_all(statement, **values)), None)
-
     async def fetch_all(self, statement: str, **values: object) -> Sequence[Row]:
         """See `ReadModel.fetch_all`."""
         with self._connection.cursor() as cursor:

@@ -16,9 +16,10 @@ from weakref import WeakSet
 
 import pyesdb
 from pyesdb.platform.forks import leak, on_fork
+from pyesdb.projections.read_models.store_files import read_inode
 
 _connections: WeakSet["OwnConnection"] = WeakSet()
-_parent_files: set[tuple[int, int]] = set()
+_parent_files: set[tuple[int, ...]] = set()
 """The device and inode of each file that the parent had open."""
 _hooks: list[Callable[[], None]] = []
 _pid = os.getpid()
@@ -27,7 +28,7 @@ _pid = os.getpid()
 class OwnConnection(sqlite3.Connection):
     """A connection that this package has opened, and tracks across forks."""
 
-    file: tuple[int, int] = (0, 0)
+    file: tuple[int, ...] = ()
 
     def close(self) -> None:
         """See sqlite3."""
@@ -38,23 +39,15 @@ class OwnConnection(sqlite3.Connection):
 def connect(path: str, **options: Any) -> OwnConnection:
     """Call `sqlite3.connect`. Raises Forked if the parent had the file open."""
     detect_fork()
-    if _file_id(path) in _parent_files:
+    if read_inode(path) in _parent_files:
         raise pyesdb.Forked(
             f"The read model {path!r} was open in the parent when this process was forked: fork "
             "before you project into it, or use multiprocessing with 'spawn'."
         )
     connection = sqlite3.connect(path, factory=OwnConnection, **options)
-    connection.file = _file_id(path)
+    connection.file = read_inode(path)
     _connections.add(connection)
     return connection
-
-
-def _file_id(path: str) -> tuple[int, int]:
-    try:
-        stat = os.stat(path)
-    except (OSError, ValueError):
-        return 0, 0
-    return stat.st_dev, stat.st_ino
 
 
 def register_fork_hook(function: Callable[[], None]) -> None:
@@ -77,7 +70,7 @@ def _run_hooks() -> None:
 
 def _abandon_connections() -> None:
     for connection in list(_connections):
-        if connection.file != (0, 0):
+        if connection.file:
             _parent_files.add(connection.file)
         leak(connection)
     _connections.clear()

@@ -38,6 +38,11 @@ def _file_state(path: str) -> tuple[int, ...]:
     return stat.st_dev, stat.st_ino, stat.st_size, stat.st_mtime_ns, stat.st_ctime_ns
 
 
+def read_inode(path: str) -> tuple[int, ...]:
+    """Return a file's device and inode, or () if it is missing."""
+    return _file_state(path)[:2]
+
+
 def refuse_store_file(path: str) -> None:
     """Raise RequestError if a file belongs to a store: its own file, a copy or a backup."""
     if path in _read_models and _read_models[path] == _file_state(path):
