@@ -1,7 +1,7 @@
 """The statements for an application whose PostgreSQL role may not create tables."""
 
 import pyesdb
-from pyesdb.projections.checkpoints.checkpoint import ADD_COLUMNS, CREATE_TABLE, TABLE
+from pyesdb.projections.checkpoints.checkpoint import ADD_COLUMNS, CREATE_INDEX, CREATE_TABLE, TABLE
 from pyesdb.projections.read_models.marker import CREATE_VIEW, VIEW, WRITER
 
 # Only its owner may comment on a view, and only a role that may create tables can become the owner.
@@ -26,6 +26,7 @@ def migration_sql(role: str) -> list[str]:
     return [
         CREATE_TABLE.strip(),
         *(statement.replace("COLUMN", "COLUMN IF NOT EXISTS") for statement in ADD_COLUMNS),
+        CREATE_INDEX,
         f"GRANT SELECT, INSERT, UPDATE, DELETE ON {TABLE} TO {quoted}",
         CREATE_VIEW.format(VIEW),
         _CREATE_WRITER,
