@@ -122,6 +122,19 @@ def test_a_release_that_returns_checks_the_events_past_the_shared_history(lite: 
         lite.catch_up(wider)
 
 
+def test_a_gap_check_of_a_restored_store_continues_in_the_next_turn(workers: Workers) -> None:
+    kit = workers.kit
+    kit.append("a", 1)
+    kit.append("b", 1)
+    kit.catch_up(kit.projection(select=pyesdb.select.stream("a")))
+    back_up(kit)
+    restore(kit)
+    worker = workers.new(kit.projection(version=1))
+    [first] = worker.run(worker.change("s"), turn_s=0)
+    assert (first.error, first.wait_s) == (None, 0)
+    assert isinstance(worker.run(worker.change("s"))[0].error, ProjectionGap)
+
+
 @HOW
 def test_an_older_copy_that_has_grown_past_the_checkpoint_is_refused(
     workers: Workers, how: str
