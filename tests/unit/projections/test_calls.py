@@ -403,15 +403,15 @@ def test_a_projector_accepts_progress_that_another_made_while_it_started(
     """What the other one has projected meanwhile is not taken for another history."""
     lite.append("a", 1)
     lite.projection().catch_up(lite.store, lite.target)
-    take, first = locks.FileLock.take, [True]
+    take, first = locks.FileLocks.take, [True]
 
-    def taken(self: locks.FileLock) -> bool:
+    def taken(self: locks.FileLocks, key: int) -> bool:
         if first and first.pop():
             lite.append("a", 2)
             lite.projection().catch_up(lite.store, lite.target)
-        return take(self)
+        return take(self, key)
 
-    monkeypatch.setattr(locks.FileLock, "take", taken)
+    monkeypatch.setattr(locks.FileLocks, "take", taken)
     assert lite.projection().catch_up(lite.store, lite.target).position == 2
     assert lite.totals() == {"a": (3, 2)}
 
@@ -587,35 +587,35 @@ def test_a_lock_is_free_when_its_process_is_dead(tmp_path: Path) -> None:
     file = str(tmp_path / "x.db")
     code = (
         "import sys; from pyesdb.projections.read_models import locks\n"
-        "held = locks.FileLock(sys.argv[1], 7)\n"
-        "print(held.take(), flush=True); sys.stdin.readline()\n"
+        "held = locks.FileLocks(sys.argv[1])\n"
+        "print(held.take(7), flush=True); sys.stdin.readline()\n"
     )
     with subprocess.Popen(
         [sys.executable, "-c", code, file], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     ) as child:
         assert child.stdout is not None
         assert child.stdout.readline() == "True\n"
-        ours, another = locks.FileLock(file, 7), locks.FileLock(file, 8)
-        assert not ours.take()
-        assert another.take()
-        assert not ours.take()
+        ours, another = locks.FileLocks(file), locks.FileLocks(file)
+        assert not ours.take(7)
+        assert another.take(8)
+        assert not ours.take(7)
         child.kill()
         child.wait()
-    assert ours.take()
-    another.free()
-    ours.free()
+    assert ours.take(7)
+    another.close()
+    ours.close()
 
 
 def test_locks_of_one_process_exclude_each_other(tmp_path: Path) -> None:
     file = str(tmp_path / "x.db")
-    first, second = locks.FileLock(file, 7), locks.FileLock(file, 7)
-    assert first.take()
-    assert not second.take()
+    first, second = locks.FileLocks(file), locks.FileLocks(file)
+    assert first.take(7)
+    assert not second.take(7)
     second.free()  # it has nothing: the first one keeps its own
-    assert not second.take()
-    first.free()
-    assert second.take()
-    second.free()
+    assert not second.take(7)
+    first.close()
+    assert second.take(7)
+    second.close()
     assert os.path.exists(file + locks.SUFFIX)
 
 
@@ -623,13 +623,13 @@ def test_a_forked_child_neither_holds_nor_releases_the_lock_of_its_parent(tmp_pa
     file = str(tmp_path / "x.db")
     code = (
         "import os, sys; from pyesdb.projections.read_models import locks\n"
-        "held = locks.FileLock(sys.argv[1], 7)\n"
-        "assert held.take()\n"
+        "held = locks.FileLocks(sys.argv[1])\n"
+        "assert held.take(7)\n"
         "pid = os.fork()\n"
         "if pid == 0:\n"
-        "    refused = not locks.FileLock(sys.argv[1], 7).take()\n"
-        "    held.free()\n"
-        "    refused = refused and not locks.FileLock(sys.argv[1], 7).take()\n"
+        "    refused = not locks.FileLocks(sys.argv[1]).take(7)\n"
+        "    held.close()\n"
+        "    refused = refused and not locks.FileLocks(sys.argv[1]).take(7)\n"
         "    os._exit(0 if refused else 1)\n"
         "assert os.waitpid(pid, 0)[1] == 0\n"
     )
@@ -640,7 +640,7 @@ def test_events_are_applied_once_even_if_the_lock_does_not_work(
     lite: Kit, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The file of locks is gone, or lies where locks do nothing."""
-    monkeypatch.setattr(locks.FileLock, "take", lambda _: True)
+    monkeypatch.setattr(locks.FileLocks, "take", lambda *_: True)
     lite.append("a", 1)
     first, second = lite.projection(), lite.projection()
     with lite.running(first.projector(lite.store, lite.target)) as loser:

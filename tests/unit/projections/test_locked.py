@@ -119,13 +119,13 @@ def test_a_rebuild_waits_for_a_reader(
 
 def test_a_second_projector_is_refused_while_the_file_is_locked(plain: Kit) -> None:
     """As in a rebuild that is larger than SQLite's memory for pages."""
-    held = locks.FileLock(str(plain.file), locks.lock_key("totals", "s"))
-    assert held.take()
+    held = locks.FileLocks(str(plain.file))
+    assert held.take(locks.lock_key("totals", "s"))
     with closing(sqlite3.connect(plain.file, isolation_level=None)) as rebuilding:
         rebuilding.execute("BEGIN EXCLUSIVE")
         with pytest.raises(pyesdb.ProjectionBusy):
             plain.catch_up(plain.projection())
-    held.free()
+    held.close()
     assert plain.catch_up(plain.projection()).position == 1
 
 

@@ -1,6 +1,5 @@
 """The common base of the read models for SQLAlchemy and Django, on SQLite or PostgreSQL."""
 
-
 import pyesdb
 from pyesdb.projections.drivers import postgres, sqlite
 from pyesdb.projections.read_models import locks, timeouts

@@ -30,7 +30,6 @@ class _OpenLockFile:
         self.descriptor = descriptor
         self.owners: dict[int, object] = {}
         self.users: set[object] = set()
-        """The `TransactionLocks` that keep the file open without a lock."""
 
 
 _open_files: dict[str, _OpenLockFile] = {}
@@ -43,44 +42,11 @@ def lock_key(*parts: str) -> int:
     return int.from_bytes(hashlib.blake2b(text, digest_size=8).digest(), "big") % _OFFSETS
 
 
-class FileLock:
-    """An exclusive lock for one projection and store in a SQLite read model."""
+class FileLocks:
+    """The exclusive locks of one projector, or of a worker's transactions, in a SQLite read model.
 
-    def __init__(self, database: str, key: int) -> None:
-        self._database = os.path.realpath(database)
-        self._path = self._database + SUFFIX
-        self._key = key
-
-    def take(self) -> bool:
-        """Try to take the lock. After an interrupt, call `free`: the lock may have been taken."""
-        inherited.detect_fork()
-        with _mutex:
-            file = _open_files.get(self._path)
-            if file is None:
-                file = _open_files[self._path] = _OpenLockFile(_open_lock_file(self._database))
-            if self._key in file.owners:
-                return False
-            file.owners[self._key] = self  # before locking, so that `free` always finds it
-            if _try_lock(file.descriptor, self._key):
-                return True
-            self._release(file)
-            return False
-
-    def free(self) -> None:
-        """Release the lock if it is held. Does nothing in a forked child of the holder."""
-        with _mutex:
-            file = _open_files.get(self._path)
-            if file is not None and file.owners.get(self._key) is self:
-                locks.lockf(file.descriptor, locks.UNLOCK, 1, self._key)
-                self._release(file)
-
-    def _release(self, file: _OpenLockFile) -> None:
-        del file.owners[self._key]
-        _close_if_unused(self._path, file)
-
-
-class TransactionLocks:
-    """The locks of a worker's transactions. The lock file stays open between transactions."""
+    The lock file stays open until `close`. In a forked child, `free` and `close` do nothing.
+    """
 
     def __init__(self, database: str) -> None:
         database = os.path.realpath(database)
@@ -93,31 +59,35 @@ class TransactionLocks:
             _open_files[self._path] = self._file
 
     def take(self, key: int) -> bool:
-        """Try to take the lock that a `FileLock` with this key would take."""
-        file = self._file
+        """Try to take a lock. After an interrupt, call `free`: the lock may have been taken."""
+        self._keys.append(key)  # before locking, so that `free` always finds it
         with _mutex:
-            if file.owners.setdefault(key, self) is not self:
-                return False
+            is_free = self._file.owners.setdefault(key, self) is self
         # without the mutex, because other threads would wait for it during the system call
-        self._keys.append(key)
-        if _try_lock(file.descriptor, key):
+        if is_free and _try_lock(self._file.descriptor, key):
             return True
-        del file.owners[self._keys.pop()]
+        if is_free:
+            del self._file.owners[key]
+        self._keys.pop()
         return False
 
     def free(self) -> None:
         """Release all locks."""
-        while self._keys:
-            with suppress(OSError):  # if locking has failed, unlocking may fail in the same way
-                locks.lockf(self._file.descriptor, locks.UNLOCK, 1, self._keys[-1])
-            del self._file.owners[self._keys.pop()]
+        for key in self._keys:
+            if self._file.owners.get(key) is self:
+                with suppress(OSError):  # if locking has failed, unlocking may fail in the same way
+                    locks.lockf(self._file.descriptor, locks.UNLOCK, 1, key)
+                del self._file.owners[key]
+        self._keys.clear()
 
     def close(self) -> None:
-        """Release all locks, and close the file unless this process has other locks in it."""
+        """Release all locks, and close the file unless this process has other users of it."""
         self.free()
         with _mutex:
-            self._file.users.remove(self)
-            _close_if_unused(self._path, self._file)
+            self._file.users.discard(self)
+            if not self._file.users and _open_files.get(self._path) is self._file:
+                del _open_files[self._path]
+                locks.close(self._file.descriptor)
 
 
 def _open_lock_file(database: str) -> int:
@@ -125,12 +95,6 @@ def _open_lock_file(database: str) -> int:
     descriptor = os.open(database + SUFFIX, OPEN_OR_CREATE, 0o600)
     copy_permissions(database, descriptor)
     return descriptor
-
-
-def _close_if_unused(path: str, file: _OpenLockFile) -> None:
-    if not file.owners and not file.users:
-        del _open_files[path]
-        locks.close(file.descriptor)
 
 
 def _try_lock(descriptor: int, key: int) -> bool:
@@ -146,6 +110,7 @@ def _reset_after_fork() -> None:
     global _mutex
     _mutex = new_lock()
     for file in _open_files.values():
+        file.owners.clear()
         locks.close(file.descriptor)
     _open_files.clear()
 
