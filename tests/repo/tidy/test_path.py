@@ -51,3 +51,9 @@ def test_an_append_calls_code_in_few_modules(
     section = INTERNALS.read_text().split("## An append, file by file")[1].split("\n## ")[0]
     assert sorted(least) == sorted(re.findall(r"^\| `(\S+\.py)`", section, re.MULTILINE))
     assert len(least) <= FILES_MAX
+
+
+def test_every_file_that_the_docs_of_the_internals_name_exists() -> None:
+    named = re.findall(r"`(\w+/[\w/]+\.py)`", INTERNALS.read_text())
+    assert "projections/transactions/batch.py" in named
+    assert [name for name in named if not (SRC / name).is_file()] == []
