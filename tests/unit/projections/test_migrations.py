@@ -46,7 +46,8 @@ def test_the_manuals_filter_keeps_autogenerate_from_dropping_anything(kit: Kit) 
     with migration(kit) as context:
         sqlalchemy.Table("totals", metadata, autoload_with=context.connection)
         changes = [(kind, table.name) for kind, table in compare(context, metadata)]
-        assert changes == [("remove_table", "pyesdb_checkpoint")]
+        index = [("remove_index", "pyesdb_checkpoint_release")] if kit.schema else []
+        assert changes == [*index, ("remove_table", "pyesdb_checkpoint")]
     with migration(kit, include_name=include_name) as context:
         assert compare(context, metadata) == []
 
