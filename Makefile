@@ -18,7 +18,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # Lets the other environments find the nats-server in .venv.
 export PATH := $(PATH):$(CURDIR)/$(BIN)
 
-.PHONY: help demo demo-cluster stress chaos bench format lock clean nats minio s3-servers $(CHECKS)
+.PHONY: help demo demo-cluster stress chaos bench dist format lock clean nats minio s3-servers $(CHECKS)
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## /{printf "  make %-16s %s\n", $$1, $$2}' Makefile
@@ -42,6 +42,9 @@ chaos: $(VENV)/.test nats ## inject faults into three nodes, and change their me
 
 bench: .venv-bench/.made ## benchmark against similar products; fails if a ratio is 20 % worse than the recorded ratio; BENCH=--quick
 	.venv-bench/bin/python -m benchmarks $(BENCH)
+
+dist: $(VENV)/.check ## build the source archive and the wheel of this commit in dist/, and check them; publishes nothing
+	$(BIN)/python -m tools.make_dist
 
 format: $(VENV)/.check ## format the code, and apply ruff's automatic fixes
 	$(BIN)/ruff check --fix .

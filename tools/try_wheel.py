@@ -3,11 +3,12 @@
 The wheel and its locked dependencies alone (no extras), in a temporary folder: the demo, and every
 README block twice in a row from the same folder; then the second tutorial, the page on asyncio and
 `pyesdb bench`, and what needs an extra. At last it adds the extra `server`, and fetches the
-console's pages and files.
+console's pages and files. With a wheel as its argument, it tries that one instead of building one.
 """
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -35,10 +36,13 @@ def run(*command: str, cwd: Path, quiet: bool = False, fails: bool = False) -> s
     return done.stdout
 
 
-def install(folder: Path) -> Path:
-    """An environment with the wheel; the path of its Python."""
-    hatch = (sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", str(folder))
-    subprocess.run(hatch, cwd=ROOT, check=True, capture_output=True)
+def install(folder: Path, built: str | None = None) -> Path:
+    """An environment with the wheel `built`, or with a new one; the path of its Python."""
+    if built:
+        shutil.copy(built, folder)
+    else:
+        hatch = (sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", str(folder))
+        subprocess.run(hatch, cwd=ROOT, check=True, capture_output=True)
     (wheel,) = folder.glob("*.whl")
     run(str(ROOT / "tools" / "make-venv.sh"), sys.executable, str(folder / "env"), cwd=folder)
     python = folder / "env" / "bin" / "python"
@@ -98,11 +102,11 @@ def page(name: str, folder: Path) -> Path:
     return script
 
 
-def main() -> int:
+def main(wheel: str | None = None) -> int:
     """0 when all of it works."""
     with tempfile.TemporaryDirectory(prefix="pyesdb-wheel-") as name:
         folder = Path(name)
-        python = install(folder)
+        python = install(folder, wheel)
         blocks, shell = readme(folder)
         where = "import pyesdb; print(pyesdb.__version__, pyesdb.__file__)"
         assert str(folder.resolve()) in run(str(python), "-c", where, cwd=folder)
@@ -121,4 +125,4 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(main(*sys.argv[1:]))
