@@ -1,5 +1,5 @@
 #!/bin/sh
-# other-python.sh 3.14: prints the path of that version of Python. If the machine has none, it is
+# other-python.sh 3.15: prints the path of that version of Python. If the machine has none, it is
 # installed from conda-forge into .venv-pythons, which needs micromamba.
 set -eu
 cd "$(dirname "$0")/.."

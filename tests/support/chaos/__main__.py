@@ -25,7 +25,7 @@ from tests.support.chaos.tenants import STORES
 from tests.support.cluster.stalled_disk import can_stall_disks
 from tests.support.machine.plugin import other_pythons
 
-PYTHONS = "3.11", "3.12", "3.13", "3.14"
+PYTHONS = "3.11", "3.12", "3.13", "3.14", "3.15"
 MEMBERS = "members"
 
 
