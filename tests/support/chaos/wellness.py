@@ -8,7 +8,6 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from pyesdb.cli.commands.cluster_status import _to_document  # pyright: ignore[reportPrivateUsage]
 from pyesdb.cluster.members import REPLICAS
 from pyesdb.model.results import ClusterState
 from tests.support.chaos.history import Broken, Write
@@ -18,7 +17,7 @@ _ID = re.compile(rb'\{"id": ?"([a-z0-9_-]+)"\}')
 
 def is_well(state: ClusterState) -> bool:
     """Whether `pyesdb cluster status` would print "all is well"."""
-    return _to_document(state).ok
+    return state.ok
 
 
 def check_replicas(
