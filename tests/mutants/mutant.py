@@ -1,6 +1,7 @@
 """What a mutant is: a place in the package, and what to write there instead.
 
-The folder `packages` has one file for each package of the source, with a table for each mutant:
+The folder `packages` has one file for each package of the source, or for each part of `engine`,
+`server` and `cluster`. A file has a table for each mutant:
 
     [answer-before-commit]
     why = "The callers are answered before COMMIT."
