@@ -10,15 +10,17 @@ class InvalidExport(pyesdb.Fault, pyesdb.RequestError):
     line: int
     stored: int = 0
     source: str = ""
+    resumable: bool = True
+    """False if the corrected file needs a new store, because its events get another order."""
 
     def after_storing(self, stored: int, source: str) -> None:
         """Record in this error how many events the import had already stored."""
         self.stored, self.source = stored, source
         before = "1 event before it was" if stored == 1 else f"{stored:,} events before it were"
-        text = (
-            f"{str(self).rstrip('.')}; {before} stored now: import the corrected file, and the "
-            f"import continues after them (source {source!r})."
-        )
+        remedy = f", and the import continues after them (source {source!r})"
+        if not self.resumable:
+            remedy = " into a new store, because this store keeps the wrong order"
+        text = f"{str(self).rstrip('.')}; {before} stored now: import the corrected file{remedy}."
         self.args = (text,)
 
 

@@ -19,9 +19,7 @@ _DATA = "data", "event_data"
 _METADATA = "metadata", "meta_data", "custom_metadata", "user_metadata"
 _BASE64 = re.compile(r"[A-Za-z0-9+/]*={0,2}")
 _DIRECTLY = "import from the running KurrentDB instead (pyesdb import kurrentdb://...)"
-_NOT_JSON = (
-    f"data is not JSON, and no field marks it as binary (isJson): correct it, or {_DIRECTLY}"
-)
+_NOT_JSON = f"data is not JSON, and is not marked as binary: correct it, or {_DIRECTLY}"
 DOTNET_ADVICE = (
     "System.Text.Json does not write the id and the number of an event of the .NET client: "
     "serialize an object with the event's fields, and with EventId.ToString() and "
@@ -107,7 +105,8 @@ class _Payload:
         if metadata is None and self._is_from_node:
             if is_object(value) and _to_bytes(value):
                 raise pyesdb.InvalidEvent(
-                    "The metadata may be JSON or a Uint8Array. Write bytes with Buffer.from()."
+                    "The metadata may be JSON or a Uint8Array. If it is bytes, write them with "
+                    f"Buffer.from(). If it is JSON, {_DIRECTLY}"
                 )
             metadata = self._read_parsed(value, *_METADATA)
         elif metadata is None:

@@ -55,7 +55,7 @@ def test_events_that_fit_their_classes_pass(shell: Shell) -> None:
     placed = NewEvent("Placed", {"lines": [{"sku": "a"}], "notes": {"any": 1}})
     fill(shell, "t-1", placed, NewEvent("Rated", {"rating": 5}))
     assert (
-        "checked 2 events in 1 stores: no problem"
+        "checked 2 events in 1 store: no problem"
         in shell("check-types", "shop:types", "--prefix", "t-").out
     )
     assert not shell("check-types", "shop:types", "--prefix", "x", "--json", code=1).documents[0][

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from pathlib import Path
 
+import click
 import pytest
 
 import pyesdb
@@ -49,6 +50,20 @@ def test_the_log_names_a_new_token_but_not_its_secret(
         token = start(tmp_path / "shop", file)
     assert caplog.messages == [f"Created the access token 'admin', and wrote it to {file}."]
     assert (token.strip() in caplog.text, copies(file)) == (False, [])
+
+
+def test_a_directory_is_refused_before_a_token_is_added(tmp_path: Path) -> None:
+    (folder := tmp_path / "folder").mkdir()
+    with pytest.raises(click.UsageError, match="is not a file"):
+        start(tmp_path / "shop", folder)
+    assert not copies(folder)
+    assert start(tmp_path / "shop", tmp_path / "admin.token")
+
+
+def test_the_target_of_a_link_gets_the_token(tmp_path: Path) -> None:
+    (link := tmp_path / "link").symlink_to("target")
+    assert start(tmp_path / "shop", link) == (tmp_path / "target").read_text()
+    assert link.is_symlink()
 
 
 def test_a_start_after_a_crash_keeps_the_earlier_token_once(tmp_path: Path) -> None:

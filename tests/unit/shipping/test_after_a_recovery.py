@@ -1,4 +1,4 @@
-"""After a recovery, the former folder restores the earlier times, until an operator deletes it."""
+"""After a recovery, the earlier folder restores the earlier times, until an operator deletes it."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.operations.backup_catalog import identity_of
 from pyesdb.operations.bucket_restore import plan_store
-from tests.support.cli.fixtures import run_here
+from tests.support.cli.fixtures import Shell, run_here
 from tests.support.fake_s3 import FakeS3
 from tests.support.server.tools import serving
 from tests.support.shipping import Site, bucket_content, files_in, texts_in
@@ -84,7 +84,8 @@ def test_a_restore_of_everything_by_time_has_the_newest_tokens(new: Recovery) ->
     operations.remove_token(new.db, "old")
     new.ship()
     url, database = new.site.url, identity_of(new.db)
-    assert not operations.verify_restore(url, at=new.before, database=database).errors
+    report = operations.verify_restore(url, at=new.before, database=database)
+    assert (report.errors, report.catalog.warnings) == ({}, [])
     with pyesdb.open(":memory:") as db:
         assert not operations.restore_database(db, url, at=new.before, database=database).errors
         assert texts_in(db.store("acme")) == ["a"]
@@ -103,6 +104,90 @@ def test_a_restore_by_time_brings_no_purged_store_back(new: Recovery, is_shipped
     with pytest.raises((pyesdb.RequestError, pyesdb.StoreNotFound)):
         new.restore("acme", new.before)
     assert new.restore("zeta", new.before) == ["z"]
+
+
+@pytest.mark.parametrize("disasters", [1, 2])
+def test_a_restore_of_everything_is_refused_until_the_named_stores_are_erased(
+    new: Recovery, disasters: int
+) -> None:
+    if disasters == 2:
+        new.db.close()
+        new.recover("newer")
+    new.db.remove_store("acme", purge=True)
+    new.ship()
+    url, database = new.site.url, identity_of(new.db)
+    with pyesdb.open(":memory:") as db:
+        for store_id, names in ("acme", "acme, gone"), ("gone", "gone"):
+            with pytest.raises(pyesdb.RequestError, match=rf"erased since: {names}\."):
+                operations.restore_database(db, url, at=new.before, database=database)
+            assert operations.erase_earlier_backup(new.db, store_id, url, database=new.former)
+        report = operations.restore_database(db, url, at=new.before, database=database)
+    assert ([store.store_id for store in report.stores], report.errors) == (["default", "zeta"], {})
+    assert ["were erased" in text for text in report.catalog.warnings] == [True]
+
+
+def test_a_renamed_and_erased_store_does_not_return_under_its_old_id(new: Recovery) -> None:
+    new.db.remove_store("acme")
+    new.db.recover_store("acme", as_="moved")
+    operations.erase_backups(new.db, "moved")
+    with pytest.raises(pyesdb.RequestError, match="erased since: acme"):
+        operations.verify_restore(new.site.url, at=new.before, database=identity_of(new.db))
+
+
+def test_a_reader_of_the_earlier_folder_is_warned_of_its_successor(new: Recovery) -> None:
+    url, database = new.site.url, new.former
+    with pyesdb.open(":memory:") as db:
+        one = operations.restore_store(db, "acme", as_="x", url=url, database=database).warnings
+        every = operations.restore_database(db, url, database=database).catalog.warnings
+    for (warning,) in (
+        one,
+        every,
+        operations.verify_restore(url, database=database).catalog.warnings,
+    ):
+        assert re.match(
+            f"Database {identity_of(new.db)} continues .* not apply its purges", warning
+        )
+    new.site.write("acme", "diverged")
+    assert "Both may be" in operations.verify_restore(url, database=database).catalog.warnings[0]
+
+
+def test_the_purge_of_a_copy_advises_no_erasure_of_the_live_stores_past(new: Recovery) -> None:
+    new.restore("acme", new.before)
+    new.db.remove_store("acme-before", purge=True)
+    assert not operations.finish_backup_erasure(new.db, "acme-before")
+    (text,) = operations.explain_backup_erasure(new.db, "acme-before")
+    assert ("the live store acme." in text, "pyesdb backup" in text) == (True, False)
+    operations.erase_backups(new.db, "acme")
+    for store_id in "acme", "acme-before":
+        assert "backup erase acme --from" in operations.explain_backup_erasure(new.db, store_id)[0]
+
+
+def test_a_live_copy_does_not_protect_the_past_of_a_purged_store(new: Recovery) -> None:
+    new.restore("acme", new.before)
+    new.db.remove_store("acme", purge=True)
+    assert "backup erase acme --from" in operations.explain_backup_erasure(new.db, "acme")[0]
+
+
+def test_the_list_names_the_earlier_backup(new: Recovery) -> None:
+    assert f"--database {new.former}`" in Shell(new.data)("backup", "list").out
+    assert "--at" not in Shell(new.site.data)("backup", "list").out
+
+
+def test_a_staging_copy_deletes_its_source_only_after_a_confirmation(
+    site: Site, tmp_path: Path
+) -> None:
+    site.write("acme", "a")
+    site.shipper.close()
+    with pyesdb.open(tmp_path / "staging", durability="os") as db:
+        operations.restore_database(db, site.url)
+        operations.ship(db, (tmp_path / "elsewhere").as_uri())
+        site.clock.move(days=8)
+        assert "Do not delete it if this is a staging" in operations.backup_status(db).notices[0]
+    delete = "backup", "delete", site.url, "--database", identity_of(site.db)
+    assert "only there: none" in Shell(tmp_path / "staging")(*delete, code=1).out
+    assert not operations.backup_status(site.db).error
+    Shell(tmp_path / "staging")(*delete, "--yes")
+    assert "folder is missing" in operations.backup_status(site.db).error
 
 
 def test_a_restore_by_time_warns_of_a_redaction_since_the_recovery(new: Recovery) -> None:
@@ -246,7 +331,7 @@ def test_a_standby_reads_the_times_before_its_restore_from_its_source(
         assert texts_in(db.store("before")) == ["a"]
 
 
-def test_a_previous_folder_is_deleted_through_a_server(new: Recovery) -> None:
+def test_an_earlier_folder_is_deleted_through_a_server(new: Recovery) -> None:
     new.site.clock.move(days=8)
     token = operations.add_token(new.db, "admin", stores=["*"], may=["admin"])
     with serving(new.db) as server, pyesdb.open(server.url(token)) as db:

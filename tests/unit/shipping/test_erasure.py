@@ -105,7 +105,11 @@ def test_emptying_the_trash_says_what_happens_to_the_backups(site: Site) -> None
     for command in ("erase", "kept"), ("remove", "kept", "--purge"):
         answer = shell("store", *command, "--missing-ok", "--json")
         assert answer.documents[0]["kept_by_backup"]
-    assert "backup erase kept" in shell("store", "erase", "kept", "--missing-ok").out
+    said = shell("store", "erase", "kept", "--missing-ok").out
+    assert (said.startswith("kept is not in the trash"), "backup erase kept" in said) == (
+        True,
+        True,
+    )
 
 
 @pytest.mark.slow

@@ -234,7 +234,7 @@ def changed(name: str, **fields: Any) -> Callable[[], list[dict[str, Any]]]:
 
 
 BAD = {
-    "out of order": (changed("Marten", seq_id=3), "seq_id 3 comes after 7"),
+    "out of order": (changed("Marten", seq_id=3), "seq_id 3 comes after 7.* into a new store"),
     "twice": (changed("message-db"), "global_position 7 comes after 7"),
     "newest first": (changed("KurrentDB over HTTP", eventNumber=0), "event_number 0 comes after 0"),
     "a system event": (changed("KurrentDB over HTTP", eventType="$metadata"), "system event"),

@@ -196,11 +196,10 @@ def choose_successor(url: str) -> Folder | None:
     return None
 
 
-def find_earlier_folder(url: str, index: Index, at: int, ids: Collection[str] | None) -> str:
+def find_earlier_folder(url: str, index: Index, at: int) -> str:
     """The database that this one was restored from, if the time `at` is before that restore.
 
-    Returns "" otherwise, or if that folder was deleted. Raises RequestError if only an operator may
-    read it: it is at another URL, or one of the stores `ids` (None: all) may be erased by now.
+    Returns "" otherwise, or if that folder was deleted. Raises RequestError for another URL.
     """
     lineage = index.catalog.lineage if index.catalog else Lineage()
     times = [record.created for history in index.stores.values() for record in history.descriptions]
@@ -209,27 +208,42 @@ def find_earlier_folder(url: str, index: Index, at: int, ids: Collection[str] | 
     if not (folders and times) or at >= (lineage.started or min(times)):
         return ""
     if not any(folder.has_url(url) for folder in folders):
-        reason = "That backup is at another URL."
-    elif source not in list_ids(url):
-        return ""
-    elif _may_have_erased(index, ids, lineage.finished):
-        reason = "That backup may have data that was erased since."
-    else:
-        return source
-    raise RequestError(
-        f"That time is before this database was restored from database {source}. {reason} Nothing "
-        f"was restored. To read it, specify --from URL --database {source}."
-    )
+        raise _earlier_folder_error(source, "That backup is at another URL.")
+    return source if source in list_ids(url) else ""
 
 
-def _may_have_erased(index: Index, ids: Collection[str] | None, finished: int) -> bool:
-    """Whether an erasure may concern one of `ids`. A purge also erases the store's id."""
-    erased = [history for history in index.stores.values() if history.erasure]
-    if ids is None or any(record.store_id in ids for h in erased for record in h.descriptions):
-        return bool(erased)
+def check_not_erased(
+    source: str, index: Index, later: list[Index], at: int | None, ids: Collection[str] | None
+) -> None:
+    """Refuse to read the stores `ids` (None: all) if a `later` database may have erased one."""
+    if ids is None:
+        stores = [history for history in index.stores.values() if history.descriptions]
+        ids = {history.descriptions[-1].store_id for history in stores if history.exists_at(at)}
+    if erased := sorted({name for each in later for name in _select_erased(each, ids)}):
+        raise _earlier_folder_error(
+            source,
+            f"That backup may have stores that were purged or erased since: {', '.join(erased)}. "
+            "Complete their erasure there, or restore the other stores one at a time.",
+        )
+
+
+def _select_erased(index: Index, ids: Collection[str]) -> set[str]:
+    """The `ids` that an erasure may concern. It also erases ids, so an unknown id counts too."""
+    if not (erased := [history for history in index.stores.values() if history.erasure]):
+        return set()
+    finished = index.catalog.lineage.finished if index.catalog else 0
     restored = [history for key, history in index.stores.items() if key < finished]
-    kept = {record.store_id for history in restored for record in history.descriptions}
-    return not (kept.issuperset(ids) or all(history.descriptions for history in erased))
+    kept = {history.descriptions[0].store_id for history in restored if history.descriptions}
+    kept -= {record.store_id for history in erased for record in history.descriptions}
+    return set(ids) - kept
+
+
+def _earlier_folder_error(source: str, reason: str) -> RequestError:
+    return RequestError(
+        f"That time is before this database was restored from database {source}. {reason} Nothing "
+        "was restored. To read that backup without the later purges, redactions and revocations of "
+        f"tokens, specify --from URL --database {source}."
+    )
 
 
 def describe_neighbour(own: BackupFolder, *, is_node: bool) -> str:

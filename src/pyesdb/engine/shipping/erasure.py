@@ -1,6 +1,6 @@
 """Erases a store's backups from the bucket, and explains why a bucket may still have them.
 
-Invariant: an erasure is confirmed only if no former folder and no relative's folder at the URL
+Invariant: an erasure is confirmed only if no earlier folder and no relative's folder at the URL
 can restore the erased data.
 """
 
@@ -129,12 +129,15 @@ def list_obstacles(node: Node, store_id: str) -> list[str]:
 def _describe_copies(node: Node, store_id: str) -> list[str]:
     """Describe each other folder that may have a store of an id. Raises if the listing fails."""
     copies = _find_previous_copies(node, store_id)
-    texts = [
-        f"The earlier backup {_to_path(folder)} may still have store {id_}. "
-        f"{_format_remedy(folder, id_)} If you have deleted that folder, run `pyesdb backup "
-        f"forget {folder.to_options()}`."
-        for folder, id_ in copies
-    ]
+    texts: list[str] = []
+    for folder, id_ in copies:
+        remedy = (
+            f"{_format_remedy(folder, id_)} If you have deleted that folder, run `pyesdb backup "
+            f"forget {folder.to_options()}`."
+        )
+        if live_id := lineage.find_live_store(node, folder, id_, store_id):
+            remedy = f"Keep it, because it is also the past of the live store {live_id}."
+        texts.append(f"The earlier backup {_to_path(folder)} may still have store {id_}. {remedy}")
     own = control.current_folder(node)
     if not own.url or control.may_be_copy(node):
         return texts
@@ -160,7 +163,7 @@ def _to_path(folder: BackupFolder) -> str:
 
 def _format_remedy(folder: BackupFolder, store_id: str) -> str:
     return (
-        "Unless another database still backs up there, run "
+        "Unless this is a staging copy, or another database still backs up there, run "
         f"`pyesdb backup erase {store_id} --from {folder.to_options()}`."
     )
 

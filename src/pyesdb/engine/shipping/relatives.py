@@ -5,7 +5,7 @@ restore changes incarnations, so only the recorded lineage distinguishes a relat
 unrelated database that uses the same store ids.
 """
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -82,13 +82,31 @@ def find_ids(view: BucketView, ids: set[str]) -> set[str]:
     return ids if may_have or has_lost_log(view) else set()
 
 
-def describe_splits(own: BackupFolder, lineage: Lineage, since: int) -> tuple[str, ...]:
-    """Return a warning for each relative that has diverged. Raises if the listing fails.
+def describe_successors(own: BackupFolder, written: int = 0) -> dict[str, str]:
+    """Map each database that continues a folder as of `written` to a warning for its reader."""
+    warnings: dict[str, str] = {}
+    with suppress(PyesdbError):  # the folder itself may be readable
+        for folder in _list_other_folders(own):
+            with suppress(PyesdbError):
+                _, other = _read_last_state(open_bucket(folder.url, folder.database))
+                if other.finished and other.ancestors.get(own.database, -1) >= written:
+                    warnings[folder.database] = (
+                        f"Database {folder.database} continues this backup. A restore from here "
+                        "does not apply its purges, redactions and revocations of tokens. Repeat "
+                        f"them afterwards, or specify --database {folder.database}."
+                    )
+    return warnings
+
+
+def describe_splits(
+    own: BackupFolder, lineage: Lineage, since: int, skip: Container[str] = ()
+) -> tuple[str, ...]:
+    """Return a warning for each diverged relative, except `skip`. Raises if the listing fails.
 
     A database with the same source counts only if it has written after the time `since`.
     """
     notices: list[str] = []
-    for folder in _list_other_folders(own):
+    for folder in (other for other in _list_other_folders(own) if other.database not in skip):
         with suppress(PyesdbError):  # another database's damage is not a fault of this backup
             relative = _read_relative(folder, own, lineage)
             if relative and (fact := _describe_split(relative, own, lineage, since)):
