@@ -14,6 +14,7 @@ from pyesdb.projections import Projection, ProjectionGap, ProjectionSuperseded
 from pyesdb.projections.checkpoints.selections import SELECTIONS_MAX, decode_uses
 from tests.support.projections.fixtures import kit_of
 from tests.support.projections.kits import TABLE, UPSERT, WRONG, Kit
+from tests.support.projections.turns import Workers, on
 
 
 def wider(kit: Kit, event_type: str = "Added", **options: Any) -> Any:
@@ -96,6 +97,19 @@ def test_a_new_store_inherits_the_projection_version_of_a_shared_read_model(lite
         lite.catch_up(lite.projection(version=1))
     lite.catch_up(lite.projection(version=2))
     assert gap_of(lite, wider(lite, version=2)) == 1
+
+
+@on("sqlite")
+def test_a_handler_that_is_added_to_a_running_worker_hides_no_gap(workers: Workers) -> None:
+    kit = workers.kit
+    projection = kit.projection()
+    worker = workers.new(projection)
+    worker.start(["first"])
+    projection.on("Added")(kit.handler(WRONG, lambda _: {}))
+    kit.append("a", 10, type="Added")
+    kit.append("a", 1)
+    worker.finish(worker.change("s"))
+    assert gap_of(kit, wider(kit, version=1)) == 1
 
 
 def test_the_checkpoint_of_a_removed_store_hides_no_gap_in_a_new_store(kit: Kit) -> None:
