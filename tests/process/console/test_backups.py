@@ -108,7 +108,7 @@ def test_a_gap_splits_the_backup_window_in_two(site: Site, operator: Browser) ->
 def test_erasure_needs_the_typed_id(site: Site, operator: Browser) -> None:
     site.write("acme", "lovelace")
     site.db.store("acme").delete_stream("lovelace")
-    assert "bucket" in operator.act("/stores/acme/scavenge").one(".sheet").one(".banner").text
+    assert "bucket" in operator.act("/stores/acme/scavenge").one("#message").text
     assert operator.act(f"{TAB}/erase", typed_name="other").errors
     assert b"lovelace" in bucket_content(site.bucket)
     page = operator.act(f"{TAB}/erase", typed_name="acme")

@@ -20,6 +20,15 @@ def test_create_makes_the_directory_and_list_shows_the_stores(shell: Shell) -> N
     assert [line.split()[0] for line in table[1:]] == ["globex"]
 
 
+def test_remove_says_whether_the_store_is_in_the_trash(shell: Shell) -> None:
+    for store_id, keep in ("kept", "60"), ("lost", "0"), ("lost-too", "0"):
+        shell("store", "create", store_id, "--trash-keep", keep)
+    assert shell("store", "remove", "kept").out == "kept is in the trash\n"
+    assert "cannot be recovered" in shell("store", "remove", "lost").out
+    assert shell("store", "remove", "lost", "--missing-ok").out == "lost is removed\n"
+    assert shell("store", "remove", "lost-too", "--json").documents[0]["purged"] is True
+
+
 def test_create_twice_is_a_conflict_unless_it_may_exist(shell: Shell) -> None:
     shell("store", "create", "acme")
     assert "--exist-ok" in shell("store", "create", "acme", code=4).err
@@ -139,10 +148,11 @@ def test_scavenge_reports_remaining_data_and_the_remedy(
     held = shell("store", "scavenge", "default")
     assert "0 events removed" in held.out
     assert "subscriptions still need hidden events: movers" in held.err
+    assert "`pyesdb sub status`, `sub discard` and `sub remove`" in held.err
     shell("sub", "remove", "movers")
     traces = shell("store", "scavenge", "default")
     assert "1 event removed" in traces.out
-    assert "Scavenge again with a rewrite" in traces.err
+    assert "Scavenge again with a rewrite (`--rewrite`)" in traces.err
     assert shell("store", "scavenge", "default", "--rewrite").err == ""
     assert shell("store", "scavenge", "default", "--json").documents[0]["erased"] is True
 

@@ -16,7 +16,11 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, operations, select
 from pyesdb.api import empty_selections
-from pyesdb.api.operation_warnings import collect_warnings
+from pyesdb.api.operation_warnings import check_new_copy, collect_warnings
+from pyesdb.api.sync.database import backend_of
+from pyesdb.embedded.database import node_of
+from pyesdb.runtime.concurrency.blocking import finish
+from pyesdb.server.http.routes import reading
 from tests.support.cli.fixtures import run_here
 from tests.support.operation_examples import EXAMPLES, Example
 from tests.support.server.console import Page, browser, fields_of
@@ -97,7 +101,7 @@ CASES = (
     Case(BY_METHOD["remove_store"]._replace(store="ID-restored")),
     Case(
         of_store("scavenge_store", "store scavenge STORE", in_store("scavenge")),
-        ("still need hidden events", "trash may still have", "pyesdb store erase ID-restored"),
+        ("still need hidden events", "pyesdb store erase ID-restored"),
         ("/stores/STORE/scavenge", {}),
     ),
     Case(
@@ -161,6 +165,7 @@ class Interfaces:
 
     def _logged_and_returned(self, result: object) -> list[str]:
         records = [each for each in self._caplog.records if each.levelno >= logging.WARNING]
+        records = [each for each in records if "server" not in Path(each.pathname).parts[-3:]]
         return [*(each.getMessage() for each in records), *getattr(result, "warnings", ())]
 
     def sync(self, case: Case, own: str) -> list[str]:
@@ -218,6 +223,9 @@ class Interfaces:
         asked = [
             each.text.removeprefix("Nothing is saved yet. ") for each in page.all("#consequence")
         ]
+        scope = f"the stores with the template {own}-plan" if "template?" in address else own
+        assert all(f"each stream of {scope}," in text for text in asked)
+        asked = [text.replace(f" of {scope},", ",") for text in asked]
         if asked:
             page = self.user.confirm(page)
         assert page.errors == []
@@ -279,6 +287,52 @@ def test_a_restore_warns_only_if_the_store_is_a_copy_of_another(tmp_path: Path) 
         db.store("shop").append("own", NewEvent("T"))
         db.backup_store("shop", tmp_path / "shop")
         assert (count_warnings("shop", "shop"), count_warnings("seed", "seed")) == (0, 0)
+        db.copy_store("seed", "copy")
+        db.backup_store("copy", tmp_path / "copy")
+        assert count_warnings("copy", "copy") == 0
+        for store_id in "copy", "seed":  # as after an upload; "seed" continues only itself
+            with collect_warnings() as warnings:
+                finish(check_new_copy(backend_of(db), store_id))
+            assert warnings == []
+
+
+def test_a_store_without_known_sources_is_not_called_a_copy(tmp_path: Path) -> None:
+    with pyesdb.open(tmp_path, durability="os") as db, collect_warnings() as warnings:
+        prepare(db, "shop")
+        finish(check_new_copy(backend_of(db), "shop"))
+    assert warnings == []
+
+
+def test_a_changed_limit_is_checked_without_listing_the_stores(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with pyesdb.open(tmp_path, durability="os") as db, collect_warnings() as warnings:
+        with monkeypatch.context() as patch:
+            patch.setattr(node_of(db).catalog, "records", pytest.fail)
+            db.update_store("default", max_count=1)
+        assert len(warnings) == 1
+
+
+def test_a_read_asks_for_the_head_only_far_past_it(
+    interfaces: Interfaces, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    prepare(interfaces.db, "shop")
+    starts: list[int] = []
+    monkeypatch.setattr(reading, "FAR", 1)
+    monkeypatch.setattr(reading, "warn_of_far_start", lambda _, after, __: starts.append(after))
+    for after in 2, 99:
+        assert interfaces.client.get("/stores/shop/events", params={"after": after}).is_success
+    assert starts == [99]
+
+
+def test_the_server_logs_the_copies_in_the_trash(
+    interfaces: Interfaces, caplog: pytest.LogCaptureFixture
+) -> None:
+    interfaces.db.create_store("shop")
+    interfaces.db.remove_store("shop")
+    interfaces.db.create_store("shop")
+    (warning,) = interfaces.client.post("/stores/shop/scavenge").json()["warnings"]
+    assert caplog.messages.count(warning) == 1
 
 
 def test_the_check_for_warnings_adds_no_refusal_to_the_audit(interfaces: Interfaces) -> None:

@@ -36,13 +36,24 @@ def test_an_erasure_warns_of_the_trashed_store_that_a_restore_has_replaced(
     assert (result.erased, result.kept_by_trash, REMEDY in caplog.text) == (True, True, True)
     caplog.clear()
     assert operations.erase_backups(site.db, "acme")
-    assert REMEDY in caplog.text
+    assert [each.name for each in caplog.records if REMEDY in each.message] == ["pyesdb.backup"]
 
     site.db.erase_from_trash("acme")
     caplog.clear()
     assert not store.scavenge().kept_by_trash
     assert operations.erase_backups(site.db, "acme")
     assert REMEDY not in caplog.text
+
+
+def test_the_bucket_is_a_note_after_a_scavenge_that_has_removed_events(site: Site) -> None:
+    site.write("acme", "a")
+    shell, store = Shell(site.data), site.db.store("acme")
+    assert "bucket" not in shell("store", "scavenge", "acme").out
+    store.delete_stream("a")
+    answer = shell("store", "scavenge", "acme")
+    assert ("pyesdb backup erase acme" in answer.out, answer.err) == (True, "")
+    result = store.scavenge()
+    assert (result.kept_by_backup, result.warnings) == (True, ())
 
 
 @pytest.mark.parametrize("command", ["store scavenge acme", "backup erase acme --yes"])
@@ -52,7 +63,8 @@ def test_the_commands_print_the_remedy(site: Site, command: str) -> None:
     answer = shell(*command.split(), "--json")
     assert (answer.documents[0]["kept_by_trash"], answer.err.count(REMEDY)) == (True, 1)
     answer = shell(*command.split())
-    assert "trash may still have the data" in answer.out + answer.err
+    assert (answer.err.count(REMEDY), len(answer.err.splitlines())) == (1, 1)
+    assert ("trash may still have the data" in answer.out) == command.startswith("backup")
     shell("store", "erase", "acme", "--yes")
     answer = shell(*command.split(), "--json")
     assert not answer.documents[0].get("kept_by_trash")

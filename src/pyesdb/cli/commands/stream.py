@@ -26,7 +26,7 @@ def stream() -> None:
     """Inspect a stream, delete it, limit what it keeps."""
 
 
-@view_of(pyesdb.StreamInfo)
+@view_of(pyesdb.StreamInfo, first=["stream", "state"])
 class StreamInfo(Document):
     """Everything about a stream except its events; `max_age` in seconds."""
 

@@ -102,7 +102,11 @@ class StoreSettings(Document, kw_only=True):
     template: OptionalField[str] = UNSET
 
 
-@view_of(pyesdb.SubscriptionInfo, omit=["select"], subscription="name")
+@view_of(
+    pyesdb.SubscriptionInfo, omit=["select"], subscription="name",
+    first=["subscription", "position", "lag", "in_flight", "parked", "consumers", "deferred",
+           "next_deferred", "oldest_unacked"],
+)  # fmt: skip
 class Subscription(Document):
     """The position and settings of a persistent subscription; `ack_timeout` in seconds."""
 

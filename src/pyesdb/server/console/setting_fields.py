@@ -93,8 +93,9 @@ def check_unit(duration: str, name: str) -> None:
 
 
 def confirm_limits(
-    form: Form, before: Limits, after: Limits, stream: str = "each stream", *, is_own: bool = False
+    form: Form, before: Limits, after: Limits, stream: str, *, is_own: bool = False
 ) -> None:
     """Raise ConfirmationRequired if a retention limit may become stricter; see `explain_limits`."""
     if warnings := explain_limits(before, after, stream, is_own_count=is_own):
         form.confirm(" ".join(warnings))
+        form.confirmed = " ".join(explain_limits(before, after))  # as the operation words it

@@ -196,7 +196,8 @@ async def save_template(visit: Visit) -> ActionForm:
         values = settings | {key: setting_fields.parse(form, key) for key in names}
         new_settings: Any = {key: value for key, value in values.items() if value is not None}
         if await _count_stores(visit, name):  # stores keep the name of a removed template
-            setting_fields.confirm_limits(form, settings, new_settings)
+            streams = f"each stream of the stores with the template {name}"
+            setting_fields.confirm_limits(form, settings, new_settings, streams)
         await visit.db.save_template(name, **new_settings)
         return ActionResult(f"Saved the template {name}.", back)
 

@@ -104,7 +104,7 @@ async def _confirm_limits(
             after[name] = inherited[name]
         elif inherits_now and origin in ("store", "template"):
             del after[name]
-    setting_fields.confirm_limits(form, before, after)
+    setting_fields.confirm_limits(form, before, after, f"each stream of {visit.store_id}")
 
 
 @action("/stores/{store}/freeze", needs="manage")
@@ -184,6 +184,8 @@ async def scavenge_store(visit: Visit) -> ActionForm:
             result = await visit.store.scavenge(on_progress=report, rewrite=rewrite)
         freed = formats.size(max(0, result.bytes))
         message = f"Removed {plural(result.events, 'event')}, and freed {freed}."
+        if result.events and result.kept_by_backup:
+            message += " The bucket keeps the store's past; you can erase it under Backups."
         entry = "StoreScavenged", dict[str, object](events=result.events)
         return ActionResult(message, _settings_url(visit), audit=entry, warnings=result.warnings)
 

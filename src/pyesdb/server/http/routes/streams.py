@@ -36,7 +36,7 @@ _ERRORS: list[Failure] = [e.InvalidStreamName, e.StreamNotFound]
 _WRITE_ERRORS: list[Failure] = [*_ERRORS, e.StreamDeleted, e.StreamTombstoned, e.CommandMismatch]
 
 
-@view_of(StreamRow)
+@view_of(StreamRow, first=["stream", "state"])
 class StreamSummary(Answer):
     """A stream, without its custom metadata."""
 
@@ -47,7 +47,7 @@ class StreamSummary(Answer):
     max_count = doc("How many events it keeps.")
 
 
-@view_of(StreamInfo)
+@view_of(StreamInfo, first=["stream", "state"])
 class Stream(StreamSummary):
     """Everything about a stream except its events."""
 
