@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from pyesdb.projections import HandlerFailed
-from pyesdb.projections.transactions.batch import ATTEMPTS_MAX
 from pyesdb.projections.read_models.interface import is_retryable_conflict
+from pyesdb.projections.transactions.batch import ATTEMPTS_MAX
 from tests.support.projections.fixtures import kit_of, marked
 from tests.support.projections.kits import KINDS, Kit, needs_postgres
 

@@ -45,11 +45,9 @@ def test_an_erasure_warns_of_the_trashed_store_that_a_restore_has_replaced(
     assert REMEDY not in caplog.text
 
 
-def test_the_bucket_is_a_note_after_a_scavenge_that_has_removed_events(site: Site) -> None:
+def test_the_bucket_is_a_note_after_a_scavenge(site: Site) -> None:
     site.write("acme", "a")
     shell, store = Shell(site.data), site.db.store("acme")
-    assert "bucket" not in shell("store", "scavenge", "acme").out
-    store.delete_stream("a")
     answer = shell("store", "scavenge", "acme")
     assert ("pyesdb backup erase acme" in answer.out, answer.err) == (True, "")
     result = store.scavenge()

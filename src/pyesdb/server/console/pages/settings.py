@@ -184,7 +184,7 @@ async def scavenge_store(visit: Visit) -> ActionForm:
             result = await visit.store.scavenge(on_progress=report, rewrite=rewrite)
         freed = formats.size(max(0, result.bytes))
         message = f"Removed {plural(result.events, 'event')}, and freed {freed}."
-        if result.events and result.kept_by_backup:
+        if result.kept_by_backup:
             message += " The bucket keeps the store's past; you can erase it under Backups."
         entry = "StoreScavenged", dict[str, object](events=result.events)
         return ActionResult(message, _settings_url(visit), audit=entry, warnings=result.warnings)
