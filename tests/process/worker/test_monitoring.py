@@ -120,7 +120,7 @@ def test_probes_are_answered_despite_silent_connections(
     local: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(probes, "CONNECTIONS_MAX", 2)
-    monkeypatch.setattr(probes._Request, "timeout", None)
+    monkeypatch.setattr(probes._ProbeHandler, "timeout", None)
     with probes.serving(local.worker(), "127.0.0.1", 0) as port, ExitStack() as stack:
         silent = [stack.enter_context(socket.create_connection(("127.0.0.1", port))) for _ in "ab"]
         assert (probe(port, "/metrics?a=1")[0], probe(port, "/")[0]) == (200, 404)

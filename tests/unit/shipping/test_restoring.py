@@ -16,6 +16,7 @@ from pyesdb.config.load import load
 from pyesdb.engine.node import reconcile
 from pyesdb.engine.shipping import bases, replay
 from pyesdb.engine.shipping.bucket import DirectoryBucket
+from pyesdb.operations import restore_catalog
 from pyesdb.operations.bucket_restore import plan_store
 from tests.support.cli.fixtures import Shell
 from tests.support.server.tools import serving
@@ -136,8 +137,8 @@ def left_out(report: operations.RestoreReport) -> dict[str, bool]:
 @pytest.mark.slow
 @pytest.mark.parametrize("step", ["draft proved", "noted StoreCreated", "link"])
 def test_a_killed_restore_is_resumed(site: Site, new: Shell, step: str) -> None:
-    def kill(name: object = "link", *_: object, **__: object) -> None:
-        if step in (name, "link") and isinstance(name, pyesdb.Database) == (step == "link"):
+    def kill(name: str) -> None:
+        if name == step:
             raise Killed
 
     site.db.save_template("gold", max_events=99)
@@ -146,7 +147,7 @@ def test_a_killed_restore_is_resumed(site: Site, new: Shell, step: str) -> None:
         site.write(store_id, store_id)
     with pyesdb.open(new.data) as db, pytest.MonkeyPatch.context() as patch:
         patch.setattr(reconcile, "hook", kill)
-        patch.setattr(pyesdb.Database, "update_store", kill)
+        patch.setattr(restore_catalog, "UpdateStore", lambda *_: kill("link"))
         with pytest.raises(Killed):
             operations.restore_database(db, site.url)
     with pyesdb.open(new.data) as db:
