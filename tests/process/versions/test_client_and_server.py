@@ -516,7 +516,7 @@ def test_a_released_server_refuses_expiring_tokens_instead_of_making_them_perman
                 "", LATER, CatalogSummary(guarded=True, tokens=(token,), templates={})
             )
             with pytest.raises(pyesdb.NewerFormat, match="too old"):
-                CatalogRestore(db, record, Outcome()).begin()
+                CatalogRestore(db, record, Outcome()).finish(has_failures=False)
         assert operations.tokens(db) == before
         assert [token.expires for token in before] == [None, None]
 
