@@ -94,11 +94,17 @@ PROCESSES_TESTS = {
 }
 
 EMBEDDED = "its worker runs inside process 0, which feeds only its own stores"
+OWN_CLOCK = "it stops the clock of process 0 only"
 SIBLINGS_TESTS = {
     "test_an_unknown_outcome_names_the_idempotency_key": PATCHED,
     "test_a_token_gets_the_changes_of_its_own_stores": "a change can be reported twice",
     "test_sql_statements_are_queued_per_token_and_do_not_block_other_calls": PATCHED,
-    "test_a_delay_counts_from_the_creation_of_each_event": "it stops the clock of process 0 only",
+    "test_cancelling_ends_the_process": PATCHED,
+    "test_a_disconnect_stops_a_job": PATCHED,
+    "test_the_console_shows_progress_only_to_the_token_of_the_job": PATCHED,
+    "test_the_header_of_a_request_reaches_a_webhook": SERVER_LOG,
+    "test_a_delay_counts_from_the_creation_of_each_event": OWN_CLOCK,
+    "test_events_before_the_start_are_not_skipped": OWN_CLOCK,
     "test_a_restored_store_is_frozen_so_that_workers_do_not_repeat_delayed_events": EMBEDDED,
 }
 """Tests in tests/process that do not apply to a run with `--processes`."""
