@@ -9,7 +9,7 @@ from typing import Any
 
 from pyesdb import NewEvent
 from pyesdb.engine.node.node import Node
-from pyesdb.engine.sqlite.connection import FileConnection
+from pyesdb.engine.sqlite import connection
 from pyesdb.engine.store.runtime import StoreRuntime
 
 
@@ -93,12 +93,12 @@ def open_ids(database: Any) -> list[str]:
 def record_opens(monkeypatch: Any) -> list[str]:
     """Return a list that gets the id of a store for each SQLite connection to its file."""
     opens: list[str] = []
-    connect = FileConnection.__init__
+    connect = connection.FileConnection.__init__  # releases import this module, and lack the name
 
-    def record(self: FileConnection, *arguments: Any, **options: Any) -> None:
+    def record(self: Any, *arguments: Any, **options: Any) -> None:
         connect(self, *arguments, **options)
         if (store_id := Path(self.filename).parent.name) != "$system":
             opens.append(store_id)
 
-    monkeypatch.setattr(FileConnection, "__init__", record)
+    monkeypatch.setattr(connection.FileConnection, "__init__", record)
     return opens
