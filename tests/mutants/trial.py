@@ -132,6 +132,14 @@ def _run(arguments: list[str], src: str, output: str, progress: Progress) -> Non
     sys.exit(pytest.main(arguments, [progress]))
 
 
+def _link_or_copy(source: str, target: str) -> None:
+    """Copying all files takes longer than most tests."""
+    try:
+        os.link(source, target)
+    except OSError:  # another file system
+        shutil.copy2(source, target)
+
+
 def judge(mutant: Mutant, *options: str, grace_s: float = GRACE_S) -> Result:
     """Writes one mutant into a copy of src and runs its tests."""
     try:
@@ -140,8 +148,10 @@ def judge(mutant: Mutant, *options: str, grace_s: float = GRACE_S) -> Result:
         return Result(Verdict.ERROR, str(error))
     with tempfile.TemporaryDirectory(prefix="pyesdb-mutant-") as folder:
         copy = Path(folder, "src")
-        shutil.copytree(SRC, copy)  # with the bytecode, which is valid for all unchanged files
+        # with the bytecode, which is valid for all unchanged files
+        shutil.copytree(SRC, copy, copy_function=_link_or_copy)
         for file, text in sources.items():
+            (copy / file).unlink()  # or the original would change too
             (copy / file).write_text(text, "utf-8")
         result = run_tests(mutant.catches, copy, *options, grace_s=grace_s)
     if result.verdict is Verdict.TIMEOUT and mutant.hangs:

@@ -8,7 +8,7 @@ import pytest
 
 from pyesdb.platform.processes import read_command_line
 from tests.mutants.leftovers import VARIABLE
-from tests.mutants.mutant import Change, Mutant
+from tests.mutants.mutant import SRC, Change, Mutant
 from tests.mutants.trial import GRACE_S, ROOT, Result, Verdict, judge
 
 pytestmark = pytest.mark.slow
@@ -100,3 +100,10 @@ def test_a_trial_kills_its_own_leftover_processes_and_no_others(tmp_path: Path) 
             assert other.poll() is None
         finally:
             other.kill()
+
+
+def test_a_mutant_leaves_the_linked_sources_unchanged(tmp_path: Path) -> None:
+    [file] = Mutant("sample", "why", [], [HARMFUL], None).sources()
+    original = (SRC / file).read_bytes()
+    assert judge_sample(tmp_path, "test_value", HARMFUL).verdict is Verdict.CAUGHT
+    assert (SRC / file).read_bytes() == original
