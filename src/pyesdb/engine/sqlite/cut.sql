@@ -2,8 +2,8 @@
 -- These statements may scan whole tables, because they run once per copy.
 
 -- name: cut_tail
-SELECT e.position, t.name, e.id, e.time, e.content_type, e.data, e.metadata, e.tags, e.digest,
-    e.created, e.stream, e.version
+SELECT e.version, e.position, e.digest, t.name, e.id, e.time, e.content_type, e.data, e.metadata,
+    e.tags
 FROM event e JOIN type t ON t.id = e.type WHERE e.position > ? ORDER BY e.position LIMIT ?;
 
 -- name: cut_event_at
@@ -12,12 +12,6 @@ SELECT stream, version, digest FROM event WHERE position = ?;
 -- name: cut_whole_before
 SELECT (SELECT version FROM by_stream WHERE stream = ? AND version < ? AND digest IS NOT NULL
     ORDER BY version DESC LIMIT 1);
-
--- name: cut_open_append
-SELECT e.position, t.name, e.id, e.time, e.content_type, e.data, e.metadata, e.tags, e.digest,
-    e.created, e.stream, e.version
-FROM by_stream e JOIN type t ON t.id = e.type
-WHERE e.stream = ? AND e.version > ? AND e.version <= ? ORDER BY e.version;
 
 -- name: cut_digest
 UPDATE event SET digest = ? WHERE position = ?;

@@ -15,7 +15,6 @@ from contextlib import closing
 from pathlib import Path
 
 from pyesdb.engine.machine import Tx
-from pyesdb.engine.machine.append import stored_digest
 from pyesdb.engine.machine.state import (
     DELETED,
     ERASING_PAST_DEFERRED_SINCE,
@@ -26,16 +25,18 @@ from pyesdb.engine.machine.state import (
     decode_state,
     encode_state,
 )
-from pyesdb.engine.machine.stored_appends import array_header_bytes
+from pyesdb.engine.machine.stored_appends import (
+    array_header_bytes,
+    hash_rows,
+    read_append_around,
+    to_record,
+)
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.backup import compact
 from pyesdb.engine.sqlite.cipher import Keys, read_check
 from pyesdb.engine.sqlite.errors import map_errors
-from pyesdb.engine.sqlite.statements import Row
 from pyesdb.model.calls.outcomes import Appended, decode_outcome
-from pyesdb.model.commands import KEYS_SINCE, RECOVERS_SINCE, digest_of, encoded_size
-from pyesdb.model.events import Record
-from pyesdb.model.formats.encoding import decode_tags
+from pyesdb.model.commands import KEYS_SINCE, RECOVERS_SINCE, encoded_size
 
 _PAGE = 1000
 _EVENTS = 64
@@ -60,21 +61,20 @@ def truncate_events(path: Path, position: int, keys: Keys | None = None) -> None
 
 def _truncate_after(tx: Tx, position: int) -> None:
     tx.index_recent()
-    split_events = _read_split_append(tx, position)
-    size = _count_tail_bytes(tx, split_events, position)
+    kept_count, new_digest = _hash_split_append(tx, position)
+    size = _count_tail_bytes(tx, kept_count, position)
     split_pruned = tx.all("cut_pruned", position)
     for name in ("cut_events", "cut_event_tags", "cut_event_payloads", "cut_prunings"):
         tx.run(name, position)
     if tx.meta["machine"] >= KEYS_SINCE:
         tx.run("cut_event_keys", position)
-    new_digest = _compute_remainder_digest(split_events) if split_events else None
     if new_digest is not None:
         tx.run("cut_digest", new_digest, position)
-        size -= array_header_bytes(len(split_events))
+        size -= array_header_bytes(kept_count)
     for end, stream, first, last, digest in split_pruned:  # the append that the fork splits, if any
         last -= end - position
         tx.run("set_pruned", position, stream, first, last, new_digest or digest, new_digest)
-        size += array_header_bytes(len(split_events)) if split_events else 0
+        size += array_header_bytes(kept_count) if kept_count else 0
         size -= array_header_bytes(last - first + 1)
     removed_streams = _truncate_streams(tx)
     if tx.meta["machine"] >= ERASING_PAST_DEFERRED_SINCE:
@@ -93,18 +93,18 @@ def _truncate_after(tx: Tx, position: int) -> None:
     _set_state(tx, position, size, removed_streams)
 
 
-def _read_split_append(tx: Tx, position: int) -> list[Row]:
-    """Return the events up to `position` of the append that the fork splits, if there is one."""
+def _hash_split_append(tx: Tx, position: int) -> tuple[int, bytes | None]:
+    """Return the count and the digest of the events that remain of the append that is split."""
     rows = tx.all("cut_event_at", position)
     if not rows or rows[0][2] is not None:
-        return []
+        return 0, None
     stream, version = rows[0][:2]
-    previous_end = tx.all("cut_whole_before", stream, version)[0][0]
-    return tx.all("cut_open_append", stream, -1 if previous_end is None else previous_end, version)
+    kept = [row for row in read_append_around(tx, stream, version) if row[1] <= position]
+    return len(kept), hash_rows(stream, kept)
 
 
-def _count_tail_bytes(tx: Tx, split_events: list[Row], after: int) -> int:
-    """Count the bytes of the appends that end after a position, excluding `split_events`.
+def _count_tail_bytes(tx: Tx, kept_count: int, after: int) -> int:
+    """Count the bytes of the appends that end after a position, without the events that remain.
 
     An append's size includes the header of its array. A scavenge subtracts only the events.
     """
@@ -112,26 +112,16 @@ def _count_tail_bytes(tx: Tx, split_events: list[Row], after: int) -> int:
     size = sum(
         array_header_bytes(length) * count for length, count in tx.all("cut_gone_sizes", after)
     )
-    length = len(split_events)
+    length = kept_count
     while rows := tx.all("cut_tail", after, _EVENTS):
         for row in rows:
             length += 1
-            size += encoded_size(_to_record(row))
-            if row[8] is not None:
-                size += array_header_bytes(original_counts.get(row[0], length))
+            size += encoded_size(to_record(row))
+            if row[2] is not None:
+                size += array_header_bytes(original_counts.get(row[1], length))
                 length = 0
-        after = rows[-1][0]
+        after = rows[-1][1]
     return size
-
-
-def _to_record(row: Row) -> Record:
-    return row[1], row[2], row[3], row[4], row[5], row[6], decode_tags(row[7])
-
-
-def _compute_remainder_digest(append: list[Row]) -> bytes:
-    position, (created, stream, version) = append[0][0], append[0][9:]
-    content = digest_of([_to_record(row) for row in append])
-    return stored_digest(content, stream, version, position, created, len(append))
 
 
 def _truncate_streams(tx: Tx) -> int:
