@@ -120,10 +120,7 @@ def _create_target(path: Path, key: Key | None) -> files.FileConnection:
 
 def enable_wal(path: Path, keys: cipher.Keys | None = None) -> None:
     """Switch a copy to WAL mode, which stores use."""
-    with (
-        map_errors(path),
-        closing(files.open_writer(path, durability="os", keys=keys)) as connection,
-    ):
+    with files.edit_staging(path, keys) as connection:
         connection.execute("PRAGMA journal_mode=WAL").fetchall()
 
 

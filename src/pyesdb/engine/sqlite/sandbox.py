@@ -9,6 +9,7 @@ Invariants:
 
 import re
 import sys
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -171,8 +172,7 @@ def _restrict_to_select(connection: apsw.Connection) -> list[str]:
 def _read(path: Path, request: SqlRequest, columns: tuple[str, ...]) -> SqlResult:
     key = None if request.key is None else Key(request.key)
     is_unlocked = files.is_unwritten(path)
-    connection = files.open_keyed(path, key, read_only=True)
-    try:
+    with closing(files.open_keyed(path, key, read_only=True)) as connection:
         connection.use_caller_lock()
         connection.execute("PRAGMA query_only=0")  # for temporary tables; the file stays read-only
         connection.create_scalar_function("text_if_json", _text_if_json, 2, deterministic=True)
@@ -188,8 +188,6 @@ def _read(path: Path, request: SqlRequest, columns: tuple[str, ...]) -> SqlResul
         head = connection.execute(statement("head")).get
         _restrict_to_select(connection)
         rows, truncated = _fetch_rows(connection.execute(request.sql, request.parameters), columns)
-    finally:
-        connection.close()
     if is_unlocked and not files.is_unwritten(path):
         raise _file_changed_error(path)
     return SqlResult(columns, rows, truncated, head)

@@ -17,7 +17,6 @@ from msgspec.structs import astuple, replace
 from pyesdb.engine.machine import Tx
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.cipher import Keys
-from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.read import AllRead, OneConnection
@@ -72,10 +71,7 @@ def copy_selected(
 
 def _forget_commands(path: Path, keys: Keys | None) -> None:
     """Delete the records of the commands that built the copy. No caller knows their ids."""
-    with (
-        map_errors(path),
-        closing(files.open_writer(path, durability="os", keys=keys)) as connection,
-    ):
+    with files.edit_staging(path, keys) as connection:
         tx = Tx(connection)
         tx.index_recent()
         tx.run("forget_commands")

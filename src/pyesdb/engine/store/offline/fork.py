@@ -11,7 +11,6 @@ Invariants:
 - No removed content stays in free pages.
 """
 
-from contextlib import closing
 from pathlib import Path
 
 from pyesdb.engine.machine import Tx
@@ -34,7 +33,6 @@ from pyesdb.engine.machine.stored_appends import (
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.backup import compact
 from pyesdb.engine.sqlite.cipher import Keys, read_check
-from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.model.calls.outcomes import Appended, decode_outcome
 from pyesdb.model.commands import KEYS_SINCE, RECOVERS_SINCE, encoded_size
 
@@ -45,10 +43,7 @@ _EVENTS = 64
 
 def truncate_events(path: Path, position: int, keys: Keys | None = None) -> None:
     """Remove all events of a staging file after `position`."""
-    with (
-        map_errors(path),
-        closing(files.open_writer(path, durability="os", keys=keys)) as connection,
-    ):
+    with files.edit_staging(path, keys) as connection:
         connection.execute("BEGIN IMMEDIATE")
         tx = Tx(connection)
         if tx.state.position <= position:
