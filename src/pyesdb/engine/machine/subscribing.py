@@ -98,9 +98,8 @@ def update(tx: Tx, command: c.UpdateSubscription) -> Done | Refused:
     if isinstance(rules, Refused):
         return rules
     custom = previous.custom if command.custom is msgspec.UNSET else command.custom or msgspec.UNSET
-    if rules == previous.rules and custom == previous.custom:
-        return Done(subscription.id)
-    _set_rules(subscription, rules, custom=custom)
+    if rules != previous.rules or custom != previous.custom:
+        _set_rules(subscription, rules, custom=custom)
     return Done(subscription.id)
 
 
