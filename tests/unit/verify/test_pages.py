@@ -1,12 +1,15 @@
 """The check of all pages, in files whose header is damaged or that shrink meanwhile."""
 
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.engine.sqlite import pages
+from pyesdb.engine.sqlite import files, pages
+from pyesdb.engine.sqlite.backup import FileSnapshot
+from pyesdb.engine.sqlite.connection import is_open
 
 
 def with_flipped_header(data_dir: Path, place: int, bit: int) -> Path:
@@ -56,3 +59,18 @@ def test_a_file_that_shrinks_meanwhile_is_not_damaged(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         assert pages.find_damaged(path, lambda *_: db.store().scavenge(rewrite=True), 1) == []
         assert path.stat().st_size < before // 4
+
+
+def test_a_snapshot_that_cannot_begin_closes_its_file(data_dir: Path) -> None:
+    """The error's traceback would keep the file open, and Windows could not delete it."""
+    with pyesdb.open(data_dir, durability="os") as db:
+        db.create_store("shop").append("s", NewEvent("E", "AdaAda"))
+    path = data_dir / "stores" / "shop" / "store.db"
+    with closing(files.open_reader(path)) as reader:
+        page = reader.execute("SELECT rootpage FROM sqlite_schema WHERE name = 'meta'").get
+    content = bytearray(path.read_bytes())
+    content[page * 4096 - 100] ^= 1
+    path.write_bytes(content)
+    with pytest.raises(pyesdb.Corrupt) as raised:
+        FileSnapshot(path, read_only=False)
+    assert not is_open(path), raised.value

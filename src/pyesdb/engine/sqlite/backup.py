@@ -43,7 +43,7 @@ class FileSnapshot:
             path, keys, lambda key: (key, files.open_keyed(path, key, read_only=read_only))
         )
         """Every copy of the snapshot is encrypted with `key`, too."""
-        with map_errors(path):
+        with map_errors(path), files.close_on_error(self.connection):
             self.connection.execute("BEGIN").fetchall()
             self.identity = files.read_identity(self.connection)
 
