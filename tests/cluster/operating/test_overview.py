@@ -281,7 +281,7 @@ def test_the_commands_report_whether_the_cluster_is_healthy(
         assert f"what to do: {advise_replacement('shop', 'c')}" in answer.out
         answer = run_here("cluster", "verify", "--store", "shop", "--url", url)
         assert answer.code == 1
-        assert "its history differs from that of the other copies" in answer.out
+        assert "its history differs from that of the other replicas" in answer.out
 
         def silent(member: Member, request: Any, timeout_s: float) -> Any:
             if member.name == "b":
