@@ -6,6 +6,7 @@ import shutil
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NoReturn
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -15,6 +16,8 @@ import pyesdb
 from pyesdb.cluster import node_folders
 from pyesdb.cluster.admin.policy import to_policy
 from pyesdb.config.load import load
+from pyesdb.model.results import NodeCopy
+from pyesdb.operations import cluster as operations
 from tests.support.cli.command_tree import ANSWERS
 from tests.support.cli.fixtures import Answer, run_here
 from tests.support.cluster.folders import NODE_FILES, check_node, init, read_files
@@ -372,6 +375,30 @@ def test_the_status_shows_a_change_of_members(cluster: ScriptedCluster) -> None:
     assert run("status", code=1).lines[-1] == "NOT WELL: 1 former log server still counted"
     cluster.former_servers = 0
     assert run("status").lines[-1] == "all is well"
+
+
+@pytest.mark.parametrize(
+    ("hosts", "answering", "unverified"),
+    [("cde", "cde", ""), ("cde", "ce", "d"), ("d", "d", ""), ("", "abcd", "e")],
+)
+def test_verify_expects_only_the_hosts_of_the_selected_stores(
+    cluster: ScriptedCluster,
+    monkeypatch: pytest.MonkeyPatch,
+    hosts: str,
+    answering: str,
+    unverified: str,
+) -> None:
+    cluster.grow(f"{D},{E}")
+    state = cluster.describe("")
+    replicas = tuple(NodeCopy(node, 1, 0, None, "") for node in answering)
+    store = replace(state.stores[0], copies=replicas, hosts=tuple(hosts))
+    intact = pyesdb.VerifyResult(ok=True, events=1, streams=1, entries=1, problems=())
+    monkeypatch.setattr(operations, "describe", Mock(return_value=replace(state, stores=(store,))))
+    monkeypatch.setattr(operations, "verify_copy", Mock(return_value=intact))
+    answer = run("verify", "--store", "orders", code=1 if unverified else 0)
+    last = f"node {unverified} was not verified" if unverified else "all replicas are whole"
+    assert len(answer.lines) == len(answering) + 1
+    assert answer.lines[-1].startswith(last)
 
 
 def test_init_warns_of_an_even_number_of_nodes(tmp_path: Path) -> None:
