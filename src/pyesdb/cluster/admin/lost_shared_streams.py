@@ -58,10 +58,8 @@ def drop_lost_stream(
     index = max(index for index, period in enumerate(record.periods) if period.stream == key)
     if record.periods[index] == record.current:
         return build_sleep_record(record, replicas)
-    later, best = (
-        replace(record, periods=record.periods[index + 1 :]),
-        choose_history("", 0, replicas),
-    )
+    later = replace(record, periods=record.periods[index + 1 :])
+    best = choose_history("", 0, replicas)
     return later if best.node and best.entry >= later.first else None
 
 

@@ -49,7 +49,7 @@ def with_joining(members: MemberList, nodes: Sequence[Member]) -> MemberList:
             )
     if leaving := members.names("leaving"):
         raise ConflictError(
-            f"The cluster is still removing {_name_nodes(leaving)}, so nothing was changed. Wait "
+            f"The cluster is still removing {name_nodes(leaving)}, so nothing was changed. Wait "
             f"until that is done, or cancel it: `pyesdb cluster drain --undo {_to_args(leaving)}`"
         )
     number = members.number + 1
@@ -63,7 +63,7 @@ def with_joining(members: MemberList, nodes: Sequence[Member]) -> MemberList:
     joining = members.names("joining")
     if joining and not joining.issubset([node.name for node in nodes]):
         raise ConflictError(
-            f"The cluster is still adding {_name_nodes(joining)}, so nothing was changed. Wait "
+            f"The cluster is still adding {name_nodes(joining)}, so nothing was changed. Wait "
             "until that is done, name all nodes that should join in one command, or cancel it: "
             f"`pyesdb cluster remove {_to_args(joining)}`"
         )
@@ -87,17 +87,17 @@ def mark_leaving(members: MemberList, names: Collection[str]) -> MemberList:
     if joining := members.names("joining").difference(names):
         if members.names("active").intersection(names):
             raise ConflictError(
-                f"The cluster is still adding {_name_nodes(joining)}, so nothing was changed. Wait "
+                f"The cluster is still adding {name_nodes(joining)}, so nothing was changed. Wait "
                 f"until that is done, or cancel it: `pyesdb cluster remove {_to_args(joining)}`"
             )
         if len(members.names("active")) == 1:
             raise RequestError(
-                f"A single node cannot grow to two, so {_name_nodes(joining)} would never join. "
+                f"A single node cannot grow to two, so {name_nodes(joining)} would never join. "
                 "Nothing was changed. Remove all joining nodes."
             )
     if leaving := members.names("leaving").difference(names):
         raise ConflictError(
-            f"The cluster is still removing {_name_nodes(leaving)}, so nothing was changed. Wait "
+            f"The cluster is still removing {name_nodes(leaving)}, so nothing was changed. Wait "
             "until that is done, or name all nodes that should leave in one command."
         )
     nodes = [
@@ -140,8 +140,8 @@ def check_majority(members: MemberList, names: Collection[str], running: Collect
     down = remaining.difference(running)
     if 2 * len(down) >= len(remaining):
         raise ConflictError(
-            f"Without {_name_nodes(names)}, the cluster would have no majority, because it has no "
-            f"answer from {_name_nodes(down)}. Nothing was changed. Start these nodes first."
+            f"Without {name_nodes(names)}, the cluster would have no majority, because it has no "
+            f"answer from {name_nodes(down)}. Nothing was changed. Start these nodes first."
         )
 
 
@@ -152,7 +152,8 @@ def _next_list(members: MemberList, nodes: Iterable[ListedNode]) -> MemberList:
     return replace(members, number=members.number + 1, nodes=ordered)
 
 
-def _name_nodes(names: Collection[str]) -> str:
+def name_nodes(names: Collection[str]) -> str:
+    """Format node names for a message: "node a", "nodes a and b"."""
     return f"node{'s' * (len(names) > 1)} {' and '.join(sorted(names))}"
 
 

@@ -8,7 +8,7 @@ A *guest* is a running node that the others do not count as a member: it is join
 
 Invariants:
 - A guest gets no store replica and no log replica.
-- While `differences` is not empty, no erasure is confirmed and no unknown server is removed.
+- While `list_differences` is not empty, no erasure is confirmed and no unknown server is removed.
 - A node requests a change of members only if its `--nodes` has changed since its previous start.
 """
 

@@ -135,8 +135,15 @@ class ServerGroup:
         return list(servers.values())
 
     def measure_clocks(self) -> dict[str, float]:
-        """Return how many seconds the clock of each answering node is ahead of the local clock."""
-        offsets = measure_clock_offsets(self._settings, len(self.list_connected()) + 1)
+        """Return how many seconds the clock of each answering node is ahead of the local clock.
+
+        A difference that the round-trip time could explain counts as 0.
+        """
+        count = len(self.list_connected()) + 1
+        try:
+            offsets = asyncio.run(_read_clock_offsets(self._settings, count))
+        except (OSError, Error, ValueError, KeyError):
+            return {}
         return {to_node_name(name): seconds for name, seconds in offsets.items()}
 
     def has_duplicate_name(self) -> bool:
@@ -206,17 +213,6 @@ def _request_change(settings: NatsSettings, endpoint: str, body: dict[str, objec
     except (OSError, Error, ValueError) as error:
         return str(error) or type(error).__name__
     return "" if answer.get("success") else str(answer.get("error"))
-
-
-def measure_clock_offsets(settings: NatsSettings, count: int) -> dict[str, float]:
-    """Return how many seconds each server's clock is ahead, by name. Waits for `count` answers.
-
-    A difference that the round-trip time could explain counts as 0.
-    """
-    try:
-        return asyncio.run(_read_clock_offsets(settings, count))
-    except (OSError, Error, ValueError, KeyError):
-        return {}
 
 
 async def _read_clock_offsets(settings: NatsSettings, count: int) -> dict[str, float]:
