@@ -7,37 +7,50 @@ Invariants:
 """
 
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from msgspec import UNSET, UnsetType
 
-from pyesdb.api.backend import RunningStore
+from pyesdb.api import requests
+from pyesdb.api.backend import AsyncStoreBackend, RunningStore, StoreBackend
+from pyesdb.api.empty_selections import warn_of_far_start
 from pyesdb.api.removal_count import RemovalCount
 from pyesdb.api.server_outage import OutageLogger
 from pyesdb.model.calls import queries as q
 from pyesdb.model.errors import HistoryChanged
 from pyesdb.model.events import RecordedEvent
+from pyesdb.model.results import StoreInfo
 from pyesdb.model.selectors import Selector
 from pyesdb.model.versions import Cursor
+from pyesdb.runtime.concurrency.blocking import Answer, result_of
 
 _FIRST_PAGE = 64
 _QUERY_TIMEOUT_MIN_S = 1.0
 """The minimum time that a call with a timeout waits for an unreachable server."""
 
 
-def is_past(after: object, head: int) -> bool:
-    """True if `after` is a cursor past the head. A plain position past the head is allowed."""
-    return isinstance(after, Cursor) and after.position > head
+async def find_start(
+    store: StoreBackend | AsyncStoreBackend, after: object, info: Callable[[], Answer[StoreInfo]]
+) -> tuple[int | None, int]:
+    """Return the arguments `after` and `head` of a `FollowState`. Raises HistoryChanged.
 
-
-def check_not_past(after: object, head: int, store_id: str) -> None:
-    """Raise HistoryChanged if a cursor is past `head`, which must come from a current replica."""
-    if is_past(after, head):
-        raise HistoryChanged(
-            f"Cursor {after} is past the end of store {store_id!r}, which is at position {head}. "
-            "The store was replaced by an older copy. Start again with after=0."
-        )
+    A plain position may be past the head, but a cursor may not.
+    """
+    if isinstance(after, Cursor) and after.incarnation != store.incarnation:
+        raise requests.other_history_error(after, await result_of(info()))
+    start = requests.resolve_start(after)
+    head = await result_of(store.ask(q.Head()))
+    if isinstance(after, Cursor) and after.position > head:
+        await result_of(store.catch_up(store.timeout_s))  # the node's replica may only be lagging
+        head = await result_of(store.ask(q.Head()))
+        if head < after.position:
+            raise HistoryChanged(
+                f"Cursor {after} is past the end of store {store.store_id!r}, which is at position "
+                f"{head}. The store was replaced by an older copy. Start again with after=0."
+            )
+    warn_of_far_start(store.store_id, start or 0, head)
+    return start, head
 
 
 class FollowState:
