@@ -8,7 +8,7 @@ from typing import Generic, TypeVar
 
 from pyesdb.api.backend import RunningStore
 from pyesdb.model.error_text import advice, to_message
-from pyesdb.model.errors import HistoryChanged, PyesdbError, StoreRemoved
+from pyesdb.model.errors import HistoryChanged, StoreNotFound, StoreRemoved
 from pyesdb.model.results import StoreInfo
 
 S = TypeVar("S", bound=RunningStore)
@@ -58,9 +58,8 @@ class Binding(Generic[S]):
             + advice(": get a new handle with store().", "new_handle")
         )
 
-    def error(self, error: PyesdbError) -> PyesdbError:
-        """Translate a lookup's error: "not found" becomes StoreRemoved if the handle was bound."""
-        if self.incarnation is not None and error.code == "store_not_found":
+    def raise_if_bound(self, error: StoreNotFound) -> None:
+        """Raise StoreRemoved instead of a lookup's error, if the handle has had a store."""
+        if self.incarnation is not None:
             self._check_history()
-            return StoreRemoved(to_message(error))
-        return error
+            raise StoreRemoved(to_message(error)) from None
