@@ -453,9 +453,9 @@ class UnparkSteps:
         fields = self._name, self._replay, positions, after, CLAIM_EVENTS_MAX
         return c.with_digest(c.Unpark, uuid7_bytes(), *fields)
 
-    def done(self, answer: tuple[int, int | None]) -> None:
-        """Record the result of the last command."""
-        count, self._after = answer
+    def done(self, outcome: Outcome) -> None:
+        """Record the outcome of the last command."""
+        count, self._after = outcome.value if isinstance(outcome, Done) else (0, None)
         self.count += count
 
 

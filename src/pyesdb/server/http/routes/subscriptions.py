@@ -12,7 +12,6 @@ from pyesdb.model import limits
 from pyesdb.model import subscriptions as model
 from pyesdb.model.calls import browsing as b
 from pyesdb.model.calls import queries as q
-from pyesdb.model.calls.outcomes import Done
 from pyesdb.model.formats import encoding
 from pyesdb.model.subscriptions import REPLACES_MAX, SubscriptionInfo
 from pyesdb.model.views import view_of
@@ -341,8 +340,7 @@ async def _unpark(request: Request, name: str, choice: ParkedChoice, *, replay: 
         raise e.RequestError('Send either `positions` or `"all": true`. Nothing was changed.')
     unparking = requests.UnparkSteps(name, choice.positions, replay=replay)
     for step, command in enumerate(iter(unparking.next, None)):
-        outcome = await request.submit(command, step)
-        unparking.done(outcome.value if isinstance(outcome, Done) else (0, None))
+        unparking.done(await request.submit(command, step))
     return Unparked(unparking.count)
 
 
