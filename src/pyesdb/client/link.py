@@ -567,6 +567,4 @@ def _pack_frames(messages: list[bytes]) -> list[bytes]:
             batch, size = [], 0
         batch.append(message)
         size += len(message)
-    if batch:
-        frames.append(m.frame(batch))
-    return frames
+    return [*frames, m.frame(batch)]

@@ -189,9 +189,8 @@ class SyncRemoteStore(RemoteStore):
 
     def submit(self, command: Command, timeout_s: float | None = None) -> Outcome:
         """Submit a command and return its outcome. Raises an error if the command is refused."""
-        return self._decode_outcome(
-            command, call(self.connection, self._call_command(command, timeout_s))
-        )
+        outgoing = self._call_command(command, timeout_s)
+        return self._decode_outcome(command, call(self.connection, outgoing))
 
     def ask(
         self, query: q.Query[T], timeout_s: float | None = None, ahead: ReadAhead | None = None
@@ -223,7 +222,7 @@ class _ReadPosition(Generic[R]):
 
     def __init__(self, store: R, query: q.ReadStream | q.ReadAll) -> None:
         self._store = store
-        self._query_call = query
+        self._query = query
         self._page: q.Page | None = None
         self._page_count = 0
         self._read_ahead: ReadAhead | None = None
@@ -241,14 +240,14 @@ class _ReadPosition(Generic[R]):
 
     def _next_query(self) -> q.Query[q.Page]:
         if self._page is None or self._page.following is None:
-            return self._query_call
-        return q.ContinueRead(self._query_call, self._page.following, columns=True)
+            return self._query
+        return q.ContinueRead(self._query, self._page.following, columns=True)
 
     def _accept_page(self, page: q.Page) -> list[RecordedEvent]:
         self._page, self.is_done = page, page.following is None
         self._page_count += 1
         if self._page_count == AFTER_PAGES:
-            self._read_ahead = self._store.read_ahead(self._query_call)
+            self._read_ahead = self._store.read_ahead(self._query)
         return page.events
 
 
@@ -285,9 +284,8 @@ class AsyncRemoteStore(RemoteStore):
 
     async def submit(self, command: Command, timeout_s: float | None = None) -> Outcome:
         """Submit a command and return its outcome. Raises an error if the command is refused."""
-        return self._decode_outcome(
-            command, await call_async(self.connection, self._call_command(command, timeout_s))
-        )
+        outgoing = self._call_command(command, timeout_s)
+        return self._decode_outcome(command, await call_async(self.connection, outgoing))
 
     async def ask(
         self, query: q.Query[T], timeout_s: float | None = None, ahead: ReadAhead | None = None
@@ -307,6 +305,5 @@ class AsyncRemoteStore(RemoteStore):
 
     async def run(self, job: Job[T], on_progress: OnProgress | None) -> T:
         """Run a job on the server. Cancelling stops the job."""
-        return self._decode_job_result(
-            job, await call_async(self.connection, self._call_job(job), on_progress)
-        )
+        value = await call_async(self.connection, self._call_job(job), on_progress)
+        return self._decode_job_result(job, value)

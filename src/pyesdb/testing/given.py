@@ -111,10 +111,8 @@ class When:
         __tracebackhide__ = True
         if self.raised is not None:
             raise self.raised
-        expected, decided = (
-            list(map(_to_comparable, events)),
-            list(map(_to_comparable, self.decided)),
-        )
+        expected = list(map(_to_comparable, events))
+        decided = list(map(_to_comparable, self.decided))
         if expected == decided:
             return
         lines = ndiff(_to_lines(events), _to_lines(self.decided))
