@@ -15,7 +15,7 @@ from pyesdb.cli.commands.store.selection import StoreSelection
 from pyesdb.cli.commands.sub_push import push
 from pyesdb.cli.options.completion import complete_subscription_names, one_of
 from pyesdb.cli.options.selection import build_selector, selection_options
-from pyesdb.cli.options.settings import F, common_options, current, database
+from pyesdb.cli.options.settings import F, combine_options, common_options, current, database
 from pyesdb.cli.options.values import DURATION, Start, split_object
 from pyesdb.cli.output import show
 from pyesdb.cli.output import text as formats
@@ -40,7 +40,7 @@ def _subscription_options(*, preset: bool) -> Callable[[F], F]:
     def help_text(text: str, default: str) -> str:
         return f"{text} [default: {default}]" if preset else text
 
-    options = (
+    return combine_options(
         click.option(
             "--max-retries",
             type=int,
@@ -75,13 +75,6 @@ def _subscription_options(*, preset: bool) -> Callable[[F], F]:
         ),
         click.option("--custom", metavar="JSON|none", help="Your own metadata, a JSON object."),
     )
-
-    def add(command: F) -> F:
-        for option in reversed(options):
-            command = option(command)
-        return command
-
-    return add
 
 
 def _parse_given_settings(settings: dict[str, Any]) -> Any:

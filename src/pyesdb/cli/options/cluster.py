@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from pyesdb.cli.options.completion import complete_files
-from pyesdb.cli.options.settings import F, require_extra
+from pyesdb.cli.options.settings import F, combine_options, require_extra
 from pyesdb.config.text import decode_file
 from pyesdb.model.errors import RequestError
 from pyesdb.platform import IS_WINDOWS
@@ -31,7 +31,7 @@ def _option(name: str, **attributes: Any) -> Callable[[F], F]:
     return click.option(name, expose_value=False, callback=_store_option, **attributes)
 
 
-_OPTIONS = (
+cluster_options = combine_options(
     _option(
         "--cluster",
         metavar="NAME",
@@ -77,13 +77,7 @@ _OPTIONS = (
         "no effect on later starts.",
     ),
 )
-
-
-def cluster_options(command: F) -> F:
-    """Add --cluster and the options that go with it, for `read_cluster_options`."""
-    for option in reversed(_OPTIONS):
-        command = option(command)
-    return command
+"""Adds --cluster and the options that go with it, for `read_cluster_options`."""
 
 
 def refuse_nodes_on_windows() -> None:

@@ -1,46 +1,39 @@
 """The options --stream, --prefix, --type, --tag and --payload, combined into one selector."""
 
 from collections.abc import Sequence
+from functools import partial
 
 import click
 
 import pyesdb
-from pyesdb.cli.options.settings import F
+from pyesdb.cli.options.settings import combine_options
 from pyesdb.model.selectors import parse_filters
 
 _META_KEY = "pyesdb.selection"
 
 
-def selection_options(command: F) -> F:
-    """Add the event filter options. Commands read them with `build_selector`, not as parameters."""
-    for name, metavar, text in reversed(OPTIONS):
-        command = click.option(
-            name,
-            multiple=True,
-            expose_value=False,
-            callback=_store_option,
-            metavar=metavar,
-            help=text,
-        )(command)
-    return command
-
-
-OPTIONS = (
-    ("--stream", "NAME", "Events of this stream (repeatable: any of)."),
-    ("--prefix", "TEXT", "Events of streams whose name starts with this (repeatable: any of)."),
-    ("--type", "NAME", "Events of this type (repeatable: any of)."),
-    ("--tag", "TAG", "Events with this tag (repeatable: all of)."),
-    (
-        "--payload",
-        "PATH=VALUE",
-        "Events whose JSON data has this value at this path (repeatable: all of).",
-    ),
-)
-
-
 def _store_option(context: click.Context, param: click.Parameter, value: tuple[str, ...]) -> None:
     if value and param.name:
         context.meta.setdefault(_META_KEY, {})[param.name] = value
+
+
+_filter = partial(click.option, multiple=True, expose_value=False, callback=_store_option)
+selection_options = combine_options(
+    _filter("--stream", metavar="NAME", help="Events of this stream (repeatable: any of)."),
+    _filter(
+        "--prefix",
+        metavar="TEXT",
+        help="Events of streams whose name starts with this (repeatable: any of).",
+    ),
+    _filter("--type", metavar="NAME", help="Events of this type (repeatable: any of)."),
+    _filter("--tag", metavar="TAG", help="Events with this tag (repeatable: all of)."),
+    _filter(
+        "--payload",
+        metavar="PATH=VALUE",
+        help="Events whose JSON data has this value at this path (repeatable: all of).",
+    ),
+)
+"""Adds the event filter options. Commands read them with `build_selector`, not as parameters."""
 
 
 def read_filter_options() -> dict[str, Sequence[str]]:

@@ -88,6 +88,17 @@ def _check_one_target(context: click.Context) -> None:
         raise click.UsageError("Use --data (a directory) or --url (a server), not both.", context)
 
 
+def combine_options(*options: Callable[[Any], Any]) -> Callable[[F], F]:
+    """Return one decorator that adds all these options. The help lists them in this order."""
+
+    def add(command: F) -> F:
+        for option in reversed(options):
+            command = option(command)
+        return command
+
+    return add
+
+
 def _option(*names: str, **attributes: Any) -> Callable[[F], F]:
     callback = {"--data": _on_data_option, "--url": _on_url_option}.get(names[0], _save_option)
     attributes.setdefault("callback", callback)
@@ -128,7 +139,6 @@ url_option = _option(
     metavar="ADDRESS",
     help="A server instead of a directory: pyesdb://HOST. Default: PYESDB_URL.",
 )
-plain_data_option = _data_option(_DATA_HELP)
 demo_data_option = _data_option("Keep the stores in this directory.")
 cluster_data_option = _data_option("Keep the nodes in this directory.", callback=_save_data_dir)
 bench_data_option = _data_option(
@@ -147,29 +157,17 @@ config_option = _option(
     shell_complete=complete_files,
 )
 json_option = _option("--json", is_flag=True, help="Print results and errors as JSON.")
-
-
 store_argument = click.argument("store_id", shell_complete=complete_ids)
 
-
-def common_options(command: F) -> F:
-    """Add --data, --url, --store, --config and --json."""
-    return data_option(url_option(store_option(config_option(json_option(command)))))
-
-
-def backup_options(command: F) -> F:
-    """Like `database_options`, but without the --dir alias: `store backup` has its own --dir."""
-    return plain_data_option(url_option(config_option(json_option(command))))
-
-
-def database_options(command: F) -> F:
-    """Add --data, --url, --config and --json, for commands on the database as a whole."""
-    return data_option(url_option(config_option(json_option(command))))
-
-
-def directory_options(command: F) -> F:
-    """Add --data, --config and --json, for commands that need the files of the database."""
-    return data_option(refuse_url(NEEDS_FILES)(config_option(json_option(command))))
+common_options = combine_options(data_option, url_option, store_option, config_option, json_option)
+database_options = combine_options(data_option, url_option, config_option, json_option)
+"""For commands on the database as a whole."""
+backup_options = combine_options(_data_option(_DATA_HELP), url_option, config_option, json_option)
+"""Like `database_options`, but without the --dir alias: `store backup` has its own --dir."""
+directory_options = combine_options(
+    data_option, refuse_url(NEEDS_FILES), config_option, json_option
+)
+"""For commands that need the files of the database."""
 
 
 def require_extra(feature: str, extra: str, *modules: str) -> None:
@@ -232,7 +230,7 @@ _METAVAR: dict[text.Kind, str] = {
 
 def setting_options(command: F) -> F:
     """Add --set and an option per store setting. `read_setting_options` returns their values."""
-    command = click.option(
+    set_option = click.option(
         "--set",
         "pairs",
         multiple=True,
@@ -240,10 +238,8 @@ def setting_options(command: F) -> F:
         callback=_on_set,
         metavar="KEY=VALUE",
         help="Any setting by its name; null or none resets it to its inherited value.",
-    )(command)
-    for setting in reversed(TABLE):
-        command = _setting_option(setting)(command)
-    return command
+    )
+    return combine_options(*map(_setting_option, TABLE), set_option)(command)
 
 
 def read_setting_options(*, clearing: bool = False) -> dict[str, Any]:

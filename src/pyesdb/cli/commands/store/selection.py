@@ -8,26 +8,20 @@ import click
 import pyesdb
 from pyesdb.cli.failures import FailureReporter, warn
 from pyesdb.cli.options.completion import complete_ids
-from pyesdb.cli.options.settings import F
+from pyesdb.cli.options.settings import combine_options
 
-
-def filter_options(command: F) -> F:
-    """Add the parameters `prefix` and `with_tags`."""
-    command = click.option(
+filter_options = combine_options(
+    click.option("--prefix", help="Instead of STORE_ID: every store whose id starts with this."),
+    click.option(
         "--tag",
         "with_tags",
         multiple=True,
         help="Instead of STORE_ID: every store with this tag (repeatable: all).",
-    )(command)
-    return click.option(
-        "--prefix", help="Instead of STORE_ID: every store whose id starts with this."
-    )(command)
-
-
-def store_or_filter(command: F) -> F:
-    """Add the optional argument `store_id`, and the parameters `prefix` and `with_tags`."""
-    argument = click.argument("store_id", required=False, shell_complete=complete_ids)
-    return argument(filter_options(command))
+    ),
+)
+store_or_filter = combine_options(
+    click.argument("store_id", required=False, shell_complete=complete_ids), filter_options
+)
 
 
 @dataclass(frozen=True)
