@@ -14,7 +14,7 @@ import pyesdb
 from pyesdb.cli.commands.serve import serve
 from pyesdb.cli.options.cluster import read_cluster_options
 from pyesdb.cli.options.serve_table import apply_serve_table
-from pyesdb.cli.options.settings import current, flag, local_directory
+from pyesdb.cli.options.settings import flag, local_directory
 from pyesdb.config.serve_table import KINDS
 from tests.support.cli.fixtures import run_here
 
@@ -52,7 +52,7 @@ def options_of_serve(*words: str, **variables: str) -> dict[str, Any]:
 
     def record(**arguments: Any) -> int:
         cluster = read_cluster_options(arguments["tls_cert"], arguments["tls_key"])
-        seen.update(arguments, cluster=cluster, data=local_directory(current().data))
+        seen.update(arguments, cluster=cluster, data=local_directory())
         return 0
 
     command = click.Command("serve", params=serve.params, callback=apply_serve_table(record))

@@ -38,8 +38,6 @@ def console(directory: str | None, port: int, *, write: bool) -> int:
     no such command: its console is on the port of `pyesdb serve`.
     """
     require_extra("pyesdb console", "server", "uvicorn", "starlette", "jinja2")
-    if directory is not None and current().data is not None:
-        raise click.UsageError("Use DIR or --data, not both.")
     target = local_directory(directory)
     with pyesdb.open(target, create=False, read_only=not write, config=current().config) as db:
 

@@ -33,12 +33,11 @@ def doctor(directory: str | None, *, rebuild: bool) -> int:
     """
     from pyesdb.operations import doctor as examine
 
-    if directory is not None and current().data is not None:
-        raise click.UsageError("Use DIR or --data, not both.")
+    directory = local_directory(directory)
     if rebuild:
-        return _report_findings(_rebuild_catalog(local_directory(directory)))
+        return _report_findings(_rebuild_catalog(directory))
     with progress("checking") as bar:
-        diagnosis = examine(local_directory(directory), config=current().config, on_progress=bar.at)
+        diagnosis = examine(directory, config=current().config, on_progress=bar.at)
     return _report_findings(diagnosis.findings)
 
 

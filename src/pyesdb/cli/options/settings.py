@@ -186,6 +186,8 @@ def is_remote() -> bool:
 
 def local_directory(path: str | None = None) -> str | None:
     """Return the database directory, or None if the environment decides. Reject a server."""
+    if path is not None and current().data is not None:
+        raise click.UsageError("Use DIR or --data, not both.")
     directory = path or current().data
     target = resolve_target(directory)
     if directory is None and is_address(target):
