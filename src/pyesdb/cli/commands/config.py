@@ -1,7 +1,6 @@
 """`pyesdb config`: the effective settings, the origin of each, and a sample file."""
 
 import os
-from typing import Any
 
 import click
 from msgspec import UNSET
@@ -10,7 +9,7 @@ import pyesdb
 from pyesdb.cli.options.settings import NO_DATABASE, common_options, current, database, refuse_url
 from pyesdb.cli.output import show as output
 from pyesdb.cli.output import text
-from pyesdb.cli.output.documents import Document, OptionalField, Setting
+from pyesdb.cli.output.documents import Document, OptionalField, Setting, to_settings
 from pyesdb.config.load import find_unknown_variables, load
 from pyesdb.config.serve_table import SERVE
 from pyesdb.config.settings import SETTINGS
@@ -44,9 +43,8 @@ def show() -> None:
     if settings.store is not None:
         with database(read_only=True) as db:
             store_config = db.get_store_config(settings.store)
-        names = pyesdb.StoreSettings.__annotations__
-        rows = {name: (getattr(store_config, name), store_config.origin(name)) for name in names}
-        extra_fields = {"store": settings.store, "data_dir": store_config.data_dir}
+        rows = to_settings(store_config, pyesdb.StoreSettings.__annotations__)
+        document = Settings(store=settings.store, data_dir=store_config.data_dir, settings=rows)
     elif settings.url is not None:
         raise click.UsageError(
             "The server defines the settings of new stores. Run this command on the server's "
@@ -54,29 +52,22 @@ def show() -> None:
         )
     else:
         loaded = load(settings.config, os.environ)
-        rows = {name: tuple(loaded.get_effective(name)) for name in SETTINGS}
-        file = settings.config or os.environ.get("PYESDB_CONFIG")
-        rows |= {f"{SERVE}.{name}": (value, file) for name, value in loaded.serve.items()}
-        extra_fields = {
-            "encryption": loaded.encryption is not None,
-            "unknown_variables": find_unknown_variables(os.environ),
-        }
-    _print_settings(extra_fields, rows)
-
-
-def _print_settings(extra_fields: dict[str, Any], rows: dict[str, tuple[Any, ...]]) -> None:
-    if current().json:
-        settings = {
-            name: Setting(value=value, origin=origin) for name, (value, origin) in rows.items()
-        }
-        output.line(Settings(**extra_fields, settings=settings))
+        rows = {name: Setting(*loaded.get_effective(name)) for name in SETTINGS}
+        file = settings.config or os.environ.get("PYESDB_CONFIG", "")
+        rows |= {f"{SERVE}.{name}": Setting(value, file) for name, value in loaded.serve.items()}
+        document = Settings(
+            encryption=loaded.encryption is not None,
+            unknown_variables=find_unknown_variables(os.environ),
+            settings=rows,
+        )
+    if settings.json:
+        output.line(document)
         return
     output.print_table(
         ("setting", "value", "origin"),
-        ((name, text.setting(name, value), origin) for name, (value, origin) in rows.items()),
+        ((name, text.setting(name, row.value), row.origin) for name, row in rows.items()),
     )
-    unknown: dict[str, str] = extra_fields.get("unknown_variables", {})
-    for name, suggestion in unknown.items():
+    for name, suggestion in (document.unknown_variables or {}).items():
         hint = f": did you mean {suggestion}?" if suggestion else ""
         click.echo(f"{name} is not a setting of pyesdb{hint}", err=True)
 

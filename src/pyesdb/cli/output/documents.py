@@ -3,7 +3,7 @@
 Every other document is declared beside its command. `pyesdb schema` generates their schemas.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Any, Literal, TypeVar
 
@@ -91,6 +91,13 @@ class Setting(Document):
 
     value: Any
     origin: str
+
+
+def to_settings(config: pyesdb.StoreConfig, names: Iterable[str]) -> dict[str, Setting]:
+    """Return these settings of a store, each with its origin."""
+    return {
+        name: Setting(value=getattr(config, name), origin=config.origin(name)) for name in names
+    }
 
 
 class StoreSettings(Document, kw_only=True):
