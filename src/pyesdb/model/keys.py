@@ -4,7 +4,6 @@ Invariant: a repr, a pickle or an error text never contains key material.
 """
 
 import base64
-import binascii
 import secrets
 from typing import NoReturn
 
@@ -51,10 +50,7 @@ def parse_key(value: object, where: str) -> Key:
         raw = bytes(value)
         if len(raw) == KEY_BYTES:
             return Key(raw)
-        try:
-            text = raw.decode("ascii")
-        except UnicodeDecodeError:
-            text = ""
+        text = raw.decode("ascii", "replace")
     else:
         text = value if isinstance(value, str) else ""
     material = _decode_key(text.strip())
@@ -71,6 +67,6 @@ def _decode_key(text: str) -> bytes | None:
             unpadded = text.rstrip("=").replace("-", "+").replace("_", "/")
             material = base64.b64decode(unpadded + "=", validate=True)
             return material if len(material) == KEY_BYTES else None
-    except (ValueError, binascii.Error):
+    except ValueError:
         pass
     return None

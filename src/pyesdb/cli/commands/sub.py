@@ -3,6 +3,7 @@
 import itertools
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from datetime import datetime
 from typing import Any, Literal
 
@@ -190,7 +191,7 @@ def watch(name: str, every: float, limit: int | None) -> None:
     """Print a line whenever a subscription has changed, until Ctrl-C."""
     with database(read_only=True) as db:
         store, previous = db.store(current().store), None
-        try:
+        with suppress(KeyboardInterrupt):  # Ctrl-C is the normal way to stop
             for number in itertools.count() if limit is None else range(limit):
                 if number:
                     time.sleep(every)
@@ -198,8 +199,6 @@ def watch(name: str, every: float, limit: int | None) -> None:
                 if info != previous:
                     _print_progress(info, previous)
                 previous = info
-        except KeyboardInterrupt:
-            return  # Ctrl-C is the normal way to stop
 
 
 def _print_progress(info: pyesdb.SubscriptionInfo, last: pyesdb.SubscriptionInfo | None) -> None:

@@ -21,12 +21,6 @@ PARTS = 1 if IS_WINDOWS else 2
 Process = subprocess.Popen[str]
 
 
-class LoaderFailed(click.ClickException):
-    """A loader process ended with an error. It printed the error to stderr."""
-
-    exit_code = 1
-
-
 def load_until_killed(data: Path, source: Path, half: int, report: Callable[[int], None]) -> int:
     """Run the loaders and kill them (SIGKILL) once they have reported `half` events.
 
@@ -41,7 +35,9 @@ def load_until_killed(data: Path, source: Path, half: int, report: Callable[[int
                 break
         codes = [process.wait() for process in processes]
     if KILLED not in codes or not set(codes) <= {0, KILLED}:
-        raise LoaderFailed(f"The loaders exited before they were killed (exit codes {codes}).")
+        raise click.ClickException(
+            f"The loaders exited before they were killed (exit codes {codes})."
+        )
     return codes.count(KILLED)
 
 
@@ -55,7 +51,7 @@ def load_to_the_end(
             report(stored)
         codes = [process.wait() for process in processes]
     if any(codes):
-        raise LoaderFailed(f"The loaders failed (exit codes {codes}).")
+        raise click.ClickException(f"The loaders failed (exit codes {codes}).")
     return stored
 
 

@@ -1,6 +1,7 @@
 """Steps 8-10: two dispatchers and one gate, the removal of an airline, the audit."""
 
 from collections import Counter
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from threading import Barrier
 
@@ -110,9 +111,9 @@ def _read_head(db: pyesdb.Database, name: str) -> tuple[int, str]:
     return (newest.position, str(newest.id)) if newest else (0, "")
 
 
-def _raises(call: object, error: type[pyesdb.PyesdbError]) -> bool:
+def _raises(call: Callable[[], object], error: type[pyesdb.PyesdbError]) -> bool:
     try:
-        call()  # pyright: ignore[reportCallIssue]
+        call()
     except error:
         return True
     return False

@@ -79,7 +79,7 @@ class JsonCommand(click.Command):
         self.prints = prints
 
 
-def print_result(message: str, document: Document) -> None:
+def print_result(message: str, document: msgspec.Struct) -> None:
     """Print a command's single result: `document` under --json, otherwise `message`."""
     if current().json:
         line(document)
