@@ -177,7 +177,7 @@ def command_page() -> str:
         "",
         "The script `pyesdb` is always installed. It prints for people; with `--json`, commands",
         "print JSON, one document per line, and errors as JSON on stderr. Every command has",
-        "`--help`. The common options are those of `pyesdb` itself.",
+        "`--help`. The common options are the options of `pyesdb` itself.",
         "",
     ]
     (root, help_of_root), *commands = _commands(main, "pyesdb")
