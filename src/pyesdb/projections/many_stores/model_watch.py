@@ -15,7 +15,7 @@ class ModelWatch:
     """The state of one read model. It outlives the connections."""
 
     on_change: "Callable[[ModelWatch], None]"
-    """Has all checkpoints read again."""
+    """Makes the worker read all checkpoints again."""
     path: str = ""
     """The file, if the worker opens it itself."""
     round: int = 0

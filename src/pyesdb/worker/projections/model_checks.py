@@ -15,6 +15,8 @@ from pyesdb.worker.projections.runner import ProjectionRunner
 from pyesdb.worker.scheduling.schedule import Schedule
 
 CHECK_S = 15.0
+"""The interval between two checks. A quiet store waits this long after a failover or a restore. A
+shorter interval would load the read models of an idle worker, for an event that is rare."""
 MODELS_MAX, TRANSACTIONS_MAX = 100, 8
 """A check covers this many read models, and the next check continues with the others. An unchanged
 file costs two system calls, and any other read model costs a transaction."""

@@ -1,4 +1,4 @@
-"""Decides when a worker's idle loops wake up to look for a turn.
+"""Decides when a worker's idle loops wake up to check for a turn.
 
 Threads that run quick turns at the same time gain nothing, because they hand over the GIL at each
 statement and system call. So one thread runs such turns in a row, and an idle thread stands by.
