@@ -61,7 +61,7 @@ class SlowCallDetacher:
         """Record that a detached turn has closed its consumer."""
         with self._mutex:
             self._detached.remove(turn)
-            self._schedule.end_detached(turn.job, turn)
+            self._schedule.end_detached(turn)
 
     def find_blocker(
         self, job: ConsumerJob, event: RecordedEvent, *, in_order: bool
@@ -86,7 +86,7 @@ class SlowCallDetacher:
                 self._detached.add(turn)
                 _block_events(turn)
                 _release_other_events(turn)
-                self._schedule.detach(turn.job, turn)
+                self._schedule.detach(turn)
                 self._on_detach()
             self._has_timer = False
             return None

@@ -325,8 +325,8 @@ class ConsumerTurns:
         event = events[0]
         if job.batches is not None:
             job.batches.on_failure(events, source.settings.window)
+        self._count_failure(job, events, error)
         if len(events) > 1:
-            self._count_failure(job, events, error)
             logger.warning(
                 "Consumer %r repeats %d events of store %r one by one, because their batch has "
                 "failed: %r",
@@ -334,7 +334,6 @@ class ConsumerTurns:
             )
             _return_events(source, events)
         else:
-            self._count_failure(job, events, error)
             source.handled_at = job.handled_at
             settle_after_handler(source, event, error)
 

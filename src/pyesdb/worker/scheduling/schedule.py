@@ -67,8 +67,8 @@ class Schedule:
         self._shares = ThreadShares(groups, threads, max_turns)
         self._fresh = FairQueue[Job](list(groups), self._shares)
         self._backlog = FairQueue[Job](list(groups), self._shares)
-        self._detached: dict[tuple[Job, Hashable], float] = {}
-        """When the turn of each detached call or lane began, by job and call."""
+        self._detached: dict[ActiveTurn, float] = {}
+        """When the turn of each detached call or lane began."""
         self._running: dict[Job, float] = {}
         """The start time of each running job's turn, the earliest first."""
         self._first_jobs: dict[Job, Hashable | None] = {}
@@ -228,19 +228,21 @@ class Schedule:
                 self._closable[job.tenant] = now
         self.on_turn_end(job)
 
-    def detach(self, job: ConsumerJob, call: Hashable) -> None:
+    def detach(self, turn: ActiveTurn) -> None:
         """End a turn whose handler keeps the thread, and queue the job for another thread."""
+        job = turn.job
         with self._mutex:
-            self._detached[job, call] = self._running.pop(job)
+            self._detached[turn] = self._running.pop(job)
             del self._first_jobs[job]
             job.is_running, job.must_poll = False, True
             job.detached_calls += 1
             self._queue(job, self._fresh)
 
-    def end_detached(self, job: ConsumerJob, call: Hashable) -> None:
+    def end_detached(self, turn: ActiveTurn) -> None:
         """Record that a detached call has released its thread, and no longer blocks its stream."""
+        job = turn.job
         with self._mutex:
-            del self._detached[job, call]
+            del self._detached[turn]
             self._shares.add(job.plan.name, -1)
             job.detached_calls -= 1
             job.has_new_work = job.must_poll = True
@@ -254,7 +256,7 @@ class Schedule:
         """
         job = lane.job
         with self._mutex:
-            self._detached[job, lane] = self._running.pop(job)
+            self._detached[lane] = self._running.pop(job)
             del self._first_jobs[job]
             job.is_running, job.is_paused, job.lanes = False, False, (*job.lanes, lane)
             has_timer, job.due = due == job.due, due
@@ -266,7 +268,7 @@ class Schedule:
         """Record that a lane has released its thread. Its acks may release other events."""
         job = lane.job
         with self._mutex:
-            del self._detached[job, lane]
+            del self._detached[lane]
             self._shares.add(job.plan.name, -1)
             job.lanes = tuple([other for other in job.lanes if other is not lane])
             if job.polls_after_events or not lane.is_fed:
@@ -323,7 +325,7 @@ class Schedule:
             return sum([start < before for start in (*starts, *self._detached.values())])
 
     def _list_active_turns(self) -> list[tuple[Job, float]]:
-        detached = [(job, start) for (job, _), start in self._detached.items()]
+        detached = [(turn.job, start) for turn, start in self._detached.items()]
         return sorted([*detached, *self._running.items()], key=lambda turn: turn[1])
 
     def lags(self, now: float) -> dict[str, list[float]]:
