@@ -32,10 +32,8 @@ class KnownFailure(msgspec.Struct, frozen=True, omit_defaults=True):
 _decode = msgspec.json.Decoder(KnownFailure).decode
 
 
-def decode_failure(text: str | None, position: int, owner: str) -> KnownFailure | None:
+def decode_failure(text: str, position: int, owner: str) -> KnownFailure | None:
     """Decode the column `failure`. Returns None if it belongs to an earlier state of the row."""
-    if not text:
-        return None
     failure = _decode(text)
     return failure if failure.position == position and failure.owner in (None, owner) else None
 

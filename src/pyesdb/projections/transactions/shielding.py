@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Coroutine
 from concurrent.futures import Executor
+from contextlib import suppress
 from contextvars import copy_context
 from typing import TypeVar
 
@@ -48,10 +49,8 @@ class ShieldedSteps:
             if remaining_s is not None and remaining_s <= 0:  # the server does not answer
                 future.cancel()
                 remaining_s = None
-            try:
+            with suppress(asyncio.CancelledError):
                 await asyncio.wait({future}, timeout=remaining_s)
-            except asyncio.CancelledError:
-                continue
         if not future.cancelled():
             future.exception()  # mark the error as retrieved, so that asyncio does not log it
 

@@ -116,8 +116,9 @@ def find_gained_names(plan: ConsumerPlan, store: EitherStore, info: Subscription
         return set()
     unknown = find_added_types(plan.select.clauses, info.select.clauses)
     if unknown and not any(map(types.has_name, unknown)):
+        names = ", ".join(map(repr, sorted(unknown)))
         raise SubscriptionAlreadyExists(
-            f"Subscription {plan.name!r} of store {store.id!r} also selects {_quote(unknown)}, "
+            f"Subscription {plan.name!r} of store {store.id!r} also selects {names}, "
             "which this worker's types lack. No events were handled. If this is the latest "
             "release, register the missing names, or give the consumer a new name and pass "
             f"replaces={plan.name!r}.",
@@ -144,10 +145,6 @@ def _has_same_classes(declared: ClassSelector, types: Types, stored: Selector) -
         return [name for name in names if name in stored_names] or names
 
     return set(declared.resolve(earlier_names).clauses) == set(stored.clauses)
-
-
-def _quote(names: set[str]) -> str:
-    return ", ".join(map(repr, sorted(names)))
 
 
 def format_selector(selector: Selector) -> str:
