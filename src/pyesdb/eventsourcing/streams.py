@@ -8,7 +8,7 @@ base changes only if a stream is deleted and its name is reused, and this module
 Invariant: an event is stored only if it directly follows the aggregate's last version.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Literal
 from uuid import UUID
 
@@ -149,32 +149,21 @@ class Streams:
     ) -> list[int]:
         source = to_tracking(tracking)
         if len(parts) == 1:
-            ((stream, _),) = parts.items()
+            [stream] = parts
             events = [new_event(event) for event in stored_events]
             result = self.store.append(stream, events, expected=expected[stream], tracking=source)
-            results: Iterable[tuple[int | None, int | None]] = [
-                (result.first_version, result.first_position)
-            ]
+            results = [result]
         else:
-            batch_result = self.store.append_many(
-                [
-                    Append(
-                        stream,
-                        [new_event(stored_events[index]) for index in indices],
-                        expected=expected[stream],
-                    )
-                    for stream, (_, indices) in parts.items()
-                ],
-                tracking=source,
-            )
-            results = [(r.first_version, r.first_position) for r in batch_result.results]
+            appends: list[Append] = []
+            for stream, (_, indices) in parts.items():
+                events = [new_event(stored_events[index]) for index in indices]
+                appends.append(Append(stream, events, expected=expected[stream]))
+            results = self.store.append_many(appends, tracking=source).results
         positions = [0] * len(stored_events)
-        for (stream, (first, indices)), (version, position) in zip(
-            parts.items(), results, strict=True
-        ):
-            self._cache_base(stream, first - (version or 0))
+        for (stream, (first, indices)), result in zip(parts.items(), results, strict=True):
+            self._cache_base(stream, first - (result.first_version or 0))
             for offset, index in enumerate(indices):
-                positions[index] = (position or 0) + offset
+                positions[index] = (result.first_position or 0) + offset
         return positions
 
     def _expected_version(self, stream: str, first: int) -> ExpectedVersion:
@@ -199,11 +188,7 @@ class Streams:
     def base(self, stream: str) -> int | None:
         """Return the aggregate's version minus the stream's version, or None without a stream."""
         base = self._bases.get(stream)
-        if base is None:
-            base = self._read_base(stream)
-            if base is not None:
-                self._cache_base(stream, base)
-        return base
+        return self._refresh_base(stream) if base is None else base
 
     def _read_base(self, stream: str) -> int | None:
         events = self.store.read(stream, limit=1, missing_ok=True)
@@ -213,12 +198,13 @@ class Streams:
         # all events are truncated or expired: assume the usual first version
         return None if events.version is StreamState.NO_STREAM else FIRST
 
-    def _refresh_base(self, stream: str) -> None:
+    def _refresh_base(self, stream: str) -> int | None:
         base = self._read_base(stream)
         if base is None:
             self._bases.pop(stream, None)
         else:
             self._cache_base(stream, base)
+        return base
 
     def _cache_base(self, stream: str, base: int) -> None:
         if len(self._bases) >= _BASES_MAX:
