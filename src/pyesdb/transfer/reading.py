@@ -156,7 +156,7 @@ class LineReader(Iterator[bytes]):
             self._raw = source
             self._owns_file = False
         self._compression_errors: tuple[type[Exception], ...] = (gzip.BadGzipFile, zlib.error)
-        self.size = os.fstat(self._raw.fileno()).st_size if self._owns_file else 0
+        self._size = os.fstat(self._raw.fileno()).st_size if self._owns_file else 0
         try:
             self._file = _to_buffered(self._raw)
             self._convert_errors(self._decompress)
@@ -193,11 +193,8 @@ class LineReader(Iterator[bytes]):
         for mark, name in _BYTE_ORDER_MARKS:
             if start.startswith(mark):
                 self._file.read(len(mark))
-                return (
-                    self._file
-                    if name == "utf-8"
-                    else _to_buffered(_Utf8Transcoder(self._file, name))
-                )
+                encoding = name
+                break
         if encoding is None:  # JSON and CSV begin with ASCII characters
             zeros = bytes(byte == 0 for byte in start[:2])
             encoding = {b"\1\0": "utf-16-be", b"\0\1": "utf-16-le"}.get(zeros, "utf-8")
@@ -221,9 +218,9 @@ class LineReader(Iterator[bytes]):
         except UnicodeDecodeError as error:
             raise self.invalid(f"this is not text in {error.encoding} ({error.reason})") from None
 
-    def bytes_read(self) -> int:
-        """Return the number of bytes read so far, or 0 if the file's size is unknown."""
-        return self._raw.tell() if self.size else 0
+    def progress(self) -> tuple[int, int]:
+        """Return the bytes read so far, and the file's size. Both are 0 if the size is unknown."""
+        return self._raw.tell() if self._size else 0, self._size
 
     def __next__(self) -> bytes:
         self.number += 1

@@ -80,11 +80,7 @@ class ExportFile:
         if self.header.pyesdb_export != export_format.VERSION:
             raise lines.invalid(_NEWER_EXPORT)
         self.names, self.continues = (self.header.source,), self.header.continues
-        self.after = self.header.after
-
-    def progress(self) -> tuple[int, int]:
-        """Return the bytes read so far, and the file size."""
-        return self.lines.bytes_read(), self.lines.size
+        self.after, self.progress = self.header.after, lines.progress
 
     def on_stored(self, position: int) -> None:
         """Nothing to record: the ids of the events are sufficient proof."""
