@@ -9,7 +9,7 @@ Invariants:
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection
 from contextlib import closing
 from itertools import chain
 from typing import TYPE_CHECKING
@@ -154,12 +154,24 @@ class _Import:
         return ImportResult(self._name, *counts, groups, (*warnings, *differences), differing)
 
     def _compare(self) -> tuple[int, list[str]]:
+        """Return the number of streams that differ, and the warnings that describe them."""
         absent = (
             stream for stream in sorted(self._absent_streams) if not self._store.exists(stream)
         )
-        streams = chain(self._store.streams(), absent)
-        included = (stream for stream in streams if stream not in self._skipped_streams)
-        return compare_streams(self._store, self._source, self._name, included)
+        count, warnings = 0, list[str]()
+        for stream in chain(self._store.streams(), absent):
+            if stream in self._skipped_streams:
+                continue
+            if difference := _compare_stream(self._store, self._source, self._name, stream):
+                count += 1
+                if count <= _WARNINGS_MAX:
+                    warnings.append(f"Stream {stream!r} differs: {difference} here.")
+        if count:
+            warnings.append(
+                f"Streams that differ from KurrentDB: {count:,}. Stop the writers, and repeat the "
+                "import. If a difference remains, import into a new store."
+            )
+        return count, warnings
 
     def _check_source(self, head: int) -> None:
         """Check that the source has the last imported event, unless its absence is expected."""
@@ -382,24 +394,6 @@ class _Import:
             return (), [f"The persistent subscriptions could not be listed. {error}"]
         included = [group for group in groups if group.event_source not in self._skipped_streams]
         return tuple(import_group(self._store, self._name, group) for group in included), []
-
-
-def compare_streams(
-    store: pyesdb.Store, source: KurrentSource, name: str, streams: Iterable[str]
-) -> tuple[int, list[str]]:
-    """Return the number of streams that differ, and the warnings that describe them."""
-    count, warnings = 0, list[str]()
-    for stream in streams:
-        if difference := _compare_stream(store, source, name, stream):
-            count += 1
-            if count <= _WARNINGS_MAX:
-                warnings.append(f"Stream {stream!r} differs: {difference} here.")
-    if count:
-        warnings.append(
-            f"Streams that differ from KurrentDB: {count:,}. Stop the writers, and repeat the "
-            "import. If a difference remains, import into a new store."
-        )
-    return count, warnings
 
 
 def _compare_stream(store: pyesdb.Store, source: KurrentSource, name: str, stream: str) -> str:
