@@ -100,15 +100,7 @@ async def erase_store(visit: Visit) -> ActionForm:
         "Erase",
         submit,
         back,
-        [
-            Field(
-                "keep_backups",
-                "Keep the backups",
-                value=False,
-                hint="Only free the disk.",
-                kind="checkbox",
-            )
-        ],
+        [Field("keep_backups", "Keep the backups", hint="Only free the disk.", kind="checkbox")],
         is_dangerous=True,
         name_to_type=store.store_id,
         subject=store.incarnation,
