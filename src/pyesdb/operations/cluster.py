@@ -8,21 +8,7 @@ import pyesdb
 from pyesdb.api.sync.database import backend_of
 from pyesdb.config.load import Config
 from pyesdb.embedded.database import EmbeddedDatabase
-from pyesdb.model.calls.administration import (
-    AddNodes,
-    DescribeCluster,
-    DescribeMembers,
-    DescribeServer,
-    DrainNode,
-    FinishErasure,
-    ListCopies,
-    PlanRecovery,
-    RecoverLogs,
-    RemoveNodes,
-    UpgradeCluster,
-    VerifyCopy,
-)
-from pyesdb.model.errors import NewerFormat
+from pyesdb.model.calls import administration as a
 from pyesdb.model.members import MemberList
 from pyesdb.model.names import check_store_id
 from pyesdb.model.results import ClusterState, ClusterUpgrade, CopyState, LogRecovery
@@ -60,7 +46,7 @@ def describe(db: pyesdb.Database, stores: str = "*") -> ClusterState:
 
     Raises RequestError for a database that is not in a cluster.
     """
-    return backend_of(db).administer(DescribeCluster(stores))
+    return backend_of(db).administer(a.DescribeCluster(stores))
 
 
 def drain(db: pyesdb.Database, node: str, *, drained: bool = True) -> None:
@@ -68,17 +54,17 @@ def drain(db: pyesdb.Database, node: str, *, drained: bool = True) -> None:
 
     Raises RequestError if too few nodes would be left.
     """
-    backend_of(db).administer(DrainNode(node, drained))
+    backend_of(db).administer(a.DrainNode(node, drained))
 
 
 def members(db: pyesdb.Database) -> MemberList:
     """Return the members of the cluster, and the nodes that are joining."""
-    return backend_of(db).administer(DescribeMembers())
+    return backend_of(db).administer(a.DescribeMembers())
 
 
 def policy(db: pyesdb.Database) -> Mapping[str, str]:
     """Return the answering node's values of the settings that all nodes must share."""
-    return backend_of(db).administer(DescribeServer()).policy
+    return backend_of(db).administer(a.DescribeServer()).policy
 
 
 def add_nodes(db: pyesdb.Database, nodes: str) -> MemberList:
@@ -86,7 +72,7 @@ def add_nodes(db: pyesdb.Database, nodes: str) -> MemberList:
 
     Raises RequestError, and ConflictError during another change or before `upgrade`.
     """
-    return backend_of(db).administer(AddNodes(nodes))
+    return backend_of(db).administer(a.AddNodes(nodes))
 
 
 def remove_nodes(db: pyesdb.Database, *names: str) -> MemberList:
@@ -95,7 +81,7 @@ def remove_nodes(db: pyesdb.Database, *names: str) -> MemberList:
     Raises RequestError if too few nodes would be left, and ConflictError during another change, or
     if the cluster would lose its majority or the last current replica of a store.
     """
-    return backend_of(db).administer(RemoveNodes(names))
+    return backend_of(db).administer(a.RemoveNodes(names))
 
 
 def upgrade(db: pyesdb.Database) -> ClusterUpgrade:
@@ -103,7 +89,7 @@ def upgrade(db: pyesdb.Database) -> ClusterUpgrade:
 
     Raises Unavailable if a node does not answer, ConflictError if a node lacks that version.
     """
-    return backend_of(db).administer(UpgradeCluster())
+    return backend_of(db).administer(a.UpgradeCluster())
 
 
 def finish_erasure(db: pyesdb.Database, store_id: str) -> bool:
@@ -120,8 +106,8 @@ def finish_erasure(db: pyesdb.Database, store_id: str) -> bool:
     backend = backend_of(db)
     check_store_id(store_id)
     try:
-        return not is_cluster(db) or backend.administer(FinishErasure(store_id))
-    except NewerFormat:  # a node of an earlier release, whose logs keep the data
+        return not is_cluster(db) or backend.administer(a.FinishErasure(store_id))
+    except pyesdb.NewerFormat:  # a node of an earlier release, whose logs keep the data
         return False
 
 
@@ -133,12 +119,12 @@ def verify_copy(
     on_progress: Callable[[int, int], None] | None = None,
 ) -> pyesdb.VerifyResult:
     """Verify a store on one of the nodes, like `Store.verify`."""
-    return backend_of(db).administer(VerifyCopy(node, store_id), on_progress)
+    return backend_of(db).administer(a.VerifyCopy(node, store_id), on_progress)
 
 
 def plan_recovery(db: pyesdb.Database) -> LogRecovery:
     """Return the plan of `recover_logs`. Raises Unavailable while a node does not answer."""
-    return backend_of(db).administer(PlanRecovery())
+    return backend_of(db).administer(a.PlanRecovery())
 
 
 def recover_logs(db: pyesdb.Database) -> LogRecovery:
@@ -146,7 +132,7 @@ def recover_logs(db: pyesdb.Database) -> LogRecovery:
 
     Each store continues from its newest replica, so events that only other nodes had are lost.
     """
-    return backend_of(db).administer(RecoverLogs())
+    return backend_of(db).administer(a.RecoverLogs())
 
 
 def open_stopped_node(
@@ -176,4 +162,4 @@ def open_stopped_node(
 
 def copies(db: pyesdb.Database) -> list[CopyState]:
     """Return the state of each replica on the connected node, or in the opened directory."""
-    return backend_of(db).administer(ListCopies())
+    return backend_of(db).administer(a.ListCopies())
