@@ -41,9 +41,9 @@ class InputValues:
     def __init__(self, values: Mapping[str, str], zone: tzinfo) -> None:
         self.values, self.zone = values, zone
 
-    def text(self, name: str, default: str = "") -> str:
-        """Return a value as it was sent."""
-        return self.values.get(name, default)
+    def text(self, name: str) -> str:
+        """Return a value as it was sent, or "" if it is missing."""
+        return self.values.get(name, "")
 
     def trimmed(self, name: str, offered: str = "") -> str:
         """Return a value without leading and trailing blanks, which pasting often adds.
