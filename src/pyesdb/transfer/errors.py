@@ -1,6 +1,7 @@
 """Errors that only transfers raise. A transfer can also raise any append or read error."""
 
 import pyesdb
+from pyesdb.model.error_text import named, to_message
 
 
 class InvalidExport(pyesdb.Fault, pyesdb.RequestError):
@@ -10,18 +11,17 @@ class InvalidExport(pyesdb.Fault, pyesdb.RequestError):
     line: int
     stored: int = 0
     source: str = ""
-    resumable: bool = True
-    """False if the corrected file needs a new store, because its events get another order."""
 
     def after_storing(self, stored: int, source: str) -> None:
         """Record in this error how many events the import had already stored."""
         self.stored, self.source = stored, source
         before = "1 event before it was" if stored == 1 else f"{stored:,} events before it were"
         remedy = f", and the import continues after them (source {source!r})"
-        if not self.resumable:
-            remedy = " into a new store, because this store keeps the wrong order"
-        text = f"{str(self).rstrip('.')}; {before} stored now: import the corrected file{remedy}."
-        self.args = (text,)
+        if to_message(self).get("sort_events"):
+            remedy = named("sort_events", " into a new store")
+            remedy += ", because this store keeps the wrong order"
+        text = f"{str(self).rstrip('.')}; {before} stored now: import the corrected file"
+        self.args = (text + remedy + ".",)
 
 
 class TruncatedExport(InvalidExport):

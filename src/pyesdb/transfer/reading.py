@@ -268,7 +268,7 @@ class LineReader(Iterator[bytes]):
     def invalid(self, reason: str, number: int = 0) -> InvalidExport:
         """Return the error for an invalid line, by default the line that was read last."""
         number = number or self.number
-        return InvalidExport(f"{self.name}, line {number}: {reason}", file=self.name, line=number)
+        return InvalidExport(f"{self.name}, line {number}: " + reason, file=self.name, line=number)
 
     def not_utf8_error(self, error: UnicodeDecodeError) -> InvalidExport:
         """Build the error for a file that is not UTF-8."""

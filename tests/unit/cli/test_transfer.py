@@ -122,6 +122,24 @@ def test_file_errors_are_explained(filled: Shell, tmp_path: Path) -> None:
     filled("export", str(tmp_path / "y"), "--format", "csv", code=2)
 
 
+def test_an_unsorted_dump_needs_a_new_store_but_a_damaged_one_does_not(
+    shell: Shell, tmp_path: Path
+) -> None:
+    file, start = tmp_path / "dump.csv", "seq_id,stream_id,type,data\n7,a,T,{}\n"
+    file.write_text(f"{start}3,a,T,{{}}\n", "utf-8")
+    unsorted = shell("import", str(file), "--create", "--json", code=2).error
+    assert (unsorted["code"], unsorted["stored"]) == ("invalid_export", 1)
+    assert unsorted["message"].endswith(
+        "sort them by seq_id; 1 event before it was stored now: import the corrected file into a "
+        "new store, because this store keeps the wrong order."
+    )
+    assert unsorted["next"] == "sort the file, then import it into a new store"
+    file.write_text(f"{start}x,a,T,{{}}\n", "utf-8")
+    damaged = shell("import", str(file), "--json", code=2).error
+    assert "the import continues after them" in damaged["message"]
+    assert damaged["next"].endswith("then repeat the import")
+
+
 @pytest.mark.parametrize("with_rich", [True, False])
 def test_a_terminal_shows_a_progress_bar(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], with_rich: bool
