@@ -116,7 +116,8 @@ def test_file_errors_are_explained(filled: Shell, tmp_path: Path) -> None:
     filled("import", str(file), "--source", "x")
     file.write_text('{"stream": "s", "type": "U"}\n', "utf-8")
     other = filled("import", str(file), "--source", "x", "--json", code=4).error
-    assert (other["code"], "--source" in other["next"]) == ("source_conflict", True)
+    assert other["code"] == "source_conflict"
+    assert other["next"] == "import into a new store; another --source NAME stores all events again"
     assert "No such file" in filled("export", str(tmp_path / "none" / "x"), code=2).err
     filled("import", str(tmp_path / "none"), code=2)
     filled("export", str(tmp_path / "y"), "--format", "csv", code=2)

@@ -17,7 +17,7 @@ from pyesdb.client.address import parse
 from pyesdb.model import console_records
 from pyesdb.runtime.telemetry import clock
 from pyesdb.server.access import login_link
-from pyesdb.server.console import charts, filter_line, forms, payloads, snippets
+from pyesdb.server.console import charts, filter_line, forms, payloads, rendering, snippets
 from pyesdb.server.console.cookies import Cookies, signing_key
 
 JSON = "application/json"
@@ -159,3 +159,12 @@ def test_a_snippet_uses_tls_if_the_browser_does(scheme: str, host: str) -> None:
     request = Request({"type": "http", "scheme": scheme, "headers": [(b"host", host.encode())]})
     address, _ = snippets._build_urls(Mock(request=request, root=""))
     assert parse(address).tls == (scheme == "https")
+
+
+def test_names_in_advice_are_isolated_and_stay_text() -> None:
+    macros = rendering.environment().get_template("backup-parts.html").module
+    shown = macros.with_code("Store <i>\u05d0 has a copy. Run `pyesdb \u202e<b>`.")
+    assert shown == (
+        "<bdi>Store &lt;i&gt;\u05d0 has a copy. Run </bdi>"
+        "<code><bdi>pyesdb \\u202e&lt;b&gt;</bdi></code><bdi>.</bdi>"
+    )

@@ -168,6 +168,20 @@ def test_an_event_that_could_be_misread_is_refused(store: pyesdb.Store, name: st
     assert store.read_all().to_list() == []
 
 
+ADVICE = {
+    "invalid JSON": "is not marked as binary: correct it, or",
+    "numbered metadata": "If it is bytes, write them with Buffer.from(). If it is JSON,",
+    "a string": "write JSON as an object, or",
+}
+
+
+@pytest.mark.parametrize("name", ADVICE)
+def test_a_refusal_names_a_correction_and_the_direct_import(store: pyesdb.Store, name: str) -> None:
+    with pytest.raises(InvalidExport) as raised:
+        imported(store, REFUSED[name][0])
+    assert f"{ADVICE[name]} import from the running KurrentDB instead" in str(raised.value)
+
+
 def test_a_link_to_a_deleted_event_is_refused(store: pyesdb.Store) -> None:
     lines = go(b"{}", b"", JSON), {"Link": {"EventType": "$>"}, "Event": None}
     with pytest.raises(InvalidExport, match="line 2: The field event is missing"):

@@ -164,6 +164,20 @@ def test_a_file_whose_beginning_was_changed_is_not_stored_again(
     assert import_events(store, tmp_path / "x", source_id="all of it").events == count + 1
 
 
+@pytest.mark.parametrize("changed", [(9, 1, 2), (0, 9, 2)], ids=["first", "later"])
+def test_a_conflict_warns_that_another_source_name_stores_events_twice(
+    store: pyesdb.Store, tmp_path: Path, changed: tuple[int, ...]
+) -> None:
+    import_events(store, lines(tmp_path / "x", *readings(0, 1, 2)))
+    file = lines(tmp_path / "x", *readings(*changed))
+    warning = "Another source name stores all of its events, also those that the store already has"
+    with pytest.raises(SourceConflict, match=f"Nothing from this file was stored. {warning}"):
+        import_events(store, file)
+    assert stored(store) == [0, 1, 2]
+    import_events(store, file, source_id="another")
+    assert stored(store) == [0, 1, 2, *changed]
+
+
 def test_two_small_files_may_contain_the_same_event_if_it_has_no_id_or_time(
     store: pyesdb.Store, tmp_path: Path
 ) -> None:
