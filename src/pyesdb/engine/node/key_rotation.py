@@ -8,12 +8,10 @@ between the copy and the swap.
 """
 
 import time
-from contextlib import suppress
 from functools import partial
 
 from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.catalog import catalog as c
-from pyesdb.engine.node.full_disk import append_event
 from pyesdb.engine.node.locking import run_without_writers
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.sqlite import cipher, rekeying, replace_directory
@@ -22,13 +20,7 @@ from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.store.checking.repair import try_repair
 from pyesdb.engine.store.reading.answers import last_applied
 from pyesdb.engine.store.runtime import StoreRuntime
-from pyesdb.model.errors import (
-    Internal,
-    InvalidConfig,
-    RequestError,
-    StoreNotFound,
-    WrongExpectedVersion,
-)
+from pyesdb.model.errors import Internal, InvalidConfig, RequestError, StoreNotFound
 from pyesdb.model.keys import Key
 from pyesdb.model.names import SYSTEM, check_store_id
 
@@ -91,7 +83,9 @@ def _close_files(node: Node, runtime: StoreRuntime) -> None:
 
 def _record_rekey(node: Node, store_id: str, incarnation: int) -> None:
     """Record the change for the audit. The key check beside the file stays authoritative."""
-    while record := node.catalog.get_ready(store_id, incarnation):
-        with suppress(WrongExpectedVersion):
-            append_event(node, record, c.REKEYED, {"incarnation": incarnation})
-            return
+
+    def change(record: c.Record | None) -> tuple[str, c.NewData] | None:
+        return None if record is None else (c.REKEYED, {"incarnation": incarnation})
+
+    read = partial(node.catalog.get_ready, store_id, incarnation)
+    c.append_change(node.system, c.store_stream(store_id), read, change)

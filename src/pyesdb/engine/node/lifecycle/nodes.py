@@ -1,19 +1,12 @@
 """Records a cluster's members, and each node's drain state and zone, in the catalog."""
 
 from collections.abc import Mapping
-from contextlib import suppress
 
 import msgspec
 
 from pyesdb.engine.node.catalog import nodes as n
-from pyesdb.engine.node.catalog.catalog import (
-    Change,
-    append_change,
-    append_to_catalog,
-    append_together,
-)
+from pyesdb.engine.node.catalog.catalog import Change, append_change, append_together
 from pyesdb.engine.node.context import Context
-from pyesdb.model.errors import WrongExpectedVersion
 from pyesdb.model.members import MemberList
 
 
@@ -51,8 +44,8 @@ def set_drained(node: Context, name: str, *, drained: bool) -> None:
 
 def set_zone(node: Context, name: str, zone: str) -> None:
     """Record the zone of the node `name`; "" for none."""
-    while (record := node.catalog.zone(name)).zone != zone:
-        stream, data = n.ZONE_PREFIX + name, {"zone": zone}
-        with suppress(WrongExpectedVersion):
-            append_to_catalog(node.system, stream, record.version, n.ZONE_CHANGED, data)
-            return
+
+    def change(record: n.ZoneRecord) -> tuple[str, dict[str, object]] | None:
+        return None if record.zone == zone else (n.ZONE_CHANGED, {"zone": zone})
+
+    append_change(node.system, n.ZONE_PREFIX + name, lambda: node.catalog.zone(name), change)

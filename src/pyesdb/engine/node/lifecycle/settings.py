@@ -14,7 +14,6 @@ from pyesdb.config import settings as table
 from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.catalog import catalog as c
 from pyesdb.engine.node.cluster.replication import Replication
-from pyesdb.engine.node.full_disk import append_event
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext, RequestEvent
 from pyesdb.engine.node.lifecycle.listing import get_record
 from pyesdb.engine.node.node import Node
@@ -22,13 +21,7 @@ from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.model.calls import administration as a
 from pyesdb.model.config import StoreConfig
 from pyesdb.model.error_text import advice
-from pyesdb.model.errors import (
-    InvalidConfig,
-    RequestError,
-    StoreNotFound,
-    StoreRemoved,
-    WrongExpectedVersion,
-)
+from pyesdb.model.errors import InvalidConfig, RequestError, StoreNotFound, StoreRemoved
 from pyesdb.model.names import SYSTEM
 
 
@@ -82,18 +75,14 @@ def _change_store(
     """Append the event that `change` returns for the record, and apply it to the store."""
     if store_id == SYSTEM:
         raise RequestError("Store '$system' is the catalog: its settings are fixed.")
-    while True:
+
+    def read() -> c.Record:
         record = get_record(node, store_id)
         replica_files.check_here(node, record)
-        event = change(record)
-        if event is None:
-            break
-        try:
-            append_event(node, record, *event)
-        except WrongExpectedVersion:
-            continue
-        reconcile.hook(f"noted {event[0]}")
-        break
+        return record
+
+    if kind := c.append_change(node.system, c.store_stream(store_id), read, change):
+        reconcile.hook(f"noted {kind}")
     return apply_to_store(node, store_id)
 
 
