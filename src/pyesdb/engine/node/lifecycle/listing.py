@@ -46,8 +46,9 @@ def get_record(node: Node, store_id: str) -> c.Record:
     return record
 
 
-def describe_store(node: Node, store_id: str) -> StoreInfo:
+def describe_store(context: RequestContext, request: a.DescribeStore) -> StoreInfo:
     """Return the id, status and settings of a store. Raises StoreNotFound."""
+    node, store_id = context.node, request.store_id
     node.check()
     if store_id == SYSTEM:
         return _describe_catalog(node)
@@ -195,9 +196,7 @@ def _report_changed_stores(context: RequestContext, request: a.ChangedStores) ->
 HANDLERS = (
     Handler(a.ListStores, list_stores),
     Handler(a.ChangedStores, _report_changed_stores),
-    Handler(
-        a.DescribeStore, lambda context, request: describe_store(context.node, request.store_id)
-    ),
+    Handler(a.DescribeStore, describe_store),
     Handler(a.ListTrash, lambda context, _: list_trash(context.node, context.visible)),
     Handler(
         a.ExplainTrashedCopies,

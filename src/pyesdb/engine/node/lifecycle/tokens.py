@@ -5,7 +5,7 @@ from datetime import datetime
 
 from pyesdb.engine.node.catalog import tokens as t
 from pyesdb.engine.node.catalog.catalog import NewData, append_change
-from pyesdb.engine.node.lifecycle.handlers import Handler
+from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.engine.node.node import Node
 from pyesdb.model.access import AccessToken, check_grant, check_token_name
 from pyesdb.model.calls import administration as a
@@ -18,9 +18,11 @@ from pyesdb.runtime.telemetry.clock import now_us
 _DIGEST_BYTES = 32
 
 
-def add_token(node: Node, request: a.AddToken, expires: datetime | float | None = None) -> None:
+def add_token(
+    context: RequestContext, request: a.AddToken, expires: datetime | float | None = None
+) -> None:
     """Add a token; raises ConflictError if the name is taken."""
-    data = build_token_data(request)
+    node, data = context.node, build_token_data(request)
 
     def change(token: t.TokenRecord | None) -> tuple[str, NewData] | None:
         if token is None or token.removed:
@@ -59,9 +61,9 @@ def _resolve_expiry(node: Node, expires: datetime | float) -> dict[str, object]:
     return build_expiry_data(node, compute_expiry(expires, to_datetime(now_us())))
 
 
-def rotate_token(node: Node, request: a.RotateToken | a.RenewToken) -> None:
+def rotate_token(context: RequestContext, request: a.RotateToken | a.RenewToken) -> None:
     """Replace a token's secret. Raises NotFound, or ConflictError if the token stays expired."""
-    digest = _digest_to_hex(request.digest)
+    node, digest = context.node, _digest_to_hex(request.digest)
 
     def change(token: t.TokenRecord | None) -> tuple[str, NewData] | None:
         token = _require_token(token, request.name)
@@ -83,14 +85,14 @@ def rotate_token(node: Node, request: a.RotateToken | a.RenewToken) -> None:
     _change_token(node, request.name, change)
 
 
-def remove_token(node: Node, name: str) -> None:
+def remove_token(context: RequestContext, request: a.RemoveToken) -> None:
     """Remove a token; raises NotFound."""
 
     def change(token: t.TokenRecord | None) -> tuple[str, NewData]:
-        _require_token(token, name)
+        _require_token(token, request.name)
         return t.REMOVED, {}
 
-    _change_token(node, name, change)
+    _change_token(context.node, request.name, change)
 
 
 def list_tokens(node: Node) -> list[AccessToken]:
@@ -131,18 +133,14 @@ def _change_token(
 
 
 HANDLERS = (
-    Handler(
-        a.AddToken,
-        lambda context, request: add_token(context.node, request),
-        precheck=build_token_data,
-    ),
+    Handler(a.AddToken, add_token, precheck=build_token_data),
     Handler(
         a.AddExpiringToken,
-        lambda context, request: add_token(context.node, request.token, request.expires),
+        lambda context, request: add_token(context, request.token, request.expires),
         precheck=lambda request: build_token_data(request.token),
     ),
-    Handler(a.RenewToken, lambda context, request: rotate_token(context.node, request)),
-    Handler(a.RotateToken, lambda context, request: rotate_token(context.node, request)),
-    Handler(a.RemoveToken, lambda context, request: remove_token(context.node, request.name)),
+    Handler(a.RenewToken, rotate_token),
+    Handler(a.RotateToken, rotate_token),
+    Handler(a.RemoveToken, remove_token),
     Handler(a.ListTokens, lambda context, _: list_tokens(context.node)),
 )
