@@ -340,9 +340,7 @@ def _rebuild(layout: Layout, marker: Marker, keyring: Keyring, backup: BackupFol
         replace(store, removed=store.removed or store.incarnation in old.erased)
         for store in scan.stores
     ]
-    highest = max(
-        [old.position, *(max(file.incarnation, file.revision) for file in stores)], default=0
-    )
+    highest = max([old.position, *(max(file.incarnation, file.revision) for file in stores)])
     draft = layout.stores / f".{SYSTEM}.0.new"  # after a crash the next open deletes the draft
     remove_tree(draft, ignore_errors=True)
     draft.mkdir(mode=0o700)
@@ -362,16 +360,15 @@ def _rebuild(layout: Layout, marker: Marker, keyring: Keyring, backup: BackupFol
         old_catalog_path = _install_catalog(layout, draft)
     finally:
         remove_tree(draft, ignore_errors=True)
+    live = [file for file in stores if not file.removed]
     in_trash = [file for file in stores if file.removed and file.incarnation not in old.erased]
     return Rebuilt(
-        tuple(file.store_id for file in stores if not file.removed),
+        tuple(file.store_id for file in live),
         tuple(f"{file.store_id}.{file.incarnation}" for file in in_trash),
         tuple(sorted(old.templates)),
         tuple(scan.skipped),
         old_catalog_path,
-        tuple(
-            file.store_id for file in stores if not file.removed and _has_newer_settings(file, old)
-        ),
+        tuple(file.store_id for file in live if _has_newer_settings(file, old)),
         old.guarded,
     )
 

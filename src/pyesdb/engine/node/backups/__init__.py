@@ -1,1 +1,1 @@
-"""Backs up, restores, copies and rekeys stores."""
+"""Backs up, restores and copies stores."""

@@ -25,7 +25,7 @@ SAVE_EVERY_S = 60.0
 _CHECKSUM_BYTES = 4
 
 Stamp = tuple[int, ...]
-"""The result of `stamps.content_stamp`."""
+"""The result of `sqlite.files.content_stamp`."""
 
 
 class FileState(msgspec.Struct, frozen=True, array_like=True, gc=False):
