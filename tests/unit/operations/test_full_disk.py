@@ -148,3 +148,17 @@ def test_the_reserve_is_recreated(disk: Path) -> None:
         reserve.unlink()
         db._backend.node.expire_trash()
         assert reserve.stat().st_blocks * 512 >= full_disk.RESERVE_BYTES
+
+
+def test_a_memory_database_that_fails_to_open_leaves_no_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(_: object) -> None:
+        assert list(tmp_path.iterdir())
+        raise pyesdb.DiskFull("The disk is full.")
+
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    monkeypatch.setattr("pyesdb.engine.node.node.make_folders", fail)
+    with pytest.raises(pyesdb.DiskFull):
+        pyesdb.open(":memory:")
+    assert list(tmp_path.iterdir()) == []

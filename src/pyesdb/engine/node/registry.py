@@ -98,7 +98,11 @@ def open_memory(keys: KeySource | None = None) -> Node:
     detect_fork()
     base = Path(tempfile.mkdtemp(prefix="pyesdb-memory-"))
     with _registry_lock:
-        node = Node(base, create=True, read_only=False, exclusive=True, keys=keys)
+        try:
+            node = Node(base, create=True, read_only=False, exclusive=True, keys=keys)
+        except BaseException:
+            remove_tree(base, ignore_errors=True)
+            raise
         node.is_temporary = True
         _registry[_registry_key(base, read_only=False)] = node
         node.handles = 1
