@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from concurrent.futures import Future
 from functools import partial
 from math import ceil
 from typing import TypeVar, cast
@@ -23,7 +22,6 @@ from pyesdb.model.calls.feeds import Credit, Pulled
 from pyesdb.model.events import Origin
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import StoreReport
-from pyesdb.runtime.concurrency.shrinking_pool import run_into_future
 from pyesdb.server.calls import visible
 from pyesdb.server.calls.call import ClientCall, ClientState
 from pyesdb.server.calls.siblings import Siblings
@@ -86,10 +84,8 @@ class MergedFeed:
 
         async def ask(number: int, part: Request[T]) -> object:
             if number == self._siblings.own:
-                future: Future[object] = Future()
-                run = partial(run_into_future, future, partial(run_own, part))
-                self._client.share.blocking.put(run)
-                return await asyncio.shield(asyncio.wrap_future(future))
+                own_answer = self._client.share.blocking.submit(partial(run_own, part))
+                return await asyncio.shield(own_answer)
             connection = await self._connect(number)
             connection.stores_changed.add(self)
             outgoing = OutgoingCall("request", "", None, m.encode(part), left_s)

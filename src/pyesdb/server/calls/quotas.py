@@ -15,11 +15,13 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable
-from concurrent.futures import Executor
+from concurrent.futures import Executor, Future
 from functools import partial
+from typing import TypeVar
 
 from pyesdb.model import limits
 from pyesdb.model.errors import RateLimited, Unavailable
+from pyesdb.runtime.concurrency.shrinking_pool import run_into_future
 from pyesdb.runtime.concurrency.threads import spawn_thread
 from pyesdb.runtime.telemetry.log import server_logger as logger
 from pyesdb.server.access.rights import Identity
@@ -61,6 +63,7 @@ RECENT_S = 0.5
 PAUSE_S = 0.0003
 """How often waiting work polls. A notification would slow down every small call."""
 
+T = TypeVar("T")
 Work = Callable[[], None]
 _start_thread = partial(spawn_thread, "pyesdb-job")
 
@@ -88,6 +91,12 @@ class _WorkQueue:
             with self._mutex:
                 self._running -= 1
             raise
+
+    def submit(self, function: Callable[[], T]) -> asyncio.Future[T]:
+        """On the event loop: `put` a function. Cancelling the result drops it if it still waits."""
+        future: Future[T] = Future()
+        self.put(partial(run_into_future, future, function))
+        return asyncio.wrap_future(future)
 
     def _start_once(self, work: Work) -> None:
         """Start work, or raise RuntimeError and never run the work.
