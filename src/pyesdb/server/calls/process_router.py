@@ -13,7 +13,6 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 
-import msgspec
 from msgspec.structs import replace
 
 from pyesdb.client.connection import RemoteConnection
@@ -21,12 +20,10 @@ from pyesdb.client.store import RemoteStore
 from pyesdb.model.calls import administration as a
 from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.server.calls.call import DECODED_KINDS, ClientCall, ClientState
-from pyesdb.server.calls.forwarding import ForwardedCall, Forwarder, PeerTracker
+from pyesdb.server.calls.forwarding import ForwardedCall, Forwarder, PeerTracker, to_remote_store
 from pyesdb.server.calls.merged_feed import MergedFeed
 from pyesdb.server.calls.siblings import Siblings
 from pyesdb.wire import messages as m
-
-_found_decoder = msgspec.msgpack.Decoder(m.Found)
 
 
 class ProcessRouter:
@@ -105,8 +102,7 @@ class ProcessRouter:
         if error is not None:
             call.refuse(error)
         elif call.message.kind == "watch":
-            history = connection.history(call.message.store, _found_decoder.decode(value))
-            self._watch(call, RemoteStore(connection, history, None))
+            self._watch(call, to_remote_store(connection, call.message.store, value))
         else:
             self._client.post(call.finish, value, applied)
 
