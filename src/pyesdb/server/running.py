@@ -83,7 +83,7 @@ class Server:
 
             self._kurrent = service.KurrentService(self._application.handles)
             if certificate is not None:
-                certificate.offer_protocols(service.ALPN_PROTOCOLS)
+                certificate.context.protocols = service.ALPN_PROTOCOLS
         if joined is not None:
             joined.overview.own_certificate = options.certificate
             joined.health.report_to(self._application.service.report_health)

@@ -19,6 +19,7 @@ class _SwitchingContext(ssl.SSLContext):
 
     current: ssl.SSLContext
     protocols: Sequence[str] = ()
+    """The protocols to offer in each handshake (ALPN), the preferred one first."""
 
     def wrap_bio(self, *args: Any, **kwargs: Any) -> ssl.SSLObject:
         """Wrap a new asyncio connection with the current context."""
@@ -39,10 +40,6 @@ class Certificate:
         self._reload_error = ""
         self.context = _SwitchingContext(ssl.PROTOCOL_TLS_SERVER)
         self.context.current = self._certificate.context
-
-    def offer_protocols(self, protocols: Sequence[str]) -> None:
-        """Offer these protocols in each handshake (ALPN), the preferred one first."""
-        self.context.protocols = protocols
 
     def state(self) -> CertificateState:
         """Return the certificate's expiry, and the error of the last reload."""

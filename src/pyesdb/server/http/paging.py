@@ -6,6 +6,7 @@ cursor gives access to no more events than ordinary parameters do.
 
 from base64 import b64decode, urlsafe_b64encode
 from collections.abc import Mapping
+from contextlib import suppress
 from hashlib import blake2b
 from typing import Annotated, TypeVar
 
@@ -46,12 +47,10 @@ def encode_cursor(read: object, state: object) -> str:
 
 def try_decode_cursor(read: object, text: str, kind: type[T]) -> T | None:
     """Return the state in a cursor, or None unless the cursor belongs to the same `read`."""
-    try:
+    with suppress(ValueError, msgspec.DecodeError):
         cursor = b64decode(text + "=" * (-len(text) % 4), b"-_", validate=True)
         if cursor[:_CHECKSUM_BYTES] == _hash(read, cursor[_CHECKSUM_BYTES:]):
             return msgspec.msgpack.decode(cursor[_CHECKSUM_BYTES:], type=kind)
-    except (ValueError, msgspec.DecodeError):
-        pass
     return None
 
 

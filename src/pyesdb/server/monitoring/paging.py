@@ -5,6 +5,7 @@ from __future__ import annotations
 import heapq
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Iterable
+from contextlib import suppress
 from operator import itemgetter
 from typing import TypeVar
 
@@ -62,11 +63,8 @@ def paginate(keyed: Iterable[tuple[Key, T]], request: ListRequest) -> tuple[list
 
 
 def _decode_cursor(request: ListRequest) -> Key:
-    try:
+    with suppress(msgspec.MsgspecError, ValueError):
         sort, descending, key = _cursor_decoder.decode(urlsafe_b64decode(request.after + "=="))
-    except (msgspec.MsgspecError, ValueError):
-        pass
-    else:
         if (sort, descending) == (request.sort, request.descending):
             return key
     raise RequestError(

@@ -90,10 +90,9 @@ class Sampler:
 
     def stores(self, visible: Callable[[str], bool]) -> list[SampledStore]:
         """Return the visible stores that exist now. Marks the sampler as watched."""
-        if time.monotonic() - self._last_request_at > WATCHED_S:
-            self._last_request_at = time.monotonic()
+        previous, self._last_request_at = self._last_request_at, time.monotonic()
+        if self._last_request_at - previous > WATCHED_S:
             self._wakeup.set()
-        self._last_request_at = time.monotonic()
         with self.mutex:
             self._follow_catalog()
             return [store for store in self._stores.values() if visible(store.record.store_id)]

@@ -125,9 +125,4 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
 
 def build_protocol_class(listener: Listener) -> type[WebSocketsSansIOProtocol]:
     """Return the WebSocket protocol class for one listener."""
-
-    class Accepted(ServerWebSocket):
-        pass
-
-    Accepted.listener = listener
-    return Accepted
+    return type("Accepted", (ServerWebSocket,), {"listener": listener})
