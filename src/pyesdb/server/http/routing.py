@@ -22,18 +22,16 @@ from functools import reduce
 from types import NoneType, UnionType
 from typing import Annotated, Any, Literal, TypeVar, get_args, get_type_hints
 
-from msgspec import Meta
 from starlette.responses import Response
 
 from pyesdb.model.errors import CommandMismatch, PyesdbError
-from pyesdb.model.limits import POSITION_MAX
-from pyesdb.server.http.fields import JSON, Keyed, Parameters, StoreId, Strict, doc
+from pyesdb.server.http.fields import JSON, Keyed, Parameters, Position, StoreId, Strict, doc
 
 PREFIX = "/api/v1"
 STORE = "/stores/{store}"
 PATH_PARAMETERS: dict[str, object] = {
     "store": Annotated[StoreId, doc("The id of the store.")],
-    "position": Annotated[int, Meta(ge=1, lt=POSITION_MAX), doc("The position of the event.")],
+    "position": Annotated[Position, doc("The position of the event.")],
 }
 
 Method = Literal["GET", "POST", "PUT", "PATCH", "DELETE"]
