@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import Iterator
 from typing import Any
@@ -10,6 +11,9 @@ import pytest
 
 from pyesdb import PyesdbError, operations
 from pyesdb.embedded.store import EmbeddedStore
+from pyesdb.engine.node import projection_holds
+from pyesdb.server.calls import caller
+from pyesdb.server.calls.call import ClientCall
 from tests.support.server.api import Api, Shop, api, shop
 from tests.support.server.http import http_client, raw_request
 from tests.support.waiting import until
@@ -22,7 +26,7 @@ def states(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
     """Makes each job stay at its first step until it is stopped, and records that."""
     found, real, is_over = list[str](), EmbeddedStore.run, False
 
-    def run(self: EmbeddedStore, job: Any, on_progress: Any) -> Any:
+    def run(self: EmbeddedStore, job: Any, on_progress: Any, *rest: Any) -> Any:
         def stay(_done: int, _total: int) -> None:
             found.append("running")
             while not is_over:
@@ -30,7 +34,7 @@ def states(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
                 time.sleep(0.01)
 
         try:
-            return real(self, job, stay)
+            return real(self, job, stay, *rest)
         except PyesdbError:
             found.append("stopped")
             raise
@@ -50,6 +54,36 @@ def test_a_disconnect_stops_a_job(
     with raw_request(api.port, f"POST /api/v1{shop.path}/{job}", api.token, f"Accept: {accept}"):
         until(lambda: states)
     until(lambda: states == ["running", "stopped"])
+
+
+def test_a_disconnect_stops_a_scavenge_that_waits_for_projections(
+    api: Api, shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Such a scavenge reports no progress, and must not remove events once its wait ends."""
+    states, has_left = list[str](), threading.Event()
+
+    def wait(*arguments: Any) -> None:
+        states.append("waiting")
+        has_left.wait()
+        try:
+            arguments[-1]()  # check_cancelled
+        except PyesdbError:
+            states.append("stopped")
+            raise
+        states.append("continued")
+
+    jobs: list[ClientCall] = []
+    start_job = caller.start_job
+    monkeypatch.setattr(caller, "start_job", lambda job: jobs.append(job) or start_job(job))
+    monkeypatch.setattr(projection_holds, "wait_for_projections", wait)
+    try:
+        with raw_request(api.port, f"POST /api/v1{shop.path}/scavenge", api.token):
+            until(lambda: states)
+        until(lambda: jobs[0].is_cancelled)
+    finally:
+        has_left.set()
+    until(lambda: len(states) == 2)
+    assert states == ["waiting", "stopped"]
 
 
 def test_the_console_shows_progress_only_to_the_token_of_the_job(

@@ -101,6 +101,7 @@ SIBLINGS_TESTS = {
     "test_sql_statements_are_queued_per_token_and_do_not_block_other_calls": PATCHED,
     "test_cancelling_ends_the_process": PATCHED,
     "test_a_disconnect_stops_a_job": PATCHED,
+    "test_a_disconnect_stops_a_scavenge_that_waits_for_projections": PATCHED,
     "test_the_console_shows_progress_only_to_the_token_of_the_job": PATCHED,
     "test_the_header_of_a_request_reaches_a_webhook": SERVER_LOG,
     "test_a_delay_counts_from_the_creation_of_each_event": OWN_CLOCK,
