@@ -20,6 +20,7 @@ from pyesdb.model import limits
 from pyesdb.server.calls import backup_transfers
 from pyesdb.server.calls.quotas import _WorkQueue
 from pyesdb.server.calls.watches import Watcher
+from pyesdb.server.monitoring.metrics import CallMeter, MetricsCollector
 from tests.support.server.tools import Serving, serving
 
 
@@ -161,3 +162,16 @@ def test_work_continues_when_no_thread_can_start() -> None:
     while begun:
         begun.pop()()
     assert done == [1, 2, 3]
+
+
+def test_a_scrape_may_meet_the_first_call_of_an_operation(tmp_path: Path) -> None:
+    meter, scrapes = CallMeter(()), list[object]()
+
+    class Scraped(dict[str, Any]):
+        def __setitem__(self, key: str, value: Any) -> None:
+            super().__setitem__(key, value)
+            scrapes.append(list(MetricsCollector(meter, [], str(tmp_path), clients=0).collect()))
+
+    meter.calls = Scraped()
+    meter.count("append", "shop", 0.001, "")
+    assert len(scrapes) == 1

@@ -113,8 +113,8 @@ class CallMeter:
         """Count an answered call. `code` is its error code, or ""."""
         calls = self.calls.get(operation)
         if calls is None:
+            self.latency[operation] = [0] * (len(_BOUNDS) + 1)  # first: a scrape may be reading
             calls = self.calls[operation] = CallStatistics()
-            self.latency[operation] = [0] * (len(_BOUNDS) + 1)
         self.latency[operation][bisect_left(_BOUNDS, seconds)] += 1
         calls.count += 1
         calls.seconds += seconds
