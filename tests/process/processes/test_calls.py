@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
+import signal
 import socket
+import sqlite3
 import threading
 import time
 from collections.abc import Iterator
@@ -25,7 +28,7 @@ from pyesdb.model.calls.monitoring import MeasureServer, SumUpStores
 from pyesdb.projections import Projection
 from pyesdb.server.calls.siblings import SILENT_S
 from pyesdb.worker import Worker
-from tests.support.server.process_group import ServerGroup, one_id_for_each, running
+from tests.support.server.process_group import ServerGroup, is_running, one_id_for_each, running
 from tests.support.waiting import until
 from tests.support.worker.harness import Harness, counting, probe
 from tests.support.worker.processes import wait_for
@@ -217,6 +220,70 @@ def test_a_projection_holds_the_scavenge_of_another_process(
             may_end.set()
         assert (result.events, result.held_by_projections) == (0, ("counts",))
         until(lambda: store.scavenge().erased)
+
+
+@pytest.mark.parametrize("spread", ["on", "off"])
+def test_cancelling_sql_ends_it_in_another_process(
+    server: ServerGroup, db: pyesdb.Database, spread: str
+) -> None:
+    store_id, owner = create(db, f"sql-{spread}")[1], server.pids[1]
+    endless = "WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM r) SELECT max(n) FROM r"
+
+    def pause_statement() -> int:
+        """A paused statement never reaches its limit of CPU time, so only a kill ends it."""
+        while True:
+            for thread in Path(f"/proc/{owner}/task").iterdir():
+                with suppress(OSError):  # the thread or its child has ended
+                    for pid in map(int, (thread / "children").read_text("utf-8").split()):
+                        if b"sandbox" in Path(f"/proc/{pid}/cmdline").read_bytes():
+                            os.kill(pid, signal.SIGSTOP)
+                            return pid
+            time.sleep(0.005)
+
+    async def cancel() -> None:
+        async with pyesdb.open_async(f"{server.url}?spread={spread}", timeout=120) as client:
+            statement = asyncio.create_task(client.store(store_id).sql(endless))
+            pid = await asyncio.to_thread(pause_statement)
+            try:
+                assert statement.cancel()
+                ended = partial(wait_for, lambda: not is_running(pid), lambda: "It still runs.", 30)
+                await asyncio.to_thread(ended)
+            finally:
+                if is_running(pid):
+                    os.kill(pid, signal.SIGKILL)
+
+    asyncio.run(cancel())
+
+
+@pytest.mark.parametrize("spread", ["on", "off"])
+def test_cancelling_a_job_ends_it_in_another_process(
+    server: ServerGroup, db: pyesdb.Database, spread: str
+) -> None:
+    store = db.store(create(db, f"job-{spread}")[1])
+    store.append("kept", NewEvent("E"))
+    store.append("deleted", [NewEvent("E") for _ in range(100)])  # more than the first step removes
+    store.delete_stream("deleted")
+
+    def wait_for_end() -> None:
+        until(lambda: ("pyesdb_store_call_seconds_count", "job", store.id) in server.read_metrics())
+
+    async def cancel() -> None:
+        async with pyesdb.open_async(f"{server.url}?spread={spread}", timeout=120) as client:
+            remote = client.store(store.id)
+            await remote.version("kept")
+            with closing(sqlite3.connect(server.data / "stores" / store.id / "store.db")) as file:
+                file.execute("BEGIN IMMEDIATE")  # blocks the scavenge's first step
+                job = asyncio.create_task(remote.scavenge())
+                for _ in range(2):  # the second query follows the job on its connections
+                    await remote.version("kept")
+                assert job.cancel()
+                await asyncio.wait([job])
+                await remote.version("kept")  # and this one follows the cancellation
+            await asyncio.to_thread(wait_for_end)
+
+    asyncio.run(cancel())
+    assert server.read_metrics()["pyesdb_store_calls_failed_total", "job", store.id] == 1
+    assert store.scavenge().events > 0
 
 
 def test_a_silent_process_is_named_and_the_others_continue(
