@@ -2,7 +2,9 @@
 
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import Mock
 
+import apsw
 import pytest
 
 import pyesdb
@@ -74,3 +76,13 @@ def test_a_snapshot_that_cannot_begin_closes_its_file(data_dir: Path) -> None:
     with pytest.raises(pyesdb.Corrupt) as raised:
         FileSnapshot(path, read_only=False)
     assert not is_open(path), raised.value
+
+
+def test_a_staging_file_that_cannot_be_filled_is_closed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files.template()
+    monkeypatch.setattr(files, "set_pragmas", Mock(side_effect=apsw.FullError("disk is full")))
+    with pytest.raises(pyesdb.PyesdbError) as raised:
+        files.create_staging(tmp_path / "store.db", {})
+    assert not is_open(tmp_path / "store.db"), raised.value

@@ -39,7 +39,7 @@ class Compactor:
         self._key, self.connection = cipher.open_with_key(
             path, keys, lambda key: (key, files.open_keyed(path, key, read_only=False))
         )
-        with map_errors(path):
+        with map_errors(path), files.close_on_error(self.connection):
             for pragma in (
                 "query_only=0",
                 "secure_delete=ON",
