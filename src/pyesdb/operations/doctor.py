@@ -92,7 +92,7 @@ def _run_checks(
     if is_node_directory(base):
         yield Finding(
             "database", "hint", f"the stores were not checked, because {base} is a cluster node's",
-            "`pyesdb cluster status` checks the copies on all nodes, through a running node",
+            "`pyesdb cluster status` checks the replicas on all nodes, through a running node",
         )  # fmt: skip
         return
     try:

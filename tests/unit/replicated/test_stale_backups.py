@@ -96,15 +96,15 @@ def test_no_interface_backs_up_a_replica_that_is_known_to_lack_events(
 ) -> None:
     token, target = add_token(shop, "admin", stores=["*"], may=["admin"]), tmp_path / "backup"
     with serving(shop) as server, http_client(server.port, token) as client, outdated(shop):
-        with pytest.raises(pyesdb.Unavailable, match="outdated copy"):
+        with pytest.raises(pyesdb.Unavailable, match="outdated replica"):
             shop.backup_store("shop", target)
-        with pytest.raises(pyesdb.Unavailable, match="outdated copy"):
+        with pytest.raises(pyesdb.Unavailable, match="outdated replica"):
             shop.copy_store("shop", "twin")
         command = run_here("store", "backup", "shop", str(target), "--url", server.url(token))
         assert command.code != 0
-        assert "outdated copy" in command.err
+        assert "outdated replica" in command.err
         assert client.get("/stores/shop/backup").status_code == 503
-        assert "outdated copy" in back_up_one(shop, tmp_path / "round", "shop", 1)[0].error
+        assert "outdated replica" in back_up_one(shop, tmp_path / "round", "shop", 1)[0].error
     assert [*tmp_path.glob("backup*"), *tmp_path.glob("round/shop/*")] == []
 
 
@@ -127,7 +127,7 @@ def test_an_outdated_backup_from_another_node_is_refused(
         outdated(shop),
         patch.object(node.replication, "fetch", fetch),
         patch.object(node, "confirm_elsewhere", lambda *_: None),
-        pytest.raises(pyesdb.Unavailable, match="outdated copy"),
+        pytest.raises(pyesdb.Unavailable, match="outdated replica"),
     ):
         shop.backup_store("shop", tmp_path / "new")
 

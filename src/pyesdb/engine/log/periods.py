@@ -410,7 +410,7 @@ class PeriodLog:
             if self._status.state is not State.DIVERGED:
                 error = StoreFailed(
                     f"A period of the log ended with a different entry {self._applied} than the "
-                    "one that this node applied. This node keeps its copy, which may contain "
+                    "one that this node applied. This node keeps its replica, which may contain "
                     "events that no other node has."
                 )
                 self._status = LogStatus(State.DIVERGED, time.monotonic(), error)

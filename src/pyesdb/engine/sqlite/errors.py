@@ -32,7 +32,7 @@ ClosedError = apsw.ConnectionClosedError
 NODE_FILE = "cluster.json"
 """Only the directory of a cluster node has this file."""
 FOR_REPLICA = (
-    "other nodes may have an intact copy, so follow `pyesdb cluster status` before you use a backup"
+    "other nodes may have an intact replica: follow `pyesdb cluster status` before you use a backup"
 )
 
 

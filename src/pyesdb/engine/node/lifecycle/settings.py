@@ -164,7 +164,7 @@ def check_cluster_setting(
     if replication is None:
         raise InvalidConfig(
             f"{where}the {name} setting applies only to clusters, and this database is not in a "
-            "cluster: each store has one copy. Nothing was changed. Omit the setting."
+            "cluster: each store has one replica. Nothing was changed. Omit the setting."
         )
     if name == "replicas" and value > replication.replicas_max:
         raise InvalidConfig(

@@ -34,7 +34,7 @@ class ClusterQuery(Parameters):
 
 @routes.add("GET", "/cluster", right="admin", errors=[NotFound])
 async def get_cluster(request: Request, query: ClusterQuery) -> ClusterState:
-    """Return the state of the nodes, and of their copies of the stores."""
+    """Return the state of the nodes, and of their replicas of the stores."""
     _require_cluster(request)
     return await request.handle.administer(a.DescribeCluster(query.stores))
 
