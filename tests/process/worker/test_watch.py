@@ -241,6 +241,7 @@ def test_the_expiry_task_does_not_reopen_a_store_that_a_worker_has_just_closed(
 ) -> None:
     with pyesdb.open(data_dir) as db:
         db.store().append("s", NewEvent("E"))
+        db.update_store("default", max_age=3600)  # without it, the task has nothing to read
         opened = node_of(db).open_stores
         listed, visit = opened.all(), opened.visit
 
