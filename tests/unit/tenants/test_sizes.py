@@ -71,8 +71,9 @@ def test_a_small_store_empties_its_wal_before_it_closes_unless_it_was_replaced(
     intact, replaced = written_stores(database, 4)[2:]
     emptied: list[str] = []
     monkeypatch.setattr(FileConnection, "empty_wal", lambda file: emptied.append(file.filename))
+    content = log_of(replaced).read_bytes()  # an empty WAL is never checkpointed
     log_of(replaced).unlink()
-    log_of(replaced).touch()
+    log_of(replaced).write_bytes(content)
     let_rest(intact)
     let_rest(replaced)
     assert emptied == [str(runtime_of(intact).path)]
