@@ -28,7 +28,13 @@ from pyesdb.engine.store.writing import journal
 from pyesdb.operations.backup_catalog import identity_of
 from tests.support.cli.fixtures import Answer, run_here
 from tests.support.clock import Clock
-from tests.support.shipping import after_each_call, bucket_content, files_in, texts_in
+from tests.support.shipping import (
+    after_each_call,
+    bucket_content,
+    contents_of_objects,
+    files_in,
+    texts_in,
+)
 
 IDS = "acme", "globex", "zeta"
 DAY = timedelta(days=1)
@@ -342,8 +348,9 @@ class World:
 
     def check(self) -> None:
         self.record()
-        content = bucket_content(self.bucket)
-        assert not [text for text in self.erased if text.encode() in content]
+        for path, content in contents_of_objects(self.bucket).items():
+            texts = [text for text in self.erased if text.encode() in content]
+            assert not texts, f"{path} has {texts}. The current folder is {self.folder_name()}."
         self.check_status()
         self.check_windows()
 

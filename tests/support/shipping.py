@@ -99,11 +99,14 @@ def files_in(folder: Path) -> dict[Path, bytes]:
     return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
 
 
+def contents_of_objects(bucket: Path) -> dict[Path, bytes]:
+    """Each object, decompressed."""
+    files = files_in(bucket).items()
+    return {path: b"".join(objects.read_frames(path.name, [data])) for path, data in files}
+
+
 def bucket_content(bucket: Path) -> bytes:
-    """All objects, decompressed."""
-    paths = [path for path in bucket.rglob("*") if path.is_file()]
-    frames = (objects.read_frames(path.name, [path.read_bytes()]) for path in paths)
-    return b"".join(map(b"".join, frames))
+    return b"".join(contents_of_objects(bucket).values())
 
 
 def journal_content(folder: Path) -> bytes:

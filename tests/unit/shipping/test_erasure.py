@@ -9,6 +9,8 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
+from pyesdb.embedded.database import node_of
+from pyesdb.engine.node import trash
 from pyesdb.engine.shipping import erasure, replay
 from tests.support.cli.fixtures import Shell
 from tests.support.shipping import Site, bucket_content, journal_content
@@ -27,6 +29,45 @@ def test_after_a_purge_no_object_in_the_bucket_contains_data_of_the_tenant(site:
     assert site.restored("neighbour") == list("abc")
     with pytest.raises(pyesdb.StoreNotFound):
         site.restored("needle", time)
+
+
+def replace_and_expire(site: Site, *, is_restored: bool) -> None:
+    """Give the id "acme" to another store, and let its first store leave the trash."""
+    site.write("acme", "needle")
+    site.db.remove_store("acme")
+    site.shipper.ship()
+    if is_restored:
+        operations.restore_store(site.db, "acme")
+    else:
+        site.db.create_store("acme")
+    site.clock.move(days=2)
+    trash.erase_expired(node_of(site.db))
+    site.write("acme", "b")
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_a_purge_is_not_confirmed_while_the_bucket_has_an_expired_store_of_that_id(
+    site: Site, is_restored: bool
+) -> None:
+    replace_and_expire(site, is_restored=is_restored)
+    site.db.remove_store("acme", purge=True)
+    assert not operations.finish_backup_erasure(site.db, "acme")
+    assert b"needle" in bucket_content(site.bucket)
+    [reason] = operations.explain_backup_erasure(site.db, "acme")
+    assert "run `pyesdb backup erase acme`" in reason
+
+    assert operations.erase_backups(site.db, "acme")
+    assert operations.finish_backup_erasure(site.db, "acme")
+    assert b"needle" not in bucket_content(site.bucket)
+
+
+def test_erasing_a_discarded_restore_advises_no_erasure_of_the_live_stores_past(site: Site) -> None:
+    replace_and_expire(site, is_restored=True)
+    site.db.remove_store("acme")
+    site.shipper.ship()
+    operations.restore_store(site.db, "acme")
+    site.db.erase_from_trash("acme")
+    assert operations.finish_backup_erasure(site.db, "acme")
 
 
 def test_a_scavenge_erases_the_journal_and_erase_backups_erases_the_bucket(site: Site) -> None:

@@ -121,9 +121,29 @@ def list_obstacles(node: Node, store_id: str) -> list[str]:
         is_copy = control.may_be_copy(node)
         obstacles += [_describe_copy(node)] if is_copy else _probe(control.current_folder(node))
     try:
-        return obstacles + _describe_copies(node, store_id)
+        obstacles += _describe_copies(node, store_id)
+        if url and erasures and _has_expired_namesake(node, store_id, erasures):
+            obstacles.append(
+                f"The bucket still has an earlier store {store_id}, which had left the trash "
+                f"before the purge. To erase it too, run `pyesdb backup erase {store_id}`."
+            )
     except PyesdbError as error:
-        return [*obstacles, f"The other backups at the URL cannot be checked. {error}"]
+        obstacles.append(f"The other backups at the URL cannot be checked. {error}")
+    return obstacles
+
+
+def _has_expired_namesake(node: Node, store_id: str, erasures: dict[int, int]) -> bool:
+    """Whether the bucket has an earlier store of an id, which a purge did not find in the trash.
+
+    That store may have the purged events. It does not count if it is the past of a live store.
+    """
+    catalog = node.catalog
+    newest = max(catalog.purged_by_id().get(store_id, ()), default=0)
+    earlier = {key for key in catalog.find_erased(store_id) if key < newest} - erasures.keys()
+    if (live := catalog.get(store_id)) and live.exists:
+        earlier -= {ancestor.incarnation for ancestor in live.continues}
+    windows = list_windows(node, store_id) if earlier else ()
+    return any(window.since and window.incarnation in earlier for window in windows)
 
 
 def _describe_copies(node: Node, store_id: str) -> list[str]:
