@@ -45,10 +45,13 @@ def replace_and_expire(site: Site, *, is_restored: bool) -> None:
     site.write("acme", "b")
 
 
-@pytest.mark.parametrize("is_restored", [False, True])
+@pytest.mark.parametrize(("is_restored", "was_erased"), [(False, False), (True, True)])
 def test_a_purge_is_not_confirmed_while_the_bucket_has_an_expired_store_of_that_id(
-    site: Site, is_restored: bool
+    site: Site, is_restored: bool, was_erased: bool
 ) -> None:
+    if was_erased:  # that request does not cover the later events
+        site.write("acme", "a")
+        assert operations.erase_backups(site.db, "acme")
     replace_and_expire(site, is_restored=is_restored)
     site.db.remove_store("acme", purge=True)
     assert not operations.finish_backup_erasure(site.db, "acme")
@@ -59,6 +62,26 @@ def test_a_purge_is_not_confirmed_while_the_bucket_has_an_expired_store_of_that_
     assert operations.erase_backups(site.db, "acme")
     assert operations.finish_backup_erasure(site.db, "acme")
     assert b"needle" not in bucket_content(site.bucket)
+
+
+def test_a_purge_that_finds_no_store_reports_an_expired_one(site: Site) -> None:
+    site.write("acme", "needle")
+    site.db.remove_store("acme")
+    site.shipper.ship()
+    site.clock.move(days=2)
+    trash.erase_expired(node_of(site.db))
+    site.db.remove_store("acme", purge=True, missing_ok=True)
+    assert not operations.finish_backup_erasure(site.db, "acme")
+    assert operations.erase_backups(site.db, "acme")
+    assert b"needle" not in bucket_content(site.bucket)
+
+
+def test_the_advice_for_an_expired_store_names_its_cost_for_a_live_one(site: Site) -> None:
+    replace_and_expire(site, is_restored=False)
+    site.db.remove_store("acme", purge=True)
+    site.db.create_store("acme")
+    [reason] = operations.explain_backup_erasure(site.db, "acme")
+    assert "also erases the past of the live store" in reason
 
 
 def test_erasing_a_discarded_restore_advises_no_erasure_of_the_live_stores_past(site: Site) -> None:

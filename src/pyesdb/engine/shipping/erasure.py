@@ -113,37 +113,39 @@ def _wait_for_erasures(context: RequestContext, erasures: dict[int, int]) -> boo
 
 def list_obstacles(node: Node, store_id: str) -> list[str]:
     """Explain why buckets still hold the erased data of an id, and what an operator must do."""
-    url, erasures = control.bucket_url(node), list_erasures(node, store_id)
-    if node.catalog.list_incarnations(store_id) and not erasures:
+    catalog, url, erasures = node.catalog, control.bucket_url(node), list_erasures(node, store_id)
+    is_live = (record := catalog.get(store_id)) is not None and record.exists
+    if (is_live or catalog.trash(store_id)) and not erasures:
         return []
     obstacles: list[str] = []
+    is_copy = bool(url) and control.may_be_copy(node)
     if url and erasures:
-        is_copy = control.may_be_copy(node)
         obstacles += [_describe_copy(node)] if is_copy else _probe(control.current_folder(node))
     try:
         obstacles += _describe_copies(node, store_id)
-        if url and erasures and _has_expired_namesake(node, store_id, erasures):
+        if url and not is_copy and _has_expired_store(node, store_id):
+            cost = " That also erases the past of the live store with this id." if is_live else ""
             obstacles.append(
-                f"The bucket still has an earlier store {store_id}, which had left the trash "
-                f"before the purge. To erase it too, run `pyesdb backup erase {store_id}`."
+                f"The bucket still has a removed store {store_id}, which has left the trash. To "
+                f"erase it, run `pyesdb backup erase {store_id}`.{cost}"
             )
     except PyesdbError as error:
         obstacles.append(f"The other backups at the URL cannot be checked. {error}")
     return obstacles
 
 
-def _has_expired_namesake(node: Node, store_id: str, erasures: dict[int, int]) -> bool:
-    """Whether the bucket has an earlier store of an id, which a purge did not find in the trash.
+def _has_expired_store(node: Node, store_id: str) -> bool:
+    """Whether the bucket has a store of an id that a purge misses, because it has left the trash.
 
-    That store may have the purged events. It does not count if it is the past of a live store.
+    The past of a live store does not count. A rebuilt catalog may not know the store.
     """
     catalog = node.catalog
-    newest = max(catalog.purged_by_id().get(store_id, ()), default=0)
-    earlier = {key for key in catalog.find_erased(store_id) if key < newest} - erasures.keys()
+    known = {record.incarnation for record in catalog.trash(store_id)}
+    known.update(catalog.purged_by_id().get(store_id, ()))
     if (live := catalog.get(store_id)) and live.exists:
-        earlier -= {ancestor.incarnation for ancestor in live.continues}
-    windows = list_windows(node, store_id) if earlier else ()
-    return any(window.since and window.incarnation in earlier for window in windows)
+        known.update((live.incarnation,), (ancestor.incarnation for ancestor in live.continues))
+    stored = {window.incarnation for window in list_windows(node, store_id) if window.since}
+    return any(catalog.id_of(key) in ("", store_id) for key in stored - known)
 
 
 def _describe_copies(node: Node, store_id: str) -> list[str]:
