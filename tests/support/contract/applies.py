@@ -103,6 +103,7 @@ SIBLINGS_TESTS = {
     "test_a_disconnect_stops_a_job": PATCHED,
     "test_a_disconnect_stops_a_scavenge_that_waits_for_projections": PATCHED,
     "test_the_console_shows_progress_only_to_the_token_of_the_job": PATCHED,
+    "test_erasure_needs_the_typed_id": "its shipper has no thread that answers other processes",
     "test_the_header_of_a_request_reaches_a_webhook": SERVER_LOG,
     "test_a_delay_counts_from_the_creation_of_each_event": OWN_CLOCK,
     "test_events_before_the_start_are_not_skipped": OWN_CLOCK,

@@ -31,7 +31,8 @@ class Serving:
     ) -> None:
         options = options or ServiceOptions(access, access.pop("authenticate", None))
         self._stack, group = ExitStack(), None
-        if chosen.processes > 1 and node_of(database).replication is None:
+        is_node = options.overview is not None or node_of(database).replication is not None
+        if chosen.processes > 1 and not is_node:
             # the package of a release may lack what this module imports
             from tests.support.server.siblings import forked_siblings
 
