@@ -15,10 +15,11 @@ import threading
 import time
 import urllib.request
 from contextlib import suppress
+from functools import partial
 from http import HTTPStatus
 from ipaddress import IPv6Address, ip_address
 from socket import SOCK_STREAM
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 from urllib.parse import urlsplit
 from weakref import WeakSet
 
@@ -36,6 +37,7 @@ from pyesdb.model.errors import (
 )
 from pyesdb.platform.sockets import NEXT_ADDRESS_S, connect_to_any
 from pyesdb.wire import messages as m
+from pyesdb.wire import transports
 
 if TYPE_CHECKING:
     from websockets.http11 import Response
@@ -149,6 +151,8 @@ class Dialer:
         options = {} if is_proxied else await _try_all_addresses(url, port, end)
         if address.open_socket is not None:
             options["sock"] = address.open_socket()
+        connected: list[asyncio.Transport] = []
+        create_socket = partial(WebSocket, on_connected=connected.append)
         try:
             socket = await connect(
                 url,
@@ -160,12 +164,16 @@ class Dialer:
                 server_hostname=host if address.tls else None,  # `url` may hold an IP address
                 max_queue=64,
                 logger=_websockets_logger,
-                create_connection=WebSocket,
+                create_connection=cast("type[WebSocket]", create_socket),
                 open_timeout=end - time.monotonic(),
                 close_timeout=_CLOSE_S,
                 ping_interval=None,  # a `websockets` ping would time out after a long message
                 **options,
             )
+        except asyncio.CancelledError:
+            for transport in connected:  # asyncio's orderly end of TLS may outlast the loop
+                transports.abort(transport)
+            raise
         except InvalidTarget as error:  # the CA file may reappear in a moment
             return ConnectionLost(str(error))
         except InvalidStatus as error:

@@ -43,8 +43,11 @@ class WebSocket(ClientConnection):
     If `on_message(data)` returns False, `recv` returns the message instead.
     """
 
-    def __init__(self, *arguments: Any, **options: Any) -> None:
+    def __init__(
+        self, *arguments: Any, on_connected: Callable[[asyncio.Transport], None], **options: Any
+    ) -> None:
         super().__init__(*arguments, **options)
+        self._on_connected = on_connected
         self.on_message: Callable[[BytesLike], bool] | None = None
         self._fragments: list[BytesLike] = []
         """The frames received so far, if a proxy has fragmented the current message."""
@@ -58,6 +61,11 @@ class WebSocket(ClientConnection):
     def is_receiving(self) -> bool:
         """Whether long messages are arriving."""
         return time.monotonic() < self._last_part_at + STALLED_S
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Report the transport, after any TLS handshake. Called by the event loop."""
+        super().connection_made(transport)
+        self._on_connected(self.transport)
 
     def data_received(self, data: bytes) -> None:
         """Handle bytes from the server. Called by the event loop."""

@@ -10,6 +10,7 @@ import time
 import warnings
 from collections.abc import Generator
 from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -17,8 +18,10 @@ import pytest
 import pyesdb
 from pyesdb.client import handshake
 from pyesdb.client.address import parse
+from pyesdb.client.websocket import WebSocket
 from pyesdb.operations.webhook_connection import HttpConnection
 from pyesdb.platform.sockets import connect_to_any
+from tests.support.cluster.authority import Authority
 from tests.support.server.tools import serving
 
 pytestmark = [
@@ -101,3 +104,27 @@ def test_a_cancelled_connection_to_an_ip_address_leaves_no_socket_open() -> None
             asyncio.run(cancel_after(steps, listener.getsockname()[1]))
         gc.collect()
     assert [str(warning.message) for warning in warned] == []
+
+
+def test_a_connection_that_is_cancelled_at_the_end_of_its_tls_handshake_is_closed_at_once(
+    database: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """asyncio would wait for the server's answer, and the client's loop may end before that."""
+    authority, sockets, connection_made = Authority(tmp_path / "ca"), [], WebSocket.connection_made
+
+    async def connect(port: int) -> None:
+        def cancel(socket: WebSocket, transport: asyncio.Transport) -> None:
+            connection_made(socket, transport)
+            sockets.append(transport.get_extra_info("socket"))
+            attempt.cancel()
+
+        monkeypatch.setattr(WebSocket, "connection_made", cancel)
+        dialer = handshake.Dialer(parse(f"pyesdb://{WORKING}:{port}?tls_ca={authority.ca}"))
+        attempt = asyncio.create_task(dialer.connect(WORKING, port, PATIENCE_S))
+        await asyncio.wait([attempt])
+        assert attempt.cancelled()
+        assert [each.fileno() for each in sockets] == [-1]
+
+    tls = authority.sign(WORKING, f"IP:{WORKING}")
+    with serving(database, tls=tls, open_to_all=True) as server:
+        asyncio.run(connect(server.port))
