@@ -78,7 +78,7 @@ def test_a_backup_fails_early_when_no_node_with_a_replica_answers(
 ) -> None:
     monkeypatch.setattr(forwarding, "PATIENCE_S", 0.2)
     keeping, (own, _) = shop(served)
-    refused = pytest.raises(pyesdb.LeaderUnavailable, match="No node that has a copy")
+    refused = pytest.raises(pyesdb.LeaderUnavailable, match="has a replica of the store can")
     with pyesdb.open(served.url(own)) as db, unreachable(served, keeping), refused:
         db.backup_store("shop", tmp_path / "backup")
 
