@@ -169,11 +169,9 @@ def test_emptying_the_trash_says_what_happens_to_the_backups(site: Site) -> None
     for command in ("erase", "kept"), ("remove", "kept", "--purge"):
         answer = shell("store", *command, "--missing-ok", "--json")
         assert answer.documents[0]["kept_by_backup"]
-    said = shell("store", "erase", "kept", "--missing-ok").out
-    assert (said.startswith("kept is not in the trash"), "backup erase kept" in said) == (
-        True,
-        True,
-    )
+    answer = shell("store", "erase", "kept", "--missing-ok")
+    assert answer.out.startswith("kept is not in the trash. A bucket may still have the data.")
+    assert "run `pyesdb backup erase kept`" in answer.err
 
 
 @pytest.mark.slow
