@@ -153,13 +153,18 @@ def test_a_cursor_covers_the_stores_of_all_processes(db: pyesdb.Database) -> Non
     report = ask(db, ChangedStores("cursor", (), b""))
     assert report.complete
     assert sorted(store.store_id for store in report.stores) == sorted(ids)
-    for store_id in ids:
+
+    def list_changed() -> set[str]:
+        return {
+            each.store_id for each in ask(db, ChangedStores("cursor", (), report.cursor)).stores
+        }
+
+    for count, store_id in enumerate(ids, 1):
         while (report := ask(db, ChangedStores("cursor", (), report.cursor))).stores:
             assert not report.complete
         db.store(store_id).append("s", NewEvent("E"))
-        until(lambda: ask(db, ChangedStores("cursor", (), report.cursor)).stores)
-        [changed] = ask(db, ChangedStores("cursor", (), report.cursor)).stores
-        assert changed.store_id == store_id
+        until(lambda store_id=store_id: store_id in list_changed())
+        assert list_changed() <= set(ids[:count])  # an earlier append may be reported twice
 
 
 @pytest.mark.parametrize("beside", ["alone", "beside"])
