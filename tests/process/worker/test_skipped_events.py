@@ -111,6 +111,24 @@ def test_a_running_worker_notices_a_reset(rig: Harness) -> None:
     assert (losses(new), names(store)) == ({}, ["mails"])
 
 
+def test_a_reset_between_the_check_and_the_poll_ends_the_loss(
+    local: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    new, store = skip(local, "t-1"), local.db.store("t-1")
+    new.run_until_idle()
+
+    async def reset_afterwards(*arguments: Any) -> bool:
+        monkeypatch.undo()
+        has_loss = await skips.settle_skips(*arguments)
+        store.reset_subscription("mails", after=1)
+        return has_loss
+
+    monkeypatch.setattr(polling, "settle_skips", reset_afterwards)
+    new.run_until_idle()
+    assert ("t-1", 2) in local.handled
+    assert (losses(new), names(store)) == ({}, ["mails"])
+
+
 @pytest.mark.parametrize("where", [(polling, "settle_skips"), (deploys, "widen_subscription")])
 @pytest.mark.parametrize(("types", "expected"), [("Old New Old", {"t-1": 2}), ("Old", {})])
 def test_a_crash_during_the_widening_neither_hides_nor_invents_a_loss(
