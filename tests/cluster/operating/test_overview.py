@@ -6,6 +6,7 @@ import time
 from pathlib import Path
 from threading import Event, Thread
 from typing import Any
+from unittest.mock import patch
 
 import msgspec
 import pytest
@@ -19,7 +20,7 @@ from pyesdb.cluster.members import Member
 from pyesdb.cluster.remedies import advise_replacement
 from pyesdb.embedded.database import node_of
 from pyesdb.model.calls.administration import ListCopies
-from pyesdb.model.results import ClusterState, CopyState
+from pyesdb.model.results import ClusterState, CopyState, Problem
 from tests.support.cli.command_tree import ANSWERS
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster.nodes import NAMES, Nodes
@@ -282,6 +283,12 @@ def test_the_commands_report_whether_the_cluster_is_healthy(
         answer = run_here("cluster", "verify", "--store", "shop", "--url", url)
         assert answer.code == 1
         assert "its history differs from that of the other replicas" in answer.out
+
+        damaged = pyesdb.VerifyResult(False, 0, 0, 0, (Problem("page 2", "is damaged", ""),))
+        with patch("pyesdb.operations.cluster.verify_copy", return_value=damaged):
+            answer = run_here("cluster", "verify", "--store", "bank", "--url", url)
+        assert answer.code == 1
+        assert "node a now replaces it, if another node has an intact replica" in answer.out
 
         def silent(member: Member, request: Any, timeout_s: float) -> Any:
             if member.name == "b":

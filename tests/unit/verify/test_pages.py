@@ -11,6 +11,7 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.engine.sqlite import files, pages
 from pyesdb.engine.sqlite.backup import FileSnapshot
+from pyesdb.engine.sqlite.compacting import Compactor
 from pyesdb.engine.sqlite.connection import is_open
 
 
@@ -86,3 +87,11 @@ def test_a_staging_file_that_cannot_be_filled_is_closed(
     with pytest.raises(pyesdb.PyesdbError) as raised:
         files.create_staging(tmp_path / "store.db", {})
     assert not is_open(tmp_path / "store.db"), raised.value
+
+
+def test_a_compactor_that_cannot_be_set_up_closes_its_file(monkeypatch: pytest.MonkeyPatch) -> None:
+    connection = Mock(execute=Mock(side_effect=apsw.IOError("disk I/O error")))
+    monkeypatch.setattr(files, "open_keyed", Mock(return_value=connection))
+    with pytest.raises(pyesdb.PyesdbError):
+        Compactor(Path("store.db"), None)
+    connection.close.assert_called_once()
