@@ -156,7 +156,7 @@ def test_a_loss_shows_everywhere_until_its_remedy_has_run(
         if name == "counts":
             (row,) = shop.get("projections")
             assert row["loss"] == {"kind": kind, "remedy": loss["remedy"]}
-            assert row["state"] == ("incomplete" if kind in ("table", "scavenged") else "failing")
+            assert row["state"] == ("outdated" if kind in ("table", "scavenged") else "failing")
         for metrics in shop.http.get("/metrics").text, probe(port, "/metrics")[1]:
             assert count_losses(metrics) == {(name, kind): 1}
         status = run_here("work", "shop:worker", "--status")

@@ -1,8 +1,8 @@
 """Finds the changes in an OpenAPI document or a list of MCP tools that would break a client.
 
 A request that was valid must stay valid. A response keeps its fields and their types, and may gain
-fields and enum values. Any change of a request's pattern is reported, because patterns cannot be
-compared.
+fields. It may gain no enum value, because generated clients refuse one that they do not know.
+Any change of a request's pattern is reported, because patterns cannot be compared.
 """
 
 from __future__ import annotations
@@ -48,6 +48,8 @@ class _Schemas:
             yield f"{where}.{name}: is {'required' if self._is_request else 'optional'} now"
         if "enum" in new and any(value not in new["enum"] for value in old.get("enum", ())):
             yield f"{where}: a value is gone"
+        if not self._is_request and "enum" in old and not _has_only(new, old["enum"]):
+            yield f"{where}: a value is new"
         for name, field in old.get("properties", {}).items():
             if name in new.get("properties", {}):
                 yield from self.compare(field, new["properties"][name], f"{where}.{name}")
@@ -59,6 +61,10 @@ class _Schemas:
                 yield from self.compare(before, now, f"{where}[]")
         if self._is_request:
             yield from (f"{where}: {key} has changed" for key in _restrictions(old, new))
+
+
+def _has_only(schema: Json, values: list[object]) -> bool:
+    return "enum" in schema and all(value in values for value in schema["enum"])
 
 
 def _type_of(schema: Json) -> object:

@@ -107,7 +107,7 @@ def test_the_loss_of_a_replaced_or_superseded_worker_no_longer_counts() -> None:
 
 
 def test_a_released_client_gets_only_the_states_that_it_can_decode() -> None:
-    overview = describe(worker("running", loss="table"), knows_incomplete=False)
+    overview = describe(worker("running", loss="table"), knows_incomplete=False, show="outdated")
     assert b"incomplete" not in msgspec.json.encode(overview)
     assert (overview.projections[0].state, overview.summaries["counts"]["outdated"]) == (
         "outdated",

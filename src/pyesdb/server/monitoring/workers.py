@@ -193,6 +193,8 @@ class WorkerView:
             matches = troubled
         elif request.show == "attention":
             matches = list(filter(self._needs_attention, matches))
+        elif request.show == "outdated" and not request.knows_incomplete:
+            matches = [item for item in matches if item.state in ("outdated", "incomplete")]
         elif request.show != "all":
             matches = [item for item in matches if item.state == request.show]
         if request.name is not None:
@@ -221,7 +223,7 @@ class WorkerView:
 
 
 def _rename_incomplete(overview: m.WorkerOverview) -> m.WorkerOverview:
-    """Replace the state "incomplete" with "outdated", for a client of 0.3.0."""
+    """Replace the state "incomplete" with "outdated", for HTTP and for a client of 0.3.0."""
 
     def rename(state: m.ProjectionState) -> m.ProjectionState:
         return "outdated" if state == "incomplete" else state

@@ -1,6 +1,6 @@
 """The routes that show the workers, and their projections in each store."""
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 import msgspec
 from msgspec import Meta
@@ -25,6 +25,9 @@ _SilentNodes = Annotated[
     list[str], doc("The nodes that did not answer. Their workers are missing.")
 ]
 _HIDDEN = "Null for another token's worker, unless you may read all stores."
+
+_State = Literal["failing", "unserved", "behind", "outdated", "current", "starting"]
+"""It lacks "incomplete", because a generated client refuses a value that its release lacked."""
 
 
 class WorkersQuery(paging.Listing):
@@ -112,7 +115,7 @@ class ProjectionsQuery(paging.Listing):
         Annotated[str, Meta(min_length=1, max_length=LABEL_MAX)] | None,
         doc("Only the projection with this name."),
     ] = None
-    state: Annotated[m.ProjectionState | None, doc("Only projections in this state.")] = None
+    state: Annotated[_State | None, doc("Only projections in this state.")] = None
 
 
 class ProjectionFailure(msgspec.Struct):
@@ -135,10 +138,13 @@ class ProjectionFailure(msgspec.Struct):
 class Projection(Answer):
     """A projection in one store. Of several workers, the one with the worst report counts."""
 
-    state = doc(
-        "`incomplete`: it has a loss, and does not fail. `unserved`: no worker has replaced an "
-        "ended one. `behind`: a change has waited for 5 s or longer."
-    )
+    state: Annotated[
+        _State,
+        doc(
+            "`outdated`: it has a `loss`, or a lower version has built it. `unserved`: no worker "
+            "has replaced an ended one. `behind`: a change has waited for 5 s or longer."
+        ),
+    ]
     version = doc("The version that the worker runs.")
     built = doc("The version that built the rows. A lower one is `outdated`.")
     checkpoint = doc("Null until the worker has read it.")
@@ -180,7 +186,6 @@ async def list_projections(request: Request, query: ProjectionsQuery) -> Project
         sort="store",
         after=pages.after(query.page, str) or "",
         limit=query.limit,
-        knows_incomplete=True,
     )
     overview = await request.handle.administer(description)
     projections = [_to_api_projection(row) for row in overview.projections]
