@@ -81,6 +81,12 @@ def test_the_comparison_notices_a_break(
     assert problem in "\n".join(find_openapi_breaks(released, edit(released, path, value)))
 
 
+def test_an_answer_may_gain_no_enum_value(released: Json) -> None:
+    narrower = edit(released, "Appended properties position", {"enum": ["a"]})
+    wider = edit(released, "Appended properties position", {"enum": ["a", "b"]})
+    assert "position: a value is new" in "\n".join(find_openapi_breaks(narrower, wider))
+
+
 def test_a_route_may_be_added_but_not_removed(released: Json) -> None:
     smaller = deepcopy(released)
     del smaller["paths"]["/stores"]["get"]
