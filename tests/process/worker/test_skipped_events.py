@@ -129,6 +129,27 @@ def test_a_reset_between_the_check_and_the_poll_ends_the_loss(
     assert (losses(new), names(store)) == ({}, ["mails"])
 
 
+def test_a_reset_after_a_reconnection_ends_the_loss(
+    local: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    new, store, poll = skip(local, "t-1"), local.db.store("t-1"), polling.Poller.poll
+    new.run_until_idle()
+
+    async def reset_afterwards(poller: polling.Poller, job: Any, *, is_due: bool) -> float:
+        monkeypatch.undo()
+        wait_s = await poll(poller, job, is_due=is_due)
+        assert job.consumer is not None
+        job.row = None  # as after a complete report of the feed
+        store.reset_subscription("mails", after=1)
+        return wait_s
+
+    append(store, "New")
+    monkeypatch.setattr(polling.Poller, "poll", reset_afterwards)
+    new.run_until_idle()
+    assert ("t-1", 2) in local.handled
+    assert (losses(new), names(store)) == ({}, ["mails"])
+
+
 @pytest.mark.parametrize("where", [(polling, "settle_skips"), (deploys, "widen_subscription")])
 @pytest.mark.parametrize(("types", "expected"), [("Old New Old", {"t-1": 2}), ("Old", {})])
 def test_a_crash_during_the_widening_neither_hides_nor_invents_a_loss(
