@@ -150,7 +150,7 @@ def render(before: Figures, after: Figures, growth: tuple[float, float], cpu: ob
     table = "\n".join(f"| {' | '.join(row)} |" for row in rows)
     return (
         f"{table}\n\n`python -m benchmarks.added_nodes` wrote these figures. In one run, "
-        f"{len(STORES)} stores with three copies took {APPENDS_PER_S} appends a second.\n"
+        f"{len(STORES)} stores with three replicas took {APPENDS_PER_S} appends a second.\n"
         f"All nodes shared one machine ({cpu}), and each figure includes the node's nats-server.\n"
         f"The logs had spread after {growth[0]:.0f} s. No append failed meanwhile, and the longest "
         f"took {growth[1]:.1f} s."

@@ -1,6 +1,6 @@
 """A restore of many tenants from a slow S3 server, by the working tree and by release 0.2.0.
 
-    python -m benchmarks.continuous_backup_tenants
+    .venv/bin/python -m benchmarks.continuous_backup_tenants
 
 Release 0.2.0 writes the bucket: each tenant appends once an hour for a week, and each hour ends
 with a fold. The server answers every request after 25 ms. The release restores one tenant after the
@@ -17,6 +17,7 @@ import sys
 import tempfile
 from collections.abc import Generator
 from contextlib import contextmanager
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
@@ -94,6 +95,8 @@ def main() -> int:
     given = parser.parse_args()
     if not (1 <= given.sample <= given.tenants and given.hours >= 1):
         parser.error("--sample must be between 1 and --tenants, and --hours at least 1")
+    if find_spec("obstore") is None:
+        parser.error("obstore is not installed: use the environment of the tests, .venv")
     with tempfile.TemporaryDirectory(prefix="bench-") as folder:
         scratch = Path(folder).resolve()
         about, others = machine.describe(scratch), machine.ForeignCpuUsage()
