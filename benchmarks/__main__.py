@@ -5,6 +5,7 @@ import shutil
 import sys
 import tempfile
 import time
+import traceback
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -45,7 +46,7 @@ def _measure(row: str, make: Callable[[Path], plan.Plan], home: Path) -> Result:
 
 
 def _run(arguments: argparse.Namespace) -> int:
-    """Measure, keep, compare with what was landed of this size; 1 when something is worse."""
+    """Measure, compare with the landed results, and store. 1 if a row has failed or is worse."""
     kept = results.place(KEPT, plan.QUICK if arguments.quick else "full")
     rows = [row for row in ROWS if not arguments.row or row in arguments.row]
     sized = plan.quick if arguments.quick else plan.full
@@ -55,16 +56,27 @@ def _run(arguments: argparse.Namespace) -> int:
         home.chmod(0o711)  # a server with an account of its own must get through
         make = partial(sized, prepared=home / "prepared", cache=arguments.prepared)
         for row in rows:
-            found[row] = _measure_surely(row, make, home, landed)
-            results.save(found[row], arguments.out or LAST_OUT)
+            try:
+                found[row] = _measure_surely(row, make, home, landed)
+            except Exception:  # noqa: BLE001  (reported; the other rows take hours, and still run)
+                traceback.print_exc()
+                shutil.rmtree(home / row, ignore_errors=True)
+            else:
+                results.save(found[row], arguments.out or LAST_OUT)
     print(report.table(found))
     changes = regression.compare(landed, found)
     worse = regression.fails(changes) and not arguments.accept
     print(f"\n== Against the landed ratios ({_name(kept)})")
     print("\n".join(regression.lines(changes, landed, found)))
+    obstacle = regression.obstacle(changes)
+    if missing := regression.missing_contestants(landed, found):
+        print("\n== Contestants that have lost their figures", *missing, sep="\n")
+        obstacle = obstacle or "a contestant is missing"
     if not arguments.out:
-        _land(found, kept, unless="" if arguments.accept else regression.obstacle(changes))
-    return 1 if worse else 0
+        _land(found, kept, unless="" if arguments.accept else obstacle)
+    if failed := [row for row in rows if row not in found]:
+        print(f"\nFAILED without a result: {', '.join(failed)}. The errors are printed above.")
+    return 1 if worse or failed else 0
 
 
 def _measure_surely(

@@ -79,8 +79,8 @@ def filled(
         try:
             with opener(folder) as side:
                 _fill(side, events, layout)
-        except Missing:
-            shutil.rmtree(folder)
+        except Exception:
+            shutil.rmtree(folder)  # a later row may ask for the same store
             raise
         note.write_text(json.dumps(disk_bytes(folder)))
     return folder, json.loads(note.read_text())

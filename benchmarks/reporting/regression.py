@@ -122,6 +122,23 @@ def unlanded(then: dict[str, Result], now: dict[str, Result]) -> list[str]:
     return [row for row in now if row not in then or then[row].size != now[row].size]
 
 
+def missing_contestants(then: dict[str, Result], now: dict[str, Result]) -> list[str]:
+    """A line for each contestant that had a figure and is now absent, also if it has no goal."""
+    measured = {
+        (row, result.size, case.name, who)
+        for row, result in then.items()
+        for case in result.cases
+        for who in case.samples
+    }
+    return [
+        f"{row}, {case.name}, {who}: {why}"
+        for row, result in now.items()
+        for case in result.cases
+        for who, why in case.absent.items()
+        if (row, result.size, case.name, who) in measured
+    ]
+
+
 def doubtful(changes: Sequence[Change]) -> list[Change]:
     """Regressions that may be noise: some round of now was as good as some round of then."""
     return [c for c in changes if c.outcome is Outcome.REGRESSED and not c.safe]

@@ -1,11 +1,13 @@
 """`python -m benchmarks` against what was landed: its exit code, and what it writes where."""
 
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from benchmarks import __main__ as bench
+from benchmarks.measuring.rounds import Case
 from benchmarks.reporting import report, results
 from benchmarks.reporting.results import Result
 from tests.support.benchmarks.samples import ROW, STEADY, result, slowed
@@ -64,6 +66,36 @@ def test_an_accepted_regression_is_recorded(run: Run) -> None:
     slow = slowed(result(size="full"), 0.5)
     assert run(result(size="full"), slow, words="--accept") == 0
     assert landed().cases[0].samples["pyesdb"][0] == 500
+
+
+def test_a_missing_contestant_without_a_goal_is_listed_and_not_recorded(
+    run: Run, capsys: pytest.CaptureFixture[str]
+) -> None:
+    then, now = result(size="full"), result(size="full")
+    then.cases[0].samples["message-db"] = STEADY
+    now.cases[0].absent["message-db"] = "npm is not installed"
+    assert run(then, now) == 0
+    assert f"{ROW}, 1 event, message-db: npm is not installed" in capsys.readouterr().out
+    assert "message-db" in landed().cases[0].samples
+
+
+@pytest.mark.usefixtures("run")
+def test_a_row_that_raises_fails_the_run_after_the_other_rows(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def measure(row: str, *_: object) -> Result:
+        if row == ROW:
+            raise TimeoutError("the workers have stalled")
+        cases = [Case("100 events", "events/s", {"pyesdb": STEADY})]
+        return replace(result(size="full"), row=row, machine=dict(FULL), cases=cases)
+
+    monkeypatch.setattr(bench, "_measure", measure)
+    monkeypatch.setattr("sys.argv", ["benchmarks", "--row", ROW, "--row", "batches"])
+    assert bench.main() == 1
+    said = capsys.readouterr()
+    assert f"FAILED without a result: {ROW}." in said.out
+    assert "the workers have stalled" in said.err
+    assert list(results.load(bench.KEPT)) == ["batches"]
 
 
 def test_an_uncertain_result_is_measured_once_more(
