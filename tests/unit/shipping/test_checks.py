@@ -136,6 +136,21 @@ def test_an_unshipped_change_stays_overdue_after_its_store_is_removed(stopped: S
     assert is_overdue(stopped)
 
 
+@pytest.mark.parametrize("is_old", [True, False])
+def test_a_scavenge_and_a_removal_together_hide_no_overdue_change(
+    stopped: Site, *, is_old: bool
+) -> None:
+    stopped.clock.move(days=30)
+    CHANGES["append"](stopped.db)
+    stopped.clock.move(hours=25 if is_old else 23)
+    for _ in range(2):
+        stopped.db.store("acme").scavenge()
+    stopped.db.remove_store("acme")
+    assert is_overdue(stopped) == is_old
+    assert run_here("backup", "status", "--data", str(stopped.data)).code == is_old
+    assert len(stopped.db.recover_store("acme").read_all().to_list()) == 3
+
+
 @pytest.mark.slow
 def test_losing_the_permission_to_delete_causes_only_a_warning(fake_s3: FakeS3) -> None:
     with pyesdb.open(":memory:") as db, closing(Shipper(node_of(db), fake_s3.url)) as shipper:
