@@ -22,7 +22,7 @@ _HEX_BYTES_MAX = _LISTED_BYTES_MAX = 2 << 10
 _INDENT_MAX = 16
 """Deeper levels are not indented further. Otherwise the output would grow quadratically."""
 _FIELDS_MAX, _VALUE_CHARACTERS_MAX = 8, 48
-_TOKEN = re.compile(r'"(?:[^"\\]|\\.)*+(?:"|\\?\Z)|[{}\[\],:]|[^\s{}\[\],:"]++', re.DOTALL)
+_TOKEN = re.compile(r'"(?:[^"\\]++|\\.)*+(?:"|\\?\Z)|[{}\[\],:]|[^\s{}\[\],:"]++', re.DOTALL)
 _BINARY = bytes([*range(0x09), *range(0x0E, 0x1B)])
 """Bytes that mark data as binary. Searching for each one is faster than using a regex."""
 
