@@ -15,6 +15,7 @@ from pyesdb import NewEvent, operations
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.shipping import bases, mounts, probe
 from pyesdb.engine.shipping.bucket import DirectoryBucket
+from pyesdb.engine.shipping.local_stores import LocalStore, LocalStores
 from pyesdb.engine.shipping.shipper import Shipper
 from tests.support.cli.fixtures import Shell, run_here
 from tests.support.fake_s3 import FakeS3
@@ -149,6 +150,35 @@ def test_a_scavenge_and_a_removal_together_hide_no_overdue_change(
     assert is_overdue(stopped) == is_old
     assert run_here("backup", "status", "--data", str(stopped.data)).code == is_old
     assert len(stopped.db.recover_store("acme").read_all().to_list()) == 3
+
+
+@pytest.mark.parametrize("change", ["append", "removal"])
+def test_an_event_from_the_last_round_is_not_overdue_after_a_new_change(
+    site: Site, monkeypatch: pytest.MonkeyPatch, change: str
+) -> None:
+    site.write("acme", "a")
+    site.write("acme", "b", ship=False)
+    read_state = LocalStores.read_state
+
+    def append_first(stores: LocalStores, store: LocalStore) -> object:
+        if store.record.store_id == "acme":
+            monkeypatch.setattr(LocalStores, "read_state", read_state)
+            site.clock.move(seconds=1)
+            site.write("acme", "c", ship=False)
+        return read_state(stores, store)
+
+    monkeypatch.setattr(LocalStores, "read_state", append_first)
+    site.shipper.ship()
+    site.shipper.close()
+    assert site.restored("acme") == list("abc")
+    site.clock.move(days=30)
+    if change == "append":
+        CHANGES["append"](site.db)
+    else:
+        site.db.remove_store("acme")
+    assert not is_overdue(site)
+    site.clock.move(hours=25)
+    assert is_overdue(site)
 
 
 @pytest.mark.slow
