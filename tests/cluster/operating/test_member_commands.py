@@ -13,7 +13,7 @@ from pyesdb.cluster.nats.ports import LOOPBACK
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster.monitoring import monitor_of
 from tests.support.cluster.ports import free_ports
-from tests.support.cluster.serving import Node, wait_until_healthy
+from tests.support.cluster.serving import Node, stop_together, wait_until_healthy
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.usefixtures("program"), pytest.mark.release, pytest.mark.timeout(300)]
@@ -23,10 +23,7 @@ pytestmark = [pytest.mark.usefixtures("program"), pytest.mark.release, pytest.ma
 def nodes() -> Iterator[dict[str, Node]]:
     started: dict[str, Node] = {}
     yield started
-    for node in started.values():
-        node.process.terminate()
-    for node in started.values():
-        node.stop()
+    stop_together(started.values())
 
 
 def test_a_node_is_added_and_then_removed_through_its_own_address(

@@ -19,7 +19,7 @@ from pyesdb import AccessDenied, NewEvent, operations, select
 from tests.support.cluster.commands import run
 from tests.support.cluster.encrypted import OTHER_KEY, SHOP_KEY, files_with, saved_files
 from tests.support.cluster.lost_logs import recover
-from tests.support.cluster.serving import Cluster, Node, wait_until_healthy
+from tests.support.cluster.serving import Cluster, Node, stop_together, wait_until_healthy
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.encryption, pytest.mark.slow, pytest.mark.timeout(400)]
@@ -50,10 +50,7 @@ class KeyedCluster:
             self.nodes[name].wait_until_ready()
 
     def stop(self, names: str = "abc", number: signal.Signals = signal.SIGTERM) -> None:
-        for name in names:
-            self.nodes[name].process.send_signal(number)
-        for name in names:
-            self.nodes[name].stop(number)
+        stop_together([self.nodes[name] for name in names], number)
 
     def open(self, names: str = "abc") -> pyesdb.Database:
         return pyesdb.open(self.cluster.address(names), timeout=60)

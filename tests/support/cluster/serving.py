@@ -5,7 +5,7 @@ from __future__ import annotations
 import signal
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from pathlib import Path
 
 from pyesdb.cluster.members import Member
@@ -64,10 +64,17 @@ class Node:
         return self.log.read_text("utf-8")
 
     def stop(self, number: signal.Signals = signal.SIGTERM) -> None:
-        self.process.send_signal(number)
-        self.process.wait()
-        assert self.process.stdout is not None
-        self.process.stdout.close()
+        stop_together([self], number)
+
+
+def stop_together(nodes: Collection[Node], number: signal.Signals = signal.SIGTERM) -> None:
+    """Signal each node once. A second signal may end a node before it stops its nats-server."""
+    for node in nodes:
+        node.process.send_signal(number)
+    for node in nodes:
+        node.process.wait()
+        assert node.process.stdout is not None
+        node.process.stdout.close()
 
 
 class Cluster:
