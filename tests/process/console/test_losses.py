@@ -160,7 +160,8 @@ def test_a_loss_shows_everywhere_until_its_remedy_has_run(
         for metrics in shop.http.get("/metrics").text, probe(port, "/metrics")[1]:
             assert count_losses(metrics) == {(name, kind): 1}
         status = run_here("work", "shop:worker", "--status")
-        assert (status.code, kind in status.out, remedy in status.out + status.err) == (1, 1, 1)
+        assert status.code == 1, status.err
+        assert (kind in status.out, remedy in status.out + status.err) == (True, True)
         check_pages(browser, shop, name, command)
 
     assert shop.list_losses() == [loss]  # the worker has ended

@@ -11,6 +11,7 @@ import sqlite3
 import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from functools import partial
 from http.client import HTTPConnection
@@ -26,6 +27,7 @@ from pyesdb.embedded.database import node_of
 from pyesdb.model.calls.administration import ChangedStores, ListClients
 from pyesdb.model.calls.monitoring import MeasureServer, SumUpStores
 from pyesdb.projections import Projection
+from pyesdb.server.calls.forwarding import CONNECT_S
 from pyesdb.server.calls.siblings import SILENT_S
 from pyesdb.worker import Worker
 from tests.support.server.process_group import ServerGroup, is_running, one_id_for_each, running
@@ -315,6 +317,20 @@ def test_a_silent_process_is_named_and_the_others_continue(
             forwarded.store(ids[2]).version("s")
     until(lambda: probe(server.port, "/health/ready")[0] == 200)
     until(lambda: server.read_metrics()["pyesdb_process_up", "2"] == 1)
+
+
+@pytest.mark.release
+def test_a_list_of_changed_stores_waits_for_a_paused_process(
+    server: ServerGroup, db: pyesdb.Database
+) -> None:
+    ids, url = create(db, "paused"), f"{server.url}?spread=off"
+    request = ChangedStores("paused", (), b"")
+    with pyesdb.open(url, timeout=120) as patient, ThreadPoolExecutor(1) as pool:
+        with server.paused(2), pyesdb.open(url, timeout=3 * CONNECT_S) as hasty:
+            report = pool.submit(ask, patient, request)
+            with pytest.raises(pyesdb.Unavailable):
+                ask(hasty, request)
+        assert sorted(store.store_id for store in report.result().stores) == sorted(ids)
 
 
 @pytest.mark.release

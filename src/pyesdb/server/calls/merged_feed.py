@@ -38,7 +38,7 @@ class MergedFeed:
         self,
         siblings: Siblings,
         client: ClientState,
-        connect: Callable[[int], Awaitable[RemoteConnection]],
+        connect: Callable[[ClientCall, int], Awaitable[RemoteConnection]],
     ) -> None:
         self._siblings, self._client, self._connect = siblings, client, connect
         self._tasks: set[asyncio.Task[None]] = set()
@@ -63,22 +63,22 @@ class MergedFeed:
             await self._merge(call, request)
 
     async def _merge(self, call: ClientCall, request: Pull | ChangedStores) -> None:
-        client, left_s = self._client, max(0.001, call.left_s)
+        client = self._client
         try:
             if isinstance(request, Pull):
                 parts = _divide(request, self._siblings)
-                answer = _join(await self._ask_all(parts, client.feeds.pull, left_s))
+                answer = _join(await self._ask_all(call, parts, client.feeds.pull))
             else:
                 list_own = partial(visible.administer, client.shared, client.identity)
                 parts = [request] * self._siblings.count
-                reports = await self._ask_all(parts, partial(list_own, on_progress=None), left_s)
+                reports = await self._ask_all(call, parts, partial(list_own, on_progress=None))
                 answer = _join_reports(reports)
             call.succeed(answer, client.shared.database.node.system)
         except Exception as error:  # noqa: BLE001  (every call is answered)
             call.fail(error)
 
     async def _ask_all(
-        self, parts: Sequence[Request[T]], run_own: Callable[..., object], left_s: float
+        self, call: ClientCall, parts: Sequence[Request[T]], run_own: Callable[..., object]
     ) -> list[T]:
         """Wait for all parts, so that no part of a failed request overtakes the next request."""
 
@@ -86,9 +86,9 @@ class MergedFeed:
             if number == self._siblings.own:
                 own_answer = self._client.share.blocking.submit(partial(run_own, part))
                 return await asyncio.shield(own_answer)
-            connection = await self._connect(number)
+            connection = await self._connect(call, number)
             connection.stores_changed.add(self)
-            outgoing = OutgoingCall("request", "", None, m.encode(part), left_s)
+            outgoing = OutgoingCall("request", "", None, m.encode(part), max(0.001, call.left_s))
             body = (await call_async(connection, outgoing)).body
             return codec.decode_answer(part, body, Origin(SYSTEM, 0))
 

@@ -20,7 +20,13 @@ from pyesdb.client.store import RemoteStore
 from pyesdb.model.calls import administration as a
 from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.server.calls.call import DECODED_KINDS, ClientCall, ClientState
-from pyesdb.server.calls.forwarding import ForwardedCall, Forwarder, PeerTracker, to_remote_store
+from pyesdb.server.calls.forwarding import (
+    CONNECT_S,
+    ForwardedCall,
+    Forwarder,
+    PeerTracker,
+    to_remote_store,
+)
 from pyesdb.server.calls.merged_feed import MergedFeed
 from pyesdb.server.calls.siblings import Siblings
 from pyesdb.wire import messages as m
@@ -67,13 +73,16 @@ class ProcessRouter:
             self._client.shared.shares.join(self._client.identity)
             self._used_processes.add(number)
 
-    async def _connect(self, number: int) -> RemoteConnection:
+    async def _connect(self, call: ClientCall, number: int) -> RemoteConnection:
+        """Wait for a busy process as long as the call may, because no other one can answer."""
         self._count_connection(number)
-        try:
-            address = self._siblings.table.addresses[number]
-            return await asyncio.shield(self.forwarder.get_connection(address))
-        except (OSError, PyesdbError):
-            raise _silent_error(number) from None
+        address = self._siblings.table.addresses[number]
+        while True:
+            try:
+                return await asyncio.shield(self.forwarder.get_connection(address))
+            except (OSError, PyesdbError) as error:
+                if not isinstance(error, TimeoutError) or call.left_s < CONNECT_S:
+                    raise _silent_error(number) from None
 
     def _send(self, call: ClientCall, number: int) -> None:
         self._count_connection(number)
