@@ -214,6 +214,18 @@ def test_extreme_parameter_values_cause_no_internal_error(
                 assert not [error for error in page.errors if error.endswith("internal")]
 
 
+def test_a_column_of_the_chart_names_its_time_and_leads_to_its_events(
+    admin: Browser, store: pyesdb.Store
+) -> None:
+    store.append("s", [NewEvent("T") for _ in range(3)])
+    at = store.read("s").to_list()[0].created.astimezone(UTC)
+    chart = admin.get(f"/stores/{store.id}", period="1h", event=1, as_of=1).one("figure")
+    link = chart.one("svg").one("a")
+    assert link.one("title").text == f"{at.day} {at:%b %H:%M}:00: 3 events"
+    store.append("s", NewEvent("T"))
+    assert positions(admin.get(link["href"])) == [3, 2, 1]
+
+
 def test_lists_are_paginated_by_key_and_as_of_shows_an_earlier_state(
     admin: Browser, store: pyesdb.Store
 ) -> None:

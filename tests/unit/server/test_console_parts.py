@@ -6,6 +6,7 @@ import json
 import re
 import time
 from collections.abc import AsyncIterator
+from concurrent.futures import ThreadPoolExecutor
 from unittest.mock import Mock
 
 import pytest
@@ -159,6 +160,12 @@ def test_a_snippet_uses_tls_if_the_browser_does(scheme: str, host: str) -> None:
     request = Request({"type": "http", "scheme": scheme, "headers": [(b"host", host.encode())]})
     address, _ = snippets._build_urls(Mock(request=request, root=""))
     assert parse(address).tls == (scheme == "https")
+
+
+def test_threads_that_render_their_first_pages_compile_a_template_once() -> None:
+    environment = rendering.environment.__wrapped__()
+    with ThreadPoolExecutor(4) as pool:
+        assert len(set(pool.map(environment.get_template, ["parts.html"] * 4))) == 1
 
 
 def test_names_in_advice_are_isolated_and_stay_text() -> None:

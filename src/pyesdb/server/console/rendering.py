@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from functools import cache, partial
 from hashlib import sha256
 from importlib.resources import files
@@ -44,10 +45,20 @@ class _ListedContext(Context):
         self.parent.get("contexts", []).append(self)
 
 
+class _Environment(jinja2.Environment):
+    """Compiles a template once, although several threads may render their first pages at once."""
+
+    _loading = threading.Lock()
+
+    def get_template(self, *args: Any, **options: Any) -> jinja2.Template:
+        with self._loading:
+            return super().get_template(*args, **options)
+
+
 @cache
 def environment() -> jinja2.Environment:
     """Return the environment of all templates."""
-    env = jinja2.Environment(
+    env = _Environment(
         loader=jinja2.PackageLoader(_PACKAGE),
         autoescape=True,
         finalize=formats.to_printable,

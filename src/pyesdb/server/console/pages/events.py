@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from datetime import datetime, timedelta
+from datetime import date, datetime, timedelta
+from functools import lru_cache
 from itertools import pairwise
 from typing import NamedTuple
 
@@ -161,16 +162,21 @@ async def _load_histogram(visit: Visit) -> Histogram:
     times = (*[edge - 1 for edge in edges], last, last - 60 * _US)
     *positions, minute_ago = await visit.ask(b.PositionsAt(times))
     columns: list[Column] = []
+    page_url = visit.here(as_of=None, period=name, before=None, event=None, top=None)
     for edge, (before, after) in zip(edges, pairwise(positions), strict=True):
         start = formats.to_zone(to_datetime(edge), visit.zone)
-        day = f"{start.day} {start:%b}"
+        day, time = _format_day(start.date()), start.time().isoformat("seconds")
         is_labelled = (edge + local_us) // step % period.labelled == 0
-        label = (day if name == "30d" else f"{start:%H:%M}") if is_labelled else ""
-        title = f"{day} {start:%H:%M:%S}: {plural(after - before, 'event')}"
-        url = visit.here(as_of=after, period=name, before=None, event=None, top=None)
-        columns.append(Column(after - before, title, url, label))
+        label = (day if name == "30d" else time[:5]) if is_labelled else ""
+        title = f"{day} {time}: {plural(after - before, 'event')}"
+        columns.append(Column(after - before, title, f"{page_url}&as_of={after}", label))
     total, rate = positions[-1] - positions[0], positions[-1] - minute_ago
     return Histogram(name, period.columns * period.step_s, columns, total, rate, end)
+
+
+@lru_cache
+def _format_day(day: date) -> str:
+    return f"{day.day} {day:%b}"
 
 
 async def _choose_period(visit: Visit, end: datetime) -> str:
