@@ -156,7 +156,9 @@ def test_a_loss_shows_everywhere_until_its_remedy_has_run(
         if name == "counts":
             (row,) = shop.get("projections")
             assert row["loss"] == {"kind": kind, "remedy": loss["remedy"]}
-            assert row["state"] == ("outdated" if kind in ("table", "scavenged") else "failing")
+            state = "outdated" if kind in ("table", "scavenged") else "failing"
+            # The failure may follow the loss in the next report.
+            shop.until(lambda: shop.get("projections")[0]["state"] == state)
         for metrics in shop.http.get("/metrics").text, probe(port, "/metrics")[1]:
             assert count_losses(metrics) == {(name, kind): 1}
         status = run_here("work", "shop:worker", "--status")
