@@ -63,9 +63,10 @@ UmaDB and PostgreSQL always run as a single server on the same machine, and mess
 PostgreSQL. `eventsourcing` on SQLite is embedded. Each event has 256 bytes of JSON, and every
 append is on disk before it returns. Peers use threads where PyESDB uses asyncio tasks.
 
-The contestants take turns, and each figure is the median of several repetitions. The best figure of
-a row is bold, and a dash means not measured. The last column is the ratio of PyESDB to the best
-peer. It is the median of the repetitions' own ratios, so it can differ from the figures' quotient.
+The contestants take turns, and each figure is the median of several repetitions. A dash means not
+measured. The last column is the ratio of PyESDB to the best peer, and the winner by that ratio is
+bold. A ratio is the median of the repetitions' own ratios, so it can differ from the figures'
+quotient.
 
 ## Throughput
 
