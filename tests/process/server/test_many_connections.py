@@ -229,5 +229,5 @@ def test_one_token_gets_at_most_half_of_the_connections(crowd: Crowd) -> None:
     grown = crowd.run(lambda: crowd.ask(crowd.token), kept=share)
     assert crowd.outcomes.pop("welcome") == share
     (refusal,) = crowd.outcomes
-    assert refusal.startswith(f"503 the clients of 'many' have {share:,} connections, half of")
+    assert refusal.startswith(f"503 The clients of 'many' have {share:,} connections, half of")
     assert grown < SPARE_KB + UNAUTHENTICATED_MAX * STRANGER_KB + share * CLIENT_KB
