@@ -47,9 +47,10 @@ class Serving:
             self._stack.enter_context(group.running(listener, {}, node_of(database)))
             listeners.append(group.sibling_listener)
         config = build_uvicorn_config(self.app, listener)
+        config.timeout_graceful_shutdown = 1
         if tls is not None:
             config.ssl_certfile, config.ssl_keyfile = tls
-        config.timeout_graceful_shutdown = 1
+            config.load()  # before the thread starts, because a test may replace the files next
         self._server = uvicorn.Server(config)
         run = partial(self._server.run, listeners)
         self._thread = threading.Thread(target=run, name="test-server", daemon=True)
