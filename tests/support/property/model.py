@@ -164,6 +164,7 @@ class Model:
         self.made = 0
         self.stores: dict[str, Store] = {"default": Store(0)}
         self.kept: dict[tuple[str, str], int] = {}
+        self.trash: set[str] = set()
 
     def perform(self, op: Op, process: str = "") -> Answer:
         """What the operation answers in this process."""
@@ -378,9 +379,14 @@ class Model:
         return name
 
     def remove_store(self, op: Op) -> Answer:
-        if op["store"] not in self.stores:
+        name = op["store"]
+        if name not in self.stores and not (op["purge"] and name in self.trash):
             raise RefusalError("store_not_found")
-        del self.stores[op["store"]]
+        self.stores.pop(name, None)
+        if op["purge"]:
+            self.trash.discard(name)
+        else:
+            self.trash.add(name)
 
     def list_stores(self, op: Op) -> Answer:
         return dict.fromkeys(sorted(self.stores), "running")
