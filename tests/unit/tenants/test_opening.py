@@ -1,7 +1,8 @@
 """A closed store opens once for its reads and commits, and a read that opens it never writes."""
 
 import shutil
-from contextlib import closing
+from contextlib import closing, suppress
+from itertools import count
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -22,6 +23,7 @@ from tests.support.scale.tools import (
     runtime_of,
     written_stores,
 )
+from tests.support.stress.interrupts import at_step, interrupt
 
 COUNTING = pyesdb.Decider(initial=lambda: 0, evolve=lambda count, _: count + 1)
 
@@ -80,6 +82,19 @@ def test_an_interrupted_open_leaves_no_transaction(
             closed.version("s")
     assert not applier.is_open
     assert closed.version("s") == 0
+
+
+def test_an_interrupt_between_pragmas_leaves_a_connection_that_can_be_closed(closed: Any) -> None:
+    def set_pragmas() -> None:
+        with files.close_on_error(connection):
+            files.set_pragmas(connection, "busy_timeout=1", "busy_timeout=2")  # each returns a row
+
+    for step in count(1):
+        connection = files.FileConnection(str(runtime_of(closed).path))
+        with closing(connection), suppress(KeyboardInterrupt):
+            if not at_step(step, interrupt, set_pragmas):
+                break
+    assert step > 4
 
 
 def test_a_read_does_not_change_the_journal_mode(closed: Any) -> None:
