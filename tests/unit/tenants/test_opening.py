@@ -43,6 +43,14 @@ def leave_frames(store: Any) -> None:
     let_rest(store)
 
 
+def append_in_another_process(data_dir: Path) -> None:
+    output_of(
+        "import sys, pyesdb\nwith pyesdb.open(sys.argv[1]) as db: "
+        "db.store('tenant-2').append('s', pyesdb.NewEvent('E'))",
+        str(data_dir),
+    )
+
+
 @pytest.mark.parametrize("is_new", [False, True])
 def test_a_load_and_its_append_share_one_connection(
     database: Any, closed: Any, monkeypatch: pytest.MonkeyPatch, *, is_new: bool
@@ -57,12 +65,20 @@ def test_an_append_sees_what_another_process_wrote_after_the_read_that_opened_th
     closed: Any, data_dir: Path
 ) -> None:
     assert closed.version("s") == 0
-    output_of(
-        "import sys, pyesdb\nwith pyesdb.open(sys.argv[1]) as db: "
-        "db.store('tenant-2').append('s', pyesdb.NewEvent('E'))",
-        str(data_dir),
-    )
+    append_in_another_process(data_dir)
     assert closed.append("s", NewEvent("E"), expected=1).position == 3
+
+
+def test_a_read_that_opens_a_store_wakes_its_consumers_only_for_new_entries(
+    closed: Any, data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A woken consumer reads, so the consumers of more stores than stay open would never rest."""
+    notify = Mock()
+    monkeypatch.setattr(runtime_of(closed).changes.external, "notify", notify)
+    assert (closed.version("s"), notify.call_count) == (0, 0)
+    let_rest(closed)
+    append_in_another_process(data_dir)
+    assert (closed.version("s"), notify.call_count) == (1, 1)
 
 
 def test_a_read_opens_a_store_while_another_program_holds_its_write_lock(closed: Any) -> None:
