@@ -34,7 +34,7 @@ demo: $(VENV)/.demo ## run the demo on a whole year of New York flights
 demo-cluster: nats $(VENV)/.test $(VENV)/.demo ## run the demo on three nodes, and kill one node
 	$(BIN)/pyesdb demo --year --cluster
 
-stress: $(VENV)/.test $(VENV)/.demo ## run the stress tests; MINUTES=10; SEED=... repeats a failed run
+stress: $(VENV)/.test $(VENV)/.demo nats ## run the stress tests; MINUTES=10; SEED=... repeats a failed run
 	$(BIN)/python -m pytest -m stress --minutes=$(MINUTES) $(SEED:%=--seed=%) --timeout 0 -s
 
 chaos: $(VENV)/.test nats ## inject faults into three nodes, and change their members; MINUTES=2, NODES=5, FAULTS=members, TENANTS=10, SLEEPING=1, RAFT_GROUP=own|shared; SEED=... repeats a run
