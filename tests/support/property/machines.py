@@ -24,15 +24,14 @@ from tests.support.unpacking import unpack
 from tests.support.verify.tools import told
 
 MINUTES = chosen.minutes
+PHASES = [Phase.explicit, Phase.generate, *([Phase.shrink] if chosen.shrink else [])]
+"""A failure is reported as it was found; `--shrink` takes minutes to make it small first."""
 
 
 def short(examples: int, steps: int) -> settings:
-    """The same examples in every run: `make test` does not depend on luck.
-
-    A failure is told as it was found; `--shrink` takes minutes to make it small first.
-    """
+    """The same examples in every run: `make test` does not depend on luck."""
     return settings(
-        phases=[Phase.explicit, Phase.generate, *([Phase.shrink] if chosen.shrink else [])],
+        phases=PHASES,
         max_examples=examples,
         stateful_step_count=steps,
         deadline=None,
@@ -46,6 +45,7 @@ def short(examples: int, steps: int) -> settings:
 def long(per_minute: int) -> settings:
     """New examples in each run; a failure prints how to reproduce it."""
     return settings(
+        phases=PHASES,
         max_examples=max(1, int(MINUTES * per_minute)),
         stateful_step_count=80,
         deadline=None,

@@ -27,6 +27,7 @@ class Stream:
         self.last = -1
         self.max_count: int | None = None
         self.custom: dict[str, Any] = {}
+        self.is_name_erased = False
 
     def info(self) -> Answer:
         count = self.last - self.first + 1
@@ -43,6 +44,8 @@ class Store:
         self.streams: dict[str, Stream] = {}
         self.tracking: dict[str, int] = {}
         self.succeeded: dict[int, tuple[str, Answer]] = {}
+        self.unknown_streams: dict[int, set[str]] = {}
+        """By command: the streams that did not exist after it, so that its outcome has no names."""
         self.refused: dict[tuple[int, str], RefusalError] = {}
         self.snapshots: dict[tuple[str, str, int], Any] = {}
 
@@ -124,7 +127,7 @@ class Store:
         if not drawn:
             return self._nothing(name)
         stream = self.streams.setdefault(name, Stream())
-        stream.state = "active"
+        stream.state, stream.is_name_erased = "active", False
         for id_, kind, tags in drawn:
             self.position += 1
             stream.last += 1
@@ -217,6 +220,7 @@ class Model:
         repeated = store.position == before and any(part[2] for part in op["parts"])
         if command:
             store.succeeded[command] = (content, (op["op"], results, repeated))
+            store.unknown_streams[command] = {part[0] for part in op["parts"]} - set(store.streams)
         return told((op["op"], results, repeated), duplicate=repeated)
 
     def outcome(self, store: Store, op: Op) -> Answer:
@@ -224,6 +228,10 @@ class Model:
         if command in store.succeeded:
             kind, results, repeated = store.succeeded[command][1]
             answer = told((kind, results, repeated), duplicate=repeated)
+            for result in answer["results"]:
+                name = result["stream"]
+                if name in store.unknown_streams[command] or store.streams[name].is_name_erased:
+                    result["stream"] = ""
             if kind == "append_many":
                 return answer
             return {**answer["results"][0], "duplicate": repeated}
@@ -323,6 +331,8 @@ class Model:
         kept = [event for event in store.events if event[2] >= store.streams[event[1]].first]
         removed = len(store.events) - len(kept)
         store.events = kept
+        for stream in store.streams.values():
+            stream.is_name_erased = stream.state != "active"
         return removed
 
     # -- snapshots
@@ -362,6 +372,8 @@ class Model:
 
     def load(self, store: Store, op: Op) -> Answer:
         found = self._snapshots(store, op) if op["source"] else []
+        if found and store.streams[op["stream"]].first > found[-1][2] + 1:
+            found = []  # the events after the newest snapshot are hidden
         start = found[-1][2] + 1 if found else 0
         wanted = {"from_version": start, "missing_ok": True}
         read = self.read(store, {"stream": op["stream"], "range": wanted})
