@@ -51,8 +51,8 @@ def test_the_tests_that_mutants_name_exist() -> None:
         ("Applier.no_such", "a", "b", "nothing in src is named Applier.no_such"),
         ("Applier.begin", "no such fragment", "b", "0 times, not once"),
         ("Applier.begin", "self", "b", "times, not once"),
-        ("Applier._begin", "BEGIN IMMEDIATE", "BEGIN IMMEDIATE", "changes nothing"),
-        ("Applier._begin", "BEGIN IMMEDIATE", '"', "is no Python"),
+        ("Applier._begin_on", "BEGIN IMMEDIATE", "BEGIN IMMEDIATE", "changes nothing"),
+        ("Applier._begin_on", "BEGIN IMMEDIATE", '"', "is no Python"),
         ("Applier.begin", "", "b", "an empty fragment"),
     ],
 )
