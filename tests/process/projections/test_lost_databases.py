@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import sqlite3
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
 from threading import Barrier
 from typing import Any
@@ -16,7 +18,7 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.projections import Projection
 from tests.support.projections.fixtures import kit_of, marked
-from tests.support.projections.kits import KINDS, TABLE, Kit, needs_postgres
+from tests.support.projections.kits import CONNECTION_LOST, KINDS, TABLE, Kit, needs_postgres
 
 CUT = (
     "SELECT pg_terminate_backend(pid) FROM pg_stat_activity "
@@ -46,13 +48,40 @@ def test_losing_the_server_in_a_handler_raises_the_drivers_error(kit: Kit) -> No
     broken = kit.projection()
     broken._handlers["Counted"] = handled
     kit.append("a", 1)
-    with pytest.raises(Exception, match=r"terminat|closed|lost") as caught:
+    with pytest.raises(Exception, match=CONNECTION_LOST) as caught:
         kit.catch_up(broken)
     kind = "DBAPIError" if "asyncpg" in kit.kind else "OperationalError"  # as SQLAlchemy wraps it
     assert kind in {cls.__name__ for cls in type(caught.value).__mro__}
     if not kit.kind.endswith("-connection"):
         assert kit.catch_up(broken).position == 1
         assert kit.totals() == {"a": (1, 1)}
+
+
+@pytest.mark.parametrize("kind", ["asyncpg", "asyncpg-session"])
+def test_asyncpg_reports_a_lost_server_however_much_of_its_end_was_read(
+    request: pytest.FixtureRequest, tmp_path: Path, kind: str
+) -> None:
+    """One turn of the event loop reads the server's last message, and a later turn its close."""
+    from sqlalchemy.exc import DBAPIError
+
+    with closing(kit_of(f"async-alchemy-postgres-{kind}", tmp_path, request)) as kit:
+        made = kit.projection()
+
+        @made.on("Cut")
+        async def cut(tx: Any, _event: object) -> None:
+            kit.change(CUT.replace("(pid)", "(pid, 60000)"))  # waits until the session has ended
+            for _ in range(len(errors)):
+                await asyncio.sleep(0)
+            await kit.run_sql(tx, "SELECT 1")
+
+        kit.append("a", 1, type="Cut")
+        errors: list[DBAPIError] = []
+        for _ in range(5):
+            with pytest.raises(DBAPIError, match=CONNECTION_LOST) as caught:
+                kit.catch_up(made)
+            errors.append(caught.value)
+        assert all(error.connection_invalidated for error in errors)
+        assert any("cannot switch to state" in str(error) for error in errors)
 
 
 def test_a_pool_of_broken_connections_recovers(

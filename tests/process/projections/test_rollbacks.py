@@ -12,7 +12,7 @@ from pyesdb.projections import HandlerFailed
 from pyesdb.projections.read_models.interface import is_retryable_conflict
 from pyesdb.projections.transactions.batch import ATTEMPTS_MAX
 from tests.support.projections.fixtures import kit_of, marked
-from tests.support.projections.kits import KINDS, Kit, needs_postgres
+from tests.support.projections.kits import CONNECTION_LOST, KINDS, Kit, needs_postgres
 
 UNDONE = "RAISE EXCEPTION 'undone' USING ERRCODE = '{0}'"
 DO = f"DO $$ BEGIN IF nextval('tries') < {{1}} THEN {UNDONE}; END IF; END $$"
@@ -97,7 +97,7 @@ def test_a_lost_connection_ends_a_run_and_the_next_run_reconnects(kit: Kit) -> N
             "WHERE locktype = 'advisory' AND pid <> pg_backend_pid()"
         )
         kit.append("a", 2)
-        with pytest.raises(Exception, match=r"terminat|closed|lost"):
+        with pytest.raises(Exception, match=CONNECTION_LOST):
             future.result(60)
     assert kit.catch_up(made).position == 2
     assert kit.totals() == {"a": (3, 2)}
