@@ -168,10 +168,10 @@ def run_stages(table: Table, folder: Path, names: list[str], slots: int) -> None
 
 def print_table(folder: Path, names: list[str]) -> None:
     """Prints the latest result of each stage, also if an earlier run has recorded it."""
-    print(f"\n{'stage':<24}{'result':<8}{'seconds':>8}{'CPU':>6}{'flaky':>6}  commit")
+    print(f"\n{'stage':<28}{'result':<8}{'seconds':>8}{'CPU':>6}{'flaky':>6}  commit")
     for name in names:
         outcome, seconds, cpu_seconds, flaky, commit = read_result(folder, name)
-        print(f"{name:<24}{outcome:<8}{seconds:8.0f}{cpu_seconds:6.0f}{flaky:6}  {commit}")
+        print(f"{name:<28}{outcome:<8}{seconds:8.0f}{cpu_seconds:6.0f}{flaky:6}  {commit}")
 
 
 def run_all(run: str, names: list[str], only: list[str], *, resume: bool, slots: int) -> int:
