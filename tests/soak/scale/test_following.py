@@ -358,6 +358,13 @@ def test_idle_followers_are_not_woken_and_hold_nothing(
     fills = []
     ask = EmbeddedStore.ask
     monkeypatch.setattr(EmbeddedStore, "ask", lambda s, query: (fills.append(s), ask(s, query))[1])
+    query_store, turn = poller.StorePoller.query, threading.Lock()
+
+    def query_in_turn(*args: Any) -> None:
+        with turn:  # a visit that outlasts an earlier one leaves the store open until it is idle
+            query_store(*args)
+
+    monkeypatch.setattr(poller.StorePoller, "query", query_in_turn)
     store.append("a", one())
 
     async def main() -> None:
