@@ -147,7 +147,7 @@ def test_a_node_is_replaced_and_everything_is_backed_up(cluster: Cluster, tmp_pa
         [secret, 2],
         [secret],
     ]
-    assert len(list(tmp_path.glob("[abc]/stores/[a-z]*/key.json"))) == 3 * len(keys)
+    until(lambda: len(list(tmp_path.glob("[abc]/stores/[a-z]*/key.json"))) == 3 * len(keys))
     keyed.stop()
     assert files_with(secret, [tmp_path]) == []
     with pyesdb.open(":memory:", config=keyed.config) as target:
