@@ -1,18 +1,41 @@
-"""A node builds a missing replica without keeping calls waiting."""
+"""A node builds a missing replica without long waits, and nobody reads it before it is built."""
 
 from __future__ import annotations
 
 import shutil
 from pathlib import Path
+from threading import Event
+from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
-from pyesdb import NewEvent, Unavailable
+from pyesdb import LeaderUnavailable, NewEvent, StoreStarting, Unavailable
+from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.replicas import files as replica_files
-from tests.support.cluster.encrypted import wait_for_data
+from pyesdb.engine.store.runtime import StoreRuntime
+from pyesdb.engine.store.writing.applier import Applier
+from pyesdb.model.calls.administration import ListCopies
+from tests.support.cluster.encrypted import data_on, wait_for_data
 from tests.support.cluster.nodes import Nodes
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
+
+DATA = list(range(5))
+
+
+def lose_replica(nodes: Nodes, **settings: Any) -> Path:
+    """Fill a store, close the nodes, and delete the replica of node c. Returns its folder."""
+    nodes.raise_machine()
+    store = nodes.databases[0].create_store("shop", **settings)
+    for value in DATA:
+        store.append("s", NewEvent("E", value))
+    wait_for_data(nodes, DATA)
+    nodes.close()
+    folder = nodes.base / "c" / "stores" / "shop"
+    shutil.rmtree(folder)
+    return folder
 
 
 @pytest.mark.parametrize(
@@ -21,12 +44,7 @@ pytestmark = pytest.mark.slow
 def test_a_long_log_is_replayed_only_if_no_node_provides_a_copy(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch, replay_max: int, can_copy: bool, is_copied: bool
 ) -> None:
-    store, data = nodes.databases[0].create_store("shop"), list(range(5))
-    for value in data:
-        store.append("s", NewEvent("E", value))
-    wait_for_data(nodes, data)
-    nodes.close()
-    shutil.rmtree(nodes.base / "c" / "stores" / "shop")
+    lose_replica(nodes)
     fetched, real = set[str](), nodes.fetch
 
     def fetch(store_id: str, incarnation: int, path: Path, **options: bool) -> None:
@@ -38,5 +56,54 @@ def test_a_long_log_is_replayed_only_if_no_node_provides_a_copy(
     monkeypatch.setattr(nodes, "fetch", fetch)
     monkeypatch.setattr(replica_files, "REPLAY_MAX", replay_max)
     nodes.open()
-    wait_for_data(nodes, data)
+    wait_for_data(nodes, DATA)
     assert ("shop" in fetched) == is_copied
+
+
+@pytest.mark.parametrize("raft_group", ["own", "shared"])
+def test_a_replica_is_not_read_while_another_thread_replays_it(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch, raft_group: str
+) -> None:
+    folder = lose_replica(nodes, raft_group=raft_group)
+    is_held, may_apply, begin = Event(), Event(), Applier._begin_on
+
+    def begin_later(applier: Applier, *arguments: Any, **options: Any) -> Any:
+        if applier.file.path.parent == folder:
+            is_held.set()
+            assert may_apply.wait(60)
+        return begin(applier, *arguments, **options)
+
+    monkeypatch.setattr(Applier, "_begin_on", begin_later)
+    try:
+        nodes.open()
+        assert is_held.wait(60)
+        node = node_of(nodes.databases[2])
+        with pytest.raises(StoreStarting, match="still building its replica of store 'shop'"):
+            node.runtime("shop", 0.05)
+        (state,) = replica_files.list_replicas(node, ListCopies("shop"))
+        assert (state.entry, state.problem) == (0, "")  # the status shows a lag, not a fault
+    finally:
+        may_apply.set()
+    assert data_on(nodes, "c") == DATA
+
+
+def test_a_replay_that_was_not_confirmed_is_confirmed_without_a_call(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise the first read would need a majority, however long the replica has been built."""
+    folder = lose_replica(nodes, raft_group="shared")
+    has_failed, catch_up = Event(), StoreRuntime.catch_up
+
+    def fail_once(runtime: StoreRuntime, timeout_s: float) -> None:
+        catch_up(runtime, timeout_s)
+        if runtime.path.parent == folder and not has_failed.is_set():
+            has_failed.set()
+            raise LeaderUnavailable("The log does not answer.")
+
+    monkeypatch.setattr(StoreRuntime, "catch_up", fail_once)
+    nodes.open()
+    assert has_failed.wait(60)
+    reconciler: Any = node_of(nodes.databases[2]).reconciler
+    until(lambda: "shop" in reconciler._reconciled)
+    monkeypatch.setattr(StoreRuntime, "catch_up", Mock(side_effect=LeaderUnavailable("No log.")))
+    assert data_on(nodes, "c") == DATA

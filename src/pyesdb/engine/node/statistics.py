@@ -179,7 +179,7 @@ def _peek_sample(node: Node, record: Record, status: StoreStatus) -> StoreSample
             if read_identity(reader.connection).get("incarnation") == record.incarnation:
                 return _read(reader, record.store_id, status)
     with node.open_stores.visit(record.store_id):
-        runtime = node.runtime(record.store_id, 0.0)
+        runtime = node.runtime_in_any_state(record.store_id, 0.0)
         return runtime.peek(lambda reader: _read(reader, record.store_id, status), is_brief=True)
 
 
