@@ -147,8 +147,10 @@ def test_a_node_is_replaced_and_everything_is_backed_up(cluster: Cluster, tmp_pa
         [secret, 2],
         [secret],
     ]
-    until(lambda: len(list(tmp_path.glob("[abc]/stores/[a-z]*/key.json"))) == 3 * len(keys))
+    key_files = "[abc]/stores/[a-z]*/key.json"
+    until(lambda: len(list(tmp_path.glob(key_files))) >= 3 * len(keys))
     keyed.stop()
+    assert len(list(tmp_path.glob(key_files))) == 3 * len(keys)
     assert files_with(secret, [tmp_path]) == []
     with pyesdb.open(":memory:", config=keyed.config) as target:
         assert not operations.restore_database(target, bucket).errors

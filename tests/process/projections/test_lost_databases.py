@@ -20,11 +20,10 @@ from pyesdb.projections import Projection
 from tests.support.projections.fixtures import kit_of, marked
 from tests.support.projections.kits import CONNECTION_LOST, KINDS, TABLE, Kit, needs_postgres
 
-CUT = (
-    "SELECT pg_terminate_backend(pid) FROM pg_stat_activity "
-    "WHERE pid <> pg_backend_pid() AND backend_type = 'client backend'"
-)
+OTHERS = "pg_stat_activity WHERE pid <> pg_backend_pid() AND backend_type = 'client backend'"
+CUT = f"SELECT pg_terminate_backend(pid) FROM {OTHERS}"
 """What a restart of the server does to its sessions."""
+CUT_AND_WAIT = f"SELECT pg_terminate_backend(pid, 60000) FROM {OTHERS}"
 
 
 @pytest.fixture(params=[marked(kind) for kind in KINDS if needs_postgres(kind)])
@@ -65,12 +64,12 @@ def test_asyncpg_reports_a_lost_server_however_much_of_its_end_was_read(
     from sqlalchemy.exc import DBAPIError
 
     with closing(kit_of(f"async-alchemy-postgres-{kind}", tmp_path, request)) as kit:
-        made = kit.projection()
+        made, turns = kit.projection(), iter(range(5))
 
         @made.on("Cut")
         async def cut(tx: Any, _event: object) -> None:
-            kit.change(CUT.replace("(pid)", "(pid, 60000)"))  # waits until the session has ended
-            for _ in range(len(errors)):
+            kit.change(CUT_AND_WAIT)
+            for _ in range(next(turns)):
                 await asyncio.sleep(0)
             await kit.run_sql(tx, "SELECT 1")
 

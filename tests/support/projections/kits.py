@@ -28,7 +28,7 @@ UPSERT = (
 )
 CLEAR = "DELETE FROM totals WHERE store = :store"
 WRONG = "SELECT x FROM nowhere"
-CONNECTION_LOST = r"terminat|closed|lost|cannot switch to state"
+CONNECTION_LOST = r"terminat|closed|lost|another operation \(2\)"
 """The drivers' words. The last are asyncpg's, between the server's last message and its close."""
 WITHOUT_WAL = {"sqlite-connection", "alchemy-sqlite"}
 """Kinds whose file is as Python makes it: a commit waits for readers."""
