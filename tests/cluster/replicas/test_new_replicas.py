@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from pyesdb import LeaderUnavailable, NewEvent, StoreStarting, Unavailable
+from pyesdb import DiskFull, LeaderUnavailable, NewEvent, StoreStarting, Unavailable
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.store.runtime import StoreRuntime
@@ -78,12 +78,34 @@ def test_a_replica_is_not_read_while_another_thread_replays_it(
         nodes.open()
         assert is_held.wait(60)
         node = node_of(nodes.databases[2])
-        with pytest.raises(StoreStarting, match="still building its replica of store 'shop'"):
+        with pytest.raises(StoreStarting, match="has not finished its replica of store 'shop'"):
             node.runtime("shop", 0.05)
         (state,) = replica_files.list_replicas(node, ListCopies("shop"))
         assert (state.entry, state.problem) == (0, "")  # the status shows a lag, not a fault
     finally:
         may_apply.set()
+    assert data_on(nodes, "c") == DATA
+
+
+def test_a_replica_that_halts_during_its_replay_is_not_read(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    folder = lose_replica(nodes, raft_group="shared")
+    has_space, deliver = Event(), Applier.deliver
+
+    def deliver_if_space(applier: Applier, *arguments: Any, **options: Any) -> Any:
+        if applier.file.path.parent == folder and not has_space.is_set():
+            raise DiskFull("The disk is full.")
+        return deliver(applier, *arguments, **options)
+
+    monkeypatch.setattr(Applier, "deliver", deliver_if_space)
+    nodes.open()
+    node = node_of(nodes.databases[2])
+    until(lambda: (runtime := node.running("shop")) and runtime.health.is_halted)
+    with pytest.raises(StoreStarting, match="`pyesdb cluster status` shows the cause"):
+        nodes.databases[2].store("shop").read("s", missing_ok=True)
+    has_space.set()
+    until(lambda: data_on(nodes, "c") is not None)
     assert data_on(nodes, "c") == DATA
 
 
@@ -104,6 +126,6 @@ def test_a_replay_that_was_not_confirmed_is_confirmed_without_a_call(
     nodes.open()
     assert has_failed.wait(60)
     reconciler: Any = node_of(nodes.databases[2]).reconciler
-    until(lambda: "shop" in reconciler._reconciled)
+    until(lambda: reconciler._settled)
     monkeypatch.setattr(StoreRuntime, "catch_up", Mock(side_effect=LeaderUnavailable("No log.")))
     assert data_on(nodes, "c") == DATA

@@ -132,7 +132,7 @@ def _list_stores_by_wal_size(node: Context) -> list[StoreRuntime]:
     runtimes: list[StoreRuntime] = []
     for store_id in ready_ids[:_OTHER_LOGS_MAX]:
         with suppress(PyesdbError):  # the store is being moved, or has failed: skip its WAL
-            runtimes.append(node.runtime(store_id))
+            runtimes.append(node.runtime_in_any_state(store_id, None))
     return runtimes
 
 
