@@ -35,7 +35,7 @@ def test_an_error_of_one_store_does_not_end_the_thread(
     database: pyesdb.Database, monkeypatch: pytest.MonkeyPatch, error: Exception
 ) -> None:
     node: Any = node_of(database)
-    real, raised = Node.runtime, []
+    real, raised = Node.runtime_in_any_state, []
 
     def runtime(self: Node, store_id: str, wait_s: float | None = None) -> Any:
         if wait_s == replica_files.STEP_S and not raised:
@@ -43,7 +43,7 @@ def test_an_error_of_one_store_does_not_end_the_thread(
             raise error
         return real(self, store_id, wait_s)
 
-    monkeypatch.setattr(Node, "runtime", runtime)
+    monkeypatch.setattr(Node, "runtime_in_any_state", runtime)
     database.create_store("shop").append("s", NewEvent("E"))
     until(lambda: bool(raised) and "shop" in node.reconciler._unsettled)
 
