@@ -1,4 +1,4 @@
-"""A node builds a missing replica without long waits, and nobody reads it before it is built."""
+"""A node rebuilds a missing replica. Calls do not wait long, and never read an unfinished one."""
 
 from __future__ import annotations
 
