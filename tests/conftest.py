@@ -24,7 +24,7 @@ import pytest
 from pyesdb.cli.preloading import preload
 from pyesdb.platform import IS_WINDOWS
 from pyesdb.platform.signals import HANGUP
-from tests.support import targets
+from tests.support import targets, waiting
 from tests.support.clock import Clock, SharedClock
 from tests.support.machine.plugin import (  # noqa: F401  (a hook, and a fixture for every session)
     Recorder,
@@ -102,6 +102,15 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Leave out the pairs of kind and face that are not targets; mark those of rarer kinds."""
     items[:] = filter(targets.is_wanted, items)
     targets.mark(items)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    report = yield
+    if report.failed and (values := waiting.mismatch[:]):
+        report.sections.append(("the last wait", "saw {!r}, but expected {!r}".format(*values)))
+    waiting.mismatch.clear()
+    return report
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

@@ -23,6 +23,7 @@ from tests.support.contract.consuming import SOON_S, seen, taken
 from tests.support.contract.leases import later, until  # noqa: F401  (a fixture)
 from tests.support.contract.threads import MOMENT_S, in_thread
 from tests.support.contract.tools import new_events, one, positions
+from tests.support.waiting import equals
 
 
 @pytest.fixture
@@ -224,7 +225,7 @@ def test_acks_are_sent_later_if_their_thread_cannot_start(
         assert "no thread" in caplog.text
         monkeypatch.setattr(threading.Thread, "start", real)
         consumer.ack(second)
-        until(lambda: sub.subscription_info("sub").in_flight == 0)
+        until(lambda: equals(sub.subscription_info("sub").in_flight, 0))
 
 
 def test_a_batch_that_outlasts_its_leases_can_still_be_acknowledged(
@@ -389,7 +390,7 @@ def test_an_interrupted_exit_stores_pending_acks_and_releases_unsettled_events(
     with pytest.raises(KeyboardInterrupt):
         consumer.__exit__(None, None, None)
     monkeypatch.undo()
-    until(lambda: sub.subscription_info("sub").in_flight == 0)
+    until(lambda: equals(sub.subscription_info("sub").in_flight, 0))
     with sub.consume("sub") as consumer:
         assert seen(consumer) == [(3, 1), (4, 1), (5, 1), (6, 1)]
 
@@ -412,7 +413,7 @@ def test_flush_and_close_have_a_deadline(
     consumer.__exit__(None, None, None)
     assert "closed before its last acks" in caplog.text
     lock.release(holder)
-    until(lambda: sub.subscription_info("sub").in_flight == 0)
+    until(lambda: equals(sub.subscription_info("sub").in_flight, 0))
     with sub.consume("sub") as again:
         assert seen(again)[0] == (2, 1)
 

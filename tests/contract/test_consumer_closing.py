@@ -19,6 +19,7 @@ from pyesdb.runtime.concurrency.signals import SyncWaiter
 from tests.support.contract.consuming import SOON_S, seen, taken
 from tests.support.contract.leases import until
 from tests.support.contract.tools import new_events
+from tests.support.waiting import equals
 
 
 @pytest.fixture
@@ -84,7 +85,7 @@ def test_closing_by_garbage_collection_under_the_consumers_lock_does_not_block(s
     collecting.start()
     collecting.join(SOON_S)
     assert not collecting.is_alive()
-    until(lambda: sub.subscription_info("sub").in_flight == 0)
+    until(lambda: equals(sub.subscription_info("sub").in_flight, 0))
 
 
 def test_an_interrupted_close_still_sends_acks_and_releases_the_rest(
@@ -98,7 +99,7 @@ def test_an_interrupted_close_still_sends_acks_and_releases_the_rest(
     monkeypatch.setattr(consumer._steps, "stop", interrupted)
     with pytest.raises(KeyboardInterrupt):
         consumer.__exit__(None, None, None)
-    until(lambda: sub.subscription_info("sub").in_flight == 0)
+    until(lambda: equals(sub.subscription_info("sub").in_flight, 0))
     with sub.consume("sub") as again:
         assert seen(again) == [(2, 1), (3, 1)]
 
@@ -132,7 +133,7 @@ def test_a_consumer_logs_a_frozen_store_only_once(
         until(lambda: len(tries) > 3)
         assert caplog.text.count("not stored yet") == 1
         db.thaw_store("cold")
-        until(lambda: store.subscription_info("sub").in_flight == 2)
+        until(lambda: equals(store.subscription_info("sub").in_flight, 2))
 
 
 def test_a_database_that_waits_for_final_acks_does_not_block_opening_another(

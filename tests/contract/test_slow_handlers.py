@@ -17,6 +17,7 @@ from tests.support.contract.leases import (
     until,
 )
 from tests.support.contract.tools import one
+from tests.support.waiting import equals, reaches
 
 
 @pytest.fixture
@@ -33,9 +34,9 @@ def test_acknowledgements_are_stored_while_a_handler_runs(sub: Any) -> None:
     with sub.consume("sub", window=2) as consumer:
         first, second = taken(consumer, 2)
         consumer.ack(first)
-        until(lambda: sub.subscription_info("sub").in_flight == 1)  # no more were requested
+        until(lambda: equals(sub.subscription_info("sub").in_flight, 1))  # no more were requested
         consumer.nack(second, "park")
-        until(lambda: sub.subscription_info("sub").parked == 1)
+        until(lambda: reaches(sub.subscription_info("sub").parked, 1))
 
 
 def test_the_timer_thread_stops_when_no_acks_are_pending(
@@ -64,7 +65,7 @@ def test_an_ack_that_could_not_be_stored_is_resent(
             until(lambda: "not stored yet" in caplog.text)
         assert store.subscription_info("sub").in_flight == 1
         db.thaw_store("cold")
-        until(lambda: store.subscription_info("sub").in_flight == 0)
+        until(lambda: equals(store.subscription_info("sub").in_flight, 0))
 
 
 def test_buffered_events_of_a_slow_consumer_go_to_another_without_counting_an_attempt(

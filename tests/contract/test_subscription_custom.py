@@ -10,7 +10,7 @@ import pyesdb
 from pyesdb import select
 from tests.support.contract.consuming import SOON_S
 from tests.support.contract.tools import new_events, one
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 pytestmark = pytest.mark.slow
 
@@ -65,7 +65,7 @@ def test_the_window_of_a_consumer_grows_and_shrinks(own_store: Any) -> None:
         held.append(consumer.get(SOON_S))
         assert own_store.subscription_info("sub").in_flight == 5
         consumer.set_window(2)
-        until(lambda: own_store.subscription_info("sub").in_flight == 2)
+        until(lambda: equals(own_store.subscription_info("sub").in_flight, 2))
         with pytest.raises(pyesdb.WindowFull):
             consumer.get(SOON_S)
         consumer.set_window(None)

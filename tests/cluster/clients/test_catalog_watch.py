@@ -26,7 +26,7 @@ from pyesdb.server import health
 from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.peers import with_others
 from tests.support.server import tools
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 pytestmark = pytest.mark.slow
 SECRET = "secret-of-the-cluster"
@@ -118,7 +118,7 @@ def test_clients_are_refused_while_the_catalog_cannot_be_written(
             until(lambda: not watched.server.sessions)
             watched.check_refuses()
             watched.watch.check()
-        until(lambda: watched.status("/metrics", watched.token) == 401)
+        until(lambda: equals(watched.status("/metrics", watched.token), 401))
         with pytest.raises(pyesdb.Unauthenticated):
             connected.store().append("s", NewEvent("E"), timeout=60)
     assert (watched.status("/health/ready"), watched.terminated) == (200, [])

@@ -7,7 +7,7 @@ from pyesdb import operations
 from tests.support.cluster.fixtures import SECRET
 from tests.support.cluster.serving import Cluster
 from tests.support.server.console import Page, browser
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 pytestmark = pytest.mark.slow
 
@@ -28,7 +28,7 @@ def test_a_console_session_works_on_every_node_and_without_a_majority(cluster: C
         def on(port: int, path: str) -> Page:
             return Page(user.client.get(f"http://127.0.0.1:{port}{path}"))
 
-        until(lambda: all(on(port, "/stores/single").status == 200 for port in ports))
+        until(lambda: all(equals(on(port, "/stores/single").status, 200) for port in ports))
         fields = {"stream": "s", "type": "Placed", "idempotency_key": "k"}
         for store in ("single", "default"):
             for port, other in zip(ports, [*ports[1:], ports[0]], strict=True):
@@ -51,7 +51,7 @@ def test_a_console_session_works_on_every_node_and_without_a_majority(cluster: C
 
             assert statuses() == {200}
             assert leaver.post("/logout", {}).errors == []
-            until(lambda: statuses() == {303})
+            until(lambda: equals(statuses(), {303}))
 
         nodes["b"].stop()
         nodes["c"].stop()

@@ -22,7 +22,7 @@ from pyesdb.cluster.placement import Placement
 from tests.support.cluster.fixtures import SECRET
 from tests.support.cluster.log_servers import one
 from tests.support.cluster.nodes import start_log_servers
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("program")]
 
@@ -57,11 +57,11 @@ def test_clients_are_told_to_prefer_other_nodes_until_the_server_has_caught_up(
             return (ask(server.monitor, "/jsz") or {}).get("server_id", "")
 
         joined.health.report_to(lambda health: told.append(health.penalty))
-        until(lambda: told[-1] == 0)
+        until(lambda: equals(told[-1], 0))
         while not (first := server_id()):  # a busy server may miss the timeout
             continue
         disabled.append(first)
-        until(lambda: told[-1] == 1)
+        until(lambda: equals(told[-1], 1))
 
         monkeypatch.setattr(supervisor, "ROOM_BYTES", 0)
         until(lambda: server_id() not in ("", *disabled))
@@ -73,7 +73,7 @@ def test_clients_are_told_to_prefer_other_nodes_until_the_server_has_caught_up(
         assert told[-1] == 1
 
         server._caught_up_at = -inf
-        until(lambda: told[-1] == 0)
+        until(lambda: equals(told[-1], 0))
 
 
 def test_requests_in_flight_are_resent_after_a_restart_of_the_server() -> None:

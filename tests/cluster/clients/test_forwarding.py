@@ -34,7 +34,7 @@ from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.served import PEER, SECRET, Served
 from tests.support.server import tools
 from tests.support.server.raw_client import HELLO, raw
-from tests.support.waiting import until
+from tests.support.waiting import reaches, until
 
 LONGEST_S = 60
 
@@ -70,7 +70,7 @@ def test_backups_and_copies_include_the_events_that_a_stopped_replica_lacks(
     with pyesdb.open(served.url(0)) as db, pyesdb.open(served.url(1)) as other:
         store = db.create_store("shop")
         store.append("s", NewEvent("E", 0))
-        until(lambda: other.store("shop").version("s") == 0)
+        until(lambda: reaches(other.store("shop").version("s"), 0))
         for node in (0, 1):
             served.halt(node)
         store.append("s", NewEvent("E", 1))
@@ -238,7 +238,7 @@ def test_other_nodes_store_events_while_the_disk_of_one_is_full(
         assert [event.json() for event in store.read("s")] == [*range(4)]
         monkeypatch.setattr(applier, "deliver", real)
         here = served.nodes.databases[0].store("shop")
-        until(lambda: here.version("s") == 3)
+        until(lambda: reaches(here.version("s"), 3))
 
 
 @pytest.mark.slow
@@ -287,7 +287,7 @@ def test_an_unwritable_store_occupies_no_thread(
         there.store("full").append("s", NewEvent("E"))
         until(lambda: runtime.health.is_halted)
         assert here.store("shop").append("s", NewEvent("E"), timeout=LONGEST_S).version == 1
-    until(lambda: not runtime.health.is_halted and here.store("full").version("s") == 1)
+    until(lambda: not runtime.health.is_halted and reaches(here.store("full").version("s"), 1))
 
 
 def halt_catalog(served: Served, node: int, patch: pytest.MonkeyPatch) -> None:

@@ -23,7 +23,7 @@ from pyesdb.wire import messages as m
 from tests.support.cluster.placement import LONGEST_S
 from tests.support.cluster.served import SECRET, Served, reconfigure
 from tests.support.server.raw_client import HELLO, raw
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 STORES = [f"shop-{number}" for number in range(6)]
 
@@ -157,7 +157,7 @@ def test_a_client_leaves_a_stopped_home_node_and_returns_to_it(
             session.caller.client.loop.call_soon_threadsafe(session.leave)
         until(lambda: append(served, store) != [home])
         service.shared.health.is_stopping = False
-        until(lambda: append(served, store) == [home])
+        until(lambda: equals(append(served, store), [home]))
         last = store.append("s", NewEvent("Last"))
         follower.join(LONGEST_S)
         assert followed == [*range(1, last.position + 1)]
@@ -242,7 +242,7 @@ def test_reads_stay_monotonic_with_a_new_handle_on_a_lagging_node(served: Served
             link, place = connection.homes.of("shop"), ("127.0.0.1", served.servers[second].port)
             link.moving._is_home = False  # or it would go back
             link.loop.call_soon_threadsafe(link.moving._move_to, place)
-            until(lambda: link.reconnector.place == place and link.connected)
+            until(lambda: equals(link.reconnector.place, place) and link.connected)
             version = pool.submit(lambda: db.store("shop").version("s"))
             waiting = served.servers[second].app.service.callers
             until(

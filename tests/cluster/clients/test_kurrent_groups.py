@@ -16,7 +16,7 @@ from tests.support.cluster.authority import Authority
 from tests.support.cluster.serving import Cluster, wait_until_healthy
 from tests.support.kurrent.groups import Collector, figures, numbered, taken
 from tests.support.kurrent.server import official
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 pytestmark = pytest.mark.slow
 errors = official().exceptions
@@ -69,10 +69,10 @@ def test_nodes_share_a_group_and_take_over_the_events_of_a_killed_one(
         assert taken(holding, 2) == [(0, 0), (1, 0)]
         assert [one.data for one in islice(holding, 3)] == [b"2", b"3", b"4"]
         with Collector(b.read_subscription_to_stream("g", "s")) as other:
-            until(lambda: figures(store, "s::g") == (0, 3, 0))
+            until(lambda: equals(figures(store, "s::g"), (0, 3, 0)))
             nodes["a"].stop(signal.SIGKILL)
             store.update_subscription("s::g", ack_timeout=5)
-            until(lambda: figures(store, "s::g") == (0, 0, 0))
+            until(lambda: equals(figures(store, "s::g"), (0, 0, 0)))
         received = [(int(one.data), one.retry_count) for one in other.events]
         assert received[:45] == [(number, 0) for number in range(5, 50)]
         assert sorted(received[45:48]) == [(2, 1), (3, 1), (4, 1)]

@@ -17,7 +17,7 @@ from pyesdb.cluster.upkeep.heartbeats import MISSED_MAX, Heartbeats
 from pyesdb.cluster.upkeep.leadership import LeadershipTransfer
 from pyesdb.model.members import NodeHealth
 from tests.support.cluster.nodes import start_log_servers
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 pytestmark = pytest.mark.slow
 Servers = dict[str, tuple[LogServer, NatsConnection]]
@@ -62,7 +62,7 @@ def test_the_node_that_reaches_both_others_leads_all_groups(servers: Servers) ->
     def is_handed_over() -> bool:
         for end in ends:
             end.hand_over_if_cut_off()
-        return leaders(middle) == [middle.server_name] * 5
+        return equals(leaders(middle), [middle.server_name] * 5)
 
     until(is_handed_over)
 
@@ -84,7 +84,11 @@ def test_only_a_node_that_reaches_all_others_counts_as_better_connected(
 
         monkeypatch.setattr(own, "_on_heartbeat", heard)
         own.start()
-    until(lambda: [one.find_better_connected() for one in beats.values()] == [{"b"}, set(), {"b"}])
+    until(
+        lambda: equals(
+            [one.find_better_connected() for one in beats.values()], [{"b"}, set(), {"b"}]
+        )
+    )
 
     lost.add(("b", b"c"))  # as if c had stopped
     until(

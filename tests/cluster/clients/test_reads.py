@@ -28,7 +28,7 @@ from tests.support.server import tools
 from tests.support.server.api import Shop, messages, ok, positions
 from tests.support.server.http import http_client
 from tests.support.server.proxy import through_proxy
-from tests.support.waiting import until
+from tests.support.waiting import reaches, until
 
 pytestmark = pytest.mark.slow
 
@@ -248,7 +248,7 @@ def test_a_lagging_node_is_not_mistaken_for_another_history(
             return pyesdb.Cursor(result.token.incarnation, result.position)
 
         assert late.follow(after=append()).get(0) is None
-        until(lambda: late.stats().position == 5)
+        until(lambda: reaches(late.stats().position, 5))
         with stalled_until_head(nodes, 2, head=5):
             append()
             projection.catch_up(written, tmp_path / "model.db")

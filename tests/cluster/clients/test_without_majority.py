@@ -15,7 +15,7 @@ from tests.support.cluster.answers import to_info
 from tests.support.cluster.fixtures import SECRET
 from tests.support.cluster.lost_logs import Shop
 from tests.support.cluster.serving import Cluster
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 
 def unheard(cluster: Cluster, name: str) -> float:
@@ -47,7 +47,7 @@ def test_a_node_without_a_majority_refuses_writes_and_recovers(cluster: Cluster)
         store = db.store("shop")
         began = datetime.now(UTC)
         assert store.info().stale_since is None
-        until(lambda: unheard(cluster, "a") == 0)
+        until(lambda: equals(unheard(cluster, "a"), 0))
         for name in "bc":
             shop.nodes[name].stop()
 
@@ -60,7 +60,7 @@ def test_a_node_without_a_majority_refuses_writes_and_recovers(cluster: Cluster)
         assert since is not None
         assert began - timedelta(minutes=1) < since < datetime.now(UTC)
         until(lambda: all(one.stale_since for one in db.list_stores(system=True).values()))
-        until(lambda: unheard(cluster, "a") == 2)
+        until(lambda: equals(unheard(cluster, "a"), 2))
         doubtful += shop.append_in_vain()
 
         shop.start("b")
@@ -68,4 +68,4 @@ def test_a_node_without_a_majority_refuses_writes_and_recovers(cluster: Cluster)
         until(lambda: store.info().stale_since is None)
         shop.append("a", "back")
         assert [data for data in shop.read("b") if data not in doubtful] == [*range(5), "back"]
-        until(lambda: unheard(cluster, "a") == 1)
+        until(lambda: equals(unheard(cluster, "a"), 1))

@@ -21,6 +21,7 @@ from pyesdb.worker import Worker
 from tests.support.cluster.placement import hosts
 from tests.support.cluster.served import Served, overview
 from tests.support.cluster.serving import Cluster
+from tests.support.waiting import equals, reaches
 from tests.support.worker.deploys import check_replacing_a_consumer
 from tests.support.worker.harness import Harness
 
@@ -65,7 +66,9 @@ def test_a_store_without_a_replica_on_the_node_is_served(
             for position in (1, 2, 3):
                 rig.until(lambda: not worker.status().busy and store.subscriptions())
                 store.append("s", NewEvent("E"))
-                rig.until(lambda: len(rig.handled) == rig.count(store.id) == position)  # noqa: B023
+                rig.until(
+                    lambda n=position: reaches((len(rig.handled), rig.count(store.id)), (n, n))
+                )
 
 
 @pytest.mark.parametrize("is_async", [False, True])
@@ -87,7 +90,7 @@ def test_a_worker_turn_makes_no_linearizable_read(
         with rig.running(worker):
             for parked in (1, 2):
                 store.append(f"s-{parked}", NewEvent("E"))
-                rig.until(lambda: [one.parked for one in store.subscriptions()] == [parked])  # noqa: B023
+                rig.until(lambda: equals([one.parked for one in store.subscriptions()], [parked]))  # noqa: B023
                 counts.append(reads.count("t-1"))
     assert 0 < counts[0] == reads.count("t-1")
 
@@ -109,7 +112,7 @@ def test_the_feed_claims_new_events_only_after_the_upgrade(
         worker.consumer("notes", select.everything)(rig.note)
 
         def handle_an_event_in_each_store() -> None:
-            rig.until(lambda: worker.status().stores == 6 and not worker.status().busy)
+            rig.until(lambda: equals(worker.status().stores, 6) and not worker.status().busy)
             appended = {(store.id, store.append("s", NewEvent("E")).position) for store in stores}
             rig.until(lambda: appended <= set(rig.handled))
 
@@ -166,7 +169,7 @@ def test_a_hanging_handler_does_not_block_other_streams(served: Served, tmp_path
         for stream in "aab":
             store.append(stream, NewEvent("E"))
         with rig.running(worker):
-            rig.until(lambda: rig.handled and worker.lag("notes", db) == 2)
+            rig.until(lambda: rig.handled and equals(worker.lag("notes", db), 2))
             release.set()
             rig.until(lambda: worker.status().ready and not worker.lag("notes", db))
     assert [position for _, position in rig.handled] == [3, 1, 2]
@@ -183,7 +186,7 @@ def test_a_worker_continues_when_its_node_is_killed(cluster: Cluster, tmp_path: 
 
         def is_handled(count: int) -> bool:
             counts = [rig.count(store.id) for store in stores]
-            return len(set(rig.handled)) == 3 * count and counts == [count] * 3
+            return reaches((len(set(rig.handled)), counts), (3 * count, [count] * 3))
 
         with rig.running(worker):
             for count in (1, 2, 3):

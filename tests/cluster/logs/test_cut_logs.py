@@ -26,7 +26,7 @@ from tests.support.cluster.cut_logs import cut
 from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.served import overview
 from tests.support.cluster.serving import Cluster, Node, wait_until_healthy
-from tests.support.waiting import until
+from tests.support.waiting import equals, reaches, until
 
 pytestmark = pytest.mark.slow
 
@@ -59,8 +59,8 @@ def test_a_replica_that_is_ahead_of_its_log_keeps_its_events_and_gets_a_new_log(
     nodes.open()
     stores = [node_of(database).runtime("shop") for database in nodes.databases]
     until(
-        lambda: (
-            [store.health.log_state for store in stores] == [*[State.UNCONFIRMED] * 2, State.SHORT]
+        lambda: equals(
+            [store.health.log_state for store in stores], [*[State.UNCONFIRMED] * 2, State.SHORT]
         )
     )
     (status,) = overview(nodes).describe("shop").stores
@@ -196,7 +196,7 @@ def test_a_version_is_not_assigned_twice_after_a_log_has_lost_the_event(
     for node in [cluster.begin(name) for name in "ab"]:
         node.wait_until_ready()
     with pyesdb.open(cluster.url("a")) as db, httpx.Client(trust_env=False, timeout=60) as http:
-        until(lambda: all(db.store(store_id).version("other") == 0 for store_id in sold))
+        until(lambda: all(reaches(db.store(store_id).version("other"), 0) for store_id in sold))
         cluster.begin("c").wait_until_ready()
         url = cluster.url("c").replace("pyesdb:", "http:") + "/health/ready"
         until(lambda: http.get(url).is_success)

@@ -39,7 +39,7 @@ from tests.support.cluster.fixtures import SECRET, Make, three
 from tests.support.cluster.lost_logs import Shop, recover
 from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.serving import Cluster
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 # -- which copy the others follow
 
@@ -206,7 +206,7 @@ def test_a_returning_server_does_not_bring_back_abandoned_logs(make: Make) -> No
         assert not has_joined()
         servers["c"].begin_generation(2)
         servers["a"].wait_until_formed(60)
-        until(lambda: sizes(logs) == [])
+        until(lambda: equals(sizes(logs), []))
     finally:
         logs.close()
         connection.close()

@@ -38,6 +38,7 @@ from tests.support.cluster.nodes import log_servers
 from tests.support.cluster.serving import Cluster, wait_until_healthy
 from tests.support.cluster.zones import log as log_on
 from tests.support.cluster.zones import placed
+from tests.support.waiting import equals
 
 NO_LEADER, STORED = -1, 0
 STORE_CLOSED, TOO_MANY_REQUESTS = 10077, 10167
@@ -139,7 +140,7 @@ def test_a_log_with_all_its_replicas_is_not_checked_for_each_batch(whole: dict[s
         server = Scripted([TOO_MANY_REQUESTS, STORED])
         server.info = whole
         await proposing(server)
-        await until(lambda: server.sent == 2)
+        await until(lambda: equals(server.sent, 2))
         assert server.asked == 1
 
     run(test)

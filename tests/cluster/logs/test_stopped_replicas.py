@@ -22,7 +22,7 @@ from pyesdb.cluster.nats.process import find_server_pid
 from pyesdb.cluster.nats.stopped_replicas import StoppedReplicaWatch
 from tests.support.cluster.fixtures import SECRET
 from tests.support.cluster.nodes import start_log_servers
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 STREAM = "JetStream stream 'PYESDB > pyesdb-3' is not current: "
 QUOTA = STREAM + "node write error: disk quota exceeded"
@@ -165,6 +165,6 @@ def test_a_replica_counts_for_the_majority_again_after_a_write_error() -> None:
         until(lambda: answers("entries", b"second"))
 
         until(lambda: find_server_pid(a.folder) not in (pid, None))
-        until(lambda: (a.monitor.ask("/healthz") or {}).get("status") == "ok")
+        until(lambda: equals((a.monitor.ask("/healthz") or {}).get("status"), "ok"))
         b.stop()
         until(lambda: answers("entries", b"third"))

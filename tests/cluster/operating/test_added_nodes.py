@@ -31,7 +31,7 @@ from pyesdb.operations.cluster import add_nodes, members, remove_nodes
 from tests.support.cluster.monitoring import settings_of
 from tests.support.cluster.ports import free_ports
 from tests.support.cluster.serving import Cluster, Node, wait_until_healthy
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 pytestmark = [pytest.mark.release, pytest.mark.usefixtures("program"), pytest.mark.timeout(1200)]
 
@@ -80,7 +80,7 @@ def test_an_added_node_that_dies_while_a_log_moves_to_it_can_be_removed(cluster:
         cluster.members |= {new: Member(new, LOOPBACK, *free_ports(2)) for new in "de"}
         add_nodes(db, ",".join(str(cluster.members[new]) for new in "de"))
         nodes |= {new: cluster.begin(new) for new in "de"}
-        until(lambda: members(db).names("active") == set("abcde"))
+        until(lambda: equals(members(db).names("active"), set("abcde")))
         wait_until_healthy(url)
         until(lambda: not is_moving(describe_log()))
         before = get_nodes(describe_log())
@@ -95,7 +95,7 @@ def test_an_added_node_that_dies_while_a_log_moves_to_it_can_be_removed(cluster:
         kill(nodes[target], folder / target)
 
         until(lambda: any(f"log {name} is cancelled" in node.said for node in nodes.values()))
-        until(lambda: not is_moving(log := describe_log()) and get_nodes(log) == before)
+        until(lambda: not is_moving(log := describe_log()) and equals(get_nodes(log), before))
         cluster.begin(source).wait_until_ready()
         remove_nodes(db, target)
         until(lambda: target not in members(db).names())

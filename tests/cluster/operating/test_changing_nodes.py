@@ -29,7 +29,7 @@ from tests.support.cluster.ports import free_ports
 from tests.support.cluster.served import Served
 from tests.support.cluster.serving import Cluster, wait_until_healthy
 from tests.support.cluster.writer import Writer
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 LONGEST_S = 120
 
@@ -72,7 +72,7 @@ def test_a_drained_node_moves_its_stores_to_the_others(served: Served) -> None:
         until(lambda: "d" in nodes.replications[0].placement.rules.drained)
         for number in range(4):
             name = f"shop-{number}"
-            until(lambda: having(nodes, name) == hosts(nodes, name))  # noqa: B023
+            until(lambda: equals(having(nodes, name), hosts(nodes, name)))  # noqa: B023
             assert "d" not in having(nodes, name)
             assert len(having(nodes, name)) == 3
             assert db.store(name).read("s").first().json() == number  # type: ignore[union-attr]
@@ -109,7 +109,7 @@ def test_the_status_counts_the_stores_that_must_still_move_off_a_stopped_drained
     nodes = served.nodes
     with pyesdb.open(served.url(0)) as db:
         db.create_store("shop").append("s", NewEvent("E", 0))
-        until(lambda: having(nodes, "shop") == hosts(nodes, "shop"))
+        until(lambda: equals(having(nodes, "shop"), hosts(nodes, "shop")))
         gone = max(hosts(nodes, "shop") - {"a"})
         real, fetch, copied = nodes.ask, replica_files.create_replica, threading.Event()
 
@@ -131,7 +131,7 @@ def test_the_status_counts_the_stores_that_must_still_move_off_a_stopped_drained
 
         until(left)
         copied.set()
-        until(lambda: left() == 0)
+        until(lambda: equals(left(), 0))
 
 
 @pytest.mark.slow
@@ -142,7 +142,7 @@ def test_a_store_is_recovered_from_the_trash_of_drained_nodes(
     with pyesdb.open(served.url(0)) as db:
         db.create_store("shop").append("s", NewEvent("E", 0))
         before = hosts(nodes, "shop")
-        until(lambda: having(nodes, "shop") == before)
+        until(lambda: equals(having(nodes, "shop"), before))
         db.remove_store("shop")
         trash = [nodes.base / name / "trash" for name in before]
         until(lambda: all(list(place.iterdir()) for place in trash))
@@ -193,7 +193,7 @@ def test_two_nodes_are_replaced_while_the_stores_are_in_use(
             shutil.rmtree(tmp_path / name)
         restart("abc")
         # the former servers are not removed while others are connected that the list lacks
-        until(lambda: servers_in_group(tmp_path / "a") == 3)
+        until(lambda: equals(servers_in_group(tmp_path / "a"), 3))
         ports = free_ports(4)
         for name in "fg":
             cluster.members[name] = Member(name, LOOPBACK, ports.pop(), ports.pop())

@@ -22,7 +22,7 @@ from tests.support.cli.fixtures import run_here
 from tests.support.cluster.fixtures import SECRET
 from tests.support.cluster.ports import free_ports
 from tests.support.cluster.serving import Cluster
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 C = cluster_of("shop", "c", parse_members("a=192.0.2.1,b=192.0.2.2,c=192.0.2.3"), SECRET)
 OF_B, OF_C = RemoteLogServer("b-01", "192.0.2.2"), RemoteLogServer("c-01", "192.0.2.9")
@@ -73,7 +73,7 @@ def clone_c(cluster: Cluster) -> Settings:
 
 
 def wait_until_whole(cluster: Cluster) -> None:
-    until(lambda: run_here("cluster", "status", "--url", cluster.url("a")).code == 0)
+    until(lambda: equals(run_here("cluster", "status", "--url", cluster.url("a")).code, 0))
     with pyesdb.open(cluster.url("c"), timeout=60) as db:
         db.store("shop").append("s", NewEvent("After"), timeout=60)
         assert [event.type for event in db.store("shop").read("s")] == ["Before", "After"]

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from tests.support.cluster.network import Network, network_of
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 pytestmark = [pytest.mark.usefixtures("program"), pytest.mark.timeout(600)]
 
@@ -81,7 +81,7 @@ class Operator:
             process.send_signal(signal.SIGHUP)
             renewed = (self.folder / "shop" / name / "node.pem").read_text()
             copy = self.machine(name) / "data" / "log" / "certificate.pem"
-            until(lambda name=name, renewed=renewed: self.certificate_of(name) == renewed)
+            until(lambda name=name, renewed=renewed: equals(self.certificate_of(name), renewed))
             until(lambda copy=copy, renewed=renewed: renewed in copy.read_text())
 
 

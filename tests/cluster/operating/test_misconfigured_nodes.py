@@ -26,7 +26,7 @@ from tests.support.cluster.fixtures import SECRET, Make, three
 from tests.support.cluster.log_servers import fake
 from tests.support.cluster.ports import free_ports
 from tests.support.cluster.serving import Cluster
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 OTHER = "another secret of these tests"
 
@@ -111,7 +111,7 @@ def test_a_node_whose_clock_drifts_hands_clients_and_logs_to_the_others(
         logs: Any = node_of(joined.database).replication
         told = [-1]
         joined.health.report_to(lambda health: told.append(health.penalty))
-        until(lambda: told[-1] == 0)
+        until(lambda: equals(told[-1], 0))
         numbers = count()
         while "a" not in {log.leader for log in logs.streams.list_sizes()}:
             joined.database.create_store(f"shop-{next(numbers)}").append("s", NewEvent("E"))
@@ -121,10 +121,10 @@ def test_a_node_whose_clock_drifts_hands_clients_and_logs_to_the_others(
         clock.set_source(lambda: before() - 300 * 10**9)
         try:
             until(have_left)
-            until(lambda: told[-1] == 1)  # clients move to a node that tells less
+            until(lambda: equals(told[-1], 1))  # clients move to a node that tells less
         finally:
             clock.set_source(before)
-        until(lambda: told[-1] == 0)
+        until(lambda: equals(told[-1], 0))
         store.append("s", pyesdb.NewEvent("After"), timeout=60)
         assert [event.type for event in store.read("s")] == ["Before", "After"]
 
@@ -146,7 +146,7 @@ def test_a_second_node_with_the_same_name_is_refused(
     until(lambda: nodes[0].server.server_name in second.group.list_connected())
     with pytest.raises(InvalidConfig, match="Another node with the name a runs"):
         PeerChecks(second).wait()
-    until(lambda: group_size(second) == 4)
+    until(lambda: equals(group_size(second), 4))
     second.stop()
     for node in nodes:  # else all three would be needed for a majority of four
         node.server.wait_until_formed(60)

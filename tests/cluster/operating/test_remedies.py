@@ -51,7 +51,7 @@ from tests.support.cluster.serving import Cluster
 from tests.support.cluster.status import served
 from tests.support.cluster.zones import log, placed
 from tests.support.machine.plugin import Recorder
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 RENEW = "Replace the files with renewed ones, then send SIGHUP to the server (systemctl reload)"
 FOLLOWED = {
@@ -528,7 +528,7 @@ def test_each_placement_warning_is_resolved_by_its_remedy(five: Nodes) -> None:
         said = " ".join(overview(five).describe("none").warnings)
         assert [one for one in Remedy if one in said] == list(remedies), said
         assert bool(said) == bool(remedies)
-        until(lambda: having(five, "shop") == hosts(five, "shop"))
+        until(lambda: equals(having(five, "shop"), hosts(five, "shop")))
         for name in hosts(five, "shop"):
             found = five.databases[FIVE.index(name)].store("shop")
             assert len(list(found.read("s", consistency="linearizable", timeout=60))) == 2

@@ -10,7 +10,7 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.operations import backups_in
 from tests.support.cluster.serving import Cluster, wait_until_healthy
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -38,7 +38,7 @@ def test_one_running_node_scavenges_each_store(cluster: Cluster, tmp_path: Path)
         db.store("shop").append("bob", NewEvent("E"))
         db.store("shop").delete_stream("bob")
         until(scavengers)
-        until(lambda: db.store("shop").stats().events == 0)
+        until(lambda: equals(db.store("shop").stats().events, 0))
     assert len(scavengers()) == 1
 
 

@@ -14,7 +14,7 @@ from pyesdb.cluster.nats.process import find_program
 from pyesdb.operations.cluster import describe
 from tests.support.cluster.serving import Cluster, wait_until_healthy
 from tests.support.shipping import bucket_content, journal_content, texts_in
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -34,7 +34,9 @@ def test_the_other_nodes_continue_the_continuous_backup_for_a_killed_node(
     with pyesdb.open(cluster.address("bc"), timeout=60) as db:
         until(lambda: operations.backup_windows(db))
         *stores, purged = map(db.create_store, [*ids, "purged"])
-        until(lambda: sum(bool(window.since) for window in operations.backup_windows(url)) == 7)
+        until(
+            lambda: equals(sum(bool(window.since) for window in operations.backup_windows(url)), 7)
+        )
         purged.append("s", NewEvent("E", b"needle"))
         purged.delete_stream("s")
         until(lambda: purged.scavenge().erased)

@@ -32,7 +32,7 @@ from tests.support.cli.fixtures import run_here
 from tests.support.cluster.authority import Authority
 from tests.support.cluster.fixtures import SECRET, Make, three
 from tests.support.cluster.serving import Cluster
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 
 @pytest.fixture
@@ -198,7 +198,7 @@ def test_logs_use_a_renewed_certificate(make: Make, authority: Authority) -> Non
     authority.sign("a")
     second = ssl.PEM_cert_to_DER_cert(tls.cert.read_text())
     assert second != first
-    until(lambda: certificate_of_log_port(members[0], tls) == second)
+    until(lambda: equals(certificate_of_log_port(members[0], tls), second))
 
 
 @pytest.mark.slow
@@ -243,18 +243,18 @@ def test_a_certificate_is_renewed_by_following_the_advice_in_the_status(
         with pyesdb.open(url, timeout=60) as db:
             db.create_store("shop").append("s", NewEvent("Before"), timeout=60)
         assert all("in the chain expires on" in node.said for node in nodes.values())
-        until(lambda: status().count("renewed ones, then send SIGHUP") == 3)
+        until(lambda: equals(status().count("renewed ones, then send SIGHUP"), 3))
 
         authority.sign("nodes", uses="serverAuth")
         reload_all()
-        until(lambda: status().count("still uses its former certificate") == 3)
+        until(lambda: equals(status().count("still uses its former certificate"), 3))
 
         authority.sign("nodes", kind="rsa:2048")
         reload_all()
         until(lambda: "certificate" not in (said := status()) and "all is well" in said)
         renewed = ssl.PEM_cert_to_DER_cert(tls.cert.read_text())
         for member in cluster.members.values():
-            until(lambda member=member: certificate_of_log_port(member, tls) == renewed)
+            until(lambda member=member: equals(certificate_of_log_port(member, tls), renewed))
         with pyesdb.open(url, timeout=60) as db:
             db.store("shop").append("s", NewEvent("After"), timeout=60)
             assert [event.type for event in db.store("shop").read("s")] == ["Before", "After"]

@@ -14,7 +14,7 @@ from pyesdb.engine.log.periods import FIRST
 from tests.support.cluster.answers import to_info
 from tests.support.cluster.copies import are_equal, copies
 from tests.support.cluster.nodes import Nodes
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 pytestmark = pytest.mark.slow
 STORES = "shop", "bank", "mill"
@@ -61,11 +61,11 @@ def test_stores_share_a_stream_through_an_election_and_a_restart(
         store = nodes.databases[0].store(store_id)
         assert [event.type for event in store.read("s")] == [store_id] * (count + 3)
     shop = nodes.databases[0].store("shop").info().incarnation
-    until(lambda: logs.last_entry(shop) == copies(nodes, "shop")[0][0])
+    until(lambda: equals(logs.last_entry(shop), copies(nodes, "shop")[0][0]))
 
     entries: list[Any] = []  # a late replica, none of whose messages is cached
     logs.log("shop", shop, records.of(shop).current).start(0, 0, entries.extend)
-    until(lambda: len(entries) == logs.last_entry(shop))
+    until(lambda: equals(len(entries), logs.last_entry(shop)))
 
 
 def test_replacing_the_default_store_ends_the_log_period_of_the_old_store(nodes: Nodes) -> None:

@@ -34,7 +34,7 @@ from tests.support.cluster.lost_logs import Shop, recover
 from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.served import overview
 from tests.support.cluster.serving import Cluster, wait_until_healthy
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 pytestmark = pytest.mark.slow
 
@@ -136,13 +136,15 @@ def test_the_stores_that_have_been_idle_longest_go_to_sleep_and_drop_their_runti
     for store_id in "abc":
         incarnation = first.create_store(store_id).append("s", NewEvent("E")).token.incarnation
         for upkeep in upgraded.sleeping:  # until it has seen the append
-            until(lambda one=incarnation, each=upkeep: each._last_writes.get(one, [0])[0] == 1)
+            until(
+                lambda one=incarnation, each=upkeep: equals(each._last_writes.get(one, [0])[0], 1)
+            )
     allow_awake(upgraded, 2)
     until(lambda: not record(upgraded, "a").periods)
     assert [record(upgraded, store_id).last for store_id in "bc"] == [None, None]
     for database in upgraded.databases:
         node: Any = node_of(database)
-        until(lambda kept=node.reconciler._unsettled: kept.keys() == {"b", "c"})
+        until(lambda kept=node.reconciler._unsettled: equals(kept.keys(), {"b", "c"}))
     stores = {one.store_id: one for one in overview(upgraded).describe("?").stores}
     assert [(one.asleep, one.problem) for one in stores.values()] == [
         (True, ""),
@@ -363,7 +365,7 @@ def test_a_start_and_a_status_open_only_the_sleeping_files_that_have_changed(
 
     def is_renewed() -> bool:
         try:
-            return last_entry(stores / "outdated" / "store.db", None) == last
+            return equals(last_entry(stores / "outdated" / "store.db", None), last)
         except pyesdb.PyesdbError:  # the file is missing while the node replaces its folder
             return False
 

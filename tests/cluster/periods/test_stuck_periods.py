@@ -35,7 +35,7 @@ from tests.support.cluster.encrypted import (
 )
 from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.tenants import Tenants
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 pytestmark = pytest.mark.slow
 
@@ -106,7 +106,7 @@ def test_entries_of_a_store_without_its_key_are_saved_until_the_key_returns(
             TrashScrubber(tenants.node(number), logs.placement, Mock()).check()
         assert saved_files(keyed.base) == []
         keyed.databases[0].recover_store("shop")
-    until(lambda: saved_files(keyed.base) == [])
+    until(lambda: equals(saved_files(keyed.base), []))
     wait_for_data(keyed, [0, secret, 2])
     tenants.append(3, "shop")
     tenants.check([0, secret, 2, 3], "shop")
@@ -164,7 +164,7 @@ def test_a_damaged_saved_period_is_not_applied(keyed: Nodes, tmp_path: Path) -> 
     content[-20] ^= 1
     file.write_bytes(content)
     return_key(keyed)
-    until(lambda: saved_files(keyed.base) == [])
+    until(lambda: equals(saved_files(keyed.base), []))
     tenants.check([0, 1], "shop")
 
 
@@ -221,7 +221,7 @@ def test_a_removed_store_with_damaged_replicas_releases_its_stream(
     wait_for_deletion(tenants)
     assert len(saved_files(nodes.base)) == 3
     nodes.databases[0].erase_from_trash("shop")
-    until(lambda: saved_files(nodes.base) == [])
+    until(lambda: equals(saved_files(nodes.base), []))
 
 
 def test_before_the_upgrade_a_trashed_store_holding_a_stream_is_reported(

@@ -39,7 +39,7 @@ from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.peers import with_others
 from tests.support.cluster.served import overview
 from tests.support.cluster.serving import Cluster
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 
 def copy(entry: int, *, is_readable: bool = True, history: int = 0) -> CopyState:
@@ -109,7 +109,7 @@ class Shop:
             node.periods.awake_max = 200
         self.store = nodes.databases[0].create_store("shop")
         self.store.append("s", NewEvent("E", 0))
-        until(lambda: all(data(one) == [0] for one in nodes.databases))
+        until(lambda: all(equals(data(one), [0]) for one in nodes.databases))
         self.incarnation = self.store.info().incarnation
         self.stream: str = self.record().current.stream
         others = [Member(name, LOOPBACK, 0, 0) for name in "bc"]
@@ -316,11 +316,11 @@ def test_a_cluster_gives_a_store_a_new_stream_after_its_stream_is_deleted(
         store.append("s", NewEvent("E", 0), timeout=60)
         for name in "bc":  # node a has no server, so they could not copy the event from it
             with pyesdb.open(cluster.url(name)) as db:
-                until(lambda db=db: "shop" in db.list_stores() and data(db) == [0])
+                until(lambda db=db: "shop" in db.list_stores() and equals(data(db), [0]))
         incarnation = store.info().incarnation
         lost = node.periods.records.of(incarnation).current.stream
         node.replication.streams.delete_stream(lost)
         append(store, 1)
         assert node.periods.records.of(incarnation).current.stream != lost
         with pyesdb.open(cluster.url("b")) as db:
-            until(lambda: data(db) == [0, 1])
+            until(lambda: equals(data(db), [0, 1]))

@@ -20,7 +20,7 @@ from tests.support.cluster.commands import run
 from tests.support.cluster.encrypted import OTHER_KEY, SHOP_KEY, files_with, saved_files
 from tests.support.cluster.lost_logs import recover
 from tests.support.cluster.serving import Cluster, Node, stop_together, wait_until_healthy
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 pytestmark = [pytest.mark.encryption, pytest.mark.slow, pytest.mark.timeout(400)]
 
@@ -96,12 +96,12 @@ def test_a_store_without_its_key_blocks_no_other_and_loses_nothing_when_the_key_
         assert files_with(address, [tmp_path]) == files_with(secret, [tmp_path]) == []
         assert len(saved_files(tmp_path)) == 6
         db.remove_store("gone", purge=True)
-        until(lambda: len(saved_files(tmp_path)) == 3)
+        until(lambda: equals(len(saved_files(tmp_path)), 3))
         (keyed.keys / "shop").write_text(SHOP_KEY)
         db.store("shop").append("s", NewEvent("E", "back"), expected=1)
     keyed.wait_until_healthy()
     assert [keyed.read(name) for name in "abc"] == [["shop", secret, "back"]] * 3
-    until(lambda: saved_files(tmp_path) == [])
+    until(lambda: equals(saved_files(tmp_path), []))
 
 
 @pytest.mark.release
@@ -203,6 +203,6 @@ def test_cluster_dev_passes_the_encryption_keys_to_its_nodes(
         try:
             assert process.stdout is not None
             assert any(b"the cluster is at" in line for line in process.stdout)
-            until(lambda: len(list(folder.glob("*/stores/default/key.json"))) == 3)
+            until(lambda: equals(len(list(folder.glob("*/stores/default/key.json"))), 3))
         finally:
             process.terminate()

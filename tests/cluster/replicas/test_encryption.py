@@ -31,7 +31,7 @@ from tests.support.cluster.encrypted import (
 )
 from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.served import Served
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 pytestmark = [pytest.mark.encryption, pytest.mark.slow]
 
@@ -90,7 +90,7 @@ def test_encryption_waits_for_the_upgrade(keyed: Nodes) -> None:
 def test_the_status_reports_a_missing_key_of_a_store_in_the_trash(keyed: Nodes) -> None:
     create(keyed, 0)
     keyed.databases[0].remove_store("shop")
-    until(lambda: len(list(keyed.base.glob("*/trash/shop.*"))) == 3)
+    until(lambda: equals(len(list(keyed.base.glob("*/trash/shop.*"))), 3))
     keyed.close()
     shutil.rmtree(next(keyed.base.glob("c/trash/shop.*")))
     del keyed.keys["c"]["shop"]
@@ -173,7 +173,7 @@ def test_without_any_key_calls_fail_but_the_store_can_be_removed(keyed: Nodes) -
         assert "shop" in db.list_stores()
         db.save_template("tenant", description="after")
         db.remove_store("shop")
-        until(lambda: len(list(keyed.base.glob("*/trash/shop.*/store.db"))) == 3)
+        until(lambda: equals(len(list(keyed.base.glob("*/trash/shop.*/store.db"))), 3))
         for keys in keyed.keys.values():
             keys["shop"] = SHOP_KEY
         db.recover_store("shop").append("s", NewEvent("E", 1))

@@ -20,7 +20,7 @@ from pyesdb.model.calls.administration import RecoverStore
 from tests.support.cluster.copies import are_equal, last_entry
 from tests.support.cluster.nodes import Nodes
 from tests.support.server.tools import serving
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 pytestmark = pytest.mark.slow
 
@@ -47,7 +47,7 @@ def test_a_purge_erases_all_trashed_stores_with_that_id_on_every_node(nodes: Nod
         until(lambda: are_equal(nodes, "shop"))  # a node makes no copy of a removed store
         first.remove_store("shop")
     trash = [nodes.base / name / "trash" for name in nodes.names]
-    until(lambda: [len(list(place.iterdir())) for place in trash] == [3] * 3)
+    until(lambda: equals([len(list(place.iterdir())) for place in trash], [3] * 3))
     second.remove_store("shop", purge=True, missing_ok=True)
     until(lambda: not any(list(place.iterdir()) for place in trash))
 
@@ -72,7 +72,7 @@ def test_an_erased_store_is_deleted_on_nodes_that_were_down(data_dir: Path, prog
     nodes.open()
     nodes.databases[0].create_store("shop").append("s", NewEvent("E", secret))
     until(lambda: are_equal(nodes, "shop"))
-    until(lambda: sum(folder.exists() for folder in folders) == 3)
+    until(lambda: equals(sum(folder.exists() for folder in folders), 3))
     nodes.close()
     shutil.copytree(next(folder for folder in folders if folder.exists()), data_dir / "old")
     nodes.open()
@@ -80,7 +80,7 @@ def test_an_erased_store_is_deleted_on_nodes_that_were_down(data_dir: Path, prog
     nodes.databases[0].create_store("shop").append("s", NewEvent("E"))
     nodes.catch_up()
     until(lambda: are_equal(nodes, "shop"))
-    until(lambda: sum(folder.exists() for folder in folders) == 3)
+    until(lambda: equals(sum(folder.exists() for folder in folders), 3))
     until(is_erased)
     nodes.close()
     having = [folder for folder in folders if folder.exists()]
@@ -91,7 +91,7 @@ def test_an_erased_store_is_deleted_on_nodes_that_were_down(data_dir: Path, prog
     assert len(left()) == 3
     nodes.open()
     try:
-        until(lambda: [folder for folder in folders if folder.exists()] == having)
+        until(lambda: equals([folder for folder in folders if folder.exists()], having))
         until(is_erased)
     finally:
         nodes.discard()
@@ -122,7 +122,7 @@ def test_copies_that_were_set_aside_are_erased_on_every_node(nodes: Nodes) -> No
     assert len(list(trash.iterdir())) == 2
     first.remove_store("shop", purge=True)
     until(lambda: not (nodes.base / "b" / "stores" / "shop").exists())  # by way of the trash
-    until(lambda: len(list(trash.iterdir())) == 1)
+    until(lambda: equals(len(list(trash.iterdir())), 1))
     assert next(trash.iterdir()).name.startswith("other.unknown.")
 
 

@@ -23,7 +23,7 @@ from tests.support.cluster.copies import are_equal, truncate
 from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.placement import FIVE, LONGEST_S, having, hosts, wait_for_followers
 from tests.support.cluster.served import Served, overview
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 
 def test_replicas_are_spread_evenly_and_few_of_them_move() -> None:
@@ -50,7 +50,7 @@ def test_every_node_answers_for_every_store(served: Served) -> None:
     def has_all_figures(client: pyesdb.Database) -> bool:
         """Those of a store that is elsewhere are from any of its nodes, which may be late."""
         figures = {each.store_id: each.events for each in sample(client).stores}
-        return [figures.get(name) for name in names] == [6] * 6
+        return equals([figures.get(name) for name in names], [6] * 6)
 
     nodes = served.nodes
     names = [f"shop-{number}" for number in range(6)]
@@ -67,7 +67,7 @@ def test_every_node_answers_for_every_store(served: Served) -> None:
             assert client.get_store_status(name) == "running"
         until(partial(has_all_figures, client))
     for name in names:
-        until(lambda: having(nodes, name) == hosts(nodes, name))  # noqa: B023
+        until(lambda: equals(having(nodes, name), hosts(nodes, name)))  # noqa: B023
         assert len(hosts(nodes, name)) == 3
     until(lambda: not problems(nodes))
     for client in clients:
@@ -112,7 +112,7 @@ def test_a_surplus_replica_is_kept_until_the_other_nodes_have_theirs(
             assert len(list(made.read("s"))) == 20
             made.append("s", NewEvent("E", 20))
     for name in [f"again-{number}" for number in range(5)]:
-        until(lambda: having(nodes, name) == hosts(nodes, name))  # noqa: B023
+        until(lambda: equals(having(nodes, name), hosts(nodes, name)))  # noqa: B023
         until(partial(are_equal, nodes, name))
         with pyesdb.open(served.url(0)) as db:
             assert [event.json() for event in db.store(name).read("s")] == [*range(21)]
@@ -126,14 +126,14 @@ def test_a_restore_does_not_replace_a_default_store_that_is_in_use_on_other_node
     with pyesdb.open(served.url(0)) as db:
         db.store().append("s", NewEvent("E"))
         db.backup_store("default", tmp_path / "backup")
-    until(lambda: having(nodes, "default") == hosts(nodes, "default"))
+    until(lambda: equals(having(nodes, "default"), hosts(nodes, "default")))
     for name in set(FIVE) - hosts(nodes, "default"):
         database = nodes.databases[nodes.names.index(name)]
         with pytest.raises(pyesdb.StoreAlreadyExists):
             database.restore_backup(tmp_path / "backup")
         with pyesdb.open(served.url(nodes.names.index(name))) as db:
             assert db.store().read("s").first()
-    until(lambda: having(nodes, "default") == hosts(nodes, "default"))
+    until(lambda: equals(having(nodes, "default"), hosts(nodes, "default")))
 
 
 @pytest.mark.slow
@@ -170,7 +170,7 @@ def test_the_only_replica_is_not_deleted(
     blocked.set()
     for thread in threads:
         thread.join()
-    until(lambda: having(nodes, name) == hosts(nodes, name))
+    until(lambda: equals(having(nodes, name), hosts(nodes, name)))
 
 
 def test_a_node_backs_up_stores_that_it_does_not_have(served: Served, tmp_path: Path) -> None:
@@ -198,7 +198,7 @@ def test_a_log_is_truncated_to_the_entries_that_all_its_replicas_have(
         for number in range(20):
             store.append("s", NewEvent("E", number))
         wait_for_followers(nodes, "shop")
-        until(lambda: having(nodes, "shop") == hosts(nodes, "shop"))
+        until(lambda: equals(having(nodes, "shop"), hosts(nodes, "shop")))
         until(lambda: not problems(nodes))
         truncate(nodes, monkeypatch)
         (log,) = [
@@ -239,8 +239,8 @@ def test_every_node_lists_and_browses_every_store(served: Served) -> None:
         db.create_store("shop").append("s", [NewEvent("E")] * 3)
     other = served.nodes.names.index(min(set(FIVE) - hosts(served.nodes, "shop")))
     with pyesdb.open(served.url(other)) as db:
-        until(lambda: events(db) == {"shop": 3})
+        until(lambda: equals(events(db), {"shop": 3}))
         assert db._backend.administer(SumUpStores()).events == 3
-        until(lambda: len(db.store("shop")._ask(Previews()).events) == 3)
+        until(lambda: equals(len(db.store("shop")._ask(Previews()).events), 3))
         db.remove_store("shop")
         assert events(db) == {}

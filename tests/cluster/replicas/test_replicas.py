@@ -30,7 +30,7 @@ from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.placement import FIVE, having, hosts, wait_for_followers
 from tests.support.cluster.served import overview
 from tests.support.cluster.zones import log, placed
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 NO_ZONES = " " * 5
 
@@ -120,7 +120,7 @@ def test_two_nodes_do_not_delete_their_replicas_because_of_each_other(
 ) -> None:
     """The only node that is to have a store is drained, just after it has said that it keeps it."""
     nodes.databases[0].create_store("shop").append("s", NewEvent("E"))
-    until(lambda: having(nodes, "shop") == set("abc"))
+    until(lambda: equals(having(nodes, "shop"), set("abc")))
     by_name: dict[str, Any] = dict(zip("abc", map(node_of, nodes.databases), strict=True))
     for node in by_name.values():
         node.reconciler.stop()
@@ -187,7 +187,7 @@ def test_the_replicas_setting_is_validated_and_works_with_templates_and_backups(
     wait_for_followers(nodes, "shop")
     assert having(nodes, "shop") == {home}
     db.save_template("t", replicas=3)
-    until(lambda: having(nodes, "shop") == set(nodes.names))
+    until(lambda: equals(having(nodes, "shop"), set(nodes.names)))
 
     db.update_store("shop", replicas=1)
     db.backup_store("shop", tmp_path / "backup")

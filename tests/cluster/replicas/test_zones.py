@@ -39,7 +39,7 @@ from tests.support.cluster.placement import FIVE, having, hosts
 from tests.support.cluster.served import Served, overview
 from tests.support.cluster.tenants import share
 from tests.support.cluster.zones import excluding, log, placed
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 STORES = range(1, 301)
 Logs = dict[int, frozenset[str]]
@@ -273,7 +273,7 @@ class Five:
                     return logs
 
     def wait_for_replicas(self, *store_ids: str) -> None:
-        until(lambda: all(having(self.nodes, s) == hosts(self.nodes, s) for s in store_ids))
+        until(lambda: all(equals(having(self.nodes, s), hosts(self.nodes, s)) for s in store_ids))
 
 
 @pytest.fixture
@@ -338,7 +338,7 @@ def test_changing_the_replicas_setting_moves_the_replicas_and_the_log(five: Five
         five.move_until(
             lambda logs: (
                 len(logs[incarnation]) == len(logs[0]) == max(3, count)
-                and len({zones[node] for node in logs[incarnation]}) == 3
+                and equals(len({zones[node] for node in logs[incarnation]}), 3)
             )
         )
         five.wait_for_replicas("shop")
@@ -382,12 +382,16 @@ def test_shared_streams_follow_replica_counts_zones_and_a_drain(
     for name, count in counts.items():
         backend.administer(CreateStore(name, {"replicas": count}))
     append(0)
-    logs = five.move_shared_until(lambda logs: [len(logs.get(n, ())) for n in (3, 5)] == [3, 5])
+    logs = five.move_shared_until(
+        lambda logs: equals([len(logs.get(n, ())) for n in (3, 5)], [3, 5])
+    )
     zones = dict(zip(sorted(FIVE, key=logs[3].__contains__, reverse=True), "xxyyz", strict=True))
     if has_zones:
         for name, zone in zones.items():
             set_zone(five.all[0], name, zone)
-        logs = five.move_shared_until(lambda logs: sorted(zones[n] for n in logs[3]) == [*"xyz"])
+        logs = five.move_shared_until(
+            lambda logs: equals(sorted(zones[n] for n in logs[3]), [*"xyz"])
+        )
     append(1)
     five.nodes.databases[0].update_store("bank", replicas=3)
     gone = min(node for node in logs[3] if zones[node] == "x")

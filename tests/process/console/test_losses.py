@@ -24,6 +24,7 @@ from tests.support.cli.fixtures import run_here
 from tests.support.server.chromium import DESKTOP, PHONE, chromium, tab
 from tests.support.server.http import http_client
 from tests.support.server.tools import serving
+from tests.support.waiting import equals
 from tests.support.worker.harness import Harness, probe
 
 if TYPE_CHECKING:
@@ -158,7 +159,7 @@ def test_a_loss_shows_everywhere_until_its_remedy_has_run(
             assert row["loss"] == {"kind": kind, "remedy": loss["remedy"]}
             state = "outdated" if kind in ("table", "scavenged") else "failing"
             # The failure may follow the loss in the next report.
-            shop.until(lambda: shop.get("projections")[0]["state"] == state)
+            shop.until(lambda: equals(shop.get("projections")[0]["state"], state))
         for metrics in shop.http.get("/metrics").text, probe(port, "/metrics")[1]:
             assert count_losses(metrics) == {(name, kind): 1}
         status = run_here("work", "shop:worker", "--status")
@@ -172,7 +173,7 @@ def test_a_loss_shows_everywhere_until_its_remedy_has_run(
         confirmation = [] if kind in REBUILDABLE else ["--yes"]
         assert run_here("work", "shop:worker", *shlex.split(options), *confirmation).code == 0
         shop.until(lambda: not worker.status().losses and not shop.list_losses())
-        shop.until(lambda: shop.get("projections")[0]["state"] == "current")
+        shop.until(lambda: equals(shop.get("projections")[0]["state"], "current"))
         for metrics in shop.http.get("/metrics").text, probe(port, "/metrics")[1]:
             assert count_losses(metrics) == {}
         assert run_here("work", "shop:worker", "--status").code == 0

@@ -7,7 +7,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from tests.support.server.console import Browser, Element, Page, fields_of
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 ID = UUID("0a1b2c3d-0000-4000-8000-00000000beef")
 
@@ -45,7 +45,9 @@ def rows(page: Page) -> list[str]:
     ],
 )  # fmt: skip
 def test_the_filter_finds_pasted_text(admin: Browser, base: str, line: str, position: int) -> None:
-    until(lambda: rows(admin.get(base, q=line)) == [f"event-{position}"])  # a search may time out
+    until(
+        lambda: equals(rows(admin.get(base, q=line)), [f"event-{position}"])
+    )  # a search may time out
 
 
 @pytest.mark.parametrize(
@@ -61,7 +63,7 @@ def test_the_filter_offers_links_for_plain_search_text(
 ) -> None:
     page = admin.get(base, q=line)
     address = page.one("#list" if offer.startswith("Search") else "#offers").link(offer)
-    until(lambda: rows(admin.get(address)) == ["event-1"])
+    until(lambda: equals(rows(admin.get(address)), ["event-1"]))
 
 
 def test_the_other_search_fields_find_pasted_text(
@@ -110,7 +112,7 @@ def test_a_filter_that_nearly_matches_links_to_the_corrected_filter(
     admin: Browser, base: str, line: str, position: int
 ) -> None:
     hint = hint_of(admin, base, q=line)
-    until(lambda: rows(admin.get(hint.link("Show"))) == [f"event-{position}"])
+    until(lambda: equals(rows(admin.get(hint.link("Show"))), [f"event-{position}"]))
 
 
 def test_a_list_warns_of_events_whose_value_matches_in_another_json_type(

@@ -21,7 +21,7 @@ from tests.support.server.console import browser
 from tests.support.server.http import http_client
 from tests.support.server.monitoring import samples
 from tests.support.server.tools import Serving, serving
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 from tests.support.worker.harness import Harness
 
 pytestmark = pytest.mark.slow
@@ -65,7 +65,7 @@ class Site(Harness):
         return [worker["stores"] for worker in self.api.get("/workers").json()["workers"]]
 
     def wait_for(self, *states: str) -> None:
-        until(lambda: [row["state"] for row in self.projections()] == list(states))
+        until(lambda: equals([row["state"] for row in self.projections()], list(states)))
 
     def problems(self) -> list[str]:
         return [item.text for one in self.user.get("/").all(".attention") for item in one.all("li")]
@@ -162,7 +162,7 @@ def test_a_worker_counts_as_a_consumer_until_it_ends(site: Site) -> None:
         )
         assert consumers() == ["1", "1", "1"]
         refused = "/stores/t-2/subscriptions"  # the subscription has another selector
-        until(lambda: site.user.get(refused).one("[data-row]").all("td")[-1].text == "0")
+        until(lambda: equals(site.user.get(refused).one("[data-row]").all("td")[-1].text, "0"))
     assert consumers() == ["0", "0", "0"]
 
 
@@ -173,12 +173,12 @@ def test_a_consumer_that_cannot_run_is_reported_until_it_runs(site: Site) -> Non
 
     site.db.store("t-2").save_subscription("notes", select.event_type("Other"))
     with site.running(site.billing()):
-        until(lambda: failing() == [(1, {"notes": 1})])
+        until(lambda: equals(failing(), [(1, {"notes": 1})]))
         assert "billing cannot run notes in 1 store" in site.problems()[0]
         assert "1 failing" in site.user.get("/workers").text
         assert site.metrics()["pyesdb_failing_consumer_stores", "notes"] == 1
         site.db.store("t-2").remove_subscription("notes")
-        until(lambda: failing() == [(0, {})])
+        until(lambda: equals(failing(), [(0, {})]))
         assert site.problems() == []
 
 
@@ -279,7 +279,7 @@ def test_a_superseded_worker_is_a_problem_only_while_no_newer_worker_runs(site: 
                 until(lambda: site.db.store(store_id).append("s", NewEvent("E")) and any(  # noqa: B023
                     failure.store_id == store_id for failure in old.status().failures  # noqa: B023
                 ))  # fmt: skip
-            until(lambda: [row["version"] for row in site.projections()] == [2, 2])
+            until(lambda: equals([row["version"] for row in site.projections()], [2, 2]))
             assert site.problems() == []
         site.wait_for("failing", "failing")
         assert "ProjectionSuperseded" in site.problems()[0]
@@ -343,7 +343,7 @@ def test_a_worker_with_another_read_model_replaces_none(site: Site) -> None:
     analyst = site.worker(name="billing")
     analyst.projection(site.projection(), into=site.folder / "analyst.db")
     with site.running(analyst):
-        until(lambda: site.count_stores() == [2, 2])
+        until(lambda: equals(site.count_stores(), [2, 2]))
         site.wait_for("unserved", "unserved")
         assert site.metrics()["pyesdb_unserved_stores", "billing"] == 2
 
@@ -356,7 +356,7 @@ def test_removing_the_previous_token_ends_the_alarm_of_its_worker(site: Site) ->
         site.wait_for("current", "current")
     site.target = site.server.url(site.token)
     with site.running(site.billing()):
-        until(lambda: site.count_stores() == [2, 2])
+        until(lambda: equals(site.count_stores(), [2, 2]))
         assert "A replacement needs the same token and read model." in site.problems()[0]
         operations.remove_token(site.db, "old")
         site.wait_for("current", "current")

@@ -23,7 +23,7 @@ from tests.support.server.fixtures import database, own_state
 from tests.support.server.http import head, http_client, raw_request, read_to_end
 from tests.support.server.small_site import SmallSite
 from tests.support.server.tools import Serving, serving
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 __all__ = ["database", "own_state"]
 MIB = 1 << 20
@@ -86,11 +86,11 @@ def test_http_connections_count_against_the_quota_of_their_token(shop: Shop) -> 
     with ExitStack() as stack:
         for _ in range(19):  # with their handle, half of 40
             stack.enter_context(shop.request("GET /wait"))
-        until(lambda: shop.traffic.share.connections == 20)
+        until(lambda: equals(shop.traffic.share.connections, 20))
         with shop.request("GET /name") as refused:
             assert answer(refused) == (b"unavailable", True)
         assert shop.serves_others()
-    until(lambda: shop.traffic.share.connections == 1)
+    until(lambda: equals(shop.traffic.share.connections, 1))
 
 
 def test_a_connection_that_becomes_a_websocket_counts_once(shop: Shop) -> None:
@@ -123,7 +123,7 @@ def test_slow_headers_close_a_keep_alive_connection(
         with suppress(ConnectionError):
             slow.sendall(b"GET /name HTTP/1.1\r\nHost")
         assert read_to_end(slow) == b""
-    until(lambda: shop.traffic.share.connections == 1)
+    until(lambda: equals(shop.traffic.share.connections, 1))
 
 
 def test_many_headers_are_refused_before_they_are_parsed(shop: Shop) -> None:
@@ -174,7 +174,7 @@ def test_an_endless_body_is_refused(shop: Shop, monkeypatch: pytest.MonkeyPatch)
         pytest.raises(ConnectionError),
     ):
         sent.sendall(chunk * 64)
-    until(lambda: shop.traffic.share.bytes_in_flight == 0)
+    until(lambda: equals(shop.traffic.share.bytes_in_flight, 0))
     assert shop.store.stats().events == 0
 
 
@@ -219,11 +219,11 @@ def test_request_bodies_count_towards_the_memory_limit_of_their_token(
     monkeypatch.setattr(limits, "TOKEN_BYTES_MAX", 1500)
     with shop.request("POST /append", "Content-Length: 2000") as first:
         first.sendall(bytes(1000))
-        until(lambda: shop.traffic.share.bytes_in_flight == 1000)
+        until(lambda: equals(shop.traffic.share.bytes_in_flight, 1000))
         for token, expected in (shop.token, "rate_limited"), (shop.other, "0"):
             with http_client(shop.port, token, "") as client:
                 assert client.post("/append", content=bytes(1000)).text == expected
-    until(lambda: shop.traffic.share.bytes_in_flight == 0)
+    until(lambda: equals(shop.traffic.share.bytes_in_flight, 0))
 
 
 @pytest.mark.parametrize("path", ["/read", "/follow"])
@@ -235,9 +235,9 @@ def test_a_client_that_reads_nothing_is_disconnected(
     with shop.request(f"GET {path}") as stalled:
         until(lambda: shop.traffic.unsent_bytes)
         assert shop.serves_others()
-        until(lambda: shop.site.active == 1)
+        until(lambda: equals(shop.site.active, 1))
         monkeypatch.setattr(limits, "CLIENT_READ_MAX_S", 0)
-        until(lambda: shop.traffic.share.connections == 1 and not shop.site.active)
+        until(lambda: equals(shop.traffic.share.connections, 1) and not shop.site.active)
         assert len(read_to_end(stalled)) < MIB
     assert shop.traffic.unsent_bytes == 0
     assert not [record for record in caplog.records if record.levelname == "ERROR"]

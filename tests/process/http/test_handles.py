@@ -21,7 +21,7 @@ from tests.support.server.fixtures import database, own_state, server
 from tests.support.server.http import http_client, raw_request, read_to_end
 from tests.support.server.small_site import SmallSite, use_everything
 from tests.support.server.tools import Serving, events, serving
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 __all__ = ["database", "own_state", "server"]
 
@@ -96,7 +96,11 @@ def test_the_number_of_unused_handles_is_limited(
         site = SmallSite(server)
         with http_client(server.port, path="") as client:
             assert [client.get("/name").json() for _ in range(5)] == ["app"] * 5
-        until(lambda: {one.client.identity.host for one in {*site.service.callers}} == {"3", "4"})
+        until(
+            lambda: equals(
+                {one.client.identity.host for one in {*site.service.callers}}, {"3", "4"}
+            )
+        )
 
 
 def test_the_catalog_is_read_only_for_an_unknown_token(
@@ -163,7 +167,7 @@ def test_a_disconnect_cancels_the_request(
         until(lambda: site.service.callers)
         assert site.active == 1
     until(lambda: not site.active)
-    until(lambda: site.service.shared.shares._connections == 1)  # the handle
+    until(lambda: equals(site.service.shared.shares._connections, 1))  # the handle
 
 
 def test_a_disconnect_cancels_the_request_under_another_asgi_server(
@@ -175,7 +179,7 @@ def test_a_disconnect_cancels_the_request_under_another_asgi_server(
     with raw_request(server.port, "GET /wait", token):
         until(lambda: site.service.callers)
         assert (site.active, shares._connections) == (1, 2)
-    until(lambda: not site.active and shares._connections == 1)
+    until(lambda: not site.active and equals(shares._connections, 1))
 
 
 def test_other_origins_are_refused_when_the_application_authenticates_users(database: Any) -> None:

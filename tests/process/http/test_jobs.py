@@ -16,7 +16,7 @@ from pyesdb.server.calls import caller
 from pyesdb.server.calls.call import ClientCall
 from tests.support.server.api import Api, Shop, api, shop
 from tests.support.server.http import http_client, raw_request
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 __all__ = ["api", "shop"]
 
@@ -53,7 +53,7 @@ def test_a_disconnect_stops_a_job(
     shop.store.delete_stream("s")
     with raw_request(api.port, f"POST /api/v1{shop.path}/{job}", api.token, f"Accept: {accept}"):
         until(lambda: states)
-    until(lambda: states == ["running", "stopped"])
+    until(lambda: equals(states, ["running", "stopped"]))
 
 
 def test_a_disconnect_stops_a_scavenge_that_waits_for_projections(
@@ -82,7 +82,7 @@ def test_a_disconnect_stops_a_scavenge_that_waits_for_projections(
         until(lambda: jobs[0].is_cancelled)
     finally:
         has_left.set()
-    until(lambda: len(states) == 2)
+    until(lambda: equals(len(states), 2))
     assert states == ["waiting", "stopped"]
 
 
@@ -98,7 +98,7 @@ def test_the_console_shows_progress_only_to_the_token_of_the_job(
 
     headers = "Console-Job: j", "Sec-Fetch-Site: same-origin"
     with raw_request(api.port, f"GET {shop.path}/verify", api.token, *headers):
-        until(lambda: progress(api.token) == {"done": 1, "total": 4})
+        until(lambda: equals(progress(api.token), {"done": 1, "total": 4}))
         assert progress(other) == progress(api.token, "another") == {}
-    until(lambda: states == ["running", "stopped"])
-    until(lambda: progress(api.token) == {})
+    until(lambda: equals(states, ["running", "stopped"]))
+    until(lambda: equals(progress(api.token), {}))

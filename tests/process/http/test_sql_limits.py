@@ -19,7 +19,7 @@ from pyesdb import NewEvent, operations
 from pyesdb.engine.store.reading import sql
 from pyesdb.model import limits
 from tests.support.server.tools import events, serving
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 NUMBERS = "WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM r) "
 ENDLESS = NUMBERS + "SELECT count(*) FROM r"
@@ -132,7 +132,7 @@ def test_sql_statements_are_queued_per_token_and_do_not_block_other_calls(
                 assert b.store().sql("SELECT 1").rows == [(1,)]
                 assert len(children) == 2
                 pool.submit(b.store().sql, ENDLESS)
-                until(lambda: len(children) == 3)
+                until(lambda: equals(len(children), 3))
                 third = pool.submit(c.store().sql, "SELECT count(*) FROM events")
                 until(lambda: third.done() or shares._sql._waiting)
                 a.store().append("s", NewEvent("E"))

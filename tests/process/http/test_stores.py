@@ -14,7 +14,7 @@ from pyesdb import NewEvent
 from pyesdb.engine.node.lifecycle import listing
 from tests.support.server.api import Api, Shop, api, messages, ok, positions, problem, shop
 from tests.support.server.http import http_client
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 __all__ = ["api", "shop"]
 
@@ -186,12 +186,12 @@ def test_a_token_is_added_rotated_and_removed(api: Api, root: Shop) -> None:
     assert status(first) == 200
     assert {"admin", "app"} <= set(listed(root, "/clients", "name"))
     second = ok(root.send("POST", "/token/rotate", name="app"))["secret"]
-    until(lambda: status(first) == 401)
+    until(lambda: equals(status(first), 401))
     assert status(second) == 200
     assert listed(root, "/tokens", "calls_per_second") == [None, 500]
     assert second not in root.send("GET", "/tokens").text + root.send("GET", "/audit").text
     assert root.send("DELETE", "/token", name="app").status_code == 204
-    until(lambda: status(second) == 401)
+    until(lambda: equals(status(second), 401))
     problem(root.send("DELETE", "/token", name="app"), 404, "not_found")
     problem(root.send("POST", "/token/rotate", name="admin"), 409, "conflict_error")
 

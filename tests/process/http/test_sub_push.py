@@ -29,7 +29,7 @@ from pyesdb.operations.webhook_consumer import Pusher
 from pyesdb.operations.webhooks import Endpoint, EndpointBusy, EndpointDown, EventRefused
 from tests.support.cli.fixtures import Shell
 from tests.support.server.serve_command import make_certificate
-from tests.support.waiting import until
+from tests.support.waiting import reaches, until
 
 KEYS = b"a" * 32, b"b" * 24
 SECRETS = " ".join(f"whsec_{b64encode(key).decode()}" for key in KEYS)
@@ -113,7 +113,7 @@ def test_the_command_posts_signed_events_and_parks_a_refused_one(
         ) as process:
             try:
                 until(lambda: process.poll() is not None or store.subscription_info("hook").parked)
-                until(lambda: process.poll() is not None or len(receiver.received) == 4)
+                until(lambda: process.poll() is not None or reaches(len(receiver.received), 4))
             finally:
                 process.send_signal(signal.SIGTERM)
             out, err = process.communicate()
@@ -379,7 +379,7 @@ def test_delivery_resumes_after_a_pause_during_which_the_server_was_down(
     monkeypatch.setattr("pyesdb.operations.webhook_consumer._RECONNECT_S", 0)
     consume, receiver.answer = pyesdb.Store.consume, answer
     with pushing(store, endpoint):
-        until(lambda: len(receiver.received) == 5)
+        until(lambda: reaches(len(receiver.received), 5))
     info = store.subscription_info("hook")
     assert (info.lag, info.parked) == (0, 0)
 
@@ -399,7 +399,7 @@ def test_options_skip_hidden_events_and_stop_at_410(
         delivered = next(consumer)
         assert (delivered.type, delivered.attempt) == ("b", 1)
     with pushing(store, endpoint):
-        until(lambda: store.subscription_info("hook").parked == 2)
+        until(lambda: reaches(store.subscription_info("hook").parked, 2))
 
 
 @pytest.mark.parametrize("interim", [[103], [102, 102], [100, 103, 199]], ids=str)

@@ -24,7 +24,7 @@ from pyesdb.client.store import AsyncRemoteStore
 from pyesdb.model.commands import Claim
 from tests.support.server.api import Api, Shop, api, ok, positions, problem, shop
 from tests.support.server.http import http_client, http_server, raw_request, read_to_end
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 __all__ = ["api", "shop"]
 
@@ -282,7 +282,7 @@ def test_an_expired_lease_cannot_disturb_a_later_delivery(shop: Shop) -> None:
     mailer = Mailer(shop, "aa", max_retries=0)
     old = mailer.claim(limit=1)
     ok(mailer.send("PATCH", "", {"ack_timeout": 0.1}))
-    until(lambda: not mailer.claim()["events"] and mailer.figures("parked") == [1])
+    until(lambda: not mailer.claim()["events"] and equals(mailer.figures("parked"), [1]))
     ok(mailer.send("PATCH", "", {"ack_timeout": 600, "max_retries": 5}))
     ok(mailer.send("POST", "/replay", {"all": True}))
     mailer.nack(mailer.claim(limit=1), 1, reason="again")
@@ -300,7 +300,7 @@ def test_leases_that_expire_again_and_again_park_the_event(shop: Shop) -> None:
     mailer = Mailer(shop, "a", ack_timeout=0.4, max_retries=1)
     assert attempts(mailer.claim(wait=50)) == [(1, 1, "")]
     assert attempts(mailer.claim(wait=50)) == [(1, 2, "not acknowledged in time")]
-    until(lambda: not mailer.claim(wait=0.1)["events"] and mailer.figures("parked") == [1])
+    until(lambda: not mailer.claim(wait=0.1)["events"] and equals(mailer.figures("parked"), [1]))
 
 
 def test_a_lease_can_settle_only_its_own_events(shop: Shop) -> None:

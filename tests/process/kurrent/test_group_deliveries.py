@@ -10,7 +10,7 @@ import pytest
 from pyesdb import Append, NewEvent
 from tests.support.kurrent.groups import Collector, figures, numbered, taken
 from tests.support.kurrent.server import official
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 pytestmark = pytest.mark.slow
 official()
@@ -48,7 +48,7 @@ def test_events_written_after_the_group_are_delivered_although_hidden(
     native.scavenge()
     client.update_subscription_to_stream("g", source, max_retry_count=3)
     with Collector(join(client, source, 2)) as consumer:
-        until(lambda: figures(native, f"{source}::g") == (0, 0, 0))
+        until(lambda: equals(figures(native, f"{source}::g"), (0, 0, 0)))
     assert [int(event.data) for event in consumer.events] == [2, 3, 4, 5]
 
 
@@ -74,7 +74,7 @@ def test_a_closed_connection_parks_nothing(
     for _ in range(3):
         with join(client, "s", 2) as group:
             assert [event.data for event in islice(group, 2)] == [b"0", b"1"]
-        until(lambda: figures(native, "s::g")[1] == 0)
+        until(lambda: equals(figures(native, "s::g")[1], 0))
     assert figures(native, "s::g") == (20, 0, 0)
 
 
@@ -83,11 +83,11 @@ def test_a_late_ack_settles_a_parked_event(client: Any, native: Any) -> None:
     client.create_subscription_to_stream("g", "s", max_retry_count=0, message_timeout=0.1)
     with join(client, "s") as group:
         late = next(group)
-        until(lambda: figures(native, "s::g") == (0, 0, 1))
+        until(lambda: equals(figures(native, "s::g"), (0, 0, 1)))
         group.ack(late)
         native.append("s", numbered(1, 2))
         assert taken(group, 1) == [(1, 0)]
-        until(lambda: figures(native, "s::g")[:2] == (0, 0))
+        until(lambda: equals(figures(native, "s::g")[:2], (0, 0)))
     assert 0 not in [parked.event.version for parked in native.parked("s::g")]
 
 
@@ -106,7 +106,7 @@ def test_a_late_ack_or_nack_settles_an_event_that_another_connection_holds(
             slow.ack(late)
         else:
             slow.nack(late, action)
-        until(lambda: figures(native, "s::g") == (0, 0, 0))
+        until(lambda: equals(figures(native, "s::g"), (0, 0, 0)))
 
 
 @pytest.mark.parametrize(
@@ -124,7 +124,7 @@ def test_a_stuck_pinned_consumer_delays_only_its_streams(
             append_orders(native, 200, 50)
             next(stuck)
             until(lambda: any(int(event.data) >= 150 for event in healthy.events))
-        until(lambda: figures(native, f"{source}::g") == (0, 0, 0))
+        until(lambda: equals(figures(native, f"{source}::g"), (0, 0, 0)))
     numbers = [int(event.data) for event in healthy.events]
     for stream in range(50):
         assert [n for n in numbers if n % 50 == stream] == list(range(stream, 200, 50))
@@ -149,7 +149,7 @@ def test_links_are_pinned_by_their_target_stream(
     )
     with Collector(join(client, "links", 9)) as first, Collector(join(client, "links", 9)) as other:
         native.append("links", [NewEvent("$>", b"%d@order-%d" % divmod(n, 40)) for n in range(80)])
-        until(lambda: figures(native, "links::g") == (0, 0, 0))
+        until(lambda: equals(figures(native, "links::g"), (0, 0, 0)))
     assert 0 < len(first.events) < len(first.events + other.events) == 80
     assert set(map(key_of, first.events)).isdisjoint(map(key_of, other.events))
 
@@ -163,8 +163,8 @@ def test_a_retried_event_is_delivered_before_queued_events(
     with join(client, "s") as group:
         first = next(group)
         with join(client, "s"):
-            until(lambda: figures(native, "s::g") == (0, 4, 0))
-        until(lambda: len(client.get_subscription_info("g", "s").connections) == 1)
+            until(lambda: equals(figures(native, "s::g"), (0, 4, 0)))
+        until(lambda: equals(len(client.get_subscription_info("g", "s").connections), 1))
         group.nack(first, "retry")
         assert taken(group, 4) == [(0, 1), (1, 0), (2, 0), (3, 0)]
 

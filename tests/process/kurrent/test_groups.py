@@ -22,7 +22,7 @@ from tests.support.kurrent.server import (
     official,
 )
 from tests.support.programs import library
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 pytestmark = pytest.mark.slow
 errors = official().exceptions
@@ -40,7 +40,7 @@ def test_a_group_delivers_old_and_new_events_and_remembers_acks(client: Any, nat
         native.append("s", numbered(3, 5))
         assert taken(group, 1) == [(3, 0)]
         assert next(group).data == b"4"
-        until(lambda: figures(native, "s::g") == (0, 1, 0))
+        until(lambda: equals(figures(native, "s::g"), (0, 1, 0)))
         info = client.get_subscription_info("g", "s")
         assert (info.start_from, info.last_known_event_position) == ("1", "4")
         assert [(one.total_items, one.in_flight_messages) for one in info.connections] == [(4, 1)]
@@ -67,10 +67,10 @@ def test_events_are_retried_parked_and_replayed(client: Any, native: Any) -> Non
         assert taken(group, 2, "retry") == [(0, 0), (0, 1)]
         assert taken(group, 1, "park") == [(1, 0)]
         assert taken(group, 1, "skip") == [(2, 0)]
-        until(lambda: client.get_subscription_info("g", "s").parked_message_count == 2)
+        until(lambda: equals(client.get_subscription_info("g", "s").parked_message_count, 2))
         client.replay_parked_events("g", "s")
         assert taken(group, 2) == [(0, 0), (1, 0)]
-        until(lambda: figures(native, "s::g") == (0, 0, 0))
+        until(lambda: equals(figures(native, "s::g"), (0, 0, 0)))
 
 
 def test_an_event_that_is_not_acknowledged_in_time_is_retried_then_parked(
@@ -80,7 +80,7 @@ def test_an_event_that_is_not_acknowledged_in_time_is_retried_then_parked(
     client.create_subscription_to_stream("g", "s", max_retry_count=1, message_timeout=0.1)
     with client.read_subscription_to_stream("g", "s") as group:
         assert [one.retry_count for one in islice(group, 2)] == [0, 1]
-        until(lambda: figures(native, "s::g") == (0, 0, 1))
+        until(lambda: equals(figures(native, "s::g"), (0, 0, 1)))
     assert [one.reason for one in native.parked("s::g")] == ["not acknowledged in time"]
 
 
@@ -92,7 +92,7 @@ def test_events_with_the_same_id_are_settled_individually(client: Any, native: A
         first, second = islice(group, 2)
         group.ack(first)
         group.nack(second, "park")
-        until(lambda: figures(native, "$all::g") == (0, 0, 1))
+        until(lambda: equals(figures(native, "$all::g"), (0, 0, 1)))
     assert [one.event.version for one in native.parked("$all::g")] == [1]
 
 
@@ -114,7 +114,7 @@ def test_a_group_on_all_applies_its_filter(
     client.create_subscription_to_all("from", commit_position=last + 1, **options)
     with client.read_subscription_to_all("g", event_buffer_size=2) as group:
         assert taken(group, 3) == [(0, 0), (1, 0), (2, 0)]
-        until(lambda: figures(native, "$all::g") == (0, 0, 0))
+        until(lambda: equals(figures(native, "$all::g"), (0, 0, 0)))
     with client.read_subscription_to_all("from") as group:
         assert taken(group, 1) == [(2, 0)]
 
@@ -134,7 +134,7 @@ def test_a_virtual_stream_has_links_and_no_deleted_events(
             found = next(group)
             assert found.data == data
             group.ack(found)
-            until(lambda name=name: figures(native, f"{source}::{name}") == (0, 0, 0))
+            until(lambda name=name: equals(figures(native, f"{source}::{name}"), (0, 0, 0)))
 
 
 def test_a_link_of_a_client_is_resolved_and_acknowledged(client: Any, native: Any) -> None:
@@ -144,7 +144,7 @@ def test_a_link_of_a_client_is_resolved_and_acknowledged(client: Any, native: An
     client.create_subscription_to_stream("g", "links", resolve_links=True)
     with client.read_subscription_to_stream("g", "links") as group:
         assert taken(group, 1) == [(7, 0)]
-        until(lambda: figures(native, "links::g") == (0, 0, 0))
+        until(lambda: equals(figures(native, "links::g"), (0, 0, 0)))
 
 
 def shared_by_two(client: Any, native: Any, strategy: str) -> list[list[Any]]:
@@ -158,7 +158,7 @@ def shared_by_two(client: Any, native: Any, strategy: str) -> list[list[Any]]:
             pyesdb.Append(f"s{n % 20}", NewEvent("E", n, metadata={"$correlationId": n // 3 + 1}))
             for n in range(60)
         )
-        until(lambda: figures(native, "$all::g") == (0, 0, 0))
+        until(lambda: equals(figures(native, "$all::g"), (0, 0, 0)))
     assert sorted(int(one.data) for one in first.events + second.events) == list(range(60))
     return [first.events, second.events]
 
@@ -195,9 +195,9 @@ def test_pinned_events_count_no_retry_while_they_wait(client: Any, native: Any) 
     with client.read_subscription_to_all("g", event_buffer_size=1) as group:
         first = next(group)
         with Collector(client.read_subscription_to_all("g", event_buffer_size=1)) as other:
-            until(lambda: figures(native, "$all::g") == (0, 2, 0))
+            until(lambda: equals(figures(native, "$all::g"), (0, 2, 0)))
             claimed = last_entry()
-            until(lambda: last_entry() > claimed and figures(native, "$all::g") == (0, 2, 0))
+            until(lambda: last_entry() > claimed and equals(figures(native, "$all::g"), (0, 2, 0)))
             assert other.events == []
         group.ack(first)
         assert taken(group, 1) == [(1, 0)]
@@ -260,7 +260,7 @@ def test_moving_the_start_forward_skips_no_event_once_the_group_has_progress(
     client.create_subscription_to_stream("g", "s")
     with client.read_subscription_to_stream("g", "s") as group:
         assert taken(group, 1, "park") == [(0, 0)]
-        until(lambda: figures(native, "s::g") == (0, 0, 1))
+        until(lambda: equals(figures(native, "s::g"), (0, 0, 1)))
     native.append("s", numbered(1, 4))
     client.update_subscription_to_stream("g", "s", stream_position=2)
     with client.read_subscription_to_stream("g", "s") as group:
@@ -416,7 +416,7 @@ def test_a_group_continues_after_a_restart(
             group = client.read_subscription_to_stream("g", "s")
             assert taken(group, 1) == [(0, 0)]
             assert next(group).data == b"1"
-            until(lambda: figures(db.store(), "s::g") == (0, 1, 0))
+            until(lambda: equals(figures(db.store(), "s::g"), (0, 1, 0)))
             server.stop(number)
             with pytest.raises(errors.ServiceUnavailableError):
                 next(group)
@@ -426,4 +426,4 @@ def test_a_group_continues_after_a_restart(
                 db.store().update_subscription("s::g", ack_timeout=5)
             with client.read_subscription_to_stream("g", "s") as group:
                 assert taken(group, 1) == [(1, retries)]
-                until(lambda: figures(db.store(), "s::g") == (0, 0, 0))
+                until(lambda: equals(figures(db.store(), "s::g"), (0, 0, 0)))

@@ -13,7 +13,7 @@ import pytest
 from tests.support.kurrent import server
 from tests.support.kurrent.groups import figures
 from tests.support.programs import node_package, program
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 pytestmark = pytest.mark.slow
 
@@ -43,5 +43,5 @@ def test_the_node_client_uses_groups_on_a_stream_a_category_and_all(
         "listed": ["$all", "$ce-order"],
     }
     for name in "$all::g", "$ce-order::g":
-        until(lambda name=name: figures(native, name)[1:] == (0, 0))
+        until(lambda name=name: equals(figures(native, name)[1:], (0, 0)))
         assert figures(native, name) == (0, 0, 0)

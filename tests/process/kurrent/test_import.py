@@ -13,7 +13,7 @@ from pyesdb import transfer
 from tests.support.kurrent.groups import figures
 from tests.support.kurrent.server import KurrentServer, event, new_store, official
 from tests.support.server.serve_command import COMMAND
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 ANY = official().StreamState.ANY
 
@@ -103,8 +103,8 @@ def test_an_imported_group_delivers_the_unacknowledged_events(
         received = [next(events) for _ in range(10)]
         for revision in acked:
             events.ack(received[revision])
-        until(lambda: figures(native, "a::g") == (0, 10 - len(acked), 0))
-    until(lambda: figures(native, "a::g") == (10 - len(acked), 0, 0))
+        until(lambda: equals(figures(native, "a::g"), (0, 10 - len(acked), 0)))
+    until(lambda: equals(figures(native, "a::g"), (10 - len(acked), 0, 0)))
     with open_server.open() as db:
         target = new_store(db)
         (group,) = transfer.import_kurrentdb(target, open_server.address(native.id)).groups
@@ -125,7 +125,7 @@ def test_the_checkpoint_advances_past_parked_events_but_not_past_events_in_fligh
         first, _, last = (next(events) for _ in range(3))
         events.nack(first, "park")
         events.ack(last)
-        until(lambda: figures(native, native.subscriptions()[0].name) == (0, 1, 1))
+        until(lambda: equals(figures(native, native.subscriptions()[0].name), (0, 1, 1)))
         assert client.get_subscription_info("g").last_checkpointed_event_position == "C:1/P:1"
 
 

@@ -21,7 +21,7 @@ from pyesdb.engine.node.backups import journals
 from tests.support.cli.fixtures import run_here
 from tests.support.server.serve_command import SERVE
 from tests.support.shipping import journal_content, texts_in
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]
 
@@ -84,7 +84,7 @@ def test_the_shipper_prints_a_failure_while_it_runs(
     with running("backup", "ship", url):
         until(lambda: "Continuous backup fails" in capfd.readouterr().err)
         Path("bucket").unlink()
-        until(lambda: run_here("backup", "status", "--data", "data").code == 0)
+        until(lambda: equals(run_here("backup", "status", "--data", "data").code, 0))
 
 
 def test_a_scavenge_lets_the_shipper_of_another_process_run_first(url: str) -> None:

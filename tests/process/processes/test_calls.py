@@ -31,7 +31,7 @@ from pyesdb.server.calls.forwarding import CONNECT_S
 from pyesdb.server.calls.siblings import SILENT_S
 from pyesdb.worker import Worker
 from tests.support.server.process_group import ServerGroup, is_running, one_id_for_each, running
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 from tests.support.worker.harness import Harness, counting, probe
 from tests.support.worker.processes import wait_for
 
@@ -75,14 +75,14 @@ def test_only_its_owner_opens_a_store(
             assert len(list(client.store(store_id).read("s"))) == 1
         metrics = server.read_metrics()
         assert [metrics["pyesdb_store_events", store_id] for store_id in ids] == [1, 1, 1]
-        until(lambda: [server.list_openers(store_id) for store_id in ids] == [[0], [1], [2]])
+        until(lambda: equals([server.list_openers(store_id) for store_id in ids], [[0], [1], [2]]))
 
         def count_native() -> list[int]:
             http = sum("HTTP" in row.address for row in ask(db, ListClients()))
             first, *others = [row.connections for row in ask(db, MeasureServer()).processes]
             return [first - http, *others]
 
-        until(lambda: count_native() == connections)
+        until(lambda: equals(count_native(), connections))
 
 
 def test_metrics_the_console_and_the_list_of_clients_count_each_call_once(
@@ -119,7 +119,7 @@ def test_metrics_the_console_and_the_list_of_clients_count_each_call_once(
     assert sum(row.calls for row in statistics.processes) == sum(calls.values())
     assert [row.pid for row in statistics.processes] == server.pids
     events = sum(value for key, value in after.items() if key[0] == "pyesdb_store_events")
-    until(lambda: ask(db, SumUpStores()).events == events)
+    until(lambda: equals(ask(db, SumUpStores()).events, events))
 
 
 def test_the_owner_follows_the_catalog_before_a_request_is_answered(
@@ -303,8 +303,8 @@ def test_a_silent_process_is_named_and_the_others_continue(
     before = server.read_metrics()
     with server.paused(2):
         ready = partial(probe, server.port, "/health/ready")
-        wait_for(lambda: ready() == (503, SILENT), lambda: f"Readiness is {ready()}.", 60)
-        until(lambda: server.read_metrics()["pyesdb_process_up", "1"] == 1)
+        wait_for(lambda: equals(ready(), (503, SILENT)), lambda: f"Readiness is {ready()}.", 60)
+        until(lambda: equals(server.read_metrics()["pyesdb_process_up", "1"], 1))
         metrics = server.read_metrics()
         assert (metrics["pyesdb_process_up", "2"], metrics[key]) == (0, before[key])
         assert metrics["pyesdb_store_events", ids[2]] == 1
@@ -315,8 +315,8 @@ def test_a_silent_process_is_named_and_the_others_continue(
             pytest.raises(pyesdb.Unavailable),
         ):
             forwarded.store(ids[2]).version("s")
-    until(lambda: probe(server.port, "/health/ready")[0] == 200)
-    until(lambda: server.read_metrics()["pyesdb_process_up", "2"] == 1)
+    until(lambda: equals(probe(server.port, "/health/ready")[0], 200))
+    until(lambda: equals(server.read_metrics()["pyesdb_process_up", "2"], 1))
 
 
 @pytest.mark.release

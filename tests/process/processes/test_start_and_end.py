@@ -22,7 +22,7 @@ from pyesdb.model.calls.monitoring import MeasureServer
 from pyesdb.wire.processes import find_owner, to_alpn
 from tests.support.server.process_group import ServerGroup, is_running, one_id_for_each, running
 from tests.support.server.serve_command import make_certificate
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 from tests.support.worker.processes import wait_for
 
 pytestmark = pytest.mark.timeout(300)
@@ -80,10 +80,10 @@ def test_a_kill_under_load_ends_all_processes_and_loses_nothing(
             stored, own = [event.id for event in store.read("s")], set(ids)
             assert [id_ for id_ in stored if id_ in own] == ids
             assert store.verify().ok
-        until(lambda: all(len(server.list_openers(store_id)) == 1 for store_id in IDS))
+        until(lambda: all(equals(len(server.list_openers(store_id)), 1) for store_id in IDS))
         homes = backend_of(direct).connection.homes
         owners = [homes.links[find_owner(store_id, after)] for store_id in IDS]
-        until(lambda: [homes.of(store_id) for store_id in IDS] == owners)
+        until(lambda: equals([homes.of(store_id) for store_id in IDS], owners))
 
 
 def test_a_follower_moves_to_its_new_process_after_a_restart(tmp_path: Path) -> None:
@@ -229,4 +229,4 @@ def test_the_owner_reports_a_scheduled_scavenge_of_the_first_process(tmp_path: P
             return bool(ask(ChangedStores("t", (), report.cursor)).stores)
 
         assert any(is_reported(f"s{attempt}") for attempt in range(8))
-        until(lambda: server.list_openers(store.id) == [1])
+        until(lambda: equals(server.list_openers(store.id), [1]))

@@ -19,6 +19,7 @@ from pyesdb import NewEvent
 from pyesdb.projections import Projection
 from tests.support.projections.fixtures import kit_of, marked
 from tests.support.projections.kits import CONNECTION_LOST, KINDS, TABLE, Kit, needs_postgres
+from tests.support.waiting import reaches
 
 OTHERS = "pg_stat_activity WHERE pid <> pg_backend_pid() AND backend_type = 'client backend'"
 CUT = f"SELECT pg_terminate_backend(pid) FROM {OTHERS}"
@@ -138,7 +139,7 @@ def test_a_file_replaced_under_a_run_is_noticed(
     made = kit.projection()
     kit.append("a", 1)
     with kit.running(made.projector(kit.store, kit.target)) as future:
-        kit.until(lambda: kit.totals_or_none() == {"a": (1, 1)}, future)
+        kit.until(lambda: reaches(kit.totals_or_none(), {"a": (1, 1)}), future)
         if how == "replaced":
             other = tmp_path / "other.db"
             with sqlite3.connect(other) as connection:

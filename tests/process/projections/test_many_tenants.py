@@ -14,6 +14,7 @@ from pyesdb import NewEvent
 from pyesdb.projections.one_store import projector
 from tests.support.projections.fixtures import kit_of, marked
 from tests.support.projections.kits import Kit
+from tests.support.waiting import reaches
 
 TENANTS = 12
 SESSIONS = "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend'"
@@ -52,7 +53,9 @@ def test_tenants_share_connections(
             for future in futures:
                 if future.done():
                     future.result()
-            return bool(kit.rows(TABLES)) and kit.totals() == {s.id: (times, times) for s in stores}
+            return bool(kit.rows(TABLES)) and reaches(
+                kit.totals(), {s.id: (times, times) for s in stores}
+            )
 
         kit.until(lambda: counted(1))
         kit.until(lambda: kit.rows(SESSIONS)[0][0] <= before + 5)

@@ -13,6 +13,7 @@ from pyesdb.projections.read_models.interface import is_retryable_conflict
 from pyesdb.projections.transactions.batch import ATTEMPTS_MAX
 from tests.support.projections.fixtures import kit_of, marked
 from tests.support.projections.kits import CONNECTION_LOST, KINDS, Kit, needs_postgres
+from tests.support.waiting import reaches
 
 UNDONE = "RAISE EXCEPTION 'undone' USING ERRCODE = '{0}'"
 DO = f"DO $$ BEGIN IF nextval('tries') < {{1}} THEN {UNDONE}; END IF; END $$"
@@ -57,9 +58,9 @@ def test_a_batch_rolled_back_by_its_commit_is_retried(kit: Kit) -> None:
     )
     kit.append("a", 2)
     with kit.running(made.projector(kit.store, kit.target)) as future:
-        kit.until(lambda: kit.totals() == {"a": (3, 2)}, future)
+        kit.until(lambda: reaches(kit.totals(), {"a": (3, 2)}), future)
         kit.append("a", 3)
-        kit.until(lambda: kit.totals() == {"a": (6, 3)}, future)
+        kit.until(lambda: reaches(kit.totals(), {"a": (6, 3)}), future)
     assert future.result() is None
     assert tries(kit) == 4
 
@@ -91,7 +92,7 @@ def test_a_lost_connection_ends_a_run_and_the_next_run_reconnects(kit: Kit) -> N
     made = kit.projection()
     kit.append("a", 1)
     with kit.running(made.projector(kit.store, kit.target)) as future:
-        kit.until(lambda: kit.status(made).position == 1, future)
+        kit.until(lambda: reaches(kit.status(made).position, 1), future)
         kit.change(
             "SELECT pg_terminate_backend(pid) FROM pg_locks "
             "WHERE locktype = 'advisory' AND pid <> pg_backend_pid()"

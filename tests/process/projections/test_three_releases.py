@@ -15,6 +15,7 @@ import pyesdb
 from pyesdb.operations import add_token
 from tests.support.programs import library
 from tests.support.projections.fixtures import Server
+from tests.support.waiting import equals
 from tests.support.worker.bank.deployment import STORES, WORKER, Deployment, Traffic, edit
 from tests.support.worker.processes import ServerProcess, to_url, wait_for
 
@@ -64,7 +65,8 @@ def check_results(traffic: Traffic, url: str, stores: list[pyesdb.Store], receip
         return set(receipts.read_text("utf-8").splitlines())
 
     wait_for(
-        lambda: read_receipts() == traffic.receipts, lambda: str(read_receipts() ^ traffic.receipts)
+        lambda: equals(read_receipts(), traffic.receipts),
+        lambda: str(read_receipts() ^ traffic.receipts),
     )
     for store in stores:
         assert [(info.name, info.parked) for info in store.subscriptions()] == [("receipts-2", 0)]

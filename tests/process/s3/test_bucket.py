@@ -22,7 +22,7 @@ from pyesdb.engine.store.writing import journal
 from tests.support.s3 import BUCKET, S3
 from tests.support.server.proxy import through_proxy
 from tests.support.shipping import journal_content, texts_in
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 
 @pytest.fixture
@@ -148,7 +148,9 @@ def test_appends_continue_during_an_outage(
             proxy.target = s3.port
             proxy.release()
             until(lambda: operations.backup_windows(shop, "default")[0].gaps)
-            until(lambda: operations.backup_status(shop) == operations.BackupStatus(url, True))
+            until(
+                lambda: equals(operations.backup_status(shop), operations.BackupStatus(url, True))
+            )
     assert (restored(s3, "acme"), restored(s3, "default")) == (["a", "b"], texts)
     assert not operations.backup_windows(s3.url(), "acme")[0].gaps
 

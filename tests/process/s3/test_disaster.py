@@ -23,6 +23,7 @@ from tests.support.projections.fixtures import Server, postgres  # noqa: F401
 from tests.support.s3 import S3
 from tests.support.server.proxy import through_proxy
 from tests.support.versions.fixtures import ROOT, TODAY
+from tests.support.waiting import equals
 from tests.support.worker.processes import ServerProcess, WorkerProcess, to_url, wait_for
 from tests.support.worker.seeded.losses.read_models import read_rows
 from tests.support.worker.seeded.losses.server import MAIN
@@ -70,7 +71,9 @@ class Shop:
             event = NewEvent("A", {"number": (number := next(self._numbers)), "plan": ""})
             self._client.store(tenant).append("orders", event)
             self._expected[tenant].append(number)
-        wait_for(lambda: self._read_rows() == self._expected, lambda: self._worker.log[-3000:])
+        wait_for(
+            lambda: equals(self._read_rows(), self._expected), lambda: self._worker.log[-3000:]
+        )
 
     def _read_rows(self) -> dict[str, list[int]]:
         self._worker.check_running()
@@ -86,7 +89,7 @@ class Shop:
     def wait_until_shipped(self) -> None:
         with pyesdb.open(self._admin_url, timeout=60) as admin:
             wait_for(
-                lambda: self._restore_elsewhere(identity_of(admin)) == self._expected,
+                lambda: equals(self._restore_elsewhere(identity_of(admin)), self._expected),
                 lambda: str(operations.backup_status(admin)),
             )
 
@@ -188,7 +191,7 @@ def test_a_cluster_that_has_lost_all_disks_recovers_by_the_manual(
         shutil.rmtree(tmp_path / name)
     shop.reconnect_bucket()
     start_nodes()
-    wait_for(lambda: len(operations.backup_databases(shop.url)) == 2, lambda: "no new folder")
+    wait_for(lambda: equals(len(operations.backup_databases(shop.url)), 2), lambda: "no new folder")
     wait_for(shop.is_refused, lambda: "the empty cluster has not refused the client")
     steps = commands_in("Recover a cluster")
     assert len(steps) <= 3

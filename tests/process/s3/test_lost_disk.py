@@ -19,7 +19,7 @@ from tests.support.cli.fixtures import run_there
 from tests.support.s3 import S3
 from tests.support.server.serve_command import served
 from tests.support.shipping import texts_in
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 TENANTS = "acme", "default", "zeta"
 
@@ -81,7 +81,9 @@ def test_one_command_restores_all_stores_and_settings_after_the_disk_is_lost(
             pool.submit(write_until_the_end, db.store(store_id), times)
             for store_id, times in acknowledged.items()
         ]
-        until(lambda: sum(bool(w.since) for w in operations.backup_windows(db)) == len(TENANTS))
+        until(
+            lambda: equals(sum(bool(w.since) for w in operations.backup_windows(db)), len(TENANTS))
+        )
         configure(db)
         configuration, count = configuration_of(db), max(map(len, acknowledged.values()))
         until(lambda: min(map(len, acknowledged.values())) > count + 50)

@@ -19,7 +19,7 @@ from pyesdb.server.calls.requests import RecentRequests
 from tests.support.server.proxy import Proxy, through_proxy
 from tests.support.server.reading import SOON_S, numbers
 from tests.support.server.tools import serving
-from tests.support.waiting import until
+from tests.support.waiting import equals, reaches, until
 
 
 @pytest.fixture
@@ -209,14 +209,14 @@ def test_followers_and_consumers_continue_after_an_outage(
         for thread in threads:
             thread.start()
         store.append("s", NewEvent("E", 0), timeout=SOON_S)
-        until(lambda: followed == [0] and consumed == [(0, 1)])
+        until(lambda: equals(followed, [0]) and equals(consumed, [(0, 1)]))
         target, proxy.target = proxy.target, 1
         proxy.cut()
         cut.set()
         store.append("s", NewEvent("E", 1), timeout=SOON_S)
         until(lambda: waiting)
         proxy.target = target
-        until(lambda: followed == [0, 1] and len(consumed) == 2)
+        until(lambda: equals(followed, [0, 1]) and reaches(len(consumed), 2))
         store.append("s", NewEvent("E", 2), timeout=SOON_S)
         for thread in threads:
             thread.join(SOON_S)

@@ -21,7 +21,7 @@ from pyesdb.server.calls.queries import ClientQueries
 from tests.support.server.proxy import Proxy, through_proxy
 from tests.support.server.reading import SOON_S, numbers
 from tests.support.server.tools import serving
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 NEVER_S = 3600.0
 
@@ -150,4 +150,4 @@ def test_a_client_changes_nodes_only_after_its_backup_download_has_finished(
             assert link.reconnector.place[1] == first.port
 
         db.backup_store("default", tmp_path / "backup", on_progress=cut_off)
-        until(lambda: link.reconnector.place[1] == other.port and link.connected)
+        until(lambda: equals(link.reconnector.place[1], other.port) and link.connected)

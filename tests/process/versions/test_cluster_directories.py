@@ -26,7 +26,7 @@ from tests.support.kurrent.overlapping import post_numbers
 from tests.support.server.api import Shop, ok, positions, problem
 from tests.support.server.http import http_client
 from tests.support.versions.fixtures import LATEST, PREVIOUS_FORMAT, Sources, Start, rare, slow
-from tests.support.waiting import until
+from tests.support.waiting import reaches, until
 
 pytestmark = [pytest.mark.usefixtures("program"), pytest.mark.timeout(400)]
 
@@ -253,7 +253,7 @@ def test_a_cluster_and_its_backups_can_be_downgraded_to_a_release(
     def is_shipped() -> bool:
         with suppress(pyesdb.PyesdbError), pyesdb.open(":memory:") as db:
             restore_store(db, "today-a", url=url)
-            return db.store("today-a").version("s") == len(types) - 1
+            return reaches(db.store("today-a").version("s"), len(types) - 1)
         return False
 
     until(is_shipped)

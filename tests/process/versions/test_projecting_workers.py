@@ -10,7 +10,7 @@ from tests.support.projections.kits import TABLE, UPSERT
 from tests.support.projections.turns import Workers, on, workers  # noqa: F401
 from tests.support.server.tools import serving
 from tests.support.versions.fixtures import LATEST, Start, rare
-from tests.support.waiting import until
+from tests.support.waiting import reaches, until
 
 pytestmark = pytest.mark.slow
 WORKER = Identity("worker", ("*",), frozenset({"read", "write"}))
@@ -52,7 +52,7 @@ def test_both_releases_fill_one_read_model(start: Start, workers: Workers, relea
         for _ in range(30):
             results = today.run(*[today.append(store_id, 1) for store_id in store_ids])
             assert not any(result.error for result in results if not result.blocked)
-        until(lambda: kit.checkpoint() == [30, 30, 31])
+        until(lambda: reaches(kit.checkpoint(), [30, 30, 31]))
         assert (
             released("[f.error for f in worker.status().failures if 'locked' not in f.error]") == []
         )

@@ -15,6 +15,7 @@ from tests.support.cli.fixtures import run_here
 from tests.support.cluster.fixtures import cluster, program  # noqa: F401  (fixtures)
 from tests.support.cluster.serving import Cluster, wait_until_healthy
 from tests.support.versions.fixtures import LATEST, TODAY, Sources, rare
+from tests.support.waiting import equals
 from tests.support.worker.processes import wait_for
 from tests.support.worker.seeded import rules
 from tests.support.worker.seeded.scenario import Scenario
@@ -87,7 +88,7 @@ def test_workers_run_while_a_released_cluster_is_upgraded(
 
     def verify() -> None:
         command = "cluster", "verify", "--url", cluster.url("a")
-        wait_for(lambda: run_here(*command).code == 0, lambda: run_here(*command).out)
+        wait_for(lambda: equals(run_here(*command).code, 0), lambda: run_here(*command).out)
 
     scenario = Scenario(tmp_path, site, "rolling")
     with scenario.running():

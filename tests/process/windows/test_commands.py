@@ -15,7 +15,7 @@ import pyesdb
 from pyesdb import NewEvent, encryption
 from pyesdb.cli import exits
 from pyesdb.server.console.visit import find_time_zone
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 from tests.support.windows.processes import (
     PYESDB,
     last_word,
@@ -154,7 +154,7 @@ def test_a_worker_consumes_projects_and_stops(through_server: bool, signal: str)
         if through_server:
             target = "--url", last_word(stack.enter_context(running(*PYESDB, *SERVE)))
         worker = stack.enter_context(running(*signalled(signal, "work", "shops:worker", *target)))
-        until(lambda: projected() == [("order-1",)])
+        until(lambda: equals(projected(), [("order-1",)]))
         assert stop(worker) == exits.OK
 
 

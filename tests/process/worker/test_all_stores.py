@@ -21,6 +21,7 @@ from pyesdb.testing import frozen_clock
 from pyesdb.worker import SomeStoresFailed, StoreLag
 from pyesdb.worker.consumers.deploys import format_selector
 from tests.support.cli.command_tree import ANSWERS
+from tests.support.waiting import equals
 from tests.support.worker.harness import Harness, counted, result_of
 
 Command = Callable[..., Any]
@@ -310,7 +311,9 @@ def test_a_consumer_is_not_removed_while_another_worker_declares_it(rig: Harness
             return False
 
     with rig.running(other):
-        rig.until(lambda: [(one.lag, one.in_flight) for one in store.subscriptions()] == [(0, 0)])
+        rig.until(
+            lambda: equals([(one.lag, one.in_flight) for one in store.subscriptions()], [(0, 0)])
+        )
         with pytest.raises(pyesdb.ConflictError, match=r"worker 'shop' .*Nothing was removed"):
             result_of(rig.worker().remove_consumer("billing"))
         rig.until(removes_elsewhere)

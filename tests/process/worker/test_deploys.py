@@ -7,6 +7,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.projections import Projection, ProjectionSuperseded
+from tests.support.waiting import equals, reaches
 from tests.support.worker.deploys import check_replacing_a_consumer
 from tests.support.worker.harness import Harness, counted, result_of
 
@@ -27,12 +28,12 @@ def test_a_worker_with_a_lower_version_fails_until_it_rebuilds(
     with pytest.raises(ProjectionSuperseded):
         result_of(old.run_until_idle())
     with rig.running(old):
-        rig.until(lambda: len(old.status().failures) == 2)
+        rig.until(lambda: equals(len(old.status().failures), 2))
         assert rig.count("t-0") == 0
         result_of(old.rebuild("counts"))
         for store in stores:
             store.append("s", NewEvent("E"))
-        rig.until(lambda: rig.count("t-0") == 2 and not old.status().failures)
+        rig.until(lambda: reaches(rig.count("t-0"), 2) and not old.status().failures)
     assert caplog.text.count("version 2 has run") == 1
 
 

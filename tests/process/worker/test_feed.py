@@ -30,7 +30,7 @@ from pyesdb.worker.jobs.fed_claims import FedClaims
 from tests.support.options import chosen
 from tests.support.server.proxy import through_proxy
 from tests.support.server.tools import serving
-from tests.support.waiting import until
+from tests.support.waiting import equals, reaches, until
 from tests.support.worker.feeds import is_claiming, is_drained
 from tests.support.worker.harness import Harness, counted
 
@@ -111,8 +111,8 @@ def test_a_new_event_reaches_the_worker_without_a_query(
             count(kind, answer)
         for store in stores * 5:
             write(store)
-        rig.until(lambda: len(rig.handled) == 15)
-        rig.until(lambda: all(counted(rig.into("all"), s.id) == (5, 15) for s in stores))
+        rig.until(lambda: reaches(len(rig.handled), 15))
+        rig.until(lambda: all(reaches(counted(rig.into("all"), s.id), (5, 15)) for s in stores))
         assert not queries
         rig.until(lambda: not any(s.subscription_info("notes").in_flight for s in stores))
 
@@ -132,9 +132,9 @@ def test_queued_events_wait_for_a_retry_but_not_for_a_deferral(
         wait_for_feed(local, worker, "t-1")
         for _ in range(3):
             write(store)
-        local.until(lambda: queued_count(worker) == 2)
+        local.until(lambda: equals(queued_count(worker), 2))
         gate.opened.set()
-        local.until(lambda: len(local.handled) == 3 and not worker.status().failures)
+        local.until(lambda: reaches(len(local.handled), 3) and not worker.status().failures)
     assert positions(local) == expected
     assert [event.attempt for event in gate.events if event.position > 1] == [1, 1]
 
@@ -158,17 +158,17 @@ def test_a_thawed_or_recovered_store_gets_pending_acks_without_waiting_for_lease
             wait_for_feed(rig, worker, "t-1")
             for _ in range(3):
                 write(store)
-            rig.until(lambda: queued_count(worker) == 2)
+            rig.until(lambda: equals(queued_count(worker), 2))
         rig.until(gate.entered.is_set)
         getattr(rig.db, leave)("t-1")
         rig.until(lambda: not worker.status().stores)
         gate.opened.set()
         rig.until(lambda: rig.handled and worker._run.schedule.is_idle())
         getattr(rig.db, come_back)("t-1")
-        rig.until(lambda: len(rig.handled) == 3)
+        rig.until(lambda: reaches(len(rig.handled), 3))
         wait_for_feed(rig, worker, "t-1")
         write(rig.db.store("t-1"))
-        rig.until(lambda: len(rig.handled) == 4)
+        rig.until(lambda: reaches(len(rig.handled), 4))
     assert [(event.position, event.attempt) for event in gate.events] == [
         (position, 1) for position in (1, 2, 3, 4)
     ]
@@ -191,9 +191,9 @@ def test_a_projection_detects_that_its_store_was_replaced_by_an_older_copy(tmp_p
         worker.consumer("notes", E)(rig.note)
         with rig.running(worker):
             wait_for_feed(rig, worker, "t-1")
-            rig.until(lambda: rig.count("t-1") == 1)
+            rig.until(lambda: reaches(rig.count("t-1"), 1))
             write(db.store("t-1"))
-            rig.until(lambda: rig.count("t-1") == 2)
+            rig.until(lambda: reaches(rig.count("t-1"), 2))
             db.freeze_store("t-1")
             rig.until(lambda: not worker.status().stores)
             proxy.target = older_server.port
@@ -215,9 +215,9 @@ def test_other_streams_proceed_past_a_hanging_call(
         local.until(lambda: local.handled)
         for stream in "ac":
             write(store, stream)
-        local.until(lambda: len(local.handled) == 2)
+        local.until(lambda: reaches(len(local.handled), 2))
         gate.opened.set()
-        local.until(lambda: len(local.handled) == 5)
+        local.until(lambda: reaches(len(local.handled), 5))
         wait_for_feed(local, worker, "t-1")
     assert positions(local) == [3, 5, 1, 2, 4]
 
@@ -229,11 +229,11 @@ def test_a_queued_event_is_read_again_after_a_redaction(local: Harness) -> None:
     with local.running(worker):
         wait_for_feed(local, worker, "t-1")
         write(store, count=2)
-        local.until(lambda: queued_count(worker) == 1)
+        local.until(lambda: equals(queued_count(worker), 1))
         store.redact(E, data={"secret": None}, reason="a request")
-        local.until(lambda: queued_count(worker) == 0)
+        local.until(lambda: equals(queued_count(worker), 0))
         gate.opened.set()
-        local.until(lambda: len(local.handled) == 2)
+        local.until(lambda: reaches(len(local.handled), 2))
     assert (gate.events[1].json(), gate.events[1].attempt) == ({"secret": None}, 1)
 
 
@@ -322,7 +322,7 @@ def test_events_claimed_in_a_lost_answer_are_delivered_before_their_lease_ends(
             write(store)
             local.until(lambda: lost)
             write(store)
-            local.until(lambda: len(local.handled) == 2)
+            local.until(lambda: reaches(len(local.handled), 2))
     assert [(event.position, event.attempt) for event in gate.events] == [(1, 1), (2, 1)]
 
 
@@ -418,6 +418,6 @@ def test_the_last_acks_of_other_stores_are_stored_although_one_store_fails(
         monkeypatch.setattr(FedClaims, "take_unsent", lambda *_: [])
         for store in stores:
             write(store)
-        local.until(lambda: len(local.handled) == 3)
+        local.until(lambda: reaches(len(local.handled), 3))
         monkeypatch.setattr(Poller, "store_settlements", fail_for_first)
     assert [store.subscription_info("notes").in_flight for store in stores] == [1, 0, 0]

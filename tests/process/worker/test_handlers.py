@@ -15,6 +15,7 @@ import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.worker import AsyncWorker, Defer
 from pyesdb.worker.consumers import calls, detaching
+from tests.support.waiting import equals, reaches
 from tests.support.worker.harness import Harness, result_of
 
 
@@ -62,9 +63,9 @@ def test_a_hanging_handler_blocks_only_its_own_stream(rig: Harness) -> None:
         rig.until(lambda: rig.handled)
         store.append("a", NewEvent("E"))
         store.append("c", NewEvent("E"))
-        rig.until(lambda: ("t-1", 5) in rig.handled and len(worker.status().turns) == 1)
+        rig.until(lambda: ("t-1", 5) in rig.handled and equals(len(worker.status().turns), 1))
         handler.release.set()
-        rig.until(lambda: len(rig.handled) == 4)
+        rig.until(lambda: reaches(len(rig.handled), 4))
     assert (handler.calls, [position for _, position in rig.handled]) == ([1], [3, 5, 2, 4])
     assert result_of(worker.lag("notes")) == 0
 
@@ -115,7 +116,7 @@ def test_a_running_call_blocks_its_stream_even_after_its_event_is_parked(local: 
         store.append("b", NewEvent("E"))
         local.until(lambda: local.handled)
         handler.release.set()
-        local.until(lambda: len(local.handled) == 2)
+        local.until(lambda: reaches(len(local.handled), 2))
     assert [position for _, position in local.handled] == [3, 2]
 
 
@@ -252,7 +253,7 @@ def test_a_cancelled_handler_fails_only_its_event(
     worker.projection(counts, into=local.into)
     store.append("a", NewEvent("Bad"))
     with local.running(worker):
-        local.until(lambda: parked(store) and len(worker.status().failures) == 2)
+        local.until(lambda: parked(store) and equals(len(worker.status().failures), 2))
         assert all("CancelledError" in failure.error for failure in worker.status().failures)
         local.db.create_store("t-2").append("a", NewEvent("E"))
         local.until(lambda: local.count("t-2"))

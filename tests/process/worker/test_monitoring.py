@@ -18,6 +18,7 @@ from pyesdb.worker import probes
 from pyesdb.worker.consumers import calls
 from pyesdb.worker.projections import runner
 from tests.support.server.tools import serving
+from tests.support.waiting import equals
 from tests.support.worker.harness import Harness, probe, result_of
 
 
@@ -64,7 +65,7 @@ def test_an_idle_worker_notices_a_lost_server(local: Harness, *, is_async: bool)
         with probes.serving(worker, "127.0.0.1", 0) as port:
             assert probe(port, "/health/ready")[0] == 503
             with local.running(worker):
-                local.until(lambda: probe(port, "/health/ready")[0] == 200)
+                local.until(lambda: equals(probe(port, "/health/ready")[0], 200))
                 server.close()
                 local.until(lambda: worker.status().unreachable)
                 assert probe(port, "/health/ready") == (503, "The database does not answer.\n")

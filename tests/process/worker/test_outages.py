@@ -14,6 +14,7 @@ from pyesdb import NewEvent, select
 from pyesdb.api.sync import consumer as consumers
 from pyesdb.worker import Defer
 from pyesdb.worker.consumers import crash_suspects
+from tests.support.waiting import reaches
 from tests.support.worker.harness import Harness
 
 pytestmark = pytest.mark.slow
@@ -40,7 +41,7 @@ def test_a_hanging_consumer_leaves_threads_for_the_other_work(
             local.until(lambda: len(hanging) >= 2)
             for store in stores:
                 store.append("b", NewEvent("E"))
-            local.until(lambda: len(hanging) == 4 or len(local.handled) == 6)
+            local.until(lambda: len(hanging) == 4 or reaches(len(local.handled), 6))
             assert len(hanging) < 4
             local.until(lambda: all(local.count(store.id) for store in stores))
         finally:
@@ -112,7 +113,7 @@ def test_last_attempts_after_a_crash_run_one_at_a_time(
             for _ in range(2):
                 stack.enter_context(store.consume("notes")).get(timeout=60)
         with rig.running(worker):
-            rig.until(lambda: len(events) == 3)
+            rig.until(lambda: reaches(len(events), 3))
     assert [(event.attempt, event.last_reason) for event in events] == [
         (3, crash_suspects.WAITS)
     ] * 3

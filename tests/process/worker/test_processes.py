@@ -21,7 +21,7 @@ from pyesdb import NewEvent, select
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster.ports import free_ports
 from tests.support.server.serve_command import COMMAND, served
-from tests.support.waiting import until
+from tests.support.waiting import equals, reaches, until
 from tests.support.worker.harness import counted, probe
 
 ROOT = Path(__file__).parents[3]
@@ -61,7 +61,7 @@ def test_a_signal_lets_the_event_in_flight_finish(
         worker = start(half, "--data", data_dir)
         store = db.create_store("t-1")
         store.append("s", NewEvent("E"))
-        until(lambda: handled(tmp_path) and counted(tmp_path / "t-1.db", "t-1") == (1, 1))
+        until(lambda: handled(tmp_path) and reaches(counted(tmp_path / "t-1.db", "t-1"), (1, 1)))
         store.update_subscription("notes", ack_timeout=600)
         db.create_store("t-2").append("s", NewEvent("E"))  # the worker is running by now
         until(lambda: ("t-2", 1) in handled(tmp_path))
@@ -172,7 +172,7 @@ def test_workers_are_killed_in_turn_while_the_server_restarts(
 
         # nothing is written any more: only timers can deliver the last reminders and leases
         wanted = {(store.id, event.position) for store in stores for event in store.read_all()}
-        until(lambda: handled(tmp_path) == wanted)
+        until(lambda: equals(handled(tmp_path), wanted))
         for store in stores:
             positions = [event.position for event in store.read_all(select=select.event_type("E"))]
             path = tmp_path / f"{store.id}.db"

@@ -18,6 +18,7 @@ from pyesdb.projections.many_stores import model_cache
 from pyesdb.worker.jobs.stores import TenantStores
 from pyesdb.worker.projections import model_checks
 from pyesdb.worker.projections.model_checks import ModelChecks
+from tests.support.waiting import equals
 from tests.support.worker.harness import Harness, counted
 
 STORES = "t-a", "t-b", "t-c"
@@ -67,7 +68,7 @@ def projecting(rig: Harness, into: Any = None) -> Iterator[Any]:
 
 def wait_for_count(rig: Harness, count: int) -> None:
     model, expected = rig.folder / "read.db", (count, count * (count + 1) // 2)
-    rig.until(lambda: all(counted(model, store_id) == expected for store_id in STORES))
+    rig.until(lambda: all(equals(counted(model, store_id), expected) for store_id in STORES))
 
 
 def wait_until_closed(rig: Harness, worker: Any) -> None:
@@ -134,7 +135,7 @@ def test_a_dropped_table_is_a_loss_until_another_process_rebuilds(
     monkeypatch.setattr("pyesdb.worker.reports.reporting.WAITING_S", 0.05)
     with projecting(local) as worker:
         change(local.folder / "read.db", "DROP TABLE counts")
-        local.until(lambda: [loss.kind for loss in worker.status().losses] == ["table"] * 3)
+        local.until(lambda: equals([loss.kind for loss in worker.status().losses], ["table"] * 3))
         worker.rebuild("counts", outdated=True)
         local.until(lambda: not worker.status().losses)
         wait_for_count(local, 2)
@@ -170,7 +171,7 @@ def test_a_check_reads_one_checkpoint_of_an_engine(
         CheckpointSet, "read", lambda s, name, ids: reads.append(len(ids)) or read(s, name, ids)
     )
     with projecting(local, engine):
-        local.until(lambda: reads[-10:] == [1] * 10)
+        local.until(lambda: equals(reads[-10:], [1] * 10))
         copy(local.folder / "old.db", local.folder / "read.db")
         wait_for_count(local, 2)
     engine.dispose()
@@ -184,5 +185,5 @@ def test_an_outdated_history_is_read_again_before_it_is_a_failure(
         local.until(worker._run.schedule.is_idle)
         worker._run.schedule.find("t-a").history = History(1, "2026-01-01T00:00:00+00:00")
         local.db.store("t-a").append("s", NewEvent("E"))
-        local.until(lambda: counted(local.folder / "read.db", "t-a")[0] == 3)
+        local.until(lambda: equals(counted(local.folder / "read.db", "t-a")[0], 3))
     assert not [text for text in caplog.messages if "rebuild" in text]

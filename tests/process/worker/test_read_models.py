@@ -13,7 +13,7 @@ from pyesdb.projections import Projection
 from pyesdb.projections.many_stores import model_cache
 from pyesdb.worker.projections import runner
 from tests.support.projections.fixtures import Server, postgres  # noqa: F401
-from tests.support.waiting import until
+from tests.support.waiting import equals, reaches, until
 from tests.support.worker.harness import Harness, counted
 
 
@@ -28,7 +28,7 @@ def test_setup_runs_again_only_for_a_new_read_model(local: Harness) -> None:
             if count == 3:
                 local.into("t-1").unlink()
             store.append("s", NewEvent("E"))
-            local.until(lambda: local.count("t-1") == count and not worker.status().busy)  # noqa: B023
+            local.until(lambda: reaches(local.count("t-1"), count) and not worker.status().busy)  # noqa: B023
             assert (len(setups), worker.status().failures) == (expected, ())
 
 
@@ -128,8 +128,10 @@ def test_a_blocked_connection_pool_blocks_nothing_else_and_locks_end_with_transa
             with pool.connection():
                 for count, store in enumerate(stores, 1):
                     store.append("s", NewEvent("E"))
-                    local.until(lambda: len(local.handled) == count and counted(file, store.id)[0])  # noqa: B023
-            local.until(lambda: len(holders) == 6)
+                    local.until(
+                        lambda: reaches(len(local.handled), count) and counted(file, store.id)[0]  # noqa: B023
+                    )
+            local.until(lambda: equals(len(holders), 6))
             [session] = project_one_more()
             assert not admin.execute(query).fetchall()
             admin.execute("SELECT pg_terminate_backend(%s)", session)
@@ -162,7 +164,7 @@ def test_idle_stores_with_their_own_targets_keep_few_connections(
             pools[f"t-{number}"] = stack.enter_context(pool) if pooled else address
             local.db.create_store(f"t-{number}").append("s", NewEvent("E"))
         with local.running(worker):
-            local.until(lambda: len(handled) == 10 and not worker.status().busy)
+            local.until(lambda: reaches(len(handled), 10) and not worker.status().busy)
             kept = 0 if pooled else model_cache.CONNECTIONS_MAX
-            local.until(lambda: admin.execute(query, [name]).rowcount == kept)
+            local.until(lambda: equals(admin.execute(query, [name]).rowcount, kept))
         until(lambda: not admin.execute(query, [name]).rowcount)

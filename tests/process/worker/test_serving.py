@@ -18,6 +18,7 @@ from pyesdb.testing import frozen_clock
 from pyesdb.worker import AsyncWorker, Defer, Worker
 from pyesdb.worker.consumers import turns
 from pyesdb.worker.scheduling import schedule
+from tests.support.waiting import equals, reaches
 from tests.support.worker.harness import Harness, counting, result_of
 
 E = select.event_type("E")
@@ -35,10 +36,12 @@ def test_old_and_new_stores_are_served(rig: Harness) -> None:
     worker.consumer("notes", E)(rig.note)
     worker.projection(rig.projection(), into=rig.into)
     with rig.running(worker):
-        rig.until(lambda: len(rig.handled) == 2 and rig.count("t-old") == 2)
+        rig.until(lambda: reaches(len(rig.handled), 2) and reaches(rig.count("t-old"), 2))
         write(rig.db.create_store("t-new"))
         write(old)
-        rig.until(lambda: (len(rig.handled), rig.count("t-old"), rig.count("t-new")) == (4, 3, 1))
+        rig.until(
+            lambda: reaches((len(rig.handled), rig.count("t-old"), rig.count("t-new")), (4, 3, 1))
+        )
         assert worker.status().stores == 2
     assert sorted(rig.handled) == [("t-new", 1), ("t-old", 1), ("t-old", 2), ("t-old", 3)]
     info = old.subscription_info("notes")
@@ -61,9 +64,9 @@ def test_a_worker_releases_stores_and_serves_them_again(rig: Harness) -> None:
     ]
     with rig.running(worker):
         for position, (leave, come_back) in enumerate(changes, 1):
-            rig.until(lambda: worker.status().stores == 1)
+            rig.until(lambda: equals(worker.status().stores, 1))
             leave()
-            rig.until(lambda: worker.status().stores == 0)
+            rig.until(lambda: equals(worker.status().stores, 0))
             come_back()
             write(store)
             rig.until(lambda: ("t-1", position) in rig.handled)  # noqa: B023
@@ -87,7 +90,7 @@ def test_a_failing_handler_is_retried_parked_and_reported(rig: Harness) -> None:
     with rig.running(worker):
         rig.until(lambda: any(info.parked for info in bad.subscriptions()))
         write(rig.db.create_store("t-good"))
-        rig.until(lambda: rig.handled == [("t-good", 1)])
+        rig.until(lambda: equals(rig.handled, [("t-good", 1)]))
         [failure] = worker.status().failures
         assert (failure.store_id, failure.name, failure.count) == ("t-bad", "notes", 2)
         assert failure.error == "ValueError: no mail server"
@@ -172,7 +175,7 @@ def test_a_deferred_event_wakes_its_idle_tenant(rig: Harness) -> None:
 
     write(rig.db.create_store("t-1"))
     with rig.running(worker):
-        rig.until(lambda: len(calls) == 2)
+        rig.until(lambda: reaches(len(calls), 2))
     assert calls[1] >= calls[0] + timedelta(seconds=0.3)
 
 
@@ -218,7 +221,7 @@ def test_an_idle_store_has_no_open_files(local: Harness, monkeypatch: pytest.Mon
         write(local.db.create_store(f"t-{number}"))
     node = node_of(local.db)
     with local.running(worker):
-        local.until(lambda: len(local.handled) == 3)
+        local.until(lambda: reaches(len(local.handled), 3))
         local.until(
             lambda: not [one for one in node.open_stores.all() if one.store_id != "default"]
         )
@@ -253,7 +256,7 @@ def test_unselected_events_do_not_count_as_lag(local: Harness) -> None:
     worker.consumer("notes", E)(local.note)
     store.append("s", NewEvent("Other"))
     with local.running(worker):
-        local.until(lambda: [info.lag for info in store.subscriptions()] == [0])
+        local.until(lambda: equals([info.lag for info in store.subscriptions()], [0]))
 
 
 def test_declared_settings_are_applied_and_a_changed_selector_is_refused(local: Harness) -> None:

@@ -15,6 +15,7 @@ from pyesdb.cli.output import show
 from pyesdb.testing import frozen_clock
 from pyesdb.worker import SomeStoresFailed
 from pyesdb.worker.consumers import deploys, polling, skips
+from tests.support.waiting import equals
 from tests.support.worker.harness import Harness, result_of
 
 Command = Callable[..., Any]
@@ -80,7 +81,7 @@ def test_the_loss_is_predicted_and_lasts_until_it_is_accepted(rig: Harness) -> N
     result_of(new.run_until_idle())
     append(store, "New")
     with rig.running(new):
-        rig.until(lambda: ("t-1", 4) in rig.handled and job_loss(new) == "skipped")
+        rig.until(lambda: ("t-1", 4) in rig.handled and equals(job_loss(new), "skipped"))
         assert losses(new) == {"t-1": 2}
         assert result_of(release(rig, "New", "Old").accept_loss("mails")) == ["t-1"]
         rig.until(lambda: job_loss(new) is None)

@@ -20,6 +20,7 @@ from pyesdb.api.sync import consumer as consumers
 from pyesdb.worker import Defer, Worker
 from pyesdb.worker.consumers import detaching
 from pyesdb.worker.jobs.fed_claims import FedClaims
+from tests.support.waiting import equals, reaches
 from tests.support.worker.feeds import is_claiming
 from tests.support.worker.harness import Harness, result_of
 
@@ -132,9 +133,9 @@ def test_a_backlog_is_delivered_in_full_batches_and_a_new_event_without_delay(ri
     store = rig.db.create_store("t-1")
     store.append("a", [NewEvent("E") for _ in range(1250)])
     with outbox(rig, rig.worker(), batch=600) as broker:
-        rig.until(lambda: len(broker.done) == 1250)
+        rig.until(lambda: reaches(len(broker.done), 1250))
         fill(store, "a")
-        rig.until(lambda: len(broker.done) == 1251)
+        rig.until(lambda: reaches(len(broker.done), 1251))
     assert [len(batch) for batch in broker.batches] == [600, 600, 50, 1]
     broker.check_order()
     assert is_settled(store)
@@ -153,9 +154,9 @@ def test_only_the_failing_event_of_a_batch_counts_attempts(rig: Harness, *, is_l
         if is_live:
             wait_for_feed(rig, worker)
             store.append_many(appends)
-        rig.until(lambda: len(broker.done) == 3 and info_of(store).parked)
+        rig.until(lambda: reaches(len(broker.done), 3) and info_of(store).parked)
         store.append("c", [NewEvent("E"), NewEvent("E")])
-        rig.until(lambda: len(broker.done) == 5)
+        rig.until(lambda: reaches(len(broker.done), 5))
     assert (broker.batches[0], broker.batches[-1]) == ([1, 2, 3, 4, 5], [6, 7])
     assert sorted(broker.batches[1:-1]) == [[1], [2], [2], [2], [4], [5]]
     assert [(one.event.position, one.attempts) for one in store.parked("outbox")] == [(2, 3)]
@@ -177,7 +178,7 @@ def test_after_an_outage_the_retries_come_in_batches_again(local: Harness) -> No
 
     broker.result = send
     with outbox(local, local.worker(), broker, batch=30):
-        local.until(lambda: sum(sent) == 30)
+        local.until(lambda: reaches(sum(sent), 30))
     assert (info_of(store).parked, max(sent) > 1) == (0, True)
 
 
@@ -217,7 +218,7 @@ def test_defer_applies_to_the_whole_batch(local: Harness) -> None:
     fill(store, "aab")
     broker.result = lambda events: None if events[0].last_reason else Defer(timedelta(0))
     with outbox(local, local.worker(), broker, batch=5):
-        local.until(lambda: len(broker.done) == 6)
+        local.until(lambda: reaches(len(broker.done), 6))
     assert Counter((event.position, event.last_reason) for event in broker.done) == {
         (position, reason): 1 for position in (1, 2, 3) for reason in ("", "deferred")
     }
@@ -284,7 +285,7 @@ def test_the_parallel_option_limits_how_many_streams_run_at_once(
             store.append_many(appends)
         rig.until(lambda: len(broker.running) >= 4 and len(worker.status().turns) >= 4)
         broker.release.set()
-        rig.until(lambda: len(broker.done) == 12)
+        rig.until(lambda: reaches(len(broker.done), 12))
     assert (broker.most_at_once, is_settled(store)) == (4, True)
     broker.check_order()
 
@@ -327,21 +328,21 @@ def test_parallel_batches_divide_the_streams(local: Harness) -> None:
     store = local.db.create_store("t-1")
     fill(store, "abc" * 4, "Hang")
     with outbox(local, local.worker(), parallel=3, batch=4) as broker:
-        local.until(lambda: len(broker.running) == 3)
+        local.until(lambda: equals(len(broker.running), 3))
         assert sorted(broker.batches) == [[1, 4, 7, 10], [2, 5, 8, 11], [3, 6, 9, 12]]
 
 
 def test_without_ordering_the_events_of_one_stream_run_in_parallel(local: Harness) -> None:
     fill(local.db.create_store("t-1"), "aaa", "Hang")
     with outbox(local, local.worker(), parallel=3, order="none") as broker:
-        local.until(lambda: len(broker.running) == 3)
+        local.until(lambda: equals(len(broker.running), 3))
 
 
 def test_stop_finishes_the_calls_and_returns_the_other_events(rig: Harness) -> None:
     store, worker = rig.db.create_store("t-1"), rig.worker()
     fill(store, "abcde", "Hang")
     with outbox(rig, worker, parallel=2) as broker:
-        rig.until(lambda: len(broker.running) == 2)
+        rig.until(lambda: equals(len(broker.running), 2))
         worker.stop()
         rig.until(lambda: not worker.status().ready)
     assert (len(broker.done), info_of(store).in_flight, info_of(store).lag) == (2, 0, 3)
@@ -391,7 +392,7 @@ def test_the_feed_delivers_events_to_batches_and_parallel_calls(
             wait_for_feed(local, worker)
             count = len(broker.done) + 100
             store.append("a", [NewEvent("E") for _ in range(100)])
-            local.until(lambda: len(broker.done) == count)  # noqa: B023
+            local.until(lambda: reaches(len(broker.done), count))  # noqa: B023
             assert count < 1000
 
 
@@ -412,7 +413,7 @@ def test_a_hanging_stream_does_not_fill_the_window(
         local.until(lambda: broker.done)
         assert [event.stream for event in broker.done] == ["b"]
         broker.release.set()
-        local.until(lambda: len(broker.done) == 22)
+        local.until(lambda: reaches(len(broker.done), 22))
     broker.check_order()
     assert {event.attempt for event in broker.done} == {1}
 
@@ -426,7 +427,9 @@ def test_a_call_that_outlasts_its_lease_is_not_repeated(
     count = options.get("batch", 1)
     fill(store, "ab"[:count], "Hang")
     with outbox(local, local.worker(), ack_timeout=0.5, max_retries=1, **options) as broker:
-        local.until(lambda: broker.calls and (info_of(store).parked == count or broker.calls[1:]))
+        local.until(
+            lambda: broker.calls and (reaches(info_of(store).parked, count) or broker.calls[1:])
+        )
         broker.release.set()
         local.until(lambda: is_settled(store) and not info_of(store).parked)
     assert len(broker.calls) == 1

@@ -10,6 +10,7 @@ from pyesdb import DeadlineExceeded, NewEvent
 from pyesdb.client.store import RemoteStore
 from pyesdb.model.calls.queries import Examine
 from pyesdb.projections.transactions import origin
+from tests.support.waiting import reaches
 from tests.support.worker.harness import Harness
 
 pytestmark = pytest.mark.parametrize("rig", ["threads-server", "tasks-server"], indirect=True)
@@ -36,7 +37,7 @@ def test_a_backlog_is_read_from_a_slow_server(
     timeouts, worker = slow_down(monkeypatch, 1.5), rig.worker()
     worker.projection(rig.projection(), into=rig.into)
     with rig.running(worker):
-        rig.until(lambda: rig.count("t-1") == 300 or bool(worker.status().failures))
+        rig.until(lambda: reaches(rig.count("t-1"), 300) or bool(worker.status().failures))
         assert worker.status().failures == ()
     assert timeouts
 

@@ -8,6 +8,7 @@ from pyesdb import NewEvent, select
 from pyesdb.operations import add_token, remove_token
 from pyesdb.worker import Worker
 from tests.support.server.tools import serving
+from tests.support.waiting import equals, reaches
 from tests.support.worker.harness import Harness
 
 pytestmark = pytest.mark.slow
@@ -27,14 +28,16 @@ def test_the_worker_switches_to_the_stores_of_its_new_token(
         worker = Worker(server.url())
         worker.consumer("notes", select.everything)(local.note)
         with local.running(worker):
-            local.until(lambda: len(local.handled) == 2 and not worker.status().busy)
+            local.until(lambda: reaches(len(local.handled), 2) and not worker.status().busy)
             file.write_text(successor)
             remove_token(db, "old")
             callers = server.app.service.callers
-            local.until(lambda: [one.client.identity.name for one in list(callers)] == ["new"])
+            local.until(
+                lambda: equals([one.client.identity.name for one in list(callers)], ["new"])
+            )
             for store_id in "t-lost", "t-kept":
                 db.store(store_id).append("s", NewEvent("E"))
             local.until(lambda: ("t-kept", 2) in local.handled)
             assert worker.status().stores == 3
-            local.until(lambda: len(set(local.handled)) == 5)
+            local.until(lambda: reaches(len(set(local.handled)), 5))
     assert ("t-lost", 2) not in local.handled

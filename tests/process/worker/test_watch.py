@@ -28,7 +28,7 @@ from pyesdb.testing import frozen_clock
 from pyesdb.worker import Worker
 from tests.support.server.proxy import through_proxy
 from tests.support.server.tools import serving
-from tests.support.waiting import until
+from tests.support.waiting import reaches, until
 from tests.support.worker.harness import Harness
 
 APPEND = """
@@ -83,7 +83,7 @@ def test_writes_of_another_process_wake_the_worker(
     with local.running(worker):
         local.until(lambda: local.handled and not worker.status().busy)
         subprocess.run([sys.executable, "-c", APPEND, local.target, "t-old", "t-new"], check=True)
-        local.until(lambda: len(local.handled) == 3)
+        local.until(lambda: reaches(len(local.handled), 3))
 
 
 def test_a_store_is_reported_again_when_its_lock_is_released(
@@ -202,9 +202,9 @@ def test_nothing_is_missed_while_the_connection_is_lost(local: Harness) -> None:
             local.db.create_store("t-new").append("s", NewEvent("E"))
             proxy.cut()
             proxy.release()
-            local.until(lambda: (local.count("t-old"), local.count("t-new")) == (2, 1))
+            local.until(lambda: reaches((local.count("t-old"), local.count("t-new")), (2, 1)))
             store.append("s", NewEvent("E"))
-            local.until(lambda: local.count("t-old") == 3)
+            local.until(lambda: reaches(local.count("t-old"), 3))
         until(lambda: not node_of(local.db).watch.listeners)
 
 

@@ -16,7 +16,7 @@ from pyesdb.model.calls import queries
 from pyesdb.runtime.concurrency.signals import SyncWaiter
 from tests.support.contract.tools import one
 from tests.support.scale.tools import let_rest, store_files, threads
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 SOON_S = 60.0
 MANY = 1000
@@ -125,10 +125,12 @@ def test_a_waiting_consumer_blocks_without_polling_and_holds_no_connection(
     got: list[Any] = []
     consumers = [store.consume("sub") for _ in range(5)]
     threads_ = waiting(consumers, got)
-    until(lambda: len(waits) == 5)
+    until(lambda: equals(len(waits), 5))
     assert waits == [None] * 5
     let_rest(store)
-    until(lambda: store_files(tmp_path) == [])  # but for the moments in which the poller looks
+    until(
+        lambda: equals(store_files(tmp_path), [])
+    )  # but for the moments in which the poller looks
     assert len(waits) == 5  # nobody was woken
     for consumer in consumers:
         consumer.stop()
@@ -144,7 +146,7 @@ def test_an_event_wakes_only_a_few_of_many_waiting_consumers(
     consumers = [store.consume("sub") for _ in range(20)]
     got: list[Any] = []
     threads_ = waiting(consumers, got)
-    until(lambda: len(waits) == 20)
+    until(lambda: equals(len(waits), 20))
     looks.clear()
     store.append("s", NewEvent("E"))
     until(lambda: got)
@@ -167,7 +169,7 @@ def test_a_waiting_consumer_is_not_woken_by_acks_of_other_subscriptions(
     got: list[Any] = []
     idle = store.consume("idle")
     threads_ = waiting([idle], got)
-    until(lambda: len(waits) == 1)
+    until(lambda: equals(len(waits), 1))
     number = looks[0]
     for _ in range(10):
         store.append("s", one())

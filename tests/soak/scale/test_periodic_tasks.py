@@ -11,7 +11,7 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.runtime.concurrency.periodic import PeriodicTasks
 from tests.support.scale.tools import node_of
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 others: set[threading.Thread] = set()
 """Threads of databases that tests before have left for the garbage collector."""
@@ -41,7 +41,7 @@ def test_the_thread_runs_a_periodic_task() -> None:
     duties.add("often", done.set, 0.001)
     duties.add("seldom", lambda: None, 1000.0)
     assert done.wait(30)
-    until(lambda: len(running()) == 1)
+    until(lambda: equals(len(running()), 1))
     duties.stop()
     for thread in running():
         thread.join()

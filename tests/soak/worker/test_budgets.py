@@ -23,6 +23,7 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.operations.access import add_token
 from tests.support.versions.fixtures import rare
+from tests.support.waiting import reaches
 from tests.support.worker.harness import counted
 from tests.support.worker.processes import ServerProcess, Service, WorkerProcess, to_url, wait_for
 
@@ -124,7 +125,9 @@ class Tenants:
                 wait_for(has_progressed, lambda: f"{len(handled)} of {total} events are handled")
         expected = len(positions), sum(positions)
         for id_ in self._store_ids:
-            wait_for(lambda id_=id_: counted(folder / f"{id_}.db", id_) == expected, id_.__str__)
+            wait_for(
+                lambda id_=id_: reaches(counted(folder / f"{id_}.db", id_), expected), id_.__str__
+            )
 
 
 @pytest.mark.timeout(3600)

@@ -25,6 +25,7 @@ from tests.support.chaos.history import Broken
 from tests.support.chaos.load import OUTAGES, SHARED, Load
 from tests.support.chaos.nodes import START_S, Nodes
 from tests.support.chaos.wellness import check_replicas, is_well, stores_without_write
+from tests.support.waiting import equals
 
 SPARES = 2
 """How many machines a run needs besides those of its members."""
@@ -276,7 +277,7 @@ class Change:
         """Wait until the members are the nodes in use, and an erasure has been confirmed."""
         self.wait_until_well()
         names = frozenset(self.nodes.names)
-        self.wait("the final list", lambda: self.listed().names("active") == names)
+        self.wait("the final list", lambda: equals(self.listed().names("active"), names))
         before = self.eraser.answers[True]
         self.wait("an erasure", lambda: self.eraser.answers[True] > before)
         self.wait_until_ready()

@@ -13,7 +13,7 @@ from pyesdb import AccessDenied, Unavailable
 from pyesdb.cluster.upkeep import stuck_periods
 from pyesdb.embedded.database import node_of
 from tests.support.cluster.nodes import Nodes, log_servers
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 SHOP_KEY, OTHER_KEY = "a1" * 32, "b2" * 32
 
@@ -55,7 +55,7 @@ def data_on(nodes: Nodes, name: str, store_id: str = "shop") -> list[Any] | None
 
 def wait_for_data(nodes: Nodes, data: list[Any], store_id: str = "shop", names: str = "") -> None:
     for name in names or nodes.names:
-        until(lambda name=name: data_on(nodes, name, store_id) == data)
+        until(lambda name=name: equals(data_on(nodes, name, store_id), data))
 
 
 def take_key(nodes: Nodes, names: str, store_id: str = "shop") -> None:

@@ -17,6 +17,7 @@ from pyesdb.engine.log.periods import LogProgress
 from pyesdb.model.commands import Barrier, Entry, encode_entry, with_digest
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.runtime.telemetry.clock import now_us
+from tests.support.waiting import equals
 
 
 class Server:
@@ -101,6 +102,6 @@ def run(test: Callable[[], Awaitable[None]]) -> None:
 async def proposing(server: Server) -> tuple[StreamLog, Batch]:
     store, batch = Store(server), Batch([], now_us() + 600_000_000)
     store.log.start(0, 0, store.deliver)
-    await until(lambda: store.numbers == [1])
+    await until(lambda: equals(store.numbers, [1]))
     store.log.propose(batch)
     return store.log, batch

@@ -22,7 +22,7 @@ from pyesdb.cluster.nats.process import find_server_pid
 from pyesdb.cluster.nats.supervisor import stop_orphaned_server
 from tests.support.cluster.monitoring import monitor_of, settings_of
 from tests.support.cluster.serving import Cluster, Node
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 
 def recover(url: str, *options: str) -> tuple[int, dict[str, Any]]:
@@ -104,7 +104,7 @@ class Shop:
             self.start("c")
             until(lambda: find_server_pid(self.cluster.folder / "c" / "log") is not None)
             self.nodes["c"].process.send_signal(SIGSTOP)
-            until(lambda: self.group().get("cluster_size") == 4)
+            until(lambda: equals(self.group().get("cluster_size"), 4))
             self.nodes["b"].stop(SIGKILL)
             stop_orphaned_server(self.cluster.folder / "b" / "log")
             shutil.rmtree(self.cluster.folder / "b" / "log")

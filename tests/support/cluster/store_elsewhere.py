@@ -6,7 +6,7 @@ import pyesdb
 from pyesdb import NewEvent
 from tests.support.cluster.placement import FIVE, having, hosts
 from tests.support.cluster.served import Served
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 
 def shop(served: Served) -> tuple[list[int], list[int]]:
@@ -15,6 +15,6 @@ def shop(served: Served) -> tuple[list[int], list[int]]:
         db.create_store("shop").append("s", NewEvent("E", 0))
     served.nodes.catch_up()
     keeping = hosts(served.nodes, "shop")
-    until(lambda: having(served.nodes, "shop") == keeping)
+    until(lambda: equals(having(served.nodes, "shop"), keeping))
     numbers = {name: number for number, name in enumerate(FIVE)}
     return [numbers.pop(name) for name in sorted(keeping)], list(numbers.values())

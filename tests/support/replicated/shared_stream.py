@@ -21,6 +21,7 @@ from pyesdb.model.errors import Corrupt, LeaderUnavailable, Unavailable
 from pyesdb.model.limits import POSITION_MAX
 from tests.support.replicated import short_logs
 from tests.support.replicated.short_logs import Disk, Stream, now_us, timestamp
+from tests.support.waiting import equals
 
 KEY = build_shared_key("1x1", 3)
 NAME = f"pyesdb-{KEY}"
@@ -219,7 +220,7 @@ class Cluster:
         for group in groups:
             self.random.choice(group).append()
         await self.until(
-            lambda: all(not r.calls and r.file == g[0].file for g in groups for r in g)
+            lambda: all(not r.calls and equals(r.file, g[0].file) for g in groups for r in g)
         )
 
     def has_one_history(self, store: int) -> bool:

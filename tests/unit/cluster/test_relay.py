@@ -11,7 +11,7 @@ import pytest
 from pyesdb.engine.node.cluster.periods import call_later
 from pyesdb.runtime.concurrency import relay as module
 from pyesdb.runtime.concurrency.relay import Relay, gather
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 WAIT_S = 15
 
@@ -88,14 +88,14 @@ def test_a_thread_that_was_blocked_leaves_the_queue_to_the_thread_that_replaced_
     began, resumed = threading.Event(), threading.Event()
     relay.submit(gate.wait)
     relay.call(abs, 0).result()
-    until(lambda: relay._worker_count == 1)
+    until(lambda: equals(relay._worker_count, 1))
     with relay._mutex:
         monkeypatch.setattr(relay, "_grow_if_stalled", lambda _: 0)
     relay.submit(lambda: began.set() or resumed.wait())
     last = relay.call(resumed.is_set)
     began.wait()
     gate.set()
-    until(lambda: relay._worker_count == 1)
+    until(lambda: equals(relay._worker_count, 1))
     resumed.set()
     assert last.result()
     monkeypatch.undo()

@@ -26,6 +26,7 @@ from pyesdb.model.commands import encode_entry
 from pyesdb.model.errors import Unavailable
 from tests.support.replicated.shared_stream import KEY, PERIOD, Cluster, Node
 from tests.support.replicated.short_logs import SimulatedLoop, now_us
+from tests.support.waiting import equals
 
 seeded = pytest.mark.parametrize(
     "seed", [0, *[pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 12)]]
@@ -521,7 +522,7 @@ async def test_a_node_without_a_replica_knows_the_last_entry() -> None:
     node = next(node for node in cluster.nodes if 1 not in node.replicas)
     node.logs.report_entries(reported.append)
     await cluster.write(1)
-    await cluster.until(lambda: reported == [1])
+    await cluster.until(lambda: equals(reported, [1]))
     assert [node.logs.last_entry(store) for store in (1, 2)] == [1, 0]
     assert node.logs.shared.size(KEY) == (1, len(cluster.stream.messages[0].body))
 
@@ -554,13 +555,13 @@ async def test_a_deleted_stream_is_followed_until_the_catalog_no_longer_names_it
     cluster.nodes[0].kill()
     cluster.nodes[0].start()
     states = [State.GONE, State.NO_LEADER, State.NO_LEADER]
-    await cluster.until(lambda: [replica.state for replica in cluster.replicas(1)] == states)
+    await cluster.until(lambda: equals([replica.state for replica in cluster.replicas(1)], states))
     assert [node.logs.shared.status(KEY).state for node in cluster.nodes] == states
 
     cluster.named.clear()
     for listener in cluster.records.listeners:
         listener(set())
-    await cluster.until(lambda: len(asyncio.all_tasks()) == 1)
+    await cluster.until(lambda: equals(len(asyncio.all_tasks()), 1))
     assert cluster.nodes[1].logs.shared.size(KEY) == (0, 0)
     with pytest.raises(Unavailable, match="no longer recorded"):
         cluster.nodes[1].logs.log("store-1", 1, PERIOD)

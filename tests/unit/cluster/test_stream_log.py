@@ -19,6 +19,7 @@ from pyesdb.model.commands import Entry
 from pyesdb.runtime.telemetry.clock import now_us
 from tests.support.cluster.answers import to_info
 from tests.support.cluster.fake_stream import Server, Store, proposing, run, stored, until
+from tests.support.waiting import equals, reaches
 
 
 @pytest.mark.parametrize("applied", [0, 3])
@@ -28,7 +29,7 @@ def test_nothing_is_applied_after_entries_that_the_log_has_lost(applied: int) ->
         store = Store(server)
         store.numbers = [*range(1, applied + 1)]
         store.log.start(applied, applied * 10, store.deliver)
-        await until(lambda: store.numbers == [1, 2, 3] and store.log._confirmed.is_set())
+        await until(lambda: equals(store.numbers, [1, 2, 3]) and store.log._confirmed.is_set())
         store.others = {"b": LogProgress(4, 50)}
         server.stored = [*server.stored[:2], stored(3, 40), stored(4, 50)]
         store.log.on_message(server.stored[2])
@@ -46,7 +47,7 @@ def test_entries_are_delivered_again_after_an_unexpected_error() -> None:
         store = Store(Server(10, 20, 30))
         store.errors = [RuntimeError("the loop of a caller is closed")]
         store.log.start(0, 0, store.deliver)
-        await until(lambda: store.numbers == [1, 2, 3])
+        await until(lambda: equals(store.numbers, [1, 2, 3]))
 
     run(test)
 
@@ -70,7 +71,7 @@ def test_entries_do_not_pile_up_while_a_store_cannot_apply_them(
             store.deliver(entries)
 
         store.log.start(0, 0, deliver)
-        await until(lambda: store.numbers == [*range(1, 21)])
+        await until(lambda: equals(store.numbers, [*range(1, 21)]))
 
     run(test)
     assert max(sizes) == 2
@@ -84,7 +85,7 @@ def test_a_log_that_is_closed_while_it_starts_stays_closed() -> None:
         store.log.start(0, 0, store.deliver)
         await store.closed.wait()
         store.log.on_message(stored(1, 10))
-        await until(lambda: len(asyncio.all_tasks()) == 1)
+        await until(lambda: equals(len(asyncio.all_tasks()), 1))
         assert store.log._deliver is None
         assert store.numbers == []
 
@@ -142,9 +143,9 @@ def test_a_batch_that_the_previous_leader_never_answered_is_resent_to_the_new_le
 
     async def test() -> None:
         log, _ = await proposing(Silent(10))
-        await until(lambda: len(sent) == 1)
+        await until(lambda: reaches(len(sent), 1))
         log.resend()
-        await until(lambda: len(sent) == 2)
+        await until(lambda: reaches(len(sent), 2))
         assert sent[0] == sent[1]
 
     run(test)
@@ -161,9 +162,9 @@ def test_a_request_that_the_previous_leader_never_answered_is_resent_to_the_new_
     async def test() -> None:
         store = Store(Silent(10))
         store.log.start(0, 0, store.deliver)
-        await until(lambda: len(asked) == 1)
+        await until(lambda: equals(len(asked), 1))
         store.log.resend()
-        await until(lambda: store.numbers == [1])
+        await until(lambda: equals(store.numbers, [1]))
 
     run(test)
 
@@ -179,9 +180,9 @@ def test_a_missing_entry_is_read_again_after_an_election() -> None:
     async def test() -> None:
         store = Store(Silent(10))
         store.log.start(0, 0, store.deliver)
-        await until(lambda: reads == [1])
+        await until(lambda: equals(reads, [1]))
         store.log.resend()
-        await until(lambda: store.numbers == [1])
+        await until(lambda: equals(store.numbers, [1]))
 
     run(test)
 
@@ -219,7 +220,7 @@ def test_one_stale_answer_after_an_outage_does_not_count_as_a_lost_log(
 
     async def test() -> None:
         store.log.start(2, 20, store.deliver)
-        await until(lambda: store.numbers == [3])
+        await until(lambda: equals(store.numbers, [3]))
 
     store = Store(Returning(10, 20, 30))
     run(test)
@@ -253,7 +254,7 @@ def test_entries_count_as_lost_only_if_the_leader_reports_it_and_they_can_reappe
 ) -> None:
     async def test() -> None:
         server.store.log.start(2, 20, server.store.deliver)
-        await until(lambda: server.store.numbers == [3])
+        await until(lambda: equals(server.store.numbers, [3]))
 
     monkeypatch.setattr(stream_log, "_OLD_ANSWERS_S", -1.0)
     server = Short([{"state": {"first_seq": 1, "last_seq": 1}, "cluster": group}] * 2)
@@ -298,7 +299,7 @@ def test_an_election_that_was_missed_is_found_before_entries_are_read() -> None:
         server = Server(10)
         store = Store(server)
         store.log.start(0, 0, store.deliver)
-        await until(lambda: store.numbers == [1])
+        await until(lambda: equals(store.numbers, [1]))
         server.stored.append(stored(2, 25))
         store.others = {"b": LogProgress(2, 20)}
         store.log.on_info(to_info(await server.ask("") | {"cluster": {"leader": "a-1"}}))
@@ -325,7 +326,7 @@ def test_a_failed_replica_that_always_answers_first_does_not_stop_the_log() -> N
     async def test() -> None:
         store = Store(Racing(10, 20, 30))
         store.log.start(2, 20, store.deliver)
-        await until(lambda: store.numbers == [3])
+        await until(lambda: equals(store.numbers, [3]))
 
     run(test)
 
@@ -360,8 +361,8 @@ def test_a_reminder_notifies_the_store_without_an_entry() -> None:
     async def test() -> None:
         log, sizes = Store(Server(10)).log, list[int]()
         log.start(0, 0, lambda entries: sizes.append(len(entries)))
-        await until(lambda: sizes == [1])
+        await until(lambda: equals(sizes, [1]))
         log.remind(0.001)
-        await until(lambda: sizes == [1, 0])
+        await until(lambda: equals(sizes, [1, 0]))
 
     run(test)

@@ -16,6 +16,7 @@ from pyesdb.model.errors import DiskFull
 from pyesdb.model.results import CopyState
 from tests.support.membership.nodes import address_of
 from tests.support.membership.world import MakeWorld, World
+from tests.support.waiting import equals
 
 
 def is_guest(world: World, name: str) -> bool:
@@ -45,7 +46,7 @@ def test_a_joining_node_waits_until_each_running_member_knows_it(make_world: Mak
     world.tick(10)
     assert (world["d"].is_open, world.names("joining")) == (True, "d")
     world.stop("c")
-    world.run_until(lambda: world.names("active") == "abcd")
+    world.run_until(lambda: equals(world.names("active"), "abcd"))
 
 
 @pytest.mark.parametrize("machine", [4, 5])

@@ -9,6 +9,7 @@ from pyesdb import ConflictError, RequestError
 from pyesdb.engine.node.directory import MEMBERS_FILE
 from tests.support.membership.catalog import STORES
 from tests.support.membership.world import MakeWorld, World
+from tests.support.waiting import equals
 
 SINGLE = [store for store, replicas in STORES.items() if replicas == 1]
 
@@ -171,7 +172,7 @@ def test_a_removal_is_checked_again_after_a_concurrent_one(make_world: MakeWorld
     def remove_another() -> None:
         world.remove("d", via="b")
         world["b"].admin._advance_removal(world.members)
-        world.run_until(lambda: world.names() == "abc")
+        world.run_until(lambda: equals(world.names(), "abc"))
 
     world.during_status = remove_another
     with pytest.raises((RequestError, ConflictError)):
@@ -184,7 +185,7 @@ def test_a_member_list_that_the_catalog_has_lost_is_recorded_again(make_world: M
     before = world.catalog[-1]
     remove(world, "d")
     world.catalog.append(before)  # new logs begin at an older replica
-    world.run_until(lambda: world.names() == "abc")
+    world.run_until(lambda: equals(world.names(), "abc"))
     assert world.catalog[-1].drained == {"d"}
 
 

@@ -18,7 +18,7 @@ from pyesdb.operations.scavenge_schedule import RETRY_S, ScavengeSchedule
 from tests.support.clock import Clock
 from tests.support.replicated.nodes import replicate
 from tests.support.server.serve_command import COMMAND
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 DAY_S = 86400.0
 
@@ -112,7 +112,7 @@ def test_serve_scavenges_at_the_configured_interval(data_dir: Path, tmp_path: Pa
     with pyesdb.open(data_dir) as db, subprocess.Popen(command) as server:
         try:
             store = with_hidden_event(db, "a")
-            until(lambda: store.stats().events == 0)
+            until(lambda: equals(store.stats().events, 0))
         finally:
             server.terminate()
     assert server.returncode == 0

@@ -22,6 +22,7 @@ from pyesdb.projections.read_models import locks
 from tests.support.earlier_catalogs import catalogs_beginning_after
 from tests.support.projections.fixtures import kit_of, marked
 from tests.support.projections.kits import OFTEN, TABLE, UPSERT, WRONG, Kit
+from tests.support.waiting import reaches
 
 
 def nothing(tx: Any, event: Any) -> None:
@@ -316,7 +317,7 @@ def test_a_projector_waits_for_another_writer_of_the_database(lite: Kit) -> None
         with pytest.raises(TimeoutError):
             future.result(0.2)
         writer.execute("COMMIT")
-        lite.until(lambda: lite.totals() == {"a": (3, 2)}, future)
+        lite.until(lambda: reaches(lite.totals(), {"a": (3, 2)}), future)
     future.result()
     writer.execute("BEGIN IMMEDIATE")  # and who waits can be stopped
     lite.append("a", 3)
@@ -644,14 +645,14 @@ def test_events_are_applied_once_even_if_the_lock_does_not_work(
     lite.append("a", 1)
     first, second = lite.projection(), lite.projection()
     with lite.running(first.projector(lite.store, lite.target)) as loser:
-        lite.until(lambda: lite.status(first).position == 1, loser)
+        lite.until(lambda: reaches(lite.status(first).position, 1), loser)
         owner = lite.status(first).owner
         with lite.running(second.projector(lite.store, lite.target)) as winner:
             lite.until(lambda: lite.status(first).owner != owner, winner)
             lite.append("a", 2)
             with pytest.raises(pyesdb.ProjectionBusy):
                 loser.result(60)
-            lite.until(lambda: lite.status(first).position == 2, winner)
+            lite.until(lambda: reaches(lite.status(first).position, 2), winner)
     winner.result()
     assert lite.totals() == {"a": (3, 2)}
 

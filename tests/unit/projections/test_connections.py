@@ -13,6 +13,7 @@ from pyesdb.projections import HandlerFailed
 from pyesdb.projections.one_store import projector
 from tests.support.projections.fixtures import kit_of, marked
 from tests.support.projections.kits import KINDS, SYNC, Kit
+from tests.support.waiting import reaches
 
 OFTEN = {"sqlite-connection", "alchemy-sqlite-connection", "psycopg-connection"}
 MINE = "CREATE TABLE IF NOT EXISTS mine (x BIGINT)"
@@ -46,7 +47,7 @@ def test_a_refused_projector_leaves_its_connection_unchanged(kit: Kit) -> None:
     counting = kit.projection()
     kit.append("a", 1)
     with kit.running(counting.projector(kit.store, kit.target)) as future:
-        kit.until(lambda: kit.status(counting).position == 1, future)
+        kit.until(lambda: reaches(kit.status(counting).position, 1), future)
         other = kit.other
         for _ in range(3):
             with pytest.raises(pyesdb.ProjectionBusy):

@@ -10,6 +10,7 @@ import pyesdb
 from pyesdb.projections import HandlerFailed
 from pyesdb.projections.one_store import projector as engine
 from tests.support.projections.kits import WRONG, Kit
+from tests.support.waiting import reaches
 
 
 def test_catch_up_reaches_the_head_and_resumes_there(kit: Kit) -> None:
@@ -30,10 +31,10 @@ def test_a_projector_follows_until_it_is_stopped(kit: Kit) -> None:
     counting = kit.projection()
     kit.append("a", 1)
     with kit.running(counting.projector(kit.store, kit.target)) as future:
-        kit.until(lambda: kit.status(counting).position == 1, future)
+        kit.until(lambda: reaches(kit.status(counting).position, 1), future)
         for n in range(2, 5):
             kit.append("a", n)
-            kit.until(lambda n=n: kit.status(counting).position == n, future)
+            kit.until(lambda n=n: reaches(kit.status(counting).position, n), future)
             assert kit.totals() == {"a": (sum(range(n + 1)), n)}
     assert future.result() is None
     kit.append("a", 10)
@@ -62,7 +63,7 @@ def test_stopping_a_projection_stops_its_projectors(kit: Kit) -> None:
             counting.stop()
 
     with kit.running(Run()) as future:
-        kit.until(lambda: kit.status(counting).position == 1, future)
+        kit.until(lambda: reaches(kit.status(counting).position, 1), future)
         counting.stop()
         assert future.result(60) is None
 
@@ -87,7 +88,7 @@ def test_a_run_periodically_saves_its_position_past_unselected_events(
     counting = kit.projection()
     with kit.running(counting.projector(kit.store, kit.target)) as future:
         kit.append("a", *range(40), type="Other")
-        kit.until(lambda: kit.status(counting).position == 40, future)
+        kit.until(lambda: reaches(kit.status(counting).position, 40), future)
 
 
 def test_selected_events_without_a_handler_are_skipped(kit: Kit) -> None:
@@ -208,14 +209,14 @@ def test_of_two_projectors_the_second_is_refused(kit: Kit) -> None:
     counting = kit.projection()
     kit.append("a", 1)
     with kit.running(counting.projector(kit.store, kit.target)) as future:
-        kit.until(lambda: kit.status(counting).position == 1, future)
+        kit.until(lambda: reaches(kit.status(counting).position, 1), future)
         other = kit.projection()
         for call in (other.catch_up, other.run):
             with pytest.raises(pyesdb.ProjectionBusy, match="pid") as caught:
                 kit.call(call, kit.store, kit.other)
             assert caught.value.projection == "totals"
         kit.append("a", 2)
-        kit.until(lambda: kit.status(counting).position == 2, future)
+        kit.until(lambda: reaches(kit.status(counting).position, 2), future)
     assert future.result() is None
     assert kit.catch_up(other).position == 2
     assert kit.totals() == {"a": (3, 2)}
@@ -228,7 +229,7 @@ def test_the_callers_connection_is_reusable_after_any_outcome(kit: Kit) -> None:
     failing.on("Broken")(kit.handler(WRONG, lambda _: {}))
     kit.append("a", 1)
     with kit.running(counting.projector(kit.store, kit.other)) as future:
-        kit.until(lambda: kit.status(counting).position == 1, future)
+        kit.until(lambda: reaches(kit.status(counting).position, 1), future)
         with pytest.raises(pyesdb.ProjectionBusy):
             kit.catch_up(counting)
     kit.append("a", 2)
@@ -247,7 +248,7 @@ def test_projections_with_different_names_have_separate_checkpoints(kit: Kit) ->
     kit.append("a", 1)
     counting = kit.projection("one")
     with kit.running(counting.projector(kit.store, kit.target)) as future:
-        kit.until(lambda: kit.status(counting).position == 1, future)
+        kit.until(lambda: reaches(kit.status(counting).position, 1), future)
         assert kit.call(kit.projection("two").catch_up, kit.store, kit.other).position == 1
     assert kit.totals() == {"a": (2, 2)}
     assert kit.checkpoint() == [1, 1]
@@ -258,7 +259,7 @@ def test_a_projector_stops_writing_after_another_has_taken_over(kit: Kit) -> Non
     counting = kit.projection()
     kit.append("a", 1)
     with kit.running(counting.projector(kit.store, kit.target)) as future:
-        kit.until(lambda: kit.status(counting).position == 1, future)
+        kit.until(lambda: reaches(kit.status(counting).position, 1), future)
         kit.change("UPDATE pyesdb_checkpoint SET owner = 'somebody else'")
         kit.append("a", 2)
         with pytest.raises(pyesdb.ProjectionBusy, match="took it over"):
@@ -272,7 +273,7 @@ def test_a_checkpoint_moved_by_others_is_noticed(kit: Kit) -> None:
     counting = kit.projection()
     kit.append("a", 1)
     with kit.running(counting.projector(kit.store, kit.target)) as future:
-        kit.until(lambda: kit.status(counting).position == 1, future)
+        kit.until(lambda: reaches(kit.status(counting).position, 1), future)
         kit.change("UPDATE pyesdb_checkpoint SET position = 0")
         kit.append("a", 2)
         with pytest.raises(pyesdb.ProjectionBusy):
@@ -327,7 +328,7 @@ def test_a_removed_store_ends_a_run(kit: Kit) -> None:
     counting = kit.projection()
     kit.append("a", 1)
     with kit.running(counting.projector(kit.store, kit.target)) as future:
-        kit.until(lambda: kit.status(counting).position == 1, future)
+        kit.until(lambda: reaches(kit.status(counting).position, 1), future)
         kit.call(kit.db.remove_store, "s")
         with pytest.raises(pyesdb.StoreRemoved):
             future.result(60)

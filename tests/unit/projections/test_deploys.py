@@ -15,6 +15,7 @@ from pyesdb.projections.checkpoints.selections import SELECTIONS_MAX, decode_use
 from tests.support.projections.fixtures import kit_of
 from tests.support.projections.kits import TABLE, UPSERT, WRONG, Kit
 from tests.support.projections.turns import Workers, on
+from tests.support.waiting import reaches
 
 
 def wider(kit: Kit, event_type: str = "Added", **options: Any) -> Any:
@@ -79,11 +80,11 @@ def test_a_rebuild_with_a_higher_version_ends_a_running_projector(kit: Kit) -> N
     old, new = kit.projection(version=1), wider(kit, version=2)
     kit.append("a", 1)
     with kit.running(old.projector(kit.store, kit.target)) as future:
-        kit.until(lambda: kit.status(old).position == 1, future)
+        kit.until(lambda: reaches(kit.status(old).position, 1), future)
         kit.call(new.rebuild, kit.store, kit.other)
         kit.append("a", 10, type="Added")
         kit.append("a", 2)
-        kit.until(lambda: future.done() or kit.checkpoint() == [3])
+        kit.until(lambda: future.done() or reaches(kit.checkpoint(), [3]))
     assert isinstance(future.exception(), ProjectionSuperseded)
     kit.catch_up(new)
     assert kit.totals() == {"a": (13, 3)}

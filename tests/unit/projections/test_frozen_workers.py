@@ -9,7 +9,7 @@ import pytest
 from pyesdb.projections.read_models import timeouts
 from tests.support.projections.kits import Kit
 from tests.support.projections.turns import POSTGRES, Workers, on
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 IDLE = "SELECT current_setting('idle_in_transaction_session_timeout')"
 
@@ -113,7 +113,7 @@ def test_each_transaction_and_lock_of_a_projector_has_keepalives(workers: Worker
     kit.rebuild(projection)
     assert sources == ["session"] * 4
     with kit.running(projector := projection.projector(kit.store, kit.target)) as run:
-        kit.until(lambda: len(sources) == 5, run)
+        kit.until(lambda: equals(len(sources), 5), run)
         if session := getattr(projector._call._model, "_lock_connection", None):
             record(session)
     assert set(sources) == {"session"}

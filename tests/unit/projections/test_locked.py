@@ -18,6 +18,7 @@ from pyesdb.projections.drivers import sqlite as lite_model
 from pyesdb.projections.read_models import locks
 from tests.support.projections.fixtures import kit_of
 from tests.support.projections.kits import TABLE, UPSERT, WITHOUT_WAL, WRONG, Kit
+from tests.support.waiting import reaches
 
 TOLD = "is waiting for a reader"
 
@@ -64,9 +65,9 @@ def test_a_commit_waits_for_a_reader(plain: Kit, caplog: pytest.LogCaptureFixtur
         waits(plain, caplog, future)
         assert reader.execute("SELECT n, c FROM totals").fetchall() == [(1, 1)]
         reader.execute("COMMIT")
-        plain.until(lambda: plain.totals() == {"a": (3, 2)}, future)
+        plain.until(lambda: reaches(plain.totals(), {"a": (3, 2)}), future)
         plain.append("a", 3)
-        plain.until(lambda: plain.totals() == {"a": (6, 3)}, future)
+        plain.until(lambda: reaches(plain.totals(), {"a": (6, 3)}), future)
     assert future.result() is None
     assert caplog.text.count(TOLD) == 1
 
@@ -160,7 +161,7 @@ def test_wal_is_enabled_after_a_reader_has_left(
         assert future.result() is None  # stopped
         with lite.running(lite.projection().projector(lite.store, lite.target)) as future:
             reader.execute("COMMIT")
-            lite.until(lambda: lite.totals() == {"a": (1, 1)}, future)
+            lite.until(lambda: reaches(lite.totals(), {"a": (1, 1)}), future)
     assert lite.rows("PRAGMA journal_mode") == [("wal",)]
 
 
@@ -210,14 +211,14 @@ def test_engines_with_a_custom_begin_also_wait_for_locks(
         with pytest.raises(TimeoutError):
             future.result(0.1)
         writer.execute("COMMIT")
-        plain.until(lambda: plain.totals() == {"a": (3, 2)}, future)
+        plain.until(lambda: reaches(plain.totals(), {"a": (3, 2)}), future)
     writer.close()
     with closing(reading(plain)) as reader:
         plain.append("a", 3)
         with plain.running(made.projector(plain.store, plain.target)) as future:
             waits(plain, caplog, future)
             reader.execute("COMMIT")
-            plain.until(lambda: plain.totals() == {"a": (6, 3)}, future)
+            plain.until(lambda: reaches(plain.totals(), {"a": (6, 3)}), future)
     assert future.result() is None
 
 

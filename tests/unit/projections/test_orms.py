@@ -18,6 +18,7 @@ from pyesdb.projections.drivers.django_orm import DjangoModel
 from pyesdb.worker import AsyncWorker, Worker
 from tests.support.projections.fixtures import kit_of
 from tests.support.projections.kits import RARELY, TABLE, Kit, needs_postgres
+from tests.support.waiting import reaches
 
 pytestmark = pytest.mark.slow
 
@@ -150,11 +151,11 @@ def test_a_running_worker_continues_after_a_restart_of_postgresql(kit: Kit, post
     kit.call(worker.run_until_idle)
     with kit.running(worker) as run:
         kit.append("a", 2)
-        kit.until(lambda: kit.checkpoint() == [2], run)
+        kit.until(lambda: reaches(kit.checkpoint(), [2]), run)
         with postgres.stopped():
             kit.append("a", 3)
         kit.append("a", 4)
-        kit.until(lambda: kit.checkpoint() == [4], run)
+        kit.until(lambda: reaches(kit.checkpoint(), [4]), run)
     assert kit.totals() == {str(n): (n, 1) for n in (1, 2, 3, 4)}
 
 

@@ -9,20 +9,21 @@ import pytest
 
 from pyesdb.projections.one_store.projector import ProjectorCall
 from tests.support.projections.kits import Kit
+from tests.support.waiting import reaches
 
 
 def test_a_rebuild_works_while_another_projector_runs(kit: Kit) -> None:
     counting = kit.projection()
     kit.append("a", 1, 2)
     with kit.running(counting.projector(kit.store, kit.target)) as future:
-        kit.until(lambda: kit.status(counting).position == 2, future)
+        kit.until(lambda: reaches(kit.status(counting).position, 2), future)
         kit.change("UPDATE totals SET n = 100")
         for _ in range(2):
             status = kit.call(kit.projection().rebuild, kit.store, kit.other)
             assert status.position >= 2
             assert kit.totals() == {"a": (3, 2)}
         kit.append("a", 3)
-        kit.until(lambda: kit.totals() == {"a": (6, 3)}, future)
+        kit.until(lambda: reaches(kit.totals(), {"a": (6, 3)}), future)
         assert not kit.status(counting).owner.startswith("rebuild")
     assert future.result() is None
 
@@ -33,11 +34,11 @@ def test_a_failed_rebuild_leaves_the_worker_running(kit: Kit) -> None:
     broken.reset(kit.hook("DELETE FROM nowhere WHERE store = :store", "store"))
     kit.append("a", 1)
     with kit.running(counting.projector(kit.store, kit.target)) as future:
-        kit.until(lambda: kit.status(counting).position == 1, future)
+        kit.until(lambda: reaches(kit.status(counting).position, 1), future)
         with pytest.raises(Exception, match="nowhere"):
             kit.call(broken.rebuild, kit.store, kit.other)
         kit.append("a", 2)
-        kit.until(lambda: kit.totals() == {"a": (3, 2)}, future)
+        kit.until(lambda: reaches(kit.totals(), {"a": (3, 2)}), future)
     assert future.result() is None
 
 
@@ -54,13 +55,13 @@ def test_events_may_arrive_during_a_rebuild(lite: Kit) -> None:
     rebuilding.reset(reset)
     lite.append("a", *range(50))
     with lite.running(counting.projector(lite.store, lite.target)) as future:
-        lite.until(lambda: lite.status(counting).position == 50, future)
+        lite.until(lambda: reaches(lite.status(counting).position, 50), future)
         done = lite.pool.submit(rebuilding.rebuild, lite.store, lite.target)
         assert begun.wait(60)
         lite.append("a", *range(50))
         appended.set()
         assert done.result(60).position >= 50
-        lite.until(lambda: lite.status(counting).position == 100, future)
+        lite.until(lambda: reaches(lite.status(counting).position, 100), future)
     assert lite.totals() == {"a": (2450, 100)}
 
 
@@ -77,7 +78,7 @@ def test_a_stopped_worker_ends_while_a_rebuild_continues(lite: Kit) -> None:
     lite.append("a", 1)
     projector = lite.projection().projector(lite.store, lite.target)
     with lite.running(projector) as future:
-        lite.until(lambda: lite.totals_or_none() == {"a": (1, 1)}, future)
+        lite.until(lambda: reaches(lite.totals_or_none(), {"a": (1, 1)}), future)
         done = lite.pool.submit(rebuilding.rebuild, lite.store, lite.target)
         assert begun.wait(60)
         lite.append("a", 2)

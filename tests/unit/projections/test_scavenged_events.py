@@ -14,6 +14,7 @@ from pyesdb.model.calls import queries as q
 from pyesdb.projections import HandlerFailed
 from tests.support.projections.kits import LONGEST_S, Kit
 from tests.support.projections.turns import Workers, on
+from tests.support.waiting import equals
 
 BOTH_APIS = on("sqlite", "async-sqlite", "psycopg")
 HOW = pytest.mark.parametrize("how", ["catch_up", "run", "worker"])
@@ -169,7 +170,7 @@ def test_a_running_projector_has_not_missed_the_events_that_it_has_examined(lite
     with lite.running(projector) as run:
         lite.append("other", 1, type="Other")
         lite.until(
-            lambda: getattr(getattr(projector._call, "_follower", 0), "position", 0) == 1, run
+            lambda: equals(getattr(getattr(projector._call, "_follower", 0), "position", 0), 1), run
         )
         remove(lite, "other")
         position = lite.append("kept", 1).position

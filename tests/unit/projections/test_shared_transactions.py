@@ -21,7 +21,7 @@ from pyesdb.projections.checkpoints.checkpoint import History
 from pyesdb.worker.projections import runner
 from tests.support.projections.kits import KINDS, LONGEST_S, Kit
 from tests.support.projections.turns import POSTGRES, SHARED, Workers, on
-from tests.support.waiting import until
+from tests.support.waiting import reaches, until
 
 
 def wider(kit: Kit, version: int = 0) -> Any:
@@ -340,9 +340,9 @@ def test_a_worker_waits_for_a_store_that_another_projector_holds(
     outside, store = kit.projection(), kit.call(kit.db.store, "b")
     worker.append("b", 1)
     with kit.running(outside.projector(store, kit.target)) as future:
-        kit.until(lambda: kit.checkpoint() == [0, 1], future)
+        kit.until(lambda: reaches(kit.checkpoint(), [0, 1]), future)
         changes = [worker.append(store_id, 1) for store_id in "ab"]
-        kit.until(lambda: kit.checkpoint() == [0, 2], future)
+        kit.until(lambda: reaches(kit.checkpoint(), [0, 2]), future)
         a, b = worker.run(*changes)
         assert (a.wait_s, a.blocked, b.blocked, b.error) == (inf, False, True, None)
         assert 0 < b.wait_s <= runner.BUSY_S

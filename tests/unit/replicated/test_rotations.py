@@ -24,6 +24,7 @@ from tests.support.options import chosen
 from tests.support.replicated.members import FAULTS, Call
 from tests.support.replicated.periods import nothing
 from tests.support.replicated.rotations import STORES, SharingCluster, SharingNode
+from tests.support.waiting import equals
 
 SEED = int(chosen.seed or 0)
 SCHEDULES = 9
@@ -195,7 +196,7 @@ def test_a_store_leaves_a_stream_of_the_wrong_kind_or_replica_count(
     first, records = write(cluster, *STORES)[0], cluster.nodes[0].records
     assert cluster.nodes[0].periods.due_for_upkeep() == {}
     cluster.raft_groups, cluster.replicas, cluster.count = {1: "own", 2: "shared"}, {2: 5}, 3
-    cluster.upkeep_until(lambda: records.stores_in(first) == {3})
+    cluster.upkeep_until(lambda: equals(records.stores_in(first), {3}))
     own, larger, same = write(cluster, *STORES)
     assert (is_shared(own), parse_replicas(larger), same) == (False, 5, first)
     cluster.raft_groups = {1: "shared"}
@@ -278,7 +279,7 @@ def test_a_record_keeps_the_trace_of_a_shared_stream_until_the_stream_is_deleted
     """A purge and a recovery write records without periods."""
     key, records = write(cluster, 1, 2)[0], cluster.nodes[0].records
     cluster.raft_groups = {1: "own"}
-    cluster.upkeep_until(lambda: records.stores_in(key) == {2})
+    cluster.upkeep_until(lambda: equals(records.stores_in(key), {2}))
     records.write(1, LogRecord(records.of(1).version, (), 2), nothing)
     cluster.settle()
     assert records.streams_with_data(1) == {key}

@@ -13,7 +13,7 @@ from pyesdb import NewEvent, operations
 from tests.support.clock import Clock
 from tests.support.server.proxy import through_proxy
 from tests.support.server.tools import serving
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 
 class Disaster:
@@ -57,7 +57,7 @@ def test_a_client_continues_once_the_restore_has_brought_its_token_back(disaster
     until(lambda: "not know" in str(disaster.read()))
     assert isinstance(disaster.read(), pyesdb.ConnectionLost)
     assert not operations.restore_database(disaster.new, disaster.url).errors
-    until(lambda: disaster.read() == 0)
+    until(lambda: equals(disaster.read(), 0))
     operations.remove_token(disaster.new, "app")
     until(lambda: isinstance(disaster.read(), pyesdb.Unauthenticated))
 

@@ -26,7 +26,7 @@ from tests.support.scale.tools import let_rest, record_opens, runtime_of
 from tests.support.server.direct import append_command
 from tests.support.server.raw_client import HELLO, raw
 from tests.support.server.tools import Serving, serving
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 
 @pytest.fixture
@@ -234,6 +234,6 @@ def test_commands_keep_their_order_while_their_store_is_looked_up(
             )
         until(lambda: any(len(one.client.calls) == count for one in server.app.service.callers))
         has_all_calls.set()
-        until(lambda: database.store("a").stats().events == count)
+        until(lambda: equals(database.store("a").stats().events, count))
     streams = [event.stream for event in database.store("a").read_all()]
     assert (streams, look_ups) == ([f"s{number}" for number in range(1, count + 1)], ["a"])

@@ -18,7 +18,7 @@ from pyesdb.model.members import NodeHealth
 from pyesdb.wire.messages import Welcome
 from tests.support.cluster.authority import Authority
 from tests.support.server.tools import Serving, serving
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 A, B, D = [(name, 2115) for name in "abd"]
 
@@ -88,7 +88,7 @@ def test_a_connected_client_fails_over_to_an_added_node_with_a_valid_certificate
     db = nodes.open(old)
     db.store().append("s", NewEvent("E"))
     announce(old, old, stranger, new)
-    until(lambda: len(db._backend.connection.link.reconnector.hosts) == 3)
+    until(lambda: equals(len(db._backend.connection.link.reconnector.hosts), 3))
     old.close()
     assert db.store().append("s", NewEvent("E")).position == 2
     assert (bool(stranger.sessions), bool(new.sessions)) == (False, True)
@@ -104,7 +104,7 @@ def test_a_client_returns_from_a_learned_member_to_its_own_host(
     link = nodes.open(own)._backend.connection.link
     link.loop.call_soon_threadsafe(link.reconnector.switch_to, ("127.0.0.1", learned.port))
     until(lambda: learned.sessions)
-    until(lambda: link.reconnector.place[1] == own.port and not learned.sessions)
+    until(lambda: equals(link.reconnector.place[1], own.port) and not learned.sessions)
 
 
 def test_all_links_know_the_members_before_they_connect(nodes: Nodes) -> None:

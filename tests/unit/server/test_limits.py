@@ -24,7 +24,7 @@ from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 from tests.support.server.raw_client import HELLO, raw
 from tests.support.server.tools import Serving
-from tests.support.waiting import until
+from tests.support.waiting import equals, reaches, until
 
 
 @pytest.fixture
@@ -153,7 +153,7 @@ def test_a_client_that_does_not_read_is_paused_and_then_disconnected(
             assert polite.stats().events == 1000
             assert max(each.sender._unread_bytes for each in server.sessions) < 10 << 20
             monkeypatch.setattr(limits, "CLIENT_READ_MAX_S", 0.0)
-            until(lambda: len(server.sessions) == 1)
+            until(lambda: equals(len(server.sessions), 1))
             client.close_socket()
 
 
@@ -246,7 +246,7 @@ def test_queries_of_one_token_leave_threads_for_others(server: Serving) -> None:
     assert done.wait(30)
     assert not finished
     gate.set()
-    until(lambda: len(finished) == 100)
+    until(lambda: reaches(len(finished), 100))
 
 
 def test_a_request_with_an_endless_body_is_answered_and_closed(server: Serving) -> None:

@@ -20,7 +20,7 @@ from tests.support.server.direct import append_command
 from tests.support.server.raw_client import HELLO, raw
 from tests.support.server.tools import Serving
 from tests.support.server.waiting_call import Caller
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 pytestmark = pytest.mark.slow
 
@@ -67,7 +67,7 @@ def lone(database: Any, server: Serving) -> Iterator[Lone]:
 def stalled(lone: Lone, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[Gate, int]]:
     """The gate at which a commit waits on the thread of the loop, and the number of its call."""
     monkeypatch.setattr(quotas.Share, "is_lone", lambda share: share.small_calls == 1)
-    until(lambda: lone.answer(lone.append("warm")) and lone.committers[-1] == "test-server")
+    until(lambda: lone.answer(lone.append("warm")) and equals(lone.committers[-1], "test-server"))
     gate = Gate(monkeypatch)
     n = lone.append("stalled")
     assert gate.entered.wait(30)

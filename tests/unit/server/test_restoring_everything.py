@@ -21,7 +21,7 @@ from pyesdb.wire.messages import Failed
 from tests.support.cli.fixtures import Answer, run_here
 from tests.support.server.guarded import is_open
 from tests.support.server.tools import serving
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 
 @pytest.fixture
@@ -318,6 +318,6 @@ def test_a_server_rewrites_the_catalog_record_when_a_token_changes(
     monkeypatch.setattr(BackupSchedule, "_run", lambda _: None)  # as during a long backup
     with BackupSchedule(database, folder, every_s=86400, keep=2).running():
         add(database, "leaked")
-        until(lambda: recorded() == ["leaked"])
+        until(lambda: equals(recorded(), ["leaked"]))
         operations.remove_token(database, "leaked")
-    until(lambda: recorded() == [])  # also if the server stops at once
+    until(lambda: equals(recorded(), []))  # also if the server stops at once

@@ -22,7 +22,7 @@ from pyesdb.model.calls.administration import Pull
 from pyesdb.model.calls.feeds import Credit, FedSubscription, FeedRequest, Pulled, Settlement
 from pyesdb.wire import codec
 from tests.support.scale.tools import rests, runtime_of
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 STORES = ["t-1", "t-2", "t-3", "t-4"]
 
@@ -240,7 +240,7 @@ def test_a_lost_worker_has_its_queued_claims_released_and_its_acks_stored(
     if end == "disconnects":
         worker.client.close()
     check(db, feeds.STALLED_S + 1)
-    until(lambda: in_flight(db, "t-1") == in_flight(db, "t-2") == 0)
+    until(lambda: equals((in_flight(db, "t-1"), in_flight(db, "t-2")), (0, 0)))
     write(db, "t-3")
     with db.store("t-2").consume("notes") as consumer:
         assert (next(consumer).attempt, in_flight(db, "t-3")) == (1, 0)
@@ -260,7 +260,7 @@ def test_a_claim_that_is_committed_after_its_feed_has_ended_is_released(
     node.runtime("t-1").submit(claim, 60)
     assert in_flight(db) == 1
     check(db)
-    until(lambda: in_flight(db) == 0)
+    until(lambda: equals(in_flight(db), 0))
 
 
 def test_a_feed_that_is_not_pulled_ends(db: pyesdb.Database) -> None:
@@ -348,7 +348,7 @@ def test_a_closing_node_stores_the_waiting_acks(db: pyesdb.Database) -> None:
     write(db)
     worker.ack("t-1", 1)
     node_of(db).feeds.close()
-    until(lambda: in_flight(db) == 0)
+    until(lambda: equals(in_flight(db), 0))
 
 
 def test_the_number_of_feeds_per_client_is_limited(db: pyesdb.Database) -> None:

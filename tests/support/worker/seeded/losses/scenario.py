@@ -23,6 +23,7 @@ from random import Random
 
 from pyesdb import NewEvent, ScavengeResult, operations
 from pyesdb.worker import StoreLag
+from tests.support.waiting import equals
 from tests.support.worker.harness import probe
 from tests.support.worker.processes import WorkerProcess, wait_for
 from tests.support.worker.seeded.losses import read_models
@@ -185,7 +186,9 @@ class LossScenario:
 
         def is_shown() -> bool:
             is_failing = not named and _read_gauge(self._workers, "failing_stores")
-            return not is_failing and _read_gauge(self._workers, "incomplete_stores") == losses
+            return not is_failing and equals(
+                _read_gauge(self._workers, "incomplete_stores"), losses
+            )
 
         def explain() -> str:
             gauges = [_read_gauge(self._workers, f"{n}_stores") for n in ("incomplete", "failing")]
@@ -410,7 +413,7 @@ class LossScenario:
 
         def is_removed() -> bool:
             results.append(store.scavenge())
-            return sum(result.events for result in results) == len(numbers)
+            return equals(sum(result.events for result in results), len(numbers))
 
         wait_for(is_removed, lambda: f"{self._label}: {store_id} keeps events: {results[-1]}")
         self._expected.scavenged |= numbers
