@@ -1,8 +1,9 @@
 # Every target installs what it needs. The machine needs only Python >= 3.11, pip and make.
-# The tests and checks are in tools/stages.toml. `make help` lists them too.
+# Marks select the tests of each check; tests/README.md explains them.
 
-PYTHON  ?= $(shell tools/find-python.sh)
+PYTHON  ?= $(or $(shell tools/find-python.sh),$(error No Python >= 3.11 found: set PYTHON=/path/to/python3))
 MINUTES ?= 10
+NEWEST  := 3.15
 VENV    := .venv
 BIN     := $(VENV)/bin
 PIP      = -m pip --disable-pip-version-check --no-input
@@ -10,23 +11,20 @@ LOCKED   = $(PIP) install --quiet --no-deps --require-hashes
 # Python compiles each module when it is first imported. pip would compile all of them, on one core.
 LAZY     = $(LOCKED) --no-compile
 EDITABLE = $(PIP) install --quiet --no-deps --no-build-isolation --editable .
-RUNNER   = "$(or $(PYTHON),$(error No Python >= 3.11 found: set PYTHON=/path/to/python3))" tools/stages.py
-CHECKS  := $(shell $(RUNNER) --names)
 
 # Container images often set this variable. With it, every test process would recompile the package.
 unexport PYTHONDONTWRITEBYTECODE
-# Lets the other environments find the nats-server in .venv.
-export PATH := $(PATH):$(CURDIR)/$(BIN)
+# Lets the other environments find the servers in .venv.
+export PATH := $(PATH):$(CURDIR)/$(BIN):$(CURDIR)/$(VENV)/minio/bin
 
-.PHONY: help demo demo-cluster stress chaos bench dist format lock clean nats minio s3-servers $(CHECKS)
+MAKEFLAGS += --no-print-directory
+
+.PHONY: help demo demo-cluster test lint ci check release-check matrix docs wheel suite backends \
+	encryption lowest deploy combinations windows mutants stress chaos bench dist format lock clean \
+	installed nats minio s3-servers java
 
 help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## /{printf "  make %-16s %s\n", $$1, $$2}' Makefile
-	@$(RUNNER)
-
-# test, ci, check, release-check, and each of their stages.
-$(CHECKS):
-	@$(RUNNER) $@ $(if $(RESUME),--resume) $(STAGES:%=--only=%) $(IN:%=--in=%)
+	@awk -F ':.*## ' '/^[a-z0-9.%-]+:.*## /{printf "  make %-16s %s\n", $$1, $$2}' Makefile
 
 demo: $(VENV)/.demo ## run the demo on a whole year of New York flights
 	$(BIN)/pyesdb demo --year
@@ -34,11 +32,106 @@ demo: $(VENV)/.demo ## run the demo on a whole year of New York flights
 demo-cluster: nats $(VENV)/.test $(VENV)/.demo ## run the demo on three nodes, and kill one node
 	$(BIN)/pyesdb demo --year --cluster
 
-stress: $(VENV)/.test $(VENV)/.demo nats ## run the stress tests; MINUTES=10; SEED=... repeats a failed run
-	$(BIN)/python -m pytest -m stress --minutes=$(MINUTES) $(SEED:%=--seed=%) --timeout 0 -s
+# --- tests and checks ------------------------------------------------------------------------
+
+# Many tests wait for other processes, so there are more workers than cores.
+JOBS     ?= 4
+PARALLEL  = -n $(JOBS) --dist worksteal
+# In a check, a test fails if it lacks something that the check has installed.
+CHECKED   = -m pytest -q $(PARALLEL) --durations=10 $(addprefix --require=,nats postgresql history s3)
+PYTEST    = $(BIN)/python $(CHECKED) --require=libraries --require=web
+USUAL     = --target=sync --target=async --target=remote
+KINDS     = $(addprefix --kind=,created recovered restored copied idle replicated)
+
+UP_TO_SMOKE = (smoke or not slow) and not long and not stress
+UP_TO_SLOW  = not long and not stress
+UP_TO_LONG  = not timed and not stress
+MARKS       = $(UP_TO_SLOW)
+
+test: $(VENV)/.test ## run the quick tests
+	$(BIN)/pytest $(PARALLEL)
+
+ci: installed ## what .ci/run runs: also lint, the async and remote contract, and the smoke tests
+	$(MAKE) -k -j2 lint suite MARKS='$(UP_TO_SMOKE)'
+
+check: installed $(VENV)/.demo .venv-$(NEWEST)/.made ## also the slow tests, the manual, the wheel and encryption
+	$(MAKE) -k -j2 lint docs wheel
+	$(MAKE) -k suite encryption
+	$(MAKE) backends MARKS='smoke and $(UP_TO_SLOW)'
+
+release-check: installed $(VENV)/.demo .venv-$(NEWEST)/.made .venv-deploy/.made s3-servers java ## every test, every backend, the oldest libraries and the newest Python
+	$(MAKE) -k -j2 lint docs wheel
+	$(BIN)/python tools/try_encryption.py
+	$(MAKE) -k suite encryption backends MARKS='$(UP_TO_LONG)' OPTIONS='--require=deploy --require=java --replay=1'
+	$(PYTEST) -m timed -n 0
+	$(MAKE) -k lowest python-$(NEWEST) windows stress MINUTES=0.5 ON_WINDOWS=tests/system/windows
+
+matrix: ## all mutants, the other Pythons, Wine, and the remaining combinations; takes hours
+	$(MAKE) -k mutants python-3.12 python-3.13 python-3.14 windows combinations
+
+lint: $(VENV)/.check ## check the style, the imports between packages, and the types
+	$(BIN)/ruff check .
+	$(BIN)/ruff format --check .
+	$(BIN)/lint-imports --no-cache
+	$(BIN)/basedpyright
+
+docs: $(VENV)/.check $(VENV)/.demo ## check the generated files, and build the manual in build/docs
+	$(BIN)/python tools/generated.py --check
+	$(BIN)/python tools/make_flights.py --check
+	$(BIN)/python -m sphinx -W --keep-going -q -b html docs build/docs
+
+wheel: $(VENV)/.check ## build the wheel, and try it in an empty environment
+	$(BIN)/python tools/try_wheel.py
+
+suite: installed ## run the tests of all folders that MARKS selects
+	$(PYTEST) $(OPTIONS) -m '$(MARKS)' $(USUAL)
+
+backends: installed ## run the contract on the other targets and kinds of stores
+	$(PYTEST) $(OPTIONS) -m 'backend and $(MARKS)' tests/contract --target=remote-async --target=processes --target=cluster
+	$(PYTEST) $(OPTIONS) -m 'backend and $(MARKS)' tests/contract $(KINDS)
+
+encryption: installed .venv-encryption/.made ## test encrypted stores, with an apsw that can encrypt
+	.venv-encryption/bin/python $(CHECKED) --require=encryption -m 'encryption and $(MARKS)'
+
+lowest: installed .venv-lowest/.made ## test with the oldest libraries that pyproject.toml allows
+	.venv-lowest/bin/python $(PIP) check
+	.venv-lowest/bin/python $(CHECKED) -m '$(UP_TO_SLOW)' \
+		$(addprefix tests/,cli client cluster/logs contract eventsourcing projections server transfer)
+
+# The async target also calls the synchronous code, and depends more on the version of Python.
+python-%: installed .venv-%/.made ## test with another Python, for example python-3.14
+	.venv-$*/bin/python $(CHECKED) --target=async -m '$(UP_TO_SMOKE)' --ignore=tests/contract
+	.venv-$*/bin/python $(CHECKED) --target=async -m '$(UP_TO_LONG)' tests/contract
+
+deploy: installed .venv-deploy/.made ## validate the files in deploy/, and start servers from them
+	$(PYTEST) --require=deploy -m '$(UP_TO_LONG)' tests/system/deploy
+
+combinations: installed s3-servers .venv-encryption/.made
+	$(PYTEST) -m backend tests/contract --target=processes-forwarded
+	$(PYTEST) -m backend tests/contract --target=cluster --sharing
+	.venv-encryption/bin/python $(CHECKED) -m backend tests/contract --target=cluster --encrypted
+	$(PYTEST) -m '$(UP_TO_LONG)' tests/contract --target=sync --target=async --replicated
+	$(PYTEST) -m '$(UP_TO_LONG)' --processes=3 $(addprefix tests/,server/http server/kurrent server/console worker)
+	$(PYTEST) -m '$(UP_TO_LONG)' --seaweedfs tests/engine/shipping/s3
+
+# Wine's Python needs pipes as its streams.
+ON_WINDOWS = tests/system/windows tests/testing tests/contract
+windows: private SHELL = bash -o pipefail
+windows: .venv-windows/.wheel ## test a Windows Python under Wine (an hour); ON_WINDOWS=files
+	: | tools/wine-python.sh -m pytest -q -m '$(UP_TO_LONG)' --replay=0 --timeout=600 \
+		-p tests.support.windows.wake_ups $(USUAL) --target=remote-async $(ON_WINDOWS) 2>&1 | cat
+
+mutants: installed .venv-encryption/.made ## check that each mutant makes its test fail; SINCE=commit selects the changed ones
+	$(BIN)/python tests/mutants/run.py $(SINCE:%=--since=%)
+	.venv-encryption/bin/python tests/mutants/run.py --encryption $(SINCE:%=--since=%)
+
+stress: installed $(VENV)/.demo ## run the stress tests; MINUTES=10; SEED=... repeats a failed run
+	$(PYTEST) -n 0 -m stress --minutes=$(MINUTES) $(SEED:%=--seed=%) --timeout 0 -s
 
 chaos: $(VENV)/.test nats ## inject faults into three nodes, and change their members; MINUTES=2, NODES=5, FAULTS=members, TENANTS=10, SLEEPING=1, RAFT_GROUP=own|shared; SEED=... repeats a run
 	$(BIN)/python -m tests.support.chaos --minutes=$(if $(filter file,$(origin MINUTES)),2,$(MINUTES)) $(SEED:%=--seed=%) $(NODES:%=--nodes=%) $(FAULTS:%=--faults=%) $(TENANTS:%=--tenants=%) $(RAFT_GROUP:%=--raft-group=%) $(SLEEPING:%=--sleeping)
+
+# --- other tasks -----------------------------------------------------------------------------
 
 bench: .venv-bench/.made nats ## benchmark against similar products; fails if a ratio is 20 % worse than the recorded ratio; BENCH=--quick
 	.venv-bench/bin/python -m benchmarks $(BENCH)
@@ -58,6 +151,11 @@ clean: ## remove environments and build output
 
 # --- environments ----------------------------------------------------------------------------
 # Their stamp files depend on the lock files, so the next target installs a changed lock file.
+
+# What all checks need.
+installed:
+	@tools/install-system.sh
+	@$(MAKE) -s -j3 $(VENV)/.check $(VENV)/.node nats minio
 
 $(VENV)/.made:
 	tools/make-venv.sh "$(PYTHON)" $(VENV)
@@ -88,7 +186,7 @@ $(VENV)/.node: $(VENV)/.made requirements/package.json requirements/package-lock
 	npm ci --silent --ignore-scripts --no-audit --no-fund --prefix $(VENV)/node
 	@touch $@
 
-# It has its own folder, because other stages use the environment while it is installed.
+# It has its own folder, because only its jar file is used.
 $(VENV)/.generator: $(VENV)/.made requirements/generator.txt
 	$(BIN)/python $(LOCKED) --upgrade --target $(VENV)/generator -r requirements/generator.txt
 	@touch $@
@@ -156,3 +254,8 @@ minio: $(VENV)/.made ## install the S3 server for the backup tests into .venv, u
 s3-servers: $(VENV)/.made ## install SeaweedFS and rclone for further backup tests into .venv; needs micromamba
 	@test -x $(VENV)/s3-servers/bin/weed -a -x $(VENV)/s3-servers/bin/rclone \
 		|| micromamba create --quiet --yes --prefix $(abspath $(VENV))/s3-servers --override-channels --channel conda-forge seaweedfs=4.18 rclone=1.73.3
+
+java: $(VENV)/.generator ## install Java and OpenAPI Generator for the tests of generated clients
+	@command -v javac >/dev/null || tools/install-debian.sh default-jdk-headless
+	@test -f /usr/share/java/httpmime.jar -a -f /usr/share/java/jakarta-annotation-api.jar \
+		|| tools/install-debian.sh libhttpmime-java libjakarta-annotation-api-java

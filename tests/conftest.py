@@ -26,6 +26,10 @@ from pyesdb.platform import IS_WINDOWS
 from pyesdb.platform.signals import HANGUP
 from tests.support import targets, waiting
 from tests.support.clock import Clock, SharedClock
+from tests.support.compiling import (  # noqa: F401  (hooks)
+    pytest_make_collect_report,
+    pytest_restore_order,
+)
 from tests.support.machine.plugin import (  # noqa: F401  (a hook, and a fixture for every session)
     Recorder,
     pytest_runtest_teardown,
@@ -42,13 +46,6 @@ for ignored in (signal.SIGINT, *HANGUP):
     if signal.getsignal(ignored) is signal.SIG_IGN:
         is_interrupt = ignored is signal.SIGINT
         signal.signal(ignored, signal.default_int_handler if is_interrupt else signal.SIG_DFL)
-
-with suppress(ImportError):  # without pytest-xdist there is one worker
-    from tests.support.together import (  # noqa: F401  (hooks)
-        pytest_make_collect_report,
-        pytest_restore_order,
-        pytest_xdist_make_scheduler,
-    )
 
 
 @pytest.fixture(scope="session")
@@ -99,9 +96,10 @@ def pytest_unconfigure() -> None:
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` selects by marks
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Leave out the pairs of kind and face that are not targets; mark those of rarer kinds."""
+    """Leave out the pairs of kind and face that are not targets, and mark the others."""
     items[:] = filter(targets.is_wanted, items)
-    targets.mark(items)
+    for item in items:
+        targets.mark(item)
 
 
 @pytest.hookimpl(wrapper=True)

@@ -10,6 +10,8 @@ import pyesdb
 from pyesdb import AppendCondition, NewEvent, StreamState, select
 from tests.support.contract.tools import everything, head, new_events, one, types, versions
 
+pytestmark = pytest.mark.smoke
+
 MIB = 1 << 20
 
 

@@ -126,6 +126,9 @@ def test_a_timeout_of_wait_for_leaves_the_store_usable(data_dir: Path) -> None:
     asyncio.run(main())
 
 
+@pytest.mark.not_on(
+    "replicated", reason="it holds the leader or the lock file of a local write queue"
+)
 def test_each_task_has_its_own_deadline(data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
         async with pyesdb.open_async(data_dir, durability="os") as db:

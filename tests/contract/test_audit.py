@@ -59,6 +59,7 @@ def test_the_audit_of_one_store_has_only_its_entries(db: Any) -> None:
     assert {e.stream for e in about} == {"$store-a"}
 
 
+@pytest.mark.not_on("processes", reason="it expects its own pid")
 def test_an_entry_records_the_time_the_change_the_process_and_the_host(clock: Any, db: Any) -> None:
     clock.move(days=1)
     db.create_store("a", description="Acme")

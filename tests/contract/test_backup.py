@@ -49,6 +49,7 @@ def test_a_backup_returns_its_path_position_size_and_checksum(db: Any, target: P
     assert os.name == "nt" or target.stat().st_mode & 0o777 == 0o600
 
 
+@pytest.mark.not_on("encrypted", reason="it reads a store's file or a backup without its key")
 def test_any_sqlite_tool_reads_a_backup(db: Any, target: Path) -> None:
     db.store().append("order-1", new_events(3))
     db.backup_store("default", target)
@@ -83,6 +84,11 @@ def test_an_exception_in_on_progress_aborts_the_backup(db: Any, target: Path) ->
     db.backup_store("default", target)
 
 
+@pytest.mark.not_on("encrypted", reason="it reads a store's file or a backup without its key")
+@pytest.mark.not_on(
+    "processes",
+    reason="it patches or inspects the engine in this process, which does not own the store",
+)
 def test_a_backup_excludes_events_that_are_written_meanwhile(
     db: Any, target: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -164,6 +170,9 @@ def test_a_backup_on_a_full_disk_leaves_no_file(
     assert left(target.parent) == []
 
 
+@pytest.mark.not_on(
+    "windows", reason="it needs forks, modes of files, or another feature that Windows lacks"
+)
 def test_a_backup_on_macos_uses_full_fsync(
     data_dir: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -192,6 +201,7 @@ def test_a_backup_on_macos_uses_full_fsync(
         assert {"exports", "events"} <= flushed
 
 
+@pytest.mark.not_on("cluster", reason="it changes or compares files while no server has them open")
 def test_the_error_names_a_damaged_store(db: Any, data_dir: Path, target: Path) -> None:
     file = data_dir / "stores" / "default" / "store.db"
     db.store().append("s", [NewEvent("Big", b"x" * 3000) for _ in range(500)])
@@ -208,6 +218,10 @@ def test_the_error_names_a_damaged_store(db: Any, data_dir: Path, target: Path) 
     assert left(target.parent) == []
 
 
+@pytest.mark.not_on(
+    "windows", reason="it needs forks, modes of files, or another feature that Windows lacks"
+)
+@pytest.mark.not_on("cluster", reason="it opens the directory in several processes")
 @pytest.mark.slow
 def test_a_killed_backup_leaves_no_valid_file(db: Any, data_dir: Path, target: Path) -> None:
     code = (
@@ -223,6 +237,7 @@ def test_a_killed_backup_leaves_no_valid_file(db: Any, data_dir: Path, target: P
     assert [name.rpartition(".")[2] for name in left(target.parent)] == ["part"]
 
 
+@pytest.mark.not_on("cluster", reason="it changes or compares files while no server has them open")
 def test_backups_work_from_several_threads_and_read_only_handles(
     db: Any, data_dir: Path, target: Path
 ) -> None:

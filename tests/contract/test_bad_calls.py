@@ -242,6 +242,7 @@ def test_a_command_id_cannot_be_reused_for_other_content(own_store: Any) -> None
         own_store.append("s", [], command_id=command)
 
 
+@pytest.mark.not_on("cluster", reason="it changes or compares files while no server has them open")
 def test_a_directory_of_a_newer_format_is_refused_and_left_alone(
     open_db: Any, data_dir: Path
 ) -> None:
@@ -277,6 +278,10 @@ def test_a_directory_without_permission_is_access_denied() -> None:
         assert list(closed.iterdir()) == []
 
 
+@pytest.mark.not_on(
+    "windows", reason="it needs forks, modes of files, or another feature that Windows lacks"
+)
+@pytest.mark.not_on("cluster", reason="a server is opened by its address")
 def test_an_unusable_location_raises_a_typed_error(open_db: Any) -> None:
     with pytest.raises(pyesdb.PyesdbError) as caught:
         open_db("/proc/pyesdb-data")
@@ -285,6 +290,7 @@ def test_an_unusable_location_raises_a_typed_error(open_db: Any) -> None:
         open_db("/dev/null/data")
 
 
+@pytest.mark.not_on("processes", "cluster", reason="a server is opened by its address")
 def test_a_path_of_a_megabyte_raises_a_typed_error(open_db: Any, tmp_path: Path) -> None:
     for target in ("x" * 1_000_000, str(tmp_path / ("y" * 300)), "a/" * 5000):
         with pytest.raises(pyesdb.PyesdbError) as caught:

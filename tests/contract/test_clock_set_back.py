@@ -4,7 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from pyesdb import NewEvent, select
+
+pytestmark = pytest.mark.not_on(
+    "replicated", reason="the time of an entry comes from the shared log"
+)
 
 
 def test_the_events_of_a_lost_consumer_are_redelivered_after_ack_timeout(

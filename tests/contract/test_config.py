@@ -17,6 +17,10 @@ from tests.support.config.samples import ANYWHERE, stored, toml, word
 from tests.support.contract.tools import one
 from tests.support.stress.tools import children
 
+pytestmark = pytest.mark.not_on(
+    "cluster", reason="it is about settings of one handle, which a server has for all its clients"
+)
+
 Says = Callable[[pytest.MonkeyPatch, Path], Any]
 
 
@@ -39,6 +43,7 @@ def in_a_file_of_a_variable(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> 
     monkeypatch.setenv("PYESDB_CONFIG", str(in_a_file(monkeypatch, tmp_path)))
 
 
+@pytest.mark.not_on("replicated", reason='a replicated store has no durability "os"')
 @pytest.mark.parametrize("says", [in_code, in_a_file, in_variables, in_a_file_of_a_variable])
 def test_settings_apply_only_to_newly_created_stores(
     says: Says, open_db: Any, data_dir: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -58,6 +63,7 @@ def test_settings_apply_only_to_newly_created_stores(
     assert (found.description, found.origin("description")) == ("mine", "store")
 
 
+@pytest.mark.not_on("replicated", reason='a replicated store has no durability "os"')
 def test_parameters_win_over_config_and_config_over_variables(
     open_db: Any, data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -69,6 +75,8 @@ def test_parameters_win_over_config_and_config_over_variables(
     assert (found.timeout, found.durability, found.max_events) == (40.0, "os", 30)
 
 
+@pytest.mark.not_on("replicated", reason='a replicated store has no durability "os"')
+@pytest.mark.not_on("processes", reason="a server is opened by its address")
 def test_a_memory_database_always_has_durability_os(open_db: Any) -> None:
     db = open_db(":memory:", config={"durability": "fsync"})
     assert db.get_store_config("default").durability == "os"
@@ -122,6 +130,9 @@ def test_max_stores_counts_recovered_stores(open_db: Any, data_dir: Path) -> Non
         db.create_store("d")
 
 
+@pytest.mark.not_on(
+    "server", reason="it is about settings of one handle, which a server has for all its clients"
+)
 def test_max_stores_applies_only_to_the_handle_that_sets_it(open_db: Any, data_dir: Path) -> None:
     small = open_db(data_dir, durability="os", config={"max_stores": 1})
     free = open_db(data_dir, durability="os")
@@ -197,6 +208,10 @@ def test_32_threads_create_exactly_as_many_stores_as_max_stores_allows(data_dir:
         )
 
 
+@pytest.mark.not_on("windows", reason="on Windows, one process at a time opens a directory")
+@pytest.mark.not_on(
+    "replicated", reason="other processes may not open the directory of a replicated database"
+)
 @pytest.mark.slow
 def test_four_processes_create_exactly_as_many_stores_as_max_stores_allows(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db:

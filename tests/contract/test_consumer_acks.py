@@ -178,6 +178,9 @@ def test_flush_waits_for_acks_that_another_thread_has_just_dequeued(
     assert order == ["flushed, 0 in flight"]
 
 
+@pytest.mark.not_on(
+    "server", reason="it changes parts of the engine, which a server has in its own process"
+)
 @pytest.mark.usefixtures("sync_only")
 def test_flush_resends_acks_that_failed_meanwhile(
     sub: Any, monkeypatch: pytest.MonkeyPatch
@@ -246,6 +249,12 @@ def test_a_batch_that_outlasts_its_leases_can_still_be_acknowledged(
         assert sub.subscription_info("sub").in_flight == 2
 
 
+@pytest.mark.not_on(
+    "replicated", reason="it holds the leader or the lock file of a local write queue"
+)
+@pytest.mark.not_on(
+    "server", reason="it changes parts of the engine, which a server has in its own process"
+)
 @pytest.mark.parametrize("tick_s", [0, 0.25])
 def test_a_get_with_a_short_timeout_does_not_wait_for_a_busy_write_queue(
     db: Any, monkeypatch: pytest.MonkeyPatch, tick_s: float
@@ -369,6 +378,9 @@ def test_a_removed_store_delivers_nothing(db: Any) -> None:
             consumer.get(0)
 
 
+@pytest.mark.not_on(
+    "server", reason="it changes parts of the engine, which a server has in its own process"
+)
 @pytest.mark.usefixtures("sync_only")
 @pytest.mark.parametrize("kind", ["Settle", "Gone"])
 def test_an_interrupted_exit_stores_pending_acks_and_releases_unsettled_events(
@@ -395,6 +407,13 @@ def test_an_interrupted_exit_stores_pending_acks_and_releases_unsettled_events(
         assert seen(consumer) == [(3, 1), (4, 1), (5, 1), (6, 1)]
 
 
+@pytest.mark.not_on("windows", reason="on Windows, one process at a time opens a directory")
+@pytest.mark.not_on(
+    "replicated", reason="it holds the leader or the lock file of a local write queue"
+)
+@pytest.mark.not_on(
+    "server", reason="it changes parts of the engine, which a server has in its own process"
+)
 def test_flush_and_close_have_a_deadline(
     sub: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -440,6 +459,9 @@ def test_an_ack_for_a_removed_subscription_ends_the_consumer_without_a_warning(
     assert caplog.text == ""
 
 
+@pytest.mark.not_on(
+    "server", reason="it changes parts of the engine, which a server has in its own process"
+)
 @pytest.mark.usefixtures("sync_only")
 def test_closing_during_a_claim_of_another_thread_leaves_nothing_in_flight(
     sub: Any, monkeypatch: pytest.MonkeyPatch
@@ -462,6 +484,10 @@ def test_closing_during_a_claim_of_another_thread_leaves_nothing_in_flight(
         assert again.get(0).attempt == 1
 
 
+@pytest.mark.not_on(
+    "processes",
+    reason="it patches or inspects the engine in this process, which does not own the store",
+)
 def test_a_failing_notification_does_not_undo_a_commit(
     sub: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

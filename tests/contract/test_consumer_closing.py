@@ -48,6 +48,10 @@ def held(db: Any) -> Iterator[None]:
         lock.release(holder)
 
 
+@pytest.mark.not_on("windows", reason="on Windows, one process at a time opens a directory")
+@pytest.mark.not_on(
+    "replicated", reason="it holds the leader or the lock file of a local write queue"
+)
 def test_an_ack_that_was_part_of_a_cancelled_claim_is_sent_in_time(data_dir: Path) -> None:
     async def main() -> None:
         async with pyesdb.open_async(data_dir, durability="os") as db:

@@ -48,6 +48,9 @@ def at_submit(monkeypatch: pytest.MonkeyPatch, consumer: Any, kind: str, act: An
     monkeypatch.setattr(runtime, "submit", submitted)
 
 
+@pytest.mark.not_on(
+    "server", reason="it changes parts of the engine, which a server has in its own process"
+)
 @pytest.mark.usefixtures("threads_only")
 def test_a_flush_during_a_claim_delivers_nothing_twice(
     sub: Any, monkeypatch: pytest.MonkeyPatch
@@ -64,6 +67,9 @@ def test_a_flush_during_a_claim_delivers_nothing_twice(
         assert handed == [1, 2, 3, 4, 5, 6]
 
 
+@pytest.mark.not_on(
+    "server", reason="it changes parts of the engine, which a server has in its own process"
+)
 @pytest.mark.usefixtures("threads_only")
 def test_flush_waits_for_acks_that_another_thread_is_sending(
     sub: Any, monkeypatch: pytest.MonkeyPatch
@@ -163,6 +169,9 @@ def test_an_event_of_another_stream_is_not_delayed_by_a_parked_stream(sub: Any) 
         assert (event.stream, event.position) == ("b", 8)
 
 
+@pytest.mark.not_on(
+    "server", reason="it changes parts of the engine, which a server has in its own process"
+)
 @pytest.mark.usefixtures("threads_only")
 def test_events_after_a_parked_event_are_skipped_in_large_steps(
     sub: Any, monkeypatch: pytest.MonkeyPatch
@@ -219,6 +228,9 @@ with consumer:
 """
 
 
+@pytest.mark.not_on(
+    "windows", reason="it needs forks, modes of files, or another feature that Windows lacks"
+)
 def test_a_forked_child_gets_no_events_from_its_parents_consumer(tmp_path: Path) -> None:
     found = subprocess.run(
         [sys.executable, "-W", "ignore", "-c", FORK, str(tmp_path / "db")],

@@ -13,6 +13,8 @@ from pyesdb import NewEvent, select
 from tests.support.contract.consuming import SOON_S, rest_of, seen, taken
 from tests.support.contract.tools import new_events, one, positions
 
+pytestmark = pytest.mark.smoke
+
 
 @pytest.fixture
 def sub(own_store: Any) -> Any:

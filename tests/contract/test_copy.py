@@ -106,6 +106,9 @@ def test_a_store_larger_than_any_cache_can_be_copied_up_to_a_position(db: Any) -
     assert positions(fork.read_all()) == list(range(1, 42))
 
 
+@pytest.mark.not_on(
+    "cluster-elsewhere", reason="it changes or compares files while no server has them open"
+)
 def test_a_copy_up_to_a_position_contains_nothing_from_later_events(db: Any, source: Any) -> None:
     """It has no trace of later events, and a retry of their call is a new call."""
     source.record_snapshot("src", "a", 2, {"n": 2})
@@ -255,6 +258,12 @@ def test_a_store_can_be_copied_while_others_write(
     assert [same(event) for event in split.read_all()] == before
 
 
+@pytest.mark.not_on(
+    "windows", reason="it needs forks, modes of files, or another feature that Windows lacks"
+)
+@pytest.mark.not_on(
+    "cluster-elsewhere", reason="it changes or compares files while no server has them open"
+)
 def test_only_the_owner_can_read_the_files_of_a_copy(db: Any, source: Any) -> None:
     db.copy_store("source", "whole")
     db.copy_store("source", "past", as_of=3)

@@ -21,6 +21,9 @@ def damage(file: Path) -> bytes:
     return whole
 
 
+@pytest.mark.not_on(
+    "replicated", reason="other processes may not open the directory of a replicated database"
+)
 def test_a_read_only_handle_logs_damage_once_and_changes_nothing(
     data_dir: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -38,6 +41,9 @@ def test_a_read_only_handle_logs_damage_once_and_changes_nothing(
     assert sorted(file.parent.iterdir()) == before
 
 
+@pytest.mark.not_on(
+    "replicated", reason="other processes may not open the directory of a replicated database"
+)
 def test_damage_is_logged_once_and_reported_to_other_processes(
     data_dir: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -63,6 +69,9 @@ def test_damage_is_logged_once_and_reported_to_other_processes(
         assert not (file.parent / "damage.json").exists()
 
 
+@pytest.mark.not_on(
+    "replicated", reason="other processes may not open the directory of a replicated database"
+)
 def test_a_missing_file_is_logged_once_and_reported_to_other_processes(
     data_dir: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -17,6 +17,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from tests.support.contract.tools import one
+from tests.support.programs import library
 
 
 class Colour(enum.Enum):
@@ -157,14 +158,14 @@ def test_json_raises_for_data_that_is_not_json(own_store: Any) -> None:
 
 
 def test_attrs_objects_are_data(own_store: Any) -> None:
-    attrs = pytest.importorskip("attrs", reason="attrs is not installed")
+    attrs = library("attrs")
     point = attrs.make_class("Point", {"x": attrs.field(type=int), "y": attrs.field(type=int)})
     own_store.append("s", NewEvent("T", point(1, 2)))
     assert own_store.read("s").first().json() == {"x": 1, "y": 2}
 
 
 def test_pydantic_models_are_data(own_store: Any) -> None:
-    pydantic = pytest.importorskip("pydantic", reason="pydantic is not installed")
+    pydantic = library("pydantic")
     inner = pydantic.create_model("Inner", at=(datetime, ...))
     outer = pydantic.create_model("Outer", n=(int, ...), inner=(inner, ...))
     at = datetime(2024, 1, 1, tzinfo=UTC)

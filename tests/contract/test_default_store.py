@@ -108,6 +108,13 @@ USES: dict[str, Callable[[Any], object]] = {
 }
 
 
+@pytest.mark.not_on(
+    "cluster", reason="it changes parts of the engine, which a server has in its own process"
+)
+@pytest.mark.not_on(
+    "processes",
+    reason="it patches or inspects the engine in this process, which does not own the store",
+)
 @pytest.mark.parametrize("use", USES)
 def test_a_used_default_store_is_not_replaced(
     db: Any, data_dir: Path, backup: Path, use: str, monkeypatch: pytest.MonkeyPatch
@@ -133,6 +140,9 @@ def test_a_used_default_store_is_not_replaced(
     assert db.restore_backup(backup, as_="other").version("s") == 2
 
 
+@pytest.mark.not_on(
+    "replicated", reason="other processes may not open the directory of a replicated database"
+)
 def test_another_process_notices_the_replacement(data_dir: Path, backup: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db, other(data_dir) as say:
         assert say("handles.update(d=db.store()) or handles['d'].exists('s')") == "False"
@@ -203,6 +213,7 @@ def test_max_stores_counts_a_replaced_default_store_once(data_dir: Path, backup:
         assert db.restore_backup(backup).version("s") == 2
 
 
+@pytest.mark.not_on("replicated", reason="a lost copy is made again from the shared log")
 def test_a_lost_or_damaged_default_store_can_be_replaced(data_dir: Path, backup: Path) -> None:
     """The error for a damaged one says how to replace it, and following it works."""
     folder = data_dir / "stores" / "default"
@@ -224,6 +235,10 @@ def test_a_lost_or_damaged_default_store_can_be_replaced(data_dir: Path, backup:
         assert [event[2] for event in everything(before)] == [0, 1, 2]
 
 
+@pytest.mark.not_on("windows", reason="it renames the folder of an open store")
+@pytest.mark.not_on(
+    "replicated", reason="other processes may not open the directory of a replicated database"
+)
 def test_a_default_store_with_an_interrupted_key_change_counts_as_used(
     data_dir: Path, backup: Path
 ) -> None:
@@ -252,6 +267,11 @@ def test_a_default_store_with_an_interrupted_key_change_counts_as_used(
         assert db.store().append("s", one()).version == 3
 
 
+@pytest.mark.not_on("cluster-elsewhere", reason="another node does what fails on one")
+@pytest.mark.not_on(
+    "processes",
+    reason="it patches or inspects the engine in this process, which does not own the store",
+)
 @pytest.mark.parametrize("bring", [restore, copy, split])
 def test_a_late_failure_of_the_replacement_leaves_a_default_store(
     db: Any, backup: Path, bring: Any, monkeypatch: pytest.MonkeyPatch

@@ -180,6 +180,10 @@ def test_scavenge_reports_progress_and_a_second_one_finds_nothing(store: Any) ->
     assert store.scavenge().events == 0
 
 
+@pytest.mark.not_on(
+    "processes",
+    reason="it patches or inspects the engine in this process, which does not own the store",
+)
 def test_large_events_are_scavenged_a_few_at_a_time(
     own_store: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -17,6 +17,10 @@ from pyesdb.engine.store import leftovers
 from tests.support.contract.erasing import MARKER, found
 from tests.support.targets import REPLICATED
 
+pytestmark = pytest.mark.not_on(
+    "cluster", reason="it changes or compares files while no server has them open"
+)
+
 
 def is_clean(result: pyesdb.ScavengeResult) -> bool:
     """True if the store's files have no trace. A shared log still has, so it is not `erased`."""
@@ -129,6 +133,10 @@ def test_a_scavenge_keeps_types_and_tags_that_other_streams_use(shop: Any) -> No
     assert shop.verify().ok
 
 
+@pytest.mark.not_on(
+    "processes",
+    reason="it patches or inspects the engine in this process, which does not own the store",
+)
 def test_a_large_file_is_rewritten_on_request(
     db: Any,
     shop: Any,

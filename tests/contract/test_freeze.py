@@ -189,6 +189,9 @@ def die(step: str) -> None:
     raise DiedError
 
 
+@pytest.mark.not_on(
+    "replicated", reason="other processes may not open the directory of a replicated database"
+)
 def test_a_process_that_has_the_store_open_is_refused_at_once(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db, other(data_dir) as say:
         store = db.create_store("a")
@@ -206,6 +209,9 @@ def test_a_process_that_has_the_store_open_is_refused_at_once(data_dir: Path) ->
             store.append("s", one())
 
 
+@pytest.mark.not_on(
+    "replicated", reason="other processes may not open the directory of a replicated database"
+)
 def test_a_process_with_a_stale_catalog_does_not_undo_a_freeze_or_a_setting(data_dir: Path) -> None:
     """It has an older revision, and reads the catalog only when it opens its files."""
     with pyesdb.open(data_dir, durability="os") as db, other(data_dir) as say:
@@ -227,6 +233,9 @@ def test_a_process_with_a_stale_catalog_does_not_undo_a_freeze_or_a_setting(data
             db.store("a").append("s", one())
 
 
+@pytest.mark.not_on(
+    "server", reason="it changes parts of the engine, which a server has in its own process"
+)
 def test_a_freeze_interrupted_by_a_crash_takes_effect_at_the_next_open(
     data_dir: Path, open_db: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -244,6 +253,12 @@ def test_a_freeze_interrupted_by_a_crash_takes_effect_at_the_next_open(
     assert db.store("a").version("s") == 0
 
 
+@pytest.mark.not_on(
+    "replicated", reason="one entry creates a replicated store, so it is never half made"
+)
+@pytest.mark.not_on(
+    "server", reason="it changes parts of the engine, which a server has in its own process"
+)
 def test_freezing_a_half_created_store_completes_its_creation(
     data_dir: Path, open_db: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -266,6 +281,9 @@ def test_freezing_a_half_created_store_completes_its_creation(
 # -- duties
 
 
+@pytest.mark.not_on(
+    "server", reason="it changes parts of the engine, which a server has in its own process"
+)
 def test_periodic_tasks_skip_frozen_stores(
     clock: Any, db: Any, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -572,6 +572,9 @@ def test_handle_looks_up_the_outcome_when_the_answer_is_lost(
     assert versions(own_store.read("s")) == [0, 1]
 
 
+@pytest.mark.not_on(
+    "server", reason="it changes parts of the engine, which a server has in its own process"
+)
 def test_an_unknown_outcome_carries_the_command_id_for_a_safe_retry(
     own_store: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -605,6 +608,9 @@ async def _nothing_known(_: Any) -> None:
 # --- the deadline
 
 
+@pytest.mark.not_on(
+    "server", reason="it stops the clock, by which the event loops of client and server run"
+)
 def test_the_timeout_covers_the_whole_call(own_store: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     now = [0.0]
     monkeypatch.setattr("pyesdb.api.decisions.time.perf_counter", lambda: now[0])
@@ -860,6 +866,7 @@ def test_the_state_of_a_deleted_stream_is_not_used_after_a_new_append(own_store:
     assert own_store.version("s") != StreamState.NO_STREAM
 
 
+@pytest.mark.not_on("cluster", reason="it changes or compares files while no server has them open")
 @pytest.mark.parametrize("kept", [True, False])
 def test_no_snapshot_is_stored_for_a_stream_that_was_deleted_during_the_decision(
     own_store: Any, rival: Any, kept: bool
@@ -892,6 +899,10 @@ def behind_the_look(monkeypatch: pytest.MonkeyPatch, meddle: Callable[[], Any]) 
     monkeypatch.setattr(answers, "snapshot_to_load", meddled)
 
 
+@pytest.mark.not_on(
+    "processes",
+    reason="it patches or inspects the engine in this process, which does not own the store",
+)
 @pytest.mark.usefixtures("no_quick_queries")
 def test_a_snapshot_from_before_a_deletion_is_not_combined_with_later_events(
     own_store: Any, rival: Any, monkeypatch: pytest.MonkeyPatch
@@ -908,6 +919,10 @@ def test_a_snapshot_from_before_a_deletion_is_not_combined_with_later_events(
     assert handled.state == Seats([7, 8])
 
 
+@pytest.mark.not_on(
+    "processes",
+    reason="it patches or inspects the engine in this process, which does not own the store",
+)
 @pytest.mark.usefixtures("no_quick_queries")
 def test_a_snapshot_is_not_used_if_later_events_are_truncated_during_the_load(
     own_store: Any, rival: Any, monkeypatch: pytest.MonkeyPatch
@@ -952,6 +967,9 @@ def hidden_altogether(store: Any) -> None:
     store.truncate_stream("s", before_version=16)
 
 
+@pytest.mark.not_on(
+    "processes", reason="it reads the log or the spans of the server, which is in another process"
+)
 @pytest.mark.parametrize(
     ("hide", "left"),
     [(hidden_by_count, 11), (hidden_by_truncation, 11), (hidden_altogether, 16)],

@@ -139,6 +139,10 @@ def test_handle_reads_the_events_back_after_a_resent_command(
     assert handled.state == own_store.state(EVENTS, "s").state
 
 
+@pytest.mark.not_on(
+    "processes",
+    reason="it patches or inspects the engine in this process, which does not own the store",
+)
 @pytest.mark.parametrize("target", ["s", HALL], ids=["stream", "selector"])
 def test_handle_reads_the_events_back_if_the_answer_has_no_timestamp(
     own_store: Any, calls: list[str], monkeypatch: pytest.MonkeyPatch, target: Any

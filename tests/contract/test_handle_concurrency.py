@@ -144,6 +144,9 @@ def test_a_nested_call_does_not_wait_for_its_caller(
     call_handle_in_decide(data_dir, operator.call)
 
 
+@pytest.mark.not_on(
+    "replicated", reason="other processes may not open the directory of a replicated database"
+)
 @pytest.mark.slow
 def test_processes_sell_each_seat_once(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db:

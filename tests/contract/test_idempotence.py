@@ -11,6 +11,8 @@ import pyesdb
 from pyesdb import Append, NewEvent, StreamState
 from tests.support.contract.tools import everything, head, new_events, one
 
+pytestmark = pytest.mark.smoke
+
 ANY, NO_STREAM, EXISTS = StreamState.ANY, StreamState.NO_STREAM, StreamState.EXISTS
 
 

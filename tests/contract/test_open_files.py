@@ -22,6 +22,9 @@ with open(sys.argv[1], "r+b") as file:       # SQLite's byte for "in use"
 """
 
 
+@pytest.mark.not_on(
+    "windows", reason="it needs forks, modes of files, or another feature that Windows lacks"
+)
 def test_the_file_of_an_open_store_is_refused_as_a_backup_or_an_import(
     data_dir: Path, tmp_path: Path
 ) -> None:

@@ -63,6 +63,7 @@ def test_stored_events_survive_reopening(open_db: Any, data_dir: Path) -> None:
     assert [e.type for e in again.store("a").read("t")] == ["Kept too"]
 
 
+@pytest.mark.not_on("server", reason="a server is opened by its address")
 def test_memory_is_private_and_erased_at_close(open_db: Any) -> None:
     one_db, two = open_db(":memory:"), open_db(":memory:")
     one_db.store().append("s", one())
@@ -75,6 +76,8 @@ def test_memory_is_private_and_erased_at_close(open_db: Any) -> None:
     assert two.store().append("s", one()).version == 0
 
 
+@pytest.mark.not_on("replicated", reason='a replicated store has no durability "os"')
+@pytest.mark.not_on("processes", reason="a server is opened by its address")
 def test_a_memory_database_reports_durability_os(open_db: Any) -> None:
     db = open_db(":memory:", durability="fsync")
     assert db.get_store_config("default").durability == "os"
@@ -82,6 +85,7 @@ def test_a_memory_database_reports_durability_os(open_db: Any) -> None:
     assert db.get_store_config("a").durability == "os"
 
 
+@pytest.mark.not_on("server", reason="a server is opened by its address")
 def test_the_environment_supplies_a_missing_target(
     open_db: Any, data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -90,6 +94,7 @@ def test_the_environment_supplies_a_missing_target(
     assert data_dir.is_dir()
 
 
+@pytest.mark.not_on("server", reason="a server is opened by its address")
 def test_opening_without_any_target_fails(open_db: Any) -> None:
     with pytest.raises(pyesdb.NoTarget) as caught:
         open_db()
@@ -97,6 +102,7 @@ def test_opening_without_any_target_fails(open_db: Any) -> None:
     assert "PYESDB_URL" in str(caught.value)
 
 
+@pytest.mark.not_on("processes", "cluster", reason="a server is opened by its address")
 @pytest.mark.parametrize(
     "target",
     [
@@ -123,6 +129,7 @@ def test_an_unknown_url_scheme_is_refused_and_creates_no_directory(
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.not_on("server", reason="a server is opened by its address")
 def test_a_url_from_the_environment_is_checked_too(
     open_db: Any, monkeypatch: pytest.MonkeyPatch, data_dir: Path
 ) -> None:
@@ -133,6 +140,7 @@ def test_a_url_from_the_environment_is_checked_too(
     assert not data_dir.exists()
 
 
+@pytest.mark.not_on("server", reason="a server is opened by its address")
 @pytest.mark.parametrize("target", ["", "a\x00b", 5, b"data", True, ["data"]])
 def test_a_bad_target_raises_invalid_target(open_db: Any, target: Any) -> None:
     with pytest.raises(pyesdb.InvalidTarget) as caught:
@@ -140,6 +148,7 @@ def test_a_bad_target_raises_invalid_target(open_db: Any, target: Any) -> None:
     assert len(str(caught.value)) > 20
 
 
+@pytest.mark.not_on("cluster", reason="a server is opened by its address")
 def test_open_with_create_false_fails_for_a_missing_database(open_db: Any, data_dir: Path) -> None:
     with pytest.raises(pyesdb.DatabaseNotFound) as caught:
         open_db(data_dir, create=False)
@@ -149,6 +158,7 @@ def test_open_with_create_false_fails_for_a_missing_database(open_db: Any, data_
     open_db(data_dir, create=False).store().append("s", one())
 
 
+@pytest.mark.not_on("cluster", reason="a server is opened by its address")
 def test_a_directory_with_foreign_files_is_left_alone(open_db: Any, data_dir: Path) -> None:
     data_dir.mkdir()
     (data_dir / "thesis.txt").write_text("precious")
@@ -158,6 +168,7 @@ def test_a_directory_with_foreign_files_is_left_alone(open_db: Any, data_dir: Pa
     assert [p.name for p in data_dir.iterdir()] == ["thesis.txt"]
 
 
+@pytest.mark.not_on("cluster", reason="a server is opened by its address")
 def test_a_regular_file_is_refused_as_a_database(open_db: Any, tmp_path: Path) -> None:
     (tmp_path / "file").write_text("precious")
     for target in (tmp_path / "file", tmp_path / "file" / "below"):
@@ -167,6 +178,7 @@ def test_a_regular_file_is_refused_as_a_database(open_db: Any, tmp_path: Path) -
     assert (tmp_path / "file").read_text() == "precious"
 
 
+@pytest.mark.not_on("windows", reason="Wine makes no symbolic links")
 def test_a_symbolic_link_opens_the_same_database_as_its_target(
     open_db: Any, tmp_path: Path
 ) -> None:
@@ -177,6 +189,10 @@ def test_a_symbolic_link_opens_the_same_database_as_its_target(
     assert two.store().version("s") == 0
 
 
+@pytest.mark.not_on(
+    "windows", reason="it needs forks, modes of files, or another feature that Windows lacks"
+)
+@pytest.mark.not_on("cluster", reason="a server is opened by its address")
 def test_directories_are_0700_and_files_0600(open_db: Any, data_dir: Path) -> None:
     old = os.umask(0)
     try:
@@ -291,6 +307,7 @@ def test_a_read_keeps_its_database_open(forgetful: Any, data_dir: Path, use: str
         del events
 
 
+@pytest.mark.not_on("replicated", reason='a replicated store has no durability "os"')
 def test_the_durability_and_timeout_of_open_are_stored_in_new_stores(
     open_db: Any, data_dir: Path
 ) -> None:
@@ -309,6 +326,7 @@ def test_the_default_durability_is_fsync_and_timeout_15_s(open_db: Any, data_dir
     assert (config.durability, seconds(config.timeout)) == ("fsync", 15)
 
 
+@pytest.mark.not_on("cluster", reason="a server is opened by its address")
 @pytest.mark.parametrize("durability", ["none", "fast", "FSYNC", None, True, 1])
 def test_an_unknown_durability_is_refused(open_db: Any, data_dir: Path, durability: Any) -> None:
     with pytest.raises(pyesdb.RequestError) as caught:
@@ -318,6 +336,7 @@ def test_an_unknown_durability_is_refused(open_db: Any, data_dir: Path, durabili
     assert not data_dir.exists()
 
 
+@pytest.mark.not_on("cluster", reason="a server is opened by its address")
 @pytest.mark.parametrize("timeout", [0, -1, 121, 15_000, float("nan"), float("inf"), True, "15"])
 def test_the_timeout_must_be_at_most_120_seconds(
     open_db: Any, data_dir: Path, timeout: Any
@@ -330,6 +349,9 @@ def test_the_timeout_must_be_at_most_120_seconds(
     assert not data_dir.exists()
 
 
+@pytest.mark.not_on(
+    "cluster", reason="it is about settings of one handle, which a server has for all its clients"
+)
 def test_a_timeout_may_be_a_timedelta(open_db: Any, data_dir: Path) -> None:
     db = open_db(data_dir, timeout=timedelta(seconds=120))
     assert seconds(db.get_store_config("default").timeout) == 120
@@ -362,11 +384,19 @@ def test_a_bad_default_store_id_is_refused(
     assert "my-shop" in str(caught.value)
 
 
+@pytest.mark.not_on("server", reason="a server is opened by its address")
 def test_a_database_shows_its_location(db: Any, data_dir: Path) -> None:
     assert str(data_dir) in repr(db)
     assert "default" in repr(db.store())
 
 
+@pytest.mark.not_on(
+    "replicated", reason="other processes may not open the directory of a replicated database"
+)
+@pytest.mark.not_on(
+    "processes",
+    reason="it patches or inspects the engine in this process, which does not own the store",
+)
 def test_a_database_that_another_process_is_creating_can_be_opened(
     open_db: Any, data_dir: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

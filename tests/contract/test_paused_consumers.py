@@ -46,6 +46,9 @@ def test_a_nonblocking_get_finds_stored_events_despite_a_pause_at_any_point(
     assert moment > 2
 
 
+@pytest.mark.not_on(
+    "server", reason="it changes parts of the engine, which a server has in its own process"
+)
 def test_a_command_that_timed_out_during_a_process_pause_is_retried(
     sub: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

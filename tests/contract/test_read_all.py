@@ -118,6 +118,10 @@ def test_a_read_of_large_events_is_complete(own_store: Any) -> None:
     assert [len(e.data) for e in own_store.read("s", backwards=True)] == [900_000] * 12
 
 
+@pytest.mark.not_on(
+    "processes",
+    reason="it patches or inspects the engine in this process, which does not own the store",
+)
 @pytest.mark.usefixtures("unrecorded")
 @pytest.mark.parametrize(
     "ask",
@@ -162,6 +166,9 @@ def test_large_events_after_small_ones_do_not_make_a_large_page(
     assert max(sizes) <= 20_000 + pages.STEP * 1100
 
 
+@pytest.mark.not_on(
+    "server", reason="it changes parts of the engine, which a server has in its own process"
+)
 @pytest.mark.usefixtures("unrecorded")
 def test_a_page_that_ends_at_its_byte_limit_leaves_no_transaction_open(
     own_store: Any, monkeypatch: pytest.MonkeyPatch

@@ -35,6 +35,7 @@ def filled(open_db: Any, data_dir: Path) -> Path:
     return data_dir
 
 
+@pytest.mark.not_on("server", reason="it changes or compares files while no server has them open")
 def test_read_only_reads_and_changes_no_file(open_db: Any, filled: Path) -> None:
     before = content(filled)
     db = open_db(filled, read_only=True)
@@ -67,6 +68,7 @@ WRITES: dict[str, Any] = {
 }
 
 
+@pytest.mark.not_on("server", reason="it changes or compares files while no server has them open")
 @pytest.mark.parametrize("name", WRITES)
 def test_every_write_is_access_denied(open_db: Any, filled: Path, name: str) -> None:
     before = content(filled)
@@ -79,6 +81,7 @@ def test_every_write_is_access_denied(open_db: Any, filled: Path, name: str) -> 
     assert content(filled) == before
 
 
+@pytest.mark.not_on("server", reason="a server is opened by its address")
 def test_read_only_creates_no_database(open_db: Any, data_dir: Path) -> None:
     with pytest.raises(pyesdb.DatabaseNotFound):
         open_db(data_dir, read_only=True)
@@ -93,6 +96,10 @@ def test_a_read_only_handle_does_not_restrict_other_handles(open_db: Any, filled
         reader.store().append("s", one())
 
 
+@pytest.mark.not_on(
+    "sleeping",
+    reason="it needs untouched files, which the nodes read and write to let stores sleep",
+)
 def test_a_read_only_handle_sees_later_writes_of_its_process(open_db: Any, filled: Path) -> None:
     """A handle that reads first does not prevent a later handle from writing."""
     reader = open_db(filled, read_only=True)
@@ -109,6 +116,7 @@ def test_a_read_only_handle_sees_later_writes_of_its_process(open_db: Any, fille
     assert content(filled) == before
 
 
+@pytest.mark.not_on("replicated", reason="a replicated store follows its log")
 def test_a_reader_of_an_unused_store_sees_the_writes_of_another_process(data_dir: Path) -> None:
     """Its file can only be opened as one that never changes; another process changes it."""
     with pyesdb.open(data_dir, durability="os") as db:
@@ -178,6 +186,7 @@ def test_a_read_skips_nothing_when_a_writer_opens_the_store(
         assert asked == ["", *READS]
 
 
+@pytest.mark.not_on("replicated", reason="a replicated store follows its log")
 def test_a_read_only_backup_fails_if_a_writer_opens_the_store_meanwhile(
     data_dir: Path, tmp_path: Path
 ) -> None:
@@ -192,6 +201,7 @@ def test_a_read_only_backup_fails_if_a_writer_opens_the_store_meanwhile(
         assert not (tmp_path / "a").exists()
 
 
+@pytest.mark.not_on("server", reason="it changes or compares files while no server has them open")
 def test_the_error_for_a_wal_that_a_crash_left_empty_has_a_remedy(
     open_db: Any, filled: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -11,6 +11,10 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.engine.store.reader import NameCache
 
+pytestmark = pytest.mark.not_on(
+    "server", reason="it changes parts of the engine, which a server has in its own process"
+)
+
 
 @pytest.fixture
 def overtaken(db: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
@@ -45,6 +49,7 @@ def test_events_appended_to_a_scavenged_stream_are_read_with_its_name(overtaken:
     assert seen == [("stays", "Kept", 0), ("gone", "Last", 2), ("gone", "First", 3)]
 
 
+@pytest.mark.not_on("replicated", reason="it writes through the connection of the applier")
 @pytest.mark.usefixtures("unrecorded")  # the test damages the file, which no replay repeats
 def test_an_event_whose_type_name_is_missing_is_reported_as_damage(db: Any) -> None:
     store = db.create_store("shop")

@@ -54,6 +54,14 @@ def behind(monkeypatch: pytest.MonkeyPatch, no_quick_queries: None) -> Meanwhile
     return arrange
 
 
+@pytest.mark.not_on(
+    "sleeping",
+    reason="it needs untouched files, which the nodes read and write to let stores sleep",
+)
+@pytest.mark.not_on(
+    "processes",
+    reason="it patches or inspects the engine in this process, which does not own the store",
+)
 def test_a_short_stream_and_the_newest_events_take_one_statement(
     own_store: Any, asked: list[str]
 ) -> None:
@@ -93,6 +101,10 @@ def test_a_read_that_exactly_fills_a_page_is_complete(own_store: Any, count: int
         assert versions(newest) == list(range(count - 1, max(-1, count - 65), -1))
 
 
+@pytest.mark.not_on(
+    "processes",
+    reason="it patches or inspects the engine in this process, which does not own the store",
+)
 def test_a_read_includes_events_appended_while_its_first_page_is_fetched(
     own_store: Any, behind: Meanwhile
 ) -> None:
@@ -104,18 +116,30 @@ def test_a_read_includes_events_appended_while_its_first_page_is_fetched(
     assert versions(read.to_list()) == list(range(164))
 
 
+@pytest.mark.not_on(
+    "processes",
+    reason="it patches or inspects the engine in this process, which does not own the store",
+)
 def test_a_read_sees_a_truncation_within_its_first_page(own_store: Any, behind: Meanwhile) -> None:
     own_store.append("s", new_events(100))
     behind("stream_from", lambda: own_store.truncate_stream("s", before_version=40))
     assert versions(own_store.read("s").to_list()) == list(range(40, 100))
 
 
+@pytest.mark.not_on(
+    "processes",
+    reason="it patches or inspects the engine in this process, which does not own the store",
+)
 def test_a_read_sees_a_truncation_beyond_its_first_page(own_store: Any, behind: Meanwhile) -> None:
     own_store.append("s", new_events(100))
     behind("stream_from", lambda: own_store.truncate_stream("s", before_version=90))
     assert versions(own_store.read("s").to_list()) == list(range(90, 100))
 
 
+@pytest.mark.not_on(
+    "processes",
+    reason="it patches or inspects the engine in this process, which does not own the store",
+)
 def test_a_read_sees_a_deletion_during_its_first_page(own_store: Any, behind: Meanwhile) -> None:
     own_store.append("s", new_events(100))
     behind("stream_from", lambda: own_store.delete_stream("s"))
@@ -126,6 +150,10 @@ def test_a_read_sees_a_deletion_during_its_first_page(own_store: Any, behind: Me
     assert own_store.read("t", missing_ok=True).to_list() == []
 
 
+@pytest.mark.not_on(
+    "processes",
+    reason="it patches or inspects the engine in this process, which does not own the store",
+)
 def test_a_read_finds_a_stream_that_is_created_during_the_lookup(
     own_store: Any, behind: Meanwhile
 ) -> None:
@@ -134,6 +162,10 @@ def test_a_read_finds_a_stream_that_is_created_during_the_lookup(
         assert (versions(read), read.version, read.head) == ([0, 1], 1, 2)
 
 
+@pytest.mark.not_on(
+    "processes",
+    reason="it patches or inspects the engine in this process, which does not own the store",
+)
 def test_a_condition_sees_events_appended_after_a_single_page_read(
     own_store: Any, behind: Meanwhile
 ) -> None:

@@ -355,6 +355,9 @@ def test_a_trash_keep_of_0_erases_at_once(db: Any, data_dir: Path) -> None:
     assert db.create_store("a").read_all().to_list() == []
 
 
+@pytest.mark.not_on(
+    "server", reason="it changes parts of the engine, which a server has in its own process"
+)
 @pytest.mark.parametrize("how", ["open", "duty"])
 def test_a_removed_store_is_erased_exactly_when_it_expires(
     clock: Any, open_db: Any, data_dir: Path, how: str
@@ -388,6 +391,9 @@ def test_a_removed_store_is_erased_exactly_when_it_expires(
     assert life(db, "b")[-1] == "StoreErased"
 
 
+@pytest.mark.not_on(
+    "server", reason="it changes parts of the engine, which a server has in its own process"
+)
 def test_a_recovered_store_is_not_erased_at_its_former_trash_expiry(clock: Any, db: Any) -> None:
     made(db, trash_keep=60)
     store = db.recover_store("a")
@@ -399,6 +405,9 @@ def test_a_recovered_store_is_not_erased_at_its_former_trash_expiry(clock: Any, 
     assert len(db.trash()) == 1
 
 
+@pytest.mark.not_on(
+    "server", reason="it changes parts of the engine, which a server has in its own process"
+)
 def test_expiry_is_checked_again_after_a_concurrent_recovery(
     clock: Any, db: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -481,6 +490,9 @@ def test_recovery_and_erasure_have_one_winner(data_dir: Path) -> None:
             assert list(db.list_stores()) == ["default"]
 
 
+@pytest.mark.not_on(
+    "replicated", reason="other processes may not open the directory of a replicated database"
+)
 @pytest.mark.slow
 def test_only_one_of_two_processes_recovers_a_store(data_dir: Path) -> None:
     """This process erases what the other one recovers, many times, at the same moment."""
@@ -506,6 +518,9 @@ def test_only_one_of_two_processes_recovers_a_store(data_dir: Path) -> None:
 # -- another process that had it open
 
 
+@pytest.mark.not_on(
+    "replicated", reason="other processes may not open the directory of a replicated database"
+)
 def test_a_process_that_kept_the_store_open_continues_after_the_recovery(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db, other(data_dir) as say:
         db.create_store("a")
@@ -522,6 +537,9 @@ def test_a_process_that_kept_the_store_open_continues_after_the_recovery(data_di
         assert db.store("a").version("s") == 2
 
 
+@pytest.mark.not_on(
+    "replicated", reason="other processes may not open the directory of a replicated database"
+)
 def test_another_process_finishes_an_interrupted_recovery(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -555,6 +573,13 @@ def half_removed(db: Any, data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> An
     return db
 
 
+@pytest.mark.not_on(
+    "cluster", reason="it changes parts of the engine, which a server has in its own process"
+)
+@pytest.mark.not_on(
+    "processes",
+    reason="it patches or inspects the engine in this process, which does not own the store",
+)
 @pytest.mark.parametrize("target", [None, "b"])
 def test_a_half_removed_store_can_be_recovered(half_removed: Any, target: Any) -> None:
     store = half_removed.recover_store("a", as_=target)
@@ -562,12 +587,22 @@ def test_a_half_removed_store_can_be_recovered(half_removed: Any, target: Any) -
     assert store.append("s", one()).version == 1
 
 
+@pytest.mark.not_on(
+    "cluster", reason="it changes parts of the engine, which a server has in its own process"
+)
+@pytest.mark.not_on(
+    "processes",
+    reason="it patches or inspects the engine in this process, which does not own the store",
+)
 def test_a_store_can_be_recovered_under_the_id_of_a_half_removed_store(half_removed: Any) -> None:
     made(half_removed, "b", "Second")
     assert types(half_removed.recover_store("b", as_="a").read_all()) == ["Second"]
     assert types(half_removed.recover_store("a", as_="b").read_all()) == ["First"]
 
 
+@pytest.mark.not_on(
+    "server", reason="it changes parts of the engine, which a server has in its own process"
+)
 def test_a_half_removed_store_can_be_erased(half_removed: Any, data_dir: Path) -> None:
     half_removed.remove_store("a", purge=True)
     assert not (data_dir / "stores" / "a").exists()
@@ -575,6 +610,10 @@ def test_a_half_removed_store_can_be_erased(half_removed: Any, data_dir: Path) -
     assert half_removed.create_store("a").read_all().to_list() == []
 
 
+@pytest.mark.not_on(
+    "processes",
+    reason="it patches or inspects the engine in this process, which does not own the store",
+)
 def test_a_half_removed_store_expires(
     clock: Any, half_removed: Any, open_db: Any, data_dir: Path
 ) -> None:
@@ -589,6 +628,7 @@ def test_a_half_removed_store_expires(
 # -- damage
 
 
+@pytest.mark.not_on("replicated", reason="a lost copy is made again from the shared log")
 @pytest.mark.parametrize("damage", ["garbage", "missing file", "missing folder"])
 def test_a_damaged_store_is_removed_and_recovered_unchanged(
     open_db: Any, data_dir: Path, damage: str

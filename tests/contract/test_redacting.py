@@ -55,6 +55,7 @@ def test_a_redaction_changes_only_the_given_values(shop: Any) -> None:
     assert shop.verify().ok
 
 
+@pytest.mark.not_on("cluster", reason="it changes or compares files while no server has them open")
 def test_a_scavenge_erases_the_old_values(shop: Any, data_dir: Path) -> None:
     fill_and_scavenge(shop)
     shop.redact(ADA, metadata={"by": None}, **MASK)

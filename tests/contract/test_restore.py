@@ -116,6 +116,7 @@ def test_times_and_duplicate_detection_continue_after_a_restore(db: Any, target:
     assert created == sorted(created)
 
 
+@pytest.mark.not_on("encrypted", reason="it reads a store's file or a backup without its key")
 def test_a_restored_store_keeps_its_frozen_state_and_its_template(
     db: Any, target: Path, tmp_path: Path
 ) -> None:
@@ -138,6 +139,7 @@ def test_a_restored_store_keeps_its_frozen_state_and_its_template(
         assert there.info().template is None
 
 
+@pytest.mark.not_on("cluster", reason="it changes or compares files while no server has them open")
 def test_a_backup_taken_during_a_removal_restores_to_a_writable_store(
     db: Any, target: Path, data_dir: Path
 ) -> None:
@@ -199,6 +201,7 @@ def test_a_truncated_backup_is_refused(db: Any, target: Path, share: float) -> N
         db.restore_backup(target, as_="other")
 
 
+@pytest.mark.not_on("replicated", reason="a replicated store follows its log")
 def test_files_that_are_not_backups_are_refused(
     db: Any, data_dir: Path, target: Path, tmp_path: Path
 ) -> None:
@@ -299,6 +302,8 @@ def test_only_one_of_concurrent_restores_to_the_same_id_succeeds(
     assert not staging._own_locks
 
 
+@pytest.mark.not_on("replicated", reason='a replicated store has no durability "os"')
+@pytest.mark.not_on("processes", reason="a server is opened by its address")
 def test_a_store_restored_into_memory_has_durability_os(
     db: Any, open_db: Any, target: Path
 ) -> None:

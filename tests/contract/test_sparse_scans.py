@@ -35,6 +35,10 @@ def wide(kept_store: Any) -> Any:
     return kept_store
 
 
+@pytest.mark.not_on(
+    "processes",
+    reason="it patches or inspects the engine in this process, which does not own the store",
+)
 @pytest.mark.usefixtures("unrecorded")
 @pytest.mark.parametrize("case", SPARSE)
 def test_a_sparse_selector_finds_all_events_over_several_scan_ranges(

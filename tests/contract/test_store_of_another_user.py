@@ -70,6 +70,9 @@ def reached() -> Iterator[Path]:
         yield Path(folder)
 
 
+@pytest.mark.not_on(
+    "windows", reason="it needs forks, modes of files, or another feature that Windows lacks"
+)
 @pytest.mark.parametrize("foreign", ["of-root", "of-root/store.db"])
 @pytest.mark.slow
 def test_a_store_of_another_user_does_not_affect_the_other_stores(

@@ -10,6 +10,8 @@ import pytest
 import pyesdb
 from tests.support.contract.tools import new_events, one, output_of
 
+pytestmark = pytest.mark.smoke
+
 # In another process: opening a live file of SQLite here would drop its locks.
 FIND = """
 import pathlib, sys
@@ -87,6 +89,7 @@ def test_an_old_handle_stays_removed_when_the_id_is_taken_again(db: Any) -> None
     assert db.store("a").append("s", one()).version == 0
 
 
+@pytest.mark.not_on("cluster-elsewhere", reason="the clients' node has no files of stores")
 def test_the_files_of_a_removed_store_are_moved_and_not_deleted(db: Any, data_dir: Path) -> None:
     db.create_store("a").append("s", one("Precious"))
     # In a cluster, this is on the node that removes the store. The store's settings would name the
@@ -165,6 +168,7 @@ def test_a_store_can_be_created_and_removed_many_times(db: Any) -> None:
     assert len(seen) == 12
 
 
+@pytest.mark.not_on("cluster", reason="a node replaces a damaged copy")
 def test_damage_to_one_store_affects_no_other(open_db: Any, data_dir: Path) -> None:
     db = open_db(data_dir, durability="os")
     for name in ("good", "bad"):
@@ -183,6 +187,7 @@ def test_damage_to_one_store_affects_no_other(open_db: Any, data_dir: Path) -> N
     assert again.store("good").version("s") == 5
 
 
+@pytest.mark.not_on("replicated", reason="a lost copy is made again from the shared log")
 def test_a_store_whose_files_are_missing_fails_and_is_not_recreated_empty(
     open_db: Any, data_dir: Path
 ) -> None:

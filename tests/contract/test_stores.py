@@ -28,6 +28,12 @@ def test_create_store_returns_a_running_empty_durable_store(open_db: Any, data_d
     assert open_db(data_dir).store("tenant-acme").version("s") == 0
 
 
+@pytest.mark.not_on(
+    "replicated", reason="one entry creates a replicated store, so it is never half made"
+)
+@pytest.mark.not_on(
+    "server", reason="it changes parts of the engine, which a server has in its own process"
+)
 def test_a_call_waits_for_a_store_being_created_until_its_timeout(
     db: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -265,6 +271,7 @@ def test_origin_of_an_unknown_setting_is_refused(db: Any) -> None:
     assert "timeout" in str(caught.value)
 
 
+@pytest.mark.not_on("cluster", reason="it changes or compares files while no server has them open")
 def test_data_dir_is_the_directory_of_the_store(db: Any, data_dir: Path) -> None:
     db.create_store("a")
     place = Path(db.get_store_config("a").data_dir)
@@ -343,6 +350,7 @@ def test_handle_of_a_missing_store_raises_at_its_first_operation(db: Any) -> Non
     assert handle.append("s", one()).version == 0
 
 
+@pytest.mark.not_on("replicated", reason="a replicated store follows its log")
 def test_a_new_store_is_a_single_file_in_wal_mode(db: Any) -> None:
     store = db.create_store("fresh")
     folder = Path(db.get_store_config("fresh").data_dir)

@@ -10,10 +10,17 @@ import pyesdb
 from pyesdb.engine.sqlite import descriptor_locks
 from pyesdb.platform import locks
 
+pytestmark = pytest.mark.not_on(
+    "server", reason="it changes or compares files while no server has them open"
+)
+
 UNKNOWN = 9999
 """A command that fcntl(2) refuses with EINVAL everywhere."""
 
 
+@pytest.mark.not_on(
+    "windows", reason="it needs forks, modes of files, or another feature that Windows lacks"
+)
 @pytest.mark.parametrize("command", [UNKNOWN, None], ids=["refused", "without a name"])
 def test_a_store_is_opened_used_and_closed(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch, command: int | None

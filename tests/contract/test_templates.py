@@ -98,6 +98,10 @@ def test_a_change_reaches_open_stores_at_once(db: Any) -> None:
         assert full(store)
 
 
+@pytest.mark.not_on("replicated", reason="a replicated store follows its log")
+@pytest.mark.not_on(
+    "server", reason="it changes parts of the engine, which a server has in its own process"
+)
 def test_a_template_change_reaches_closed_stores_at_their_next_command(
     db: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -144,6 +148,9 @@ def test_a_change_reaches_stores_after_reopening(open_db: Any, data_dir: Path) -
     assert full(db.store("a"))
 
 
+@pytest.mark.not_on(
+    "replicated", reason="other processes may not open the directory of a replicated database"
+)
 def test_a_change_reaches_other_processes_when_they_poll(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db, other(data_dir) as say:
         db.save_template("t", max_events=1)
@@ -163,6 +170,9 @@ def test_a_change_reaches_other_processes_when_they_poll(data_dir: Path) -> None
         assert db.store("a").append("s", one()).version == 2
 
 
+@pytest.mark.not_on(
+    "server", reason="it changes parts of the engine, which a server has in its own process"
+)
 def test_a_failing_store_does_not_keep_a_change_from_the_others(
     open_db: Any, data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -31,6 +31,9 @@ def shop(db: Any) -> Any:
     return db.create_store("shop", record_traceparent=True)
 
 
+@pytest.mark.not_on(
+    "processes", reason="it reads the log or the spans of the server, which is in another process"
+)
 def test_one_trace_leads_from_the_request_to_the_read_model(
     db: Any, shop: Any, face: Any, traces: Traces, tmp_path: Path
 ) -> None:

@@ -151,6 +151,9 @@ def test_a_limit_applies_as_soon_as_it_is_set_and_until_it_is_reset(db: Any, nam
     over(store)
 
 
+@pytest.mark.not_on(
+    "replicated", reason="other processes may not open the directory of a replicated database"
+)
 def test_limits_apply_in_a_process_that_has_the_store_open(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db, other(data_dir) as say:
         store = db.create_store("a")
@@ -169,6 +172,9 @@ def test_limits_apply_in_a_process_that_has_the_store_open(data_dir: Path) -> No
             store.append("s", one())
 
 
+@pytest.mark.not_on(
+    "server", reason="it changes parts of the engine, which a server has in its own process"
+)
 def test_retention_and_snapshot_settings_take_effect(clock: Any, db: Any) -> None:
     store = db.create_store("a")
     store.append("s", new_events(5))
@@ -201,6 +207,7 @@ def test_a_new_dedup_window_takes_effect(clock: Any, db: Any) -> None:
     assert store.outcome(UUID(int=1)) is not None
 
 
+@pytest.mark.not_on("replicated", reason="the shared log is synced, not the file")
 def test_durability_applies_from_the_next_commit(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         store = db.create_store("a")
@@ -213,6 +220,9 @@ def test_durability_applies_from_the_next_commit(data_dir: Path) -> None:
             assert versions(store.read("s")) == list(range(n + 1))
 
 
+@pytest.mark.not_on(
+    "replicated", reason="it holds the leader or the lock file of a local write queue"
+)
 def test_a_changed_timeout_applies_to_the_next_call(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         store = db.create_store("a")
@@ -315,6 +325,9 @@ def test_a_read_is_planned_again_if_its_index_is_dropped(
         assert steps == []
 
 
+@pytest.mark.not_on(
+    "replicated", reason="other processes may not open the directory of a replicated database"
+)
 def test_an_index_change_reaches_a_process_that_has_the_store_open(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db, other(data_dir) as say:
         filled(db, 9)
@@ -331,6 +344,9 @@ def test_an_index_change_reaches_a_process_that_has_the_store_open(data_dir: Pat
 # -- concurrency
 
 
+@pytest.mark.not_on(
+    "replicated", reason="other processes may not open the directory of a replicated database"
+)
 def test_two_processes_change_different_settings(data_dir: Path) -> None:
     with (
         pyesdb.open(data_dir, durability="os") as db,

@@ -42,6 +42,10 @@ def test_store_stats_equal_the_stats_of_the_store_handle(db: Any) -> None:
         db.store_stats("never")
 
 
+@pytest.mark.not_on(
+    "sleeping",
+    reason="it needs untouched files, which the nodes read and write to let stores sleep",
+)
 def test_verify_writes_nothing(store: Any) -> None:
     first = store.verify()
     assert store.verify() == first

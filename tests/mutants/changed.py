@@ -6,38 +6,19 @@ Definitions are compared by name and text, so moving one to another file is not 
 import subprocess
 import tomllib
 from contextlib import suppress
-from itertools import pairwise
 from pathlib import Path
 
 from tests.mutants.mutant import Mutant, MutantError, find_definitions
 
-MAX_COMMITS = 200
-"""How far `select_latest` searches."""
-
 PATHS = "src/*.py", "src/*.sql", "tests/*/test_*.py", "tests/mutants/*.toml"
 
 
-def select_changed(
-    mutants: list[Mutant], root: Path, old: str, new: str | None = None
-) -> list[Mutant]:
-    """The mutants that differ between two commits. `new=None` is the working tree."""
-    commits = [old, new] if new else [old]
-    files = _git(root, "diff", "--name-only", "--no-renames", *commits, "--", *PATHS).splitlines()
-    if new is None:
-        files += _git(root, "ls-files", "--others", "--exclude-standard", "--", *PATHS).splitlines()
-    names = {name for name, _ in _read_parts(root, new, files) - _read_parts(root, old, files)}
+def select_changed(mutants: list[Mutant], root: Path, commit: str) -> list[Mutant]:
+    """The mutants that differ between a commit and the working tree."""
+    files = _git(root, "diff", "--name-only", "--no-renames", commit, "--", *PATHS).splitlines()
+    files += _git(root, "ls-files", "--others", "--exclude-standard", "--", *PATHS).splitlines()
+    names = {name for name, _ in _read_parts(root, None, files) - _read_parts(root, commit, files)}
     return [mutant for mutant in mutants if names & _list_parts(mutant)]
-
-
-def select_latest(mutants: list[Mutant], root: Path, count: int) -> list[Mutant]:
-    """The `count` mutants that changed last. Unlike a fixed base commit, this has a fixed cost."""
-    commits = _git(root, "rev-list", "--first-parent", f"-{MAX_COMMITS}", "HEAD").split()
-    latest: dict[str, Mutant] = {}
-    for new, old in [(None, commits[0]), *pairwise(commits)]:
-        latest |= {mutant.name: mutant for mutant in select_changed(mutants, root, old, new)}
-        if len(latest) >= count:
-            break
-    return list(latest.values())[:count]
 
 
 def _list_parts(mutant: Mutant) -> set[str]:

@@ -15,7 +15,7 @@ from zlib import crc32
 
 sys.path.insert(0, str(Path(__file__).parents[2]))
 
-from tests.mutants.changed import select_changed, select_latest
+from tests.mutants.changed import select_changed
 from tests.mutants.mutant import FOLDER, SRC, Mutant, MutantError, definitions, load
 from tests.mutants.trial import PRELOADED, ROOT, SERVER, Result, Verdict, judge, run_tests
 
@@ -29,13 +29,12 @@ def parse_options() -> argparse.Namespace:
     add("names", nargs="*", metavar="NAME", help="only these mutants")
     add("--encryption", action="store_true", help="the mutants that need `make encryption`")
     add("--since", metavar="COMMIT", help="only mutants whose function, test or table has changed")
-    add("--latest", type=int, metavar="N", help="only the N mutants that changed last")
     add("--part", type=int, choices=range(1, PARTS + 1), help="only this part of the selection")
     add("--jobs", type=int, default=4, help="how many tests run at a time (4)")
     add("--list", action="store_true", help="print the selection, and run nothing")
     options = parser.parse_args()
-    if options.jobs < 1 or (options.latest is not None and options.latest < 1):
-        parser.error("--jobs and --latest must be at least 1")
+    if options.jobs < 1:
+        parser.error("--jobs must be at least 1")
     return options
 
 
@@ -49,8 +48,6 @@ def select(options: argparse.Namespace) -> list[Mutant]:
         mutants = [mutant for mutant in mutants if mutant.name in options.names]
     if options.since:
         mutants = select_changed(mutants, ROOT, options.since)
-    if options.latest:
-        mutants = select_latest(mutants, ROOT, options.latest)
     return [mutant for mutant in mutants if options.part in (None, _part_of(mutant))]
 
 
@@ -69,7 +66,7 @@ def run(mutants: list[Mutant], jobs: int) -> bool:
     SERVER.set_forkserver_preload(PRELOADED)
     tests = sorted({test for mutant in mutants for test in mutant.catches})
     required = {f"--require={mutant.needs}" for mutant in mutants if mutant.needs}
-    workers = ["-n", str(jobs), "--dist=loadgroup"] if len(tests) > jobs > 1 else []
+    workers = ["-n", str(jobs), "--dist=worksteal"] if len(tests) > jobs > 1 else []
     clean = run_tests(tests, SRC, *workers, *required, grace_s=120)
     if clean.verdict is not Verdict.SURVIVED:
         print(clean.output)

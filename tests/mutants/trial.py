@@ -19,6 +19,7 @@ import pytest
 
 from tests.mutants import leftovers
 from tests.mutants.mutant import SRC, Mutant, MutantError
+from tests.support.options import KINDS
 
 ROOT = SRC.parent
 
@@ -32,6 +33,12 @@ SERVER = multiprocessing.get_context("forkserver")
 """Forks each run from a process that has imported PRELOADED, which halves the time of a run."""
 
 PRELOADED = ["pytest", "hypothesis.stateful", "apsw", "msgspec", "asyncio"]
+
+BACKENDS = [
+    *(f"--target={target}" for target in ("sync", "async", "remote", "remote-async")),
+    *(f"--kind={kind}" for kind in KINDS),
+]
+"""A mutant's test runs on all of these, unless its id names one."""
 
 _EXIT_CODES = threading.Lock()
 """`start` reads the exit codes of all processes. A second thread that reads one too gets 255."""
@@ -91,7 +98,7 @@ def _classify(failure: pytest.TestReport) -> Verdict:
 def run_tests(tests: list[str], src: Path, *options: str, grace_s: float = GRACE_S) -> Result:
     """Runs the tests until the first one fails."""
     plugins = "-p", "tests.mutants.guard", "-p", "pytest_timeout", "-p", "xdist"
-    arguments = ["-qx", "--tb=short", "-m", "", "--replay=0", *plugins, f"--pyesdb-src={src}"]
+    arguments = ["-qx", "--tb=short", "--replay=0", *BACKENDS, *plugins, f"--pyesdb-src={src}"]
     receiver, sender = SERVER.Pipe(duplex=False)
     with (
         receiver,

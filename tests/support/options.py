@@ -18,7 +18,7 @@ TARGETS = (
     *("cluster", "cluster-async", "cluster-elsewhere"),
 )
 KINDS = "default", "created", "recovered", "restored", "copied", "idle", "replicated"
-OPTIONAL = "nats", "postgresql", "history", "encryption", "web", "s3", "deploy"
+OPTIONAL = "libraries", "nats", "postgresql", "history", "encryption", "web", "s3", "deploy", "java"
 
 
 def _option(default: Any, help: str, **parsing: Any) -> Any:
@@ -34,10 +34,8 @@ def _repeated(choices: tuple[str, ...], help: str) -> Any:
 class Options:
     """One field for each option."""
 
-    target: Sequence[str] = _repeated(
-        TARGETS, "run every test of the contract through this interface"
-    )
-    kind: Sequence[str] = _repeated(KINDS, "run the contract on this kind of store only")
+    target: Sequence[str] = _repeated(TARGETS, "run the contract through this interface (sync)")
+    kind: Sequence[str] = _repeated(KINDS, "run the contract on this kind of store (default)")
     replicated: bool = _option(
         False, "send the writes of all stores through a simulated log", action="store_true"
     )
@@ -52,9 +50,7 @@ class Options:
         "encrypt all stores of in-process nodes; needs `make encryption`",
         action="store_true",
     )
-    processes: int = _option(
-        1, "how many processes the servers of tests/process have (1)", type=int
-    )
+    processes: int = _option(1, "how many processes the servers of the tests have (1)", type=int)
     server: str = _option("", "the folder with the server's package, for the targets `processes*`")
     seaweedfs: bool = _option(
         False, "test buckets against SeaweedFS instead of MinIO", action="store_true"
@@ -69,17 +65,6 @@ class Options:
     replay: int = _option(16, "replay the log of one in so many stores (16); 0: none", type=int)
     picture: str = _option("", "the file to which the test of the console's picture writes it")
 
-    def as_arguments(self) -> list[str]:
-        """The same options, for another run of pytest."""
-        arguments: list[str] = []
-        for name, value in vars(self).items():
-            if value is True:
-                arguments.append(f"--{name}")
-            elif value != getattr(Options(), name):
-                values = value if isinstance(value, list) else [value]
-                arguments += [f"--{name}={one}" for one in values]
-        return arguments
-
 
 chosen = Options()
 
@@ -88,7 +73,7 @@ def absent(what: str, why: str) -> NoReturn:
     """Skip a test that needs something optional, or fail it if that is required."""
     if what in chosen.require:
         pytest.fail(f"--require={what}: {why}")
-    pytest.skip(why)
+    pytest.skip(why, allow_module_level=True)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

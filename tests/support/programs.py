@@ -1,4 +1,4 @@
-"""Finds the programs that the tests of the HTTP API and the console need besides Python."""
+"""Finds the programs and libraries that only some tests need."""
 
 import importlib
 import shutil
@@ -26,7 +26,7 @@ def program(*names: str) -> str:
 def node_package(name: str) -> Path:
     """Return the folder of a package of requirements/package.json."""
     if not (NODE_MODULES / name).is_dir():
-        absent("web", f"{name} is not installed; `make web` installs it")
+        absent("web", f"{name} is not installed; `.ci/run` installs it")
     return NODE_MODULES / name
 
 
@@ -35,4 +35,4 @@ def library(name: str) -> ModuleType:
     try:
         return importlib.import_module(name)
     except ModuleNotFoundError:
-        absent("web", f"{name} is not installed; `make web` installs it")
+        absent("libraries", f"{name} is not installed; `.ci/run` installs it")

@@ -22,7 +22,7 @@ from tests.support.worker.booking import (
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 
-@pytest.mark.release
+@pytest.mark.long
 def test_the_example_runs_unchanged(cluster: Cluster, tmp_path: Path) -> None:
     cluster.start()
     with pyesdb.open(cluster.url("a"), timeout=60) as db:
@@ -34,6 +34,7 @@ def test_the_example_runs_unchanged(cluster: Cluster, tmp_path: Path) -> None:
         check_twenty_callers_and_200_places(booking)
 
 
+@pytest.mark.long
 def test_a_booking_on_a_lagging_node_finds_a_newly_registered_customer(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -8,6 +8,8 @@ import pytest
 
 from tests.support.chaos.run import run
 
+pytestmark = pytest.mark.smoke
+
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)

@@ -12,6 +12,7 @@ from tests.support.waiting import equals, until
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.long
 def test_a_console_session_works_on_every_node_and_without_a_majority(cluster: Cluster) -> None:
     nodes = cluster.start()
     with pyesdb.open(cluster.url("a").replace("//", f"//{SECRET}@")) as db:

@@ -36,6 +36,8 @@ from tests.support.server import tools
 from tests.support.server.raw_client import HELLO, raw
 from tests.support.waiting import reaches, until
 
+pytestmark = pytest.mark.smoke
+
 LONGEST_S = 60
 
 

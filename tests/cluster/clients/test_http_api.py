@@ -18,7 +18,7 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.release
+@pytest.mark.long
 def test_every_node_answers_every_route(cluster: Cluster) -> None:
     nodes = cluster.start()
     with ExitStack() as stack:

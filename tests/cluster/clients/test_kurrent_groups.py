@@ -40,6 +40,7 @@ def cluster(
     found.stop()
 
 
+@pytest.mark.long
 @pytest.mark.timeout(240)
 def test_nodes_share_a_group_and_take_over_the_events_of_a_killed_one(
     cluster: Cluster, authority: Authority

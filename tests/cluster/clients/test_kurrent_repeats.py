@@ -18,7 +18,7 @@ from tests.support.kurrent.overlapping import Senders
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.timeout(300)
 def test_overlapping_batches_are_stored_once(cluster: Cluster, tmp_path: Path) -> None:
     authority = Authority(tmp_path / "authority")

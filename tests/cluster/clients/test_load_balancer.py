@@ -25,7 +25,7 @@ from tests.support.cluster.fixtures import SECRET
 from tests.support.cluster.serving import Cluster, wait_until_healthy
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.long
 SERVED_AGAIN_S = 35
 WITH_FAILOVER = c.native_writer, c.native_follower, c.kurrent_writer, c.kurrent_follower
 ALL = *WITH_FAILOVER, c.http_writer, c.http_follower

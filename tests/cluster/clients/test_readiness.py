@@ -11,7 +11,7 @@ from tests.support.cluster.serving import Cluster, wait_until_healthy
 from tests.support.waiting import until
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.timeout(240)
 def test_a_node_is_ready_only_after_it_has_its_replicas(cluster: Cluster) -> None:
     def wait_until_ready(name: str) -> None:

@@ -38,7 +38,7 @@ def test_a_leader_that_is_cut_off_has_no_majority() -> None:
     assert not any(map(has_majority, [log(6, 6), log(0, 0), log(1, 6, 6, 6), log(1, 1, leader="")]))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.timeout(280)
 def test_a_node_without_a_majority_refuses_writes_and_recovers(cluster: Cluster) -> None:
     shop = Shop(cluster)

@@ -175,6 +175,7 @@ def test_a_hanging_handler_does_not_block_other_streams(served: Served, tmp_path
     assert [position for _, position in rig.handled] == [3, 1, 2]
 
 
+@pytest.mark.long
 def test_a_worker_continues_when_its_node_is_killed(cluster: Cluster, tmp_path: Path) -> None:
     nodes = cluster.start()
     with pyesdb.open(cluster.address("bc"), timeout=120) as db:

@@ -42,7 +42,7 @@ def create_tenants(db: pyesdb.Database, count: int) -> None:
         list(pool.map(create, range(count)))
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.parametrize("tenants", [6, pytest.param(2000, marks=pytest.mark.timed)])
 def test_every_node_shows_a_failing_projection_and_a_killed_worker(
     cluster: Cluster, tmp_path: Path, tenants: int

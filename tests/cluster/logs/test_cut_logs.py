@@ -108,7 +108,7 @@ def crash_and_cut(cluster: Cluster, nodes: dict[str, Node]) -> None:
             block.with_name("index.db").unlink(missing_ok=True)
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.timeout(400)
 def test_no_event_or_store_is_lost_with_a_lagging_node_and_a_damaged_log(
     cluster: Cluster, raft_group: str
@@ -146,7 +146,7 @@ def test_no_event_or_store_is_lost_with_a_lagging_node_and_a_damaged_log(
     assert types == ["Offered", "lost-sale", "Used"]
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.timeout(400)
 def test_a_damaged_shared_stream_loses_no_event_of_any_store(cluster: Cluster) -> None:
     nodes, sold = cluster.start(), ["shop", "bank"]
@@ -175,7 +175,7 @@ def test_a_damaged_shared_stream_loses_no_event_of_any_store(cluster: Cluster) -
             assert types == ["Offered", *["lost-sale"] * (store_id in sold), "Used"]
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.timeout(400)
 def test_a_version_is_not_assigned_twice_after_a_log_has_lost_the_event(
     cluster: Cluster, raft_group: str

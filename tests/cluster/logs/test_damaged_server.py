@@ -125,7 +125,7 @@ def snapshots_of(folder: Path) -> Path:
     return snapshots
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.timeout(280)
 @pytest.mark.usefixtures("raft_group")
 def test_a_node_repairs_its_logs_when_all_other_nodes_run(cluster: Cluster) -> None:

@@ -301,6 +301,7 @@ def test_a_server_of_another_cluster_cannot_connect(make: Make, other: dict[str,
         ours.wait_until_formed(0)
 
 
+@pytest.mark.long
 def test_three_servers_form_a_cluster(make: Make) -> None:
     members = three()
     servers = [make(members, member.name) for member in members]

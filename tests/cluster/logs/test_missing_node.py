@@ -161,7 +161,7 @@ class Running:
             return any(words in store.problem for store in describe(db, store_id).stores)
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.timeout(280)
 @pytest.mark.usefixtures("raft_group")
 def test_a_store_that_two_nodes_have_created_gets_its_third_replica(cluster: Cluster) -> None:
@@ -177,7 +177,7 @@ def test_a_store_that_two_nodes_have_created_gets_its_third_replica(cluster: Clu
     running.append("c", "shop", 1)
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.timeout(280)
 def test_a_node_that_never_had_a_log_waits_for_the_stopped_node_that_has_it(
     cluster: Cluster,

@@ -329,7 +329,7 @@ def test_a_second_recovery_keeps_the_new_logs_of_the_first(recovery: Any) -> Non
 @pytest.mark.slow
 @pytest.mark.timeout(280)
 @pytest.mark.parametrize(
-    "how", ["two directories", pytest.param("one log after the other", marks=pytest.mark.release)]
+    "how", ["two directories", pytest.param("one log after the other", marks=pytest.mark.long)]
 )
 @pytest.mark.usefixtures("raft_group")
 def test_the_cluster_recovers_after_two_of_three_nodes_lose_their_logs(
@@ -360,7 +360,7 @@ def test_the_cluster_recovers_after_two_of_three_nodes_lose_their_logs(
         until(lambda: db.store("shop").info().stale_since is None)
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.timeout(280)
 @pytest.mark.usefixtures("raft_group")
 def test_the_cluster_recovers_from_lost_logs_and_one_divergent_node(cluster: Cluster) -> None:
@@ -383,7 +383,7 @@ def test_the_cluster_recovers_from_lost_logs_and_one_divergent_node(cluster: Clu
     assert (aside / "store.db").exists()
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.timeout(280)
 @pytest.mark.usefixtures("raft_group")
 def test_a_node_with_an_outdated_catalog_exits_and_copies_the_catalog_after_a_restart(
@@ -412,7 +412,7 @@ def test_a_node_with_an_outdated_catalog_exits_and_copies_the_catalog_after_a_re
     shop.check([*range(5)])
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.timeout(280)
 def test_recovery_turns_one_node_into_three(cluster: Cluster) -> None:
     members = cluster.members

@@ -217,7 +217,7 @@ sys.exit(main())
 """
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.timeout(280)
 def test_full_logs_are_reported_and_accept_events_after_a_restart(cluster: Cluster) -> None:
     """The node of the client has space."""

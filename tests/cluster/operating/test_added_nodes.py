@@ -33,7 +33,7 @@ from tests.support.cluster.ports import free_ports
 from tests.support.cluster.serving import Cluster, Node, wait_until_healthy
 from tests.support.waiting import equals, until
 
-pytestmark = [pytest.mark.release, pytest.mark.usefixtures("program"), pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("program"), pytest.mark.timeout(1200)]
 
 
 def test_logs_and_leaders_spread_and_no_append_fails(tmp_path: Path) -> None:

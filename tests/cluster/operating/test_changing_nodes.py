@@ -169,7 +169,7 @@ def servers_in_group(folder: Path) -> int:
     )
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.timeout(400)
 @pytest.mark.usefixtures("raft_group")
 def test_two_nodes_are_replaced_while_the_stores_are_in_use(

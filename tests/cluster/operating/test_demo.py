@@ -18,7 +18,7 @@ def steps(data: Path, sample: Path) -> list[dict[str, Any]]:
     return answer.documents
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.usefixtures("program")
 @pytest.mark.timeout(240)
 def test_a_killed_node_eventually_has_all_events(tmp_path: Path) -> None:

@@ -79,7 +79,7 @@ def wait_until_whole(cluster: Cluster) -> None:
         assert [event.type for event in db.store("shop").read("s")] == ["Before", "After"]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.timeout(240)
 def test_a_second_node_never_starts_its_log_server(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -94,7 +94,7 @@ def test_a_second_node_never_starts_its_log_server(
     wait_until_whole(cluster)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.timeout(240)
 def test_the_status_names_a_node_that_runs_twice(cluster: Cluster, tmp_path: Path) -> None:
     """The clone's log server starts unchecked, as if the other nodes had not answered."""

@@ -85,11 +85,12 @@ class Operator:
             until(lambda copy=copy, renewed=renewed: renewed in copy.read_text())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "grows",
     [
         pytest.param(False, id="three", marks=pytest.mark.slow),
-        pytest.param(True, id="five", marks=pytest.mark.release),
+        pytest.param(True, id="five", marks=pytest.mark.long),
     ],
 )
 def test_nodes_start_from_their_folders_and_get_new_certificates(

@@ -47,7 +47,7 @@ def types(url: str) -> list[str]:
         return [event.type for event in db.store("shop").read("s")]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.usefixtures("program")
 @pytest.mark.timeout(240)
 def test_nodes_can_be_killed_and_started_again(tmp_path: Path) -> None:

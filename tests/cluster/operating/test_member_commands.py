@@ -16,7 +16,7 @@ from tests.support.cluster.ports import free_ports
 from tests.support.cluster.serving import Node, stop_together, wait_until_healthy
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.usefixtures("program"), pytest.mark.release, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.usefixtures("program"), pytest.mark.long, pytest.mark.timeout(300)]
 
 
 @pytest.fixture

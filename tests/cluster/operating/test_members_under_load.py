@@ -27,7 +27,7 @@ from tests.support.cluster.network import Network, network_of
 from tests.support.cluster.stalls import Span, watching_stalls, without_stalls
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.release, pytest.mark.usefixtures("program"), pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("program"), pytest.mark.timeout(1200)]
 
 ADMINISTRATOR = "z"
 STORES = [f"shop-{number}" for number in range(8)]

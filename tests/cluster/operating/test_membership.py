@@ -91,6 +91,7 @@ def test_a_node_is_added_and_removed(cluster: Cluster, tmp_path: Path) -> None:
         assert "Node d was removed" in cluster.begin("d").wait_for_refusal()
 
 
+@pytest.mark.long
 def test_a_node_that_is_not_a_member_hosts_no_store_and_blocks_erasures(
     cluster: Cluster, tmp_path: Path
 ) -> None:
@@ -119,7 +120,7 @@ def test_a_node_that_is_not_a_member_hosts_no_store_and_blocks_erasures(
         until(lambda: store.scavenge(rewrite=True).erased)
 
 
-@pytest.mark.release
+@pytest.mark.long
 def test_changing_the_settings_file_of_one_node_does_not_change_the_members(
     cluster: Cluster,
 ) -> None:
@@ -142,7 +143,7 @@ def test_changing_the_settings_file_of_one_node_does_not_change_the_members(
         assert (states(db), describe(db).warnings) == (active("abcde"), ())
 
 
-@pytest.mark.release
+@pytest.mark.long
 def test_a_node_records_its_new_address(cluster: Cluster, tmp_path: Path) -> None:
     nodes = cluster.start()
     nodes["c"].stop(signal.SIGKILL)
@@ -155,7 +156,7 @@ def test_a_node_records_its_new_address(cluster: Cluster, tmp_path: Path) -> Non
         assert describe(db).nodes[2].address == f"{LOOPBACK}:{cluster.members['c'].port}"
 
 
-@pytest.mark.release
+@pytest.mark.long
 def test_the_last_replica_of_a_store_is_not_removed(cluster: Cluster) -> None:
     cluster.have_five()
     nodes = cluster.start()
@@ -171,7 +172,8 @@ def test_the_last_replica_of_a_store_is_not_removed(cluster: Cluster) -> None:
         assert states(db) == active("abcde")
 
 
-@pytest.mark.parametrize("with_command", [True, pytest.param(False, marks=pytest.mark.release)])
+@pytest.mark.long
+@pytest.mark.parametrize("with_command", [True, pytest.param(False, marks=pytest.mark.long)])
 def test_one_node_grows_to_three(cluster: Cluster, tmp_path: Path, *, with_command: bool) -> None:
     three, cluster.members = cluster.members, {"a": cluster.members["a"]}
     first = start(cluster, "a")

@@ -89,7 +89,7 @@ def test_a_clock_is_wrong_only_if_a_majority_agrees_on_another_time() -> None:
     )
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.timeout(240)
 def test_a_node_whose_clock_drifts_hands_clients_and_logs_to_the_others(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -199,7 +199,7 @@ def test_the_directory_of_another_cluster_of_the_same_name_is_refused(tmp_path: 
     assert file.read_bytes() == before
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.timeout(240)
 def test_misconfigured_nodes_exit_with_a_reason_and_the_cluster_continues(
     cluster: Cluster, tmp_path: Path

@@ -36,7 +36,7 @@ def append(url: str, kind: str) -> None:
         db.create_store("shop", exist_ok=True).append("s", NewEvent(kind), timeout=60)
 
 
-@pytest.mark.release
+@pytest.mark.long
 def test_a_node_can_be_replaced_by_a_machine_with_another_address(
     cluster: Cluster, tmp_path: Path
 ) -> None:
@@ -55,6 +55,7 @@ def test_a_node_can_be_replaced_by_a_machine_with_another_address(
     wait_until_healthy(cluster.url("a"))
 
 
+@pytest.mark.long
 def test_a_new_cluster_can_be_restored_from_the_backups_of_an_old_one(
     cluster: Cluster, tmp_path: Path
 ) -> None:
@@ -88,6 +89,7 @@ def test_a_new_cluster_can_be_restored_from_the_backups_of_an_old_one(
     assert run("cluster", "verify", "--url", cluster.url("b")) == 0
 
 
+@pytest.mark.long
 def test_clients_move_away_from_a_node_whose_log_server_hangs(
     cluster: Cluster, tmp_path: Path
 ) -> None:

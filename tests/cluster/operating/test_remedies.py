@@ -567,7 +567,7 @@ def restart(shop: Shop, names: str) -> None:
         shop.nodes[name].wait_until_ready()
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.timeout(280)
 def test_starting_or_restarting_a_node_as_advised_resolves_its_problem(cluster: Cluster) -> None:
     """Node c answers while its log server hangs, so no other node may be stopped."""
@@ -602,7 +602,7 @@ def stop(shop: Shop, names: str) -> None:
         shop.nodes[name].process.wait()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.timeout(280)
 def test_the_remedy_repairs_a_node_with_another_catalog(cluster: Cluster, tmp_path: Path) -> None:
     """Nodes a and b are put back from snapshots, so only node c has a store."""
@@ -669,7 +669,7 @@ def split_catalogs(cluster: Cluster) -> Shop:
     return shop
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.timeout(280)
 def test_the_status_names_a_restored_node_that_joins_a_newer_catalog(cluster: Cluster) -> None:
     """The roll call compares clocks, and therefore takes node b for a lagging node."""
@@ -690,7 +690,7 @@ def test_the_status_names_a_restored_node_that_joins_a_newer_catalog(cluster: Cl
     shop.check([*range(5)])
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.timeout(280)
 def test_restored_nodes_stop_if_the_longer_catalog_of_another_node_leads(cluster: Cluster) -> None:
     shop = split_catalogs(cluster)
@@ -707,7 +707,7 @@ def test_restored_nodes_stop_if_the_longer_catalog_of_another_node_leads(cluster
         assert sorted(db.list_stores()) == ["default", "later", "shop"]
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.timeout(280)
 def test_replicas_that_all_contradict_their_log_get_new_logs(cluster: Cluster) -> None:
     """The store sleeps, so no stream is left that the nodes could replace by themselves."""
@@ -729,7 +729,7 @@ def test_replicas_that_all_contradict_their_log_get_new_logs(cluster: Cluster) -
     status_when(cluster.url("a"), "all is well")
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.timeout(280)
 def test_nodes_whose_catalogs_are_all_newer_than_the_log_get_new_logs(cluster: Cluster) -> None:
     """The logs are on disks of their own, which are put back from snapshots."""
@@ -769,7 +769,7 @@ def replace_copies(shop: Shop, names: str, source: Path) -> None:
         shutil.copytree(source, shop.cluster.folder / name / "stores" / "shop")
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.timeout(280)
 def test_the_history_of_two_replicas_wins_over_the_log_and_the_third_replica(
     cluster: Cluster, tmp_path: Path
@@ -795,7 +795,7 @@ def test_the_history_of_two_replicas_wins_over_the_log_and_the_third_replica(
     assert data_in(tmp_path / "saved", tmp_path / "restored") == [*range(5), *["only on c"] * 2]
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.timeout(280)
 def test_a_recovery_names_the_store_that_it_rolls_back(cluster: Cluster, tmp_path: Path) -> None:
     """All nodes have an old file of a sleeping store."""

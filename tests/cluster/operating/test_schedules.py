@@ -15,6 +15,7 @@ from tests.support.waiting import equals, until
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 
+@pytest.mark.long
 def test_one_running_node_scavenges_each_store(cluster: Cluster, tmp_path: Path) -> None:
     settings = tmp_path / "pyesdb.toml"
     settings.write_text('scavenge_every = "0.5s"\n')
@@ -42,6 +43,7 @@ def test_one_running_node_scavenges_each_store(cluster: Cluster, tmp_path: Path)
     assert len(scavengers()) == 1
 
 
+@pytest.mark.long
 def test_a_node_hard_links_the_backup_of_an_unchanged_store(
     cluster: Cluster, tmp_path: Path
 ) -> None:

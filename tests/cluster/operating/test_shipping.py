@@ -66,7 +66,7 @@ def test_the_other_nodes_continue_the_continuous_backup_for_a_killed_node(
         assert [texts_in(target.store(id_)) for id_ in ids] == [["before", "after"]] * 5
 
 
-@pytest.mark.release
+@pytest.mark.long
 def test_a_node_with_other_settings_fails_both_statuses(cluster: Cluster, tmp_path: Path) -> None:
     settings = tmp_path / "pyesdb.toml"
     settings.write_text('backup_round = "0.5s"\nscavenge_every = "1d"\n')

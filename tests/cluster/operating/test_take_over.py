@@ -66,7 +66,7 @@ def fill(base: Path) -> tuple[str, str]:
         return token, cursor
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_a_take_over_preserves_all_stores_tokens_and_cursors(
     cluster: Cluster, tmp_path: Path
 ) -> None:
@@ -106,7 +106,7 @@ def test_a_take_over_preserves_all_stores_tokens_and_cursors(
         assert [event.json() for event in db.store("shop").read("s")] == [0, 1, 2, 3, "a", "b", "c"]
 
 
-@pytest.mark.release
+@pytest.mark.long
 def test_a_take_over_succeeds_after_the_other_nodes_restart_with_empty_directories(
     cluster: Cluster, tmp_path: Path
 ) -> None:

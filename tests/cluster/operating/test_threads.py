@@ -14,6 +14,7 @@ from tests.support.waiting import until
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
 
 
+@pytest.mark.long
 def test_an_idle_node_has_at_most_20_threads(cluster: Cluster) -> None:
     nodes = cluster.start()
     with pyesdb.open(cluster.url("a").replace("//", f"//{SECRET}@"), timeout=60) as db:

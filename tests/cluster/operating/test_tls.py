@@ -220,7 +220,7 @@ def test_a_restarted_log_server_does_not_load_a_refused_certificate(
     assert certificate_of_log_port(members[0], Tls(*authority.sign("b"), authority.ca)) == first
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.usefixtures("program")
 @pytest.mark.timeout(240)
 def test_a_certificate_is_renewed_by_following_the_advice_in_the_status(
@@ -262,7 +262,7 @@ def test_a_certificate_is_renewed_by_following_the_advice_in_the_status(
         cluster.stop()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.usefixtures("program")
 @pytest.mark.timeout(240)
 def test_a_cluster_replicates_over_tls(tmp_path: Path, authority: Authority) -> None:

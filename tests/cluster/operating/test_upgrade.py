@@ -333,6 +333,7 @@ def test_a_node_that_reports_no_machine_version_is_assumed_to_know_version_2() -
     assert msgspec.json.decode(said, type=ServerState).machine == 2
 
 
+@pytest.mark.long
 @pytest.mark.timeout(240)
 def test_a_cluster_is_upgraded_after_its_last_node_gets_the_later_release(cluster: Cluster) -> None:
     later = [cluster.begin(name, wrapper=AS_LATER) for name in "ab"]

@@ -12,6 +12,7 @@ from tests.support.server.console import browser
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.long
 def test_a_store_counts_as_awake_from_its_first_write(cluster: Cluster) -> None:
     cluster.start()
     url = cluster.url("a").replace("//", f"//{SECRET}@")

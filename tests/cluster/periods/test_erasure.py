@@ -133,6 +133,7 @@ def test_a_scavenged_stream_is_in_no_file(db: pyesdb.Database, running: Running)
     assert types(store) == ["OrderPlaced", "OrderPaid"]
 
 
+@pytest.mark.long
 def test_a_worker_on_another_node_holds_a_scavenge_until_that_node_is_down(
     db: pyesdb.Database, running: Running, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -162,6 +163,7 @@ def test_a_worker_on_another_node_holds_a_scavenge_until_that_node_is_down(
     wait_until_healthy(running.url)
 
 
+@pytest.mark.long
 def test_the_bytes_of_a_truncated_log_are_erased(db: pyesdb.Database, running: Running) -> None:
     store = with_deleted_customer(db, running, "Bob-of-Oak-Street")
     running.run_with(
@@ -189,6 +191,7 @@ def test_a_purged_tenant_is_in_no_file(db: pyesdb.Database, running: Running) ->
     wait_until_healthy(running.url)
 
 
+@pytest.mark.long
 def test_the_nodes_finish_a_purge_by_themselves(db: pyesdb.Database, running: Running) -> None:
     running.run_with("b")
     db.create_store("quiet", description="Babbage-and-Sons").append("s", NewEvent("Babbage-wrote"))
@@ -221,7 +224,7 @@ def test_a_node_that_was_down_erases_the_bytes_when_it_returns(
     assert run_here(*check, "--json").documents[0]["erased"] is True
 
 
-@pytest.mark.release
+@pytest.mark.long
 def test_a_node_returns_after_its_streams_were_deleted(
     db: pyesdb.Database, running: Running
 ) -> None:
@@ -257,6 +260,7 @@ def test_a_scavenge_reports_a_copy_that_was_set_aside_on_a_node(
     assert running.files_with("Ed-of-Yew-Street") == []
 
 
+@pytest.mark.long
 def test_a_scavenge_reports_an_unknown_file_of_a_log_server(
     db: pyesdb.Database, running: Running
 ) -> None:
@@ -293,6 +297,7 @@ def end_period_of_catalog(db: pyesdb.Database) -> None:
     until(lambda: finish_erasure(db, "described"))
 
 
+@pytest.mark.long
 def test_a_replaced_node_joins_after_the_catalog_has_moved_to_a_new_stream(
     db: pyesdb.Database, running: Running
 ) -> None:
@@ -306,6 +311,7 @@ def test_a_replaced_node_joins_after_the_catalog_has_moved_to_a_new_stream(
     assert types(db.store("through-c")) == ["OrderPlaced"]
 
 
+@pytest.mark.long
 def test_the_catalog_stays_writable_after_a_recovery_from_lost_logs(running: Running) -> None:
     with pyesdb.open(running.url, timeout=60) as db:
         db.create_store("before").append("order-1", NewEvent("OrderPlaced"))

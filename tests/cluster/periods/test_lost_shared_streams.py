@@ -138,7 +138,7 @@ def test_recovering_a_lost_stream_waits_for_a_blocked_replica_only_for_its_own_s
 
 
 @pytest.mark.parametrize(
-    "damage", [lose_all_messages, pytest.param(lose_first_message, marks=pytest.mark.release)]
+    "damage", [lose_all_messages, pytest.param(lose_first_message, marks=pytest.mark.long)]
 )
 def test_an_event_that_only_one_replica_has_survives_a_damaged_stream(
     tenants: Tenants, data_dir: Path, damage: Callable[[Tenants], None]

@@ -58,12 +58,13 @@ def files_with_the_address(cluster: Cluster) -> list[str]:
             return list(found(cluster.folder))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("events", "of_ada", "group"),
     [
         (2000, 100, "own"),
-        pytest.param(2000, 100, "shared", marks=pytest.mark.release),
-        pytest.param(1_000_000, 1000, "own", marks=pytest.mark.release),
+        pytest.param(2000, 100, "shared", marks=pytest.mark.long),
+        pytest.param(1_000_000, 1000, "own", marks=pytest.mark.long),
     ],
 )
 def test_no_file_of_any_node_has_the_address(

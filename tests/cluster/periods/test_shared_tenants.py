@@ -92,7 +92,7 @@ class Tenants:
         ]
 
 
-LARGE = pytest.param(1000, marks=[pytest.mark.release, pytest.mark.timed])
+LARGE = pytest.param(1000, marks=[pytest.mark.long, pytest.mark.timed])
 """Its nodes occupy two cores. One worker runs all its tests; see `tests.support.together`."""
 
 
@@ -111,7 +111,7 @@ def tenants(
 
 
 @pytest.mark.parametrize(
-    "purges", [False, pytest.param(True, marks=pytest.mark.release)], ids=["scavenge", "purge"]
+    "purges", [False, pytest.param(True, marks=pytest.mark.long)], ids=["scavenge", "purge"]
 )
 def test_erased_data_is_in_no_file_while_the_neighbours_write(
     tenants: Tenants, purges: bool
@@ -131,6 +131,7 @@ def test_erased_data_is_in_no_file_while_the_neighbours_write(
     tenants.check("b")
 
 
+@pytest.mark.long
 def test_an_erasure_finishes_in_the_background_when_a_paused_node_returns(tenants: Tenants) -> None:
     name, paused = "Bo-of-Elm-Street", tenants.nodes["c"].process
     tenants.create("paused").append("customer", NewEvent("Moved", {"name": name}))
@@ -148,6 +149,7 @@ def test_an_erasure_finishes_in_the_background_when_a_paused_node_returns(tenant
     wait_until_healthy(tenants.cluster.url("a"))
 
 
+@pytest.mark.long
 def test_a_node_is_killed_and_replaced_with_an_empty_one(tenants: Tenants) -> None:
     folder = tenants.cluster.folder / "a"
     with tenants.writing():

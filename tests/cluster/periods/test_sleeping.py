@@ -529,7 +529,7 @@ def asleep(url: str) -> dict[str, bool]:
         return {one.store_id: one.asleep for one in describe(db, "[a-z]*").stores}
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.timeout(280)
 def test_stores_sleep_and_wake_although_one_node_has_been_down_from_the_start(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
@@ -552,7 +552,7 @@ def test_stores_sleep_and_wake_although_one_node_has_been_down_from_the_start(
     shop.check([*range(8)])
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.timeout(280)
 def test_sleeping_stores_keep_their_events_when_the_logs_are_lost(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch

@@ -298,7 +298,7 @@ def test_a_lagging_node_moves_its_file_from_the_oldest_id_instead_of_copying(
         may_move.set()
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.timeout(240)
 @pytest.mark.usefixtures("raft_group")
 def test_a_cluster_gives_a_store_a_new_stream_after_its_stream_is_deleted(

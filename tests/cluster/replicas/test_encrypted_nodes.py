@@ -104,7 +104,7 @@ def test_a_store_without_its_key_blocks_no_other_and_loses_nothing_when_the_key_
     until(lambda: equals(saved_files(tmp_path), []))
 
 
-@pytest.mark.release
+@pytest.mark.long
 def test_a_node_is_replaced_and_everything_is_backed_up(cluster: Cluster, tmp_path: Path) -> None:
     bucket = (tmp_path / "bucket").as_uri()
     keys = {"default": OTHER_KEY, "shop": SHOP_KEY, "old": OTHER_KEY, "earlier": OTHER_KEY}
@@ -157,7 +157,7 @@ def test_a_node_is_replaced_and_everything_is_backed_up(cluster: Cluster, tmp_pa
         assert [event.json() for event in target.store("shop").read("s")] == [secret] * 2
 
 
-@pytest.mark.release
+@pytest.mark.long
 def test_a_directory_is_taken_over_and_its_lost_logs_are_recovered(
     cluster: Cluster, tmp_path: Path
 ) -> None:
@@ -193,7 +193,7 @@ def test_a_directory_is_taken_over_and_its_lost_logs_are_recovered(
     assert [keyed.read(name) for name in "abc"] == [[secret, secret, 3]] * 3
 
 
-@pytest.mark.release
+@pytest.mark.long
 def test_cluster_dev_passes_the_encryption_keys_to_its_nodes(
     cluster: Cluster, tmp_path: Path
 ) -> None:

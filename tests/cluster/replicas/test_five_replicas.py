@@ -12,7 +12,7 @@ from tests.support.cluster.writer import Writer
 from tests.support.waiting import until
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.timeout(400)
 @pytest.mark.usefixtures("raft_group")
 def test_three_copies_become_five_and_survive_the_loss_of_two_nodes(cluster: Cluster) -> None:

@@ -39,6 +39,7 @@ def test_a_recovered_store_takes_events_on_every_node(nodes: Nodes) -> None:
         assert [event.json() for event in found] == [0, 1, 2, 3]
 
 
+@pytest.mark.smoke
 def test_a_purge_erases_all_trashed_stores_with_that_id_on_every_node(nodes: Nodes) -> None:
     """The trash may have several that were removed one after the other."""
     first, second, _ = nodes.databases

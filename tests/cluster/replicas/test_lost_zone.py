@@ -16,7 +16,7 @@ from tests.support.cluster.serving import Cluster, wait_until_healthy
 ZONES = dict(zip("abcde", "xxyyz", strict=True))
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.timeout(300)
 @pytest.mark.usefixtures("raft_group")
 def test_all_stores_stay_available_when_a_zone_is_lost(cluster: Cluster) -> None:

@@ -27,7 +27,7 @@ def in_trash(cluster: Cluster, name: str) -> list[Path]:
     return sorted((cluster.folder / name / "trash").glob("shop.*/store.db"))
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.usefixtures("raft_group")
 def test_the_trash_survives_the_replacement_of_all_nodes(cluster: Cluster) -> None:
     shop = Shop(cluster)
@@ -49,6 +49,7 @@ def test_the_trash_survives_the_replacement_of_all_nodes(cluster: Cluster) -> No
     shop.check([*range(5)])
 
 
+@pytest.mark.long
 def test_a_damaged_and_an_outdated_replica_in_the_trash_are_replaced(
     cluster: Cluster, tmp_path: Path
 ) -> None:

@@ -365,7 +365,7 @@ def test_changing_the_replicas_setting_moves_the_replicas_and_the_log(five: Five
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("has_zones", [True, pytest.param(False, marks=pytest.mark.release)])
+@pytest.mark.parametrize("has_zones", [True, pytest.param(False, marks=pytest.mark.long)])
 def test_shared_streams_follow_replica_counts_zones_and_a_drain(
     five: Five, has_zones: bool
 ) -> None:

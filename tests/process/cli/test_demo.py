@@ -22,6 +22,7 @@ from pyesdb.cli.demo import independent_count, load_a_year, loaders, look_back, 
 from pyesdb.cli.demo.shared import start_of_day
 from pyesdb.engine.shipping.objects import load_zstd
 from tests.support.cli.fixtures import Shell, run_here
+from tests.support.programs import library
 
 ROWS = 300
 
@@ -306,7 +307,7 @@ def test_the_year_without_its_package_shows_the_install_command(
 
 @pytest.mark.slow
 def test_the_demo_prints_colours_if_forced(sample: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    pytest.importorskip("rich")
+    library("rich")
     monkeypatch.setenv("FORCE_COLOR", "1")
     monkeypatch.setenv("TERM", "xterm-256color")
     monkeypatch.delenv("NO_COLOR", raising=False)

@@ -18,6 +18,7 @@ from pyesdb.cli.options.settings import Settings
 from pyesdb.cli.output import show
 from pyesdb.cli.output import text as formats
 from tests.support.cli.fixtures import Shell, run_here
+from tests.support.programs import library
 
 
 def at_a_terminal(*words: str, keys: str) -> tuple[int, str]:
@@ -79,7 +80,7 @@ def test_an_error_fits_the_width_of_the_terminal(
 def test_a_terminal_gets_a_formatted_table(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    pytest.importorskip("rich")
+    library("rich")
     monkeypatch.setenv("FORCE_COLOR", "1")
     monkeypatch.setenv("TERM", "xterm-256color")
     monkeypatch.delenv("NO_COLOR", raising=False)
@@ -101,7 +102,7 @@ def test_a_terminal_gets_a_formatted_table(
 def test_a_narrow_table_wraps_long_values(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    pytest.importorskip("rich")
+    library("rich")
     monkeypatch.setenv("FORCE_COLOR", "1")
     monkeypatch.setenv("COLUMNS", "50")
     moment = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
@@ -170,7 +171,7 @@ def test_running_without_a_command_shows_the_help() -> None:
 
 
 def test_json_never_has_colours(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
-    pytest.importorskip("rich")
+    library("rich")
     for name, value in {"FORCE_COLOR": "1", "TERM": "xterm-256color", "COLUMNS": "200"}.items():
         monkeypatch.setenv(name, value)
     monkeypatch.delenv("NO_COLOR", raising=False)

@@ -53,6 +53,9 @@ def test_restoring_to_the_earliest_listed_time_brings_back_a_deleted_stream(
     assert texts_in(site.db.store("acme")) == ["second"]
 
 
+@pytest.mark.not_on(
+    "siblings", reason="its worker runs inside process 0, which feeds only its own stores"
+)
 def test_a_restored_store_is_frozen_so_that_workers_do_not_repeat_delayed_events(
     site: Site, operator: Browser
 ) -> None:
@@ -105,6 +108,7 @@ def test_a_gap_splits_the_backup_window_in_two(site: Site, operator: Browser) ->
     assert ["gap" in row.text for row in rows] == [True, False]
 
 
+@pytest.mark.not_on("siblings", reason="its shipper has no thread that answers other processes")
 def test_erasure_needs_the_typed_id(site: Site, operator: Browser) -> None:
     site.write("acme", "lovelace")
     site.db.store("acme").delete_stream("lovelace")

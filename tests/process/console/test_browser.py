@@ -175,6 +175,7 @@ def test_the_console_works_without_javascript(
         visit(user, server.token, db, "no-scripts", axe=False)  # axe-core is a script, too
 
 
+@pytest.mark.long
 def test_the_console_works_on_a_phone_in_dark_mode_under_a_path_prefix(
     browser: Browser, server: HttpServer, db: pyesdb.Database
 ) -> None:
@@ -203,6 +204,7 @@ def test_the_console_works_on_a_phone_in_dark_mode_under_a_path_prefix(
 # -- scripts
 
 
+@pytest.mark.long
 def test_keyboard_shortcuts_navigate_the_events(user: Tab, store: pyesdb.Store) -> None:
     store.append("order-1", [NewEvent("Placed"), NewEvent("Paid"), NewEvent("Shipped")])
     keys = user.page.keyboard
@@ -258,6 +260,7 @@ _SKIP_LONG_PAUSES = """() => {
 }"""
 
 
+@pytest.mark.long
 def test_a_live_page_is_polled_less_often_only_if_it_stays_slow(
     user: Tab, store: pyesdb.Store
 ) -> None:
@@ -292,6 +295,7 @@ def test_a_live_update_does_not_close_an_open_form(
     user.see(".error", "store_not_found")
 
 
+@pytest.mark.long
 def test_slow_work_shows_its_progress(user: Tab, store: pyesdb.Store) -> None:
     user.open(f"/stores/{store.id}/settings")
     held: list[Route] = []
@@ -305,6 +309,7 @@ def test_slow_work_shows_its_progress(user: Tab, store: pyesdb.Store) -> None:
     assert user.page.locator("progress").count() == 0
 
 
+@pytest.mark.long
 def test_a_phone_can_sort_and_choose_a_period(user: Tab, db: pyesdb.Database) -> None:
     db.create_store("sorted-a")
     db.create_store("sorted-b").append("order-1", NewEvent("Placed"))
@@ -400,7 +405,7 @@ def test_every_page_shows_markup_as_text(user: Tab, addresses: list[str]) -> Non
     assert showing > len(addresses) / 2
 
 
-@pytest.mark.release  # the visits above apply the same checks to the main pages
+@pytest.mark.long  # the visits above apply the same checks to the main pages
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("scheme", ["light", "dark"])
 @pytest.mark.parametrize("viewport", [DESKTOP, PHONE], ids=["desktop", "phone"])
@@ -446,6 +451,7 @@ def test_a_downloaded_csv_has_no_formula(user: Tab, store: pyesdb.Store) -> None
     assert rows == [[f"'{text}", str(-number)] for number, text in enumerate(formulas, 1)]
 
 
+@pytest.mark.long
 def test_a_downloaded_backup_is_restored(user: Tab, store: pyesdb.Store) -> None:
     store.append("order-1", NewEvent("Placed"))
     user.open(f"/stores/{store.id}/settings")
@@ -459,6 +465,7 @@ def test_a_downloaded_backup_is_restored(user: Tab, store: pyesdb.Store) -> None
     user.see("main", "Frozen")
 
 
+@pytest.mark.long
 def test_a_deleted_stream_is_recovered_from_its_page(user: Tab, store: pyesdb.Store) -> None:
     store.append("order-1", [NewEvent("Placed"), NewEvent("Paid")])
     store.delete_stream("order-1")
@@ -471,6 +478,7 @@ def test_a_deleted_stream_is_recovered_from_its_page(user: Tab, store: pyesdb.St
     assert [event.position for event in store.read("order-1")] == [1, 2]
 
 
+@pytest.mark.long
 def test_a_long_statement_is_sent_whole(user: Tab, store: pyesdb.Store) -> None:
     user.open(f"/stores/{store.id}/sql")
     user.fill("Statement", f"SELECT length('{'é ' * 20_000}') AS n")
@@ -506,6 +514,7 @@ def other_port(root: str, store: pyesdb.Store, tmp_path: Path) -> Iterator[int]:
         yield port
 
 
+@pytest.mark.smoke
 def test_a_page_of_another_origin_cannot_change_data(
     user: Tab, db: pyesdb.Database, store: pyesdb.Store, other_port: int
 ) -> None:
@@ -541,7 +550,7 @@ def test_a_link_from_another_site_needs_no_second_login(
     "limit_s",
     [
         pytest.param(math.inf, marks=pytest.mark.slow),
-        pytest.param(10, marks=[pytest.mark.release, pytest.mark.timed]),
+        pytest.param(10, marks=[pytest.mark.long, pytest.mark.timed]),
     ],
 )
 def test_an_open_page_names_the_error_of_a_consumer_in_an_outage(

@@ -30,7 +30,7 @@ def consume(store: pyesdb.Store, report: live.Report, consumers: live.ReportCons
             consumers._handle(consumer, report, event)
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.timeout(600)
 def test_the_picture_shows_the_demo(clock: Clock, tmp_path: Path) -> None:
     clock.move(seconds=(START - clock.now).total_seconds())

@@ -196,7 +196,7 @@ def test_only_the_readers_of_a_store_see_its_audit_entries(
             assert ("Stream deleted" in user.get("/audit").text) == (store_id == store.id)
 
 
-@pytest.mark.release
+@pytest.mark.long
 def test_the_audit_entries_of_a_writer_are_rate_limited(
     server: HttpServer, db: pyesdb.Database, store: pyesdb.Store, base: str
 ) -> None:

@@ -18,6 +18,8 @@ import pyesdb
 from pyesdb import NewEvent, select
 from tests.support.contract.tools import output_of
 
+pytestmark = pytest.mark.not_on("windows", reason="it needs the processes and signals of POSIX")
+
 MORTAL = """
 import os, signal, sys, time
 import pyesdb
@@ -63,6 +65,9 @@ with pyesdb.open(directory, durability="os") as db:
 """
 
 
+@pytest.mark.not_on(
+    "replicated", reason="other processes may not open the directory of a replicated database"
+)
 @pytest.mark.parametrize("max_retries", [0, 2])
 def test_an_event_that_kills_its_process_is_parked_and_the_rest_are_delivered(
     data_dir: Path, max_retries: int
@@ -105,6 +110,9 @@ def test_an_event_that_kills_its_process_is_parked_and_the_rest_are_delivered(
             assert left == [9, 12]
 
 
+@pytest.mark.not_on(
+    "replicated", reason="other processes may not open the directory of a replicated database"
+)
 def test_processes_share_the_events_and_keep_the_order_of_streams(
     data_dir: Path, tmp_path: Path
 ) -> None:
@@ -145,6 +153,9 @@ def test_processes_share_the_events_and_keep_the_order_of_streams(
     assert len({pid for *_, pid in said}) == 2
 
 
+@pytest.mark.not_on(
+    "replicated", reason="other processes may not open the directory of a replicated database"
+)
 def test_a_waiting_consumer_gets_events_that_another_process_appends_or_nacks(
     data_dir: Path,
 ) -> None:

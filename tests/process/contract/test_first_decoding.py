@@ -4,7 +4,11 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from tests.support.contract.tools import output_of
+
+pytestmark = pytest.mark.not_on("windows", reason="it needs the processes and signals of POSIX")
 
 DECODES = """
 import dataclasses, sys, threading

@@ -17,6 +17,16 @@ from pyesdb import NewEvent
 from pyesdb.engine.store.writing import group_commit
 from tests.support.contract.tools import output_of
 
+pytestmark = [
+    pytest.mark.not_on("windows", reason="it needs the processes and signals of POSIX"),
+    pytest.mark.not_on(
+        "replicated", reason="it holds the leader or the lock file of a local write queue"
+    ),
+    pytest.mark.not_on(
+        "server", reason="it changes parts of the engine, which a server has in its own process"
+    ),
+]
+
 BEGIN = """
 import _thread, atexit, logging, sys, threading
 import pyesdb

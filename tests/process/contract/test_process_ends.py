@@ -9,6 +9,14 @@ import pytest
 import pyesdb
 from tests.support.contract.tools import python
 
+pytestmark = [
+    pytest.mark.not_on("windows", reason="it needs the processes and signals of POSIX"),
+    pytest.mark.not_on(
+        "replicated", reason="other processes may not open the directory of a replicated database"
+    ),
+    pytest.mark.not_on("server", reason="it opens the directory in several processes"),
+]
+
 START = """
 import asyncio, os, signal, sys, threading, warnings, pyesdb
 from pyesdb import NewEvent, select

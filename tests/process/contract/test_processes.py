@@ -16,6 +16,14 @@ import pytest
 import pyesdb
 from tests.support.contract.tools import everything, one, output_of, versions
 
+pytestmark = [
+    pytest.mark.not_on("windows", reason="it needs the processes and signals of POSIX"),
+    pytest.mark.not_on(
+        "replicated", reason="other processes may not open the directory of a replicated database"
+    ),
+    pytest.mark.not_on("server", reason="it opens the directory in several processes"),
+]
+
 HOLD = """
 import sys, pyesdb
 db = pyesdb.open(sys.argv[1], exclusive=True, durability="os")

@@ -89,7 +89,7 @@ def killed_everywhere(directory: Path, operation: str, stride: int) -> int:
     return died
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.parametrize("operation", STEPS)
 def test_a_kill_at_any_step_leaves_a_copy_done_or_undone(data_dir: Path, operation: str) -> None:
     assert killed_everywhere(data_dir, operation, STRIDES[operation]) >= 4

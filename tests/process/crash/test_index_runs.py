@@ -33,7 +33,7 @@ pytestmark = [
     [
         (1, "log sync"),
         (2, "log sync"),
-        pytest.param(2, "log write", marks=pytest.mark.release),
+        pytest.param(2, "log write", marks=pytest.mark.long),
         pytest.param(1, "any", marks=pytest.mark.stress),
         pytest.param(2, "any", marks=pytest.mark.stress),
     ],

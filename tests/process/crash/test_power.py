@@ -56,7 +56,7 @@ def test_a_power_cut_after_each_lifecycle_step_loses_nothing(tmp_path: Path) -> 
     assert report.images == len(TURNS)
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.timeout(600)
 def test_several_power_cuts_in_several_runs_lose_nothing(
     tmp_path: Path, caplog: pytest.LogCaptureFixture

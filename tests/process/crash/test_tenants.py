@@ -69,7 +69,7 @@ def fail_in_each_phase(folder: Path, fault: str, report: lab.Report) -> Counter[
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("fault", [pytest.param("kill", marks=pytest.mark.release), "cut"])
+@pytest.mark.parametrize("fault", [pytest.param("kill", marks=pytest.mark.long), "cut"])
 def test_no_acknowledged_event_is_lost_by_a_fault_in_any_phase(tmp_path: Path, fault: str) -> None:
     report = lab.Report(chosen.seed or "short")
     assert set(fail_in_each_phase(tmp_path, fault, report)) == {*PHASES, RECOVERY}

@@ -20,7 +20,7 @@ from tests.support.unpacking import unpack
 HOOKS = ["catalog upgraded", "directory upgraded"]
 
 
-@pytest.fixture(params=[1, *(pytest.param(n, marks=pytest.mark.release) for n in (2, 3)), 4])
+@pytest.fixture(params=[1, *(pytest.param(n, marks=pytest.mark.long) for n in (2, 3)), 4])
 def written(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     """A directory of each release."""
     with tarfile.open(HERE / f"format-{request.param}.tar.xz") as tar:

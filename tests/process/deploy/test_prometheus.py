@@ -26,7 +26,7 @@ from tests.support.cluster.ports import free_ports
 from tests.support.cluster.serving import Node
 from tests.support.deploy.files import DEPLOY, find_tool, read_yaml
 
-pytestmark = [pytest.mark.release, pytest.mark.usefixtures("program"), pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("program"), pytest.mark.timeout(600)]
 
 DASHBOARD = json.loads((DEPLOY / "grafana" / "pyesdb.json").read_text("utf-8"))
 

@@ -25,7 +25,7 @@ from tests.support.deploy.image import Image, build_image, relocate
 from tests.support.docs.commands import HOWTO, typed
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
 CLIENT = "z"
 

@@ -11,7 +11,7 @@ import pytest
 from pyesdb.cluster.nats.process import CONFIGURATION, PID
 from tests.support.deploy.files import DEPLOY
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.long
 
 
 @pytest.mark.parametrize(

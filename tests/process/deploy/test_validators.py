@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.deploy.files import DEPLOY, ROOT, read_instructions, read_yaml, run_tool
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.long
 
 
 def test_the_containerfile_passes_hadolint() -> None:

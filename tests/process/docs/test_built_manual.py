@@ -10,11 +10,12 @@ import pytest
 
 from tests.support.docs.built import built_manual
 from tests.support.docs.examples import ROOT
+from tests.support.programs import library
 from tests.support.versions.fixtures import LATEST, Sources, sources
 
 __all__ = ["sources"]
 
-pytest.importorskip("sphinx", reason="installed by requirements/check.txt: see `make docs`")
+library("sphinx")
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 WANTED = {
@@ -66,7 +67,7 @@ def text_outside_the_manual() -> str:
 
 
 def test_the_search_index_finds_the_guide_for_each_keyword() -> None:
-    stemmer = pytest.importorskip("sphinx.search.en").SearchEnglish({})
+    stemmer = library("sphinx.search.en").SearchEnglish({})
     script = (built_manual() / "searchindex.js").read_text("utf-8")
     index = json.loads(script.removeprefix("Search.setIndex(").removesuffix(")"))
     for word, page in WANTED.items():

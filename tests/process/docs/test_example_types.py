@@ -9,7 +9,7 @@ import pytest
 from tests.support.docs.examples import ROOT
 from tests.support.programs import library
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
 
 
 def test_strict_mypy_rejects_only_a_wrong_use_of_an_example(tmp_path: Path) -> None:

@@ -21,28 +21,14 @@ from tests.support.docs.examples import (
     program,
     run,
 )
+from tests.support.options import absent
 
 PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md"))]
 
 
-def packages(page: Path) -> Any:
-    """What a page shows may need packages that `make test` does without."""
-    missing = [name for name in NEEDS.get(page.stem, ()) if not importlib.util.find_spec(name)]
-    why = f"{', '.join(missing)}: installed by requirements/check.txt: see `make docs`"
-    return pytest.mark.skipif(bool(missing), reason=why)
-
-
-QUICK = "README", "tutorial-2", "async"
-"""Pages that every run of the tests runs; `make docs` runs all."""
-
-
 def case(page: Path) -> Any:
-    """A page to run; what it shows may need ciphers, or large packages."""
-    marks = [packages(page)]
-    if page.stem == "encryption":
-        marks.append(pytest.mark.encryption)
-    elif page.stem not in QUICK:
-        marks.append(pytest.mark.slow)
+    """A page to run; what it shows may need ciphers."""
+    marks = [pytest.mark.encryption] if page.stem == "encryption" else []
     return pytest.param(page, id=str(page.relative_to(ROOT)), marks=marks)
 
 
@@ -53,6 +39,9 @@ WITH_CODE = [page for page in PAGES if page.stem in SHOPS or program(page).strip
 @pytest.mark.parametrize("page", [case(page) for page in WITH_CODE])
 def test_the_examples_of_a_page_run(page: Path, tmp_path: Path) -> None:
     """The README twice in one folder: the second time it meets what the first has left there."""
+    for name in NEEDS.get(page.stem, ()):
+        if not importlib.util.find_spec(name):
+            absent("libraries", f"{name} is not installed; `make check` installs it")
     script = tmp_path / f"page-{page.stem}.py"  # no name of a module that it imports
     if (check := PROGRAMS / f"check_{page.stem}.py").exists():
         code = SHOPS[page.stem].read_text("utf-8") if page.stem in SHOPS else program(page)

@@ -11,9 +11,10 @@ import pytest
 
 from tests.support.docs.built import built_manual, run_sphinx
 from tests.support.docs.examples import ROOT
+from tests.support.programs import library
 from tests.support.surface.spec import TWINS, load_errors, load_surface
 
-pytest.importorskip("sphinx", reason="installed by requirements/check.txt: see `make docs`")
+library("sphinx")
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 MODULES = ["pyesdb"] + [

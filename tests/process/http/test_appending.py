@@ -118,6 +118,10 @@ def test_equal_appends_without_an_idempotency_key_are_all_stored(shop: Shop) -> 
     assert [ok(shop.append("s", "E"))["version"] for _ in range(2)] == [0, 1]
 
 
+@pytest.mark.not_on(
+    "siblings",
+    reason="it patches or inspects the engine in this process, which does not own the store",
+)
 def test_an_unknown_outcome_names_the_idempotency_key(
     shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:

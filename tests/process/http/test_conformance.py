@@ -33,8 +33,8 @@ expected-statuses = [400, 401, 404, 405, 409, 410, 412, 413, 415, 422, 503, 504]
     "options",
     [
         pytest.param("--phases fuzzing --max-examples 5", id="short"),
-        pytest.param("--phases coverage", id="bounds", marks=pytest.mark.release),
-        pytest.param("--phases fuzzing --max-examples 30", id="long", marks=pytest.mark.release),
+        pytest.param("--phases coverage", id="bounds", marks=pytest.mark.long),
+        pytest.param("--phases fuzzing --max-examples 30", id="long", marks=pytest.mark.long),
     ],
 )
 @pytest.mark.timeout(1800)

@@ -155,7 +155,7 @@ def first_flood(tmp_path: Path) -> Iterator[Flood]:
             yield found
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_stalled_claims_are_answered_or_throttled(first_flood: Flood) -> None:
     body, connections = b'{"limit": 100}', list[socket.socket]()
     for number in range(READERS):
@@ -171,20 +171,20 @@ def test_stalled_claims_are_answered_or_throttled(first_flood: Flood) -> None:
     [
         pytest.param(450, "/stores/noisy-large/event?position=1", id="event"),
         pytest.param(
-            450, "/stores/noisy-large/event/data?position=1", id="data", marks=pytest.mark.release
+            450, "/stores/noisy-large/event/data?position=1", id="data", marks=pytest.mark.long
         ),
-        pytest.param(450, "/stores/noisy-large?event=1", id="list", marks=pytest.mark.release),
+        pytest.param(450, "/stores/noisy-large?event=1", id="list", marks=pytest.mark.long),
         pytest.param(
             READERS,
             "/stores/noisy/sql?sql=SELECT+data+FROM+events",
             id="sql",
-            marks=pytest.mark.release,
+            marks=pytest.mark.long,
         ),
         pytest.param(
             READERS,
             "/stores/noisy/sql/download?sql=SELECT+data+FROM+events",
             id="csv",
-            marks=pytest.mark.release,
+            marks=pytest.mark.long,
         ),
         pytest.param(READERS, f"{STORE}/backup", id="backup"),
     ],

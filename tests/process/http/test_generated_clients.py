@@ -1,4 +1,4 @@
-"""Clients that the manual's commands generate use a real server. `make clients` runs this file."""
+"""Clients that the manual's commands generate use a real server."""
 
 import os
 import re
@@ -10,22 +10,22 @@ from pathlib import Path
 import pytest
 
 from tests.support.docs.commands import HOWTO
+from tests.support.options import absent
 from tests.support.programs import program
 from tests.support.server.api import Api, api
 
 __all__ = ["api"]
 
 PROGRAMS = Path(__file__).parents[2] / "support/generated_clients"
-GENERATOR = os.environ.get("OPENAPI_GENERATOR_JAR", "")
+GENERATOR = str(Path(sys.prefix, "generator", "openapi_generator_cli", "openapi-generator.jar"))
 """It also contains Jackson, which the Java client needs."""
 JARS = [
     f"/usr/share/java/{name}.jar" for name in ("jakarta-annotation-api", "httpmime", "httpcore")
 ]
 
 pytestmark = [
-    pytest.mark.release,
+    pytest.mark.long,
     pytest.mark.timeout(600),
-    pytest.mark.skipif(not GENERATOR, reason="`make clients` installs the generator"),
 ]
 
 
@@ -33,6 +33,8 @@ pytestmark = [
 def test_a_client_creates_appends_reads_backs_up_and_restores(
     api: Api, tmp_path: Path, language: str
 ) -> None:
+    if not Path(GENERATOR).exists():
+        absent("java", "OpenAPI Generator is not installed; `make java` installs it")
     address = f"http://127.0.0.1:{api.port}/api/v1"
     variables = {"API": address, "TOKEN": api.token, "PYTHONPATH": "python-client"}
 

@@ -44,6 +44,10 @@ def states(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
     is_over = True
 
 
+@pytest.mark.not_on(
+    "siblings",
+    reason="it patches or inspects the engine in this process, which does not own the store",
+)
 @pytest.mark.parametrize("accept", ["application/json", "text/event-stream"])
 @pytest.mark.parametrize("job", ["verify", "scavenge"])
 def test_a_disconnect_stops_a_job(
@@ -56,6 +60,10 @@ def test_a_disconnect_stops_a_job(
     until(lambda: equals(states, ["running", "stopped"]))
 
 
+@pytest.mark.not_on(
+    "siblings",
+    reason="it patches or inspects the engine in this process, which does not own the store",
+)
 def test_a_disconnect_stops_a_scavenge_that_waits_for_projections(
     api: Api, shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -86,6 +94,10 @@ def test_a_disconnect_stops_a_scavenge_that_waits_for_projections(
     assert states == ["waiting", "stopped"]
 
 
+@pytest.mark.not_on(
+    "siblings",
+    reason="it patches or inspects the engine in this process, which does not own the store",
+)
 def test_the_console_shows_progress_only_to_the_token_of_the_job(
     api: Api, shop: Shop, states: list[str]
 ) -> None:

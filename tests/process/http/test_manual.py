@@ -7,9 +7,13 @@ import re
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from tests.support.docs.commands import HOWTO
 from tests.support.programs import program
 from tests.support.server.api import Api, api
+
+pytestmark = pytest.mark.smoke
 
 __all__ = ["api"]
 

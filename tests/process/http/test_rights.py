@@ -17,6 +17,8 @@ from tests.support.server.http import http_client
 from tests.support.server.route_examples import Tour
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.smoke
+
 __all__ = ["api"]
 
 TOO_WEAK = {

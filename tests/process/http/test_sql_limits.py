@@ -89,6 +89,10 @@ def test_the_deadline_ends_the_process(database: pyesdb.Database, children: list
     assert all(map(killed, children))
 
 
+@pytest.mark.not_on(
+    "siblings",
+    reason="it patches or inspects the engine in this process, which does not own the store",
+)
 @pytest.mark.parametrize("remote", [False, True])
 def test_cancelling_ends_the_process(
     database: pyesdb.Database, data_dir: Path, children: list[Any], remote: bool
@@ -116,6 +120,10 @@ def test_removing_the_store_ends_the_process(
         assert isinstance(running.exception(), pyesdb.StoreRemoved)
 
 
+@pytest.mark.not_on(
+    "siblings",
+    reason="it patches or inspects the engine in this process, which does not own the store",
+)
 def test_sql_statements_are_queued_per_token_and_do_not_block_other_calls(
     database: pyesdb.Database, children: list[Any]
 ) -> None:

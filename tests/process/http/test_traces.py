@@ -32,6 +32,9 @@ def database(tmp_path: Path) -> Iterator[pyesdb.Database]:
         yield db
 
 
+@pytest.mark.not_on(
+    "siblings", reason="it reads the log or the spans of the server, which is in another process"
+)
 @pytest.mark.parametrize("has_sdk", [False, True])
 def test_the_header_of_a_request_reaches_a_webhook(
     database: pyesdb.Database, monkeypatch: pytest.MonkeyPatch, *, has_sdk: bool

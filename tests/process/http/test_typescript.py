@@ -6,9 +6,13 @@ import re
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from tests.support.docs.commands import HOWTO
 from tests.support.programs import NODE_MODULES, node_package, program
 from tests.support.server.api import Api, api
+
+pytestmark = pytest.mark.smoke
 
 __all__ = ["api"]
 

@@ -43,6 +43,7 @@ def tenant(db: pyesdb.Database, *may: str) -> tuple[str, str]:
     return name, operations.add_token(db, name, stores=[name], may=may or ["manage"])
 
 
+@pytest.mark.smoke
 def test_tenants_with_the_same_streams_see_nothing_of_each_other(
     tls_server: KurrentServer, db: pyesdb.Database
 ) -> None:

@@ -371,7 +371,7 @@ def test_pathological_regular_expressions_are_fast_or_refused(
         assert "Use a simpler one" in raw.call(READ, request).status[1]
 
 
-@pytest.mark.release
+@pytest.mark.long
 def test_a_client_that_answers_no_ping_is_disconnected(connect: Connect) -> None:
     raw, unused = connect(), connect("")
     raw.start(READ, read_of(all={}, subscribe={}))

@@ -9,6 +9,8 @@ import pytest
 import pyesdb
 from tests.support.kurrent.server import event, official
 
+pytestmark = pytest.mark.smoke
+
 kurrent = official()
 errors = kurrent.exceptions
 ANY, NO_STREAM, EXISTS = (kurrent.StreamState[name] for name in ("ANY", "NO_STREAM", "EXISTS"))

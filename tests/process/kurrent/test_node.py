@@ -25,6 +25,7 @@ def command(server: KurrentServer, store: str, scenario: str) -> list[Any]:
     return [program("node"), PROGRAM, package, server.address(store) + trust, scenario]
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("kind", ["open_server", "tls_server"])
 def test_the_node_client_reads_and_writes_one_store(
     request: pytest.FixtureRequest, kind: str
@@ -67,7 +68,7 @@ def test_a_file_from_a_client_is_imported(
             assert timedelta() <= old.created - new.time < timedelta(seconds=1)
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.timeout(300)
 def test_subscriptions_that_are_idle_for_two_minutes_stay_alive(
     open_server: KurrentServer, native: pyesdb.Store, client: Any

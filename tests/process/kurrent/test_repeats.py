@@ -41,6 +41,7 @@ def test_repeated_events_are_recognized_individually(
     assert [stored.data for stored in native.read_all()] == [b"1", b"2", b"3", b"4"]
 
 
+@pytest.mark.long
 def test_overlapping_batches_are_stored_once_despite_server_kills(tmp_path: Path) -> None:
     with (
         kurrent_server(tmp_path) as server,

@@ -119,7 +119,7 @@ def test_open_calls_continue_after_the_goaway_of_a_client(
         assert received(raw, subscription, 3) == ["confirmation", "caught_up", 1]
 
 
-@pytest.mark.release
+@pytest.mark.long
 def test_a_connection_stays_open_between_discovery_and_its_first_append(
     open_server: KurrentServer, native: Any
 ) -> None:

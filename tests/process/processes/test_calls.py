@@ -64,6 +64,7 @@ def ask(db: pyesdb.Database, request: Any) -> Any:
     return backend_of(db).administer(request)
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize(("spread", "connections"), [("on", [2, 1, 1]), ("off", [2, 0, 0])])
 def test_only_its_owner_opens_a_store(
     server: ServerGroup, db: pyesdb.Database, spread: str, connections: list[int]
@@ -319,7 +320,7 @@ def test_a_silent_process_is_named_and_the_others_continue(
     until(lambda: equals(server.read_metrics()["pyesdb_process_up", "2"], 1))
 
 
-@pytest.mark.release
+@pytest.mark.long
 def test_a_list_of_changed_stores_waits_for_a_paused_process(
     server: ServerGroup, db: pyesdb.Database
 ) -> None:
@@ -333,7 +334,7 @@ def test_a_list_of_changed_stores_waits_for_a_paused_process(
         assert sorted(store.store_id for store in report.result().stores) == sorted(ids)
 
 
-@pytest.mark.release
+@pytest.mark.long
 def test_a_scavenge_removes_nothing_while_the_workers_reports_cannot_be_read(
     server: ServerGroup, db: pyesdb.Database
 ) -> None:

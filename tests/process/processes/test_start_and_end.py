@@ -43,7 +43,7 @@ def write_until(stopped: Event, store: pyesdb.Store, acknowledged: list[UUID]) -
 
 @pytest.mark.parametrize(
     ("before", "killed", "after"),
-    [(3, 0, 2), (3, 2, 5), pytest.param(3, 1, 1, marks=pytest.mark.release), (1, 0, 3)],
+    [(3, 0, 2), (3, 2, 5), pytest.param(3, 1, 1, marks=pytest.mark.long), (1, 0, 3)],
 )
 def test_a_kill_under_load_ends_all_processes_and_loses_nothing(
     tmp_path: Path, before: int, killed: int, after: int
@@ -103,7 +103,7 @@ def test_a_follower_moves_to_its_new_process_after_a_restart(tmp_path: Path) -> 
         assert backend_of(db).administer(MeasureServer()).processes[2].connections
 
 
-@pytest.mark.release
+@pytest.mark.long
 def test_a_process_that_hangs_is_killed_after_a_minute(tmp_path: Path) -> None:
     with running(ServerGroup(tmp_path, 2)) as server:
         os.kill(server.pids[1], signal.SIGSTOP)

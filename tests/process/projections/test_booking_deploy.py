@@ -24,7 +24,7 @@ from tests.support.server.serve_command import served
 from tests.support.waiting import until
 from tests.support.worker.booking import EXAMPLES, Booking
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 HALLS = "bern", "basel", "chur"
 SECONDS_TO_PAY = 2
 

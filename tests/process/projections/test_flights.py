@@ -59,7 +59,7 @@ def found(file: Path) -> dict[tuple[str, str], tuple[int, int]]:
     return {(airline, place): (arrivals, minutes) for airline, place, arrivals, minutes in rows}
 
 
-@pytest.mark.release
+@pytest.mark.long
 def test_delays_per_airline_are_rebuilt_while_flights_arrive(tmp_path: Path) -> None:
     planned = flights.read(JANUARY)
     file = tmp_path / "delays.db"

@@ -47,6 +47,7 @@ def finished(scene: Scene) -> None:
     assert scene.check() == head == scene.store.stats().position
 
 
+@pytest.mark.smoke
 def test_a_repeatedly_killed_projector_counts_correctly(scene: Scene) -> None:
     with scene.producing():
         for _ in range(6):

@@ -99,7 +99,7 @@ spare += [open(sys.executable, "rb") for _ in range(300)]
     "stores",
     [
         pytest.param(300, marks=pytest.mark.slow),
-        pytest.param(10_000, marks=[pytest.mark.release, pytest.mark.timeout(600)]),
+        pytest.param(10_000, marks=[pytest.mark.long, pytest.mark.timeout(600)]),
     ],
 )
 def test_one_file_per_store_works_with_a_limit_of_1024_descriptors(

@@ -109,6 +109,7 @@ def test_a_second_shipper_writes_nothing(s3: S3, shop: pyesdb.Database, tmp_path
     assert b"needle" not in s3.content()
 
 
+@pytest.mark.smoke
 def test_after_a_purge_no_object_has_the_tenant(s3: S3, shop: pyesdb.Database) -> None:
     for text in "bcd":  # in a base, in a folded object, and in a pack
         write(shop, "needle", f"needle-{text}")

@@ -167,7 +167,7 @@ def test_a_server_recovers_by_the_manual(shop: Shop, tmp_path: Path) -> None:
         server.kill()
 
 
-@pytest.mark.release
+@pytest.mark.long
 def test_a_cluster_that_has_lost_all_disks_recovers_by_the_manual(
     shop: Shop,
     cluster: Cluster,  # noqa: F811

@@ -10,7 +10,7 @@ from pyesdb.engine.shipping.bucket import open_bucket
 from tests.support.s3 import S3, rclone, use_dummy_keys
 
 
-@pytest.mark.release
+@pytest.mark.long
 def test_an_rclone_server_is_refused_for_backups_but_works_for_restores(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

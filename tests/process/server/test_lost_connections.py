@@ -122,7 +122,7 @@ def test_a_call_survives_a_connection_cut_at_sampled_bytes(proxy: Proxy, databas
     assert after_any_byte(proxy, database, 23) == 16
 
 
-@pytest.mark.release
+@pytest.mark.long
 def test_a_call_survives_a_connection_cut_at_every_byte(proxy: Proxy, database: Any) -> None:
     assert after_any_byte(proxy, database, 1) == 350
 

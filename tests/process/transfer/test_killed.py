@@ -12,7 +12,7 @@ from pyesdb.cli.demo import source
 from tests.support.transfer import flights
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.timeout(600)
 def test_an_import_that_is_killed_five_times_stores_each_event_once(tmp_path: Path) -> None:
     data, file = tmp_path / "data", tmp_path / "january.jsonl"

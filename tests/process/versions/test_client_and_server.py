@@ -40,6 +40,8 @@ from tests.support.versions.fixtures import (
 )
 from tests.support.worker import school
 
+pytestmark = pytest.mark.smoke
+
 PAIRS = [
     (LATEST, "today"),
     ("today", LATEST),
@@ -542,7 +544,7 @@ def test_a_released_client_lists_rotates_and_uses_expiring_tokens(
         client("rotate_token(db, 'brief')")
 
 
-@pytest.mark.release
+@pytest.mark.long
 def test_backups_by_a_released_client_omit_expiring_tokens(
     server: Server, connect: Callable[[str], Process], tmp_path: Path
 ) -> None:

@@ -193,8 +193,8 @@ def test_all_nodes_are_stopped_and_upgraded(cluster: Mixed, release: str) -> Non
     "variables",
     [
         pytest.param([], id="own", marks=pytest.mark.slow),
-        pytest.param(["PYESDB_RAFT_GROUP=shared"], id="shared", marks=pytest.mark.release),
-        pytest.param(["PYESDB_MAX_AWAKE_STORES=0"], id="sleeping", marks=pytest.mark.release),
+        pytest.param(["PYESDB_RAFT_GROUP=shared"], id="shared", marks=pytest.mark.long),
+        pytest.param(["PYESDB_MAX_AWAKE_STORES=0"], id="sleeping", marks=pytest.mark.long),
     ],
 )
 @pytest.mark.parametrize("release", [LATEST, rare(PREVIOUS_FORMAT)])
@@ -229,7 +229,7 @@ def test_a_release_is_upgraded_node_by_node_under_load(cluster: Mixed, release: 
         assert "NewerFormat" in released.said
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.parametrize("release", [LATEST, PREVIOUS_FORMAT])
 def test_a_cluster_and_its_backups_can_be_downgraded_to_a_release(
     cluster: Mixed, start: Start, tmp_path: Path, release: str
@@ -264,7 +264,7 @@ def test_a_cluster_and_its_backups_can_be_downgraded_to_a_release(
     cluster.check()
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.parametrize("release", [LATEST, "c22b414e", "a22f5762"])
 def test_nodes_are_upgraded_one_by_one_and_one_is_downgraded(cluster: Mixed, release: str) -> None:
     for version, name in ("today", "a"), ("today", "b"), ("today", "c"), (release, "b"):
@@ -281,7 +281,7 @@ def test_nodes_are_upgraded_one_by_one_and_one_is_downgraded(cluster: Mixed, rel
     cluster.check()
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.parametrize("release", ["a22f5762"])
 def test_a_subscription_continues_while_the_nodes_are_upgraded(cluster: Mixed) -> None:
     """Nodes of both versions must apply its claims and nacks alike."""
@@ -321,7 +321,7 @@ def test_a_subscription_continues_while_the_nodes_are_upgraded(cluster: Mixed) -
     cluster.check()
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.parametrize("release", ["a22f5762"])
 def test_stores_sleep_only_after_the_upgrade(
     cluster: Mixed, monkeypatch: pytest.MonkeyPatch
@@ -352,7 +352,7 @@ def test_stores_sleep_only_after_the_upgrade(
     cluster.check_appends_of(writer)
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.parametrize("release", ["4356f45f"])
 def test_a_cluster_with_sleeping_stores_is_upgraded_node_by_node(cluster: Mixed) -> None:
     """A client appends throughout. One node is rolled back before the version is raised."""
@@ -385,7 +385,7 @@ def test_a_cluster_with_sleeping_stores_is_upgraded_node_by_node(cluster: Mixed)
     cluster.check()
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.parametrize("release", ["4356f45f"])
 def test_stores_share_streams_only_after_the_upgrade(
     cluster: Mixed, monkeypatch: pytest.MonkeyPatch

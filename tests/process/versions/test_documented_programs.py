@@ -9,6 +9,8 @@ import pytest
 from tests.support.docs.examples import BLOCK, NEEDS, program, run
 from tests.support.versions.fixtures import LATEST_FIRST, Sources
 
+pytestmark = pytest.mark.smoke
+
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)

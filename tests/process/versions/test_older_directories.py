@@ -29,6 +29,8 @@ from tests.support.versions.fixtures import (
     rare,
 )
 
+pytestmark = pytest.mark.smoke
+
 WRITE = """
 import pickle
 from pathlib import Path

@@ -12,6 +12,8 @@ from tests.support.surface import published
 from tests.support.surface.spec import load_surface
 from tests.support.versions.fixtures import LATEST, OLDER, RELEASES, ROOT, Sources, rare, surface_of
 
+pytestmark = pytest.mark.smoke
+
 CHANGED = {
     # this default deleted the older backups of a database with a longer window
     *(f"pyesdb.operations.{name}: window=604800.0" for name in ("ship", "shipping")),
@@ -56,7 +58,7 @@ def test_modules_commands_settings_and_json_have_every_name_of_the_release(
     assert [fact for fact in lost if release == LATEST or fact not in CHANGED] == []
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.parametrize("release", OLDER[:3])
 def test_the_changelog_lists_which_releases_have_serve_and_mcp(
     sources: Sources, release: str

@@ -65,7 +65,7 @@ def test_a_running_worker_uses_the_feed_after_its_server_is_upgraded(
         scenario.check_that_the_feed_claims()
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.parametrize(("release", "has_feed"), [(LATEST, True), ("c22b414e", False)])
 def test_workers_run_while_a_released_cluster_is_upgraded(
     tmp_path: Path,

@@ -1,12 +1,8 @@
-"""What `make windows` runs besides the contract. Other systems do not collect these tests."""
+"""What `make windows` runs besides the contract."""
 
 from pathlib import Path
 
 import pytest
-
-from pyesdb.platform import IS_WINDOWS
-
-collect_ignore_glob = [] if IS_WINDOWS else ["test_*.py"]
 
 
 @pytest.fixture(autouse=True)

@@ -14,6 +14,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, encryption
 from pyesdb.cli import exits
+from pyesdb.platform import IS_WINDOWS
 from pyesdb.server.console.visit import find_time_zone
 from tests.support.waiting import equals, until
 from tests.support.windows.processes import (
@@ -25,6 +26,8 @@ from tests.support.windows.processes import (
     signalled,
     stop,
 )
+
+pytestmark = pytest.mark.skipif(not IS_WINDOWS, reason="it needs Windows: see `make windows`")
 
 SERVE = "serve", "--data", "data", "--port", "0"
 WORKER = """

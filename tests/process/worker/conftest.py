@@ -24,7 +24,14 @@ def identify(tenant: Identity, scope: Any) -> Identity:
     return Identity("test") if (b"authorization", b"Bearer test") in scope["headers"] else tenant
 
 
-@pytest.fixture(params=["threads-directory", "tasks-directory", "threads-server", "tasks-server"])
+@pytest.fixture(
+    params=[
+        "threads-directory",
+        pytest.param("tasks-server", marks=pytest.mark.slow),
+        pytest.param("tasks-directory", marks=pytest.mark.long),
+        pytest.param("threads-server", marks=pytest.mark.long),
+    ]
+)
 def rig(request: pytest.FixtureRequest, data_dir: Path, tmp_path: Path) -> Iterator[Harness]:
     with ExitStack() as stack:
         db = stack.enter_context(pyesdb.open(data_dir, durability="os"))

@@ -40,6 +40,7 @@ def test_the_examples_own_tests_pass() -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.smoke
 def test_the_example_runs_from_the_first_booking_to_the_erasure(
     booking: Booking, data_dir: Path
 ) -> None:

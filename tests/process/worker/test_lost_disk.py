@@ -74,6 +74,7 @@ def shop(tmp_path: Path, postgres: Server) -> Iterator[Shop]:  # noqa: F811
         server.kill()
 
 
+@pytest.mark.long
 def test_only_the_tenants_with_unshipped_events_need_a_rebuild_after_a_lost_disk(
     shop: Shop,
 ) -> None:

@@ -138,7 +138,7 @@ def write_until(stop: threading.Event, stores: list[Any]) -> None:
             return
 
 
-@pytest.mark.release
+@pytest.mark.long
 def test_workers_are_killed_in_turn_while_the_server_restarts(
     start: Start, tmp_path: Path, data_dir: Path
 ) -> None:

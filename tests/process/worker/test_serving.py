@@ -350,6 +350,7 @@ def test_a_handler_that_keeps_deferring_to_the_past_is_slowed_down(
     assert caplog.text.count("keeps deferring event") == 1
 
 
+@pytest.mark.not_on("siblings", reason="it stops the clock of process 0 only")
 def test_a_delay_counts_from_the_creation_of_each_event(rig: Harness) -> None:
     worker = rig.worker()
     worker.consumer("reminders", E, delay=timedelta(days=1))(rig.note)

@@ -225,6 +225,7 @@ def test_a_refused_widening_leaves_no_record(
     assert names(local.db.store("t-1")) == ["mails"]
 
 
+@pytest.mark.not_on("siblings", reason="it stops the clock of process 0 only")
 @pytest.mark.parametrize("after", ["end", datetime(2100, 1, 1, 0, 0, 30, tzinfo=UTC)])
 def test_events_before_the_start_are_not_skipped(rig: Harness, after: Any) -> None:
     old, new = release(rig, "Old", after=after), release(rig, "New", "Old", after=after)

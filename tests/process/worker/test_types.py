@@ -18,6 +18,7 @@ import pytest
 import pyesdb
 from pyesdb import EventTypes, NewEvent, select
 from pyesdb.worker import TypedEvent, Worker
+from tests.support.programs import library
 from tests.support.worker import school
 from tests.support.worker.harness import Harness
 
@@ -139,7 +140,7 @@ def mypy_lines(folder: Path) -> set[tuple[str, int]]:
 def test_a_strict_type_checker_rejects_only_wrong_handlers(
     tmp_path: Path, tool: str, check: Any
 ) -> None:
-    pytest.importorskip(tool)
+    library(tool)
     (tmp_path / "application.py").write_text(APPLICATION)
     shutil.copy(school.__file__, tmp_path)
     lines = enumerate(APPLICATION.split("\n"))

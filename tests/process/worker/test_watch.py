@@ -44,6 +44,7 @@ def report(db: Any, cursor: bytes = b"") -> tuple[bytes, bool, dict[str, str]]:
     return found.cursor, found.complete, {one.store_id: one.state for one in found.stores}
 
 
+@pytest.mark.not_on("siblings", reason="a change can be reported twice")
 def test_a_token_gets_the_changes_of_its_own_stores() -> None:
     reader = Identity("reader", ("t-*",), frozenset({"read"}))
     with (

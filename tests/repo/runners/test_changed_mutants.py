@@ -1,11 +1,11 @@
-"""`make check` finds the mutants whose function, test or table has changed."""
+"""`make mutants SINCE=...` finds the mutants whose function, test or table has changed."""
 
 import subprocess
 from pathlib import Path
 
 import pytest
 
-from tests.mutants.changed import select_changed, select_latest
+from tests.mutants.changed import select_changed
 from tests.mutants.mutant import Change, Mutant, MutantError
 
 FILES = {
@@ -58,15 +58,6 @@ def test_a_new_mutant_is_selected_and_moved_code_is_not(root: Path) -> None:
     (root / "src/p/code.py").rename(root / "src/p/moved.py")
     (root / "tests/mutants/packages/q.toml").write_text("[c]\ncatches = []")
     assert names(select_changed(MUTANTS, root, "HEAD")) == "c"
-
-
-def test_the_latest_changes_come_first(root: Path) -> None:
-    for digit in (1, 4):
-        edit(root, digit)
-        commit(root)
-    edit(root, 2)
-    assert names(select_latest(MUTANTS, root, 2)) == "bc"
-    assert names(select_latest(MUTANTS, root, 9)) == "bca"
 
 
 def test_an_unknown_commit_is_an_error(root: Path) -> None:

@@ -7,10 +7,12 @@ from pathlib import Path
 
 import pytest
 
-pytest.importorskip("readme_renderer", reason="requirements/check.txt installs it")
+from tests.support.programs import library
 
-from tools import make_dist as dist
-from tools.index_page import Page, check_page, list_bases, make_absolute
+library("readme_renderer")
+
+from tools import make_dist as dist  # noqa: E402
+from tools.index_page import Page, check_page, list_bases, make_absolute  # noqa: E402
 
 ROOT = Path(__file__).parents[3]
 REPOSITORY = "https://example.org/owner/name"
@@ -243,7 +245,7 @@ def test_the_archives_of_this_repository_pass_and_have_no_ignored_file(
     assert (own_copy / "README.md").read_bytes() == (ROOT / "README.md").read_bytes()
 
 
-@pytest.mark.release
+@pytest.mark.long
 def test_a_wheel_that_does_not_run_is_refused(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
@@ -253,7 +255,7 @@ def test_a_wheel_that_does_not_run_is_refused(
     assert not (tmp_path / "dist").exists()
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.timeout(900)
 @needs_clone
 def test_make_dist_leaves_the_archive_and_a_wheel_that_runs(own_copy: Path) -> None:

@@ -1,4 +1,4 @@
-"""The parts into which `make release-check` divides the mutants."""
+"""The parts into which `--part` divides the mutants."""
 
 from argparse import Namespace
 from itertools import chain
@@ -17,7 +17,7 @@ change = []
 
 
 def list_parts() -> list[set[str]]:
-    options = {"encryption": False, "names": [], "since": None, "latest": None}
+    options = {"encryption": False, "names": [], "since": None}
     return [
         {mutant.name for mutant in run.select(Namespace(part=part, **options))}
         for part in range(1, run.PARTS + 1)

@@ -8,11 +8,12 @@ from pathlib import Path
 import pytest
 
 from pyesdb.api import handling
+from tests.support.programs import library
 
 
 @pytest.mark.slow
 def test_a_misspelled_store_method_fails_the_type_check(tmp_path: Path) -> None:
-    pytest.importorskip("basedpyright")
+    library("basedpyright")
     source = Path(handling.__file__).read_text()
     calls = source.count("store.stream_info(")
     assert calls

@@ -25,7 +25,7 @@ def test_one(number):
 def test_a_run_ends_though_workers_crash_near_its_end(tmp_path: Path) -> None:
     file = tmp_path / "test_crashes.py"
     file.write_text(CRASHES)
-    options = "-q -p no:cacheprovider -p tests.support.together -c /dev/null -n 2 --dist loadgroup"
+    options = "-q -p no:cacheprovider -p tests.support.compiling -c /dev/null -n 2 --dist worksteal"
     done = subprocess.run(
         [sys.executable, "-m", "pytest", *options.split(), "--rootdir", str(tmp_path), str(file)],
         cwd=Path(__file__).parents[3],

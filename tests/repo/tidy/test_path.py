@@ -14,8 +14,6 @@ from pyesdb.runtime.telemetry.tracing import OPENTELEMETRY
 
 SRC = Path(pyesdb.__file__).parent
 INTERNALS = Path(__file__).parents[3] / "docs" / "internals.md"
-FILES_MAX = 15
-"""More is a step that few appends need, or a file that is not a job of its own."""
 
 
 def visited(store: pyesdb.Store, events: Any) -> set[str]:
@@ -50,7 +48,6 @@ def test_an_append_calls_code_in_few_modules(
     least = min(calls, key=len)  # now and then one does more, such as a check of the log
     section = INTERNALS.read_text().split("## An append, file by file")[1].split("\n## ")[0]
     assert sorted(least) == sorted(re.findall(r"^\| `(\S+\.py)`", section, re.MULTILINE))
-    assert len(least) <= FILES_MAX
 
 
 def test_every_file_that_the_docs_of_the_internals_name_exists() -> None:

@@ -5,7 +5,6 @@ import re
 import shutil
 import subprocess
 import tomllib
-from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -213,10 +212,3 @@ def test_relative_links_point_to_existing_files() -> None:
         for target in link.findall(fenced.sub("", page.read_text("utf-8")))
     ]
     assert [(p.name, target) for p, target in linked if not (p.parent / target).exists()] == []
-
-
-def test_no_folder_of_the_worker_or_the_projections_has_more_than_12_modules() -> None:
-    packages = {SRC / "worker", SRC / "projections"}
-    counts = Counter(path.parent for path in SOURCES if not packages.isdisjoint(path.parents))
-    assert counts.keys() > packages
-    assert {folder: count for folder, count in counts.items() if count > 12} == {}

@@ -50,7 +50,7 @@ def test_kills_at_selected_crash_points_lose_nothing(tmp_path: Path) -> None:
     assert report.events["acknowledged"] > 50
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_a_kill_at_every_crash_point_loses_nothing(tmp_path: Path) -> None:
     report = passed(lab.run(tmp_path, SEED or "slow", len(PLACES), [*PLACES]))
     assert set(report.places) >= set(PLACES)

@@ -74,7 +74,7 @@ def child() -> Iterator[None]:
         TwoProcesses.child.end()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_two_processes_match_one_model() -> None:
     with child():
         run_state_machine_as_test(TwoProcesses, settings=short(25, 60))  # type: ignore[no-untyped-call]

@@ -130,6 +130,7 @@ class Tenants:
             )
 
 
+@pytest.mark.long
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("count", [300, rare(10_000)])
 def test_a_stalled_worker_stays_within_the_resource_budgets(

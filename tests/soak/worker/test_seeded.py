@@ -60,7 +60,7 @@ def test_workers_survive_seeded_faults_beside_the_latest_release(
     run(tmp_path, server_site, seed, plan_rounds(seed), (sources(LATEST), TODAY))
 
 
-@pytest.mark.release
+@pytest.mark.long
 def test_workers_survive_one_round_of_faults_on_a_cluster(tmp_path: Path, cluster: Cluster) -> None:
     rounds = [["lose_answers", "kill_server"]]
     run(tmp_path, ClusterSite(cluster, cluster.start()), chosen.seed or "0", rounds)

@@ -101,7 +101,7 @@ def cluster(program: Path, tmp_path: Path) -> Iterator[Cluster]:
     found.stop()
 
 
-@pytest.fixture(params=["own", pytest.param("shared", marks=pytest.mark.release)])
+@pytest.fixture(params=["own", pytest.param("shared", marks=pytest.mark.long)])
 def raft_group(
     request: pytest.FixtureRequest, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[str]:

@@ -10,8 +10,6 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 import pyesdb
 from benchmarks.measuring.processes import processor
 from pyesdb import operations
@@ -24,11 +22,8 @@ _numbers = itertools.count()
 
 def official() -> Any:
     """The package `kurrentdbclient`. Skips the test if it or a library of the server is missing."""
-    try:
-        for name in ("h2", "re2", "kurrentdbclient.exceptions"):
-            library(name)
-    except pytest.skip.Exception as skipped:
-        pytest.skip(str(skipped), allow_module_level=True)
+    for name in ("h2", "re2", "kurrentdbclient.exceptions"):
+        library(name)
     return library("kurrentdbclient")
 
 

@@ -8,7 +8,7 @@ seed, page size, cache size, batch size, and no caches kept between entries. Cha
 be equal.
 
 --replay=N: of N files that end one is replayed, another choice in each run (16 by default;
-1 in `make release-check`); 0: none, as in `make test`.
+1 in `make release-check`); 0: none.
 """
 
 from __future__ import annotations
@@ -133,7 +133,7 @@ class Recorder:
 
 
 def other_pythons() -> list[str]:
-    """Interpreters of other versions, with an environment that `make ci` has made."""
+    """Interpreters of other versions, with an environment that `make check` has made."""
     own = "{}.{}".format(*sys.version_info)
     found = sorted(ROOT_FOLDER.glob(".venv-3.*/.made"))
     return [str(made.parent / "bin" / "python") for made in found if own not in made.parent.name]
@@ -221,7 +221,7 @@ def replayed(pytestconfig: pytest.Config) -> Iterator[Recorder]:
         if OF and recorder.write():
             try:
                 done = replay(recorder.folder, chosen_python())
-            except subprocess.TimeoutExpired:  # a second try would replay only the last test
+            except subprocess.TimeoutExpired:
                 pytest.fail(f"the replay did not end within {LONGEST_REPLAY_S} s")
             report = f"{done.stdout}{done.stderr}, {recorder.dropped} entries not recorded"
             print(report)

@@ -3,13 +3,12 @@
 import sqlite3
 from collections.abc import Generator
 from contextlib import closing, contextmanager
-from importlib.util import find_spec
 from itertools import count
 from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
-from tests.support.options import absent
+from tests.support.programs import library
 
 _numbers = count()
 
@@ -17,9 +16,7 @@ _numbers = count()
 @contextmanager
 def django_connection(target: str | Path) -> Generator[Any]:
     """Yield the equivalent of `django.db.connection` for a file or an address."""
-    if find_spec("django") is None:
-        absent("django", "Django is not installed")
-    import django
+    django = library("django")
     from django.conf import settings
     from django.db import connections
     from django.db.backends.signals import connection_created

@@ -18,7 +18,8 @@ from typing import Any
 import pytest
 
 from tests.support.options import absent
-from tests.support.projections.kits import KINDS, OFTEN, RARELY, Kit, needs_postgres
+from tests.support.programs import library
+from tests.support.projections.kits import DRIVERS, KINDS, OFTEN, RARELY, Kit, needs_postgres
 from tests.support.waiting import until
 
 
@@ -90,19 +91,26 @@ def postgres() -> Iterator[Server]:
 
 
 def kit_of(kind: str, folder: Path, request: pytest.FixtureRequest) -> Kit:
+    if "django" in kind:
+        library("django")  # a skip inside `Kit` would leave its database open
     server = request.getfixturevalue("postgres") if needs_postgres(kind) else None
     runner = request.getfixturevalue("runner") if kind.startswith("async") else None
     return Kit(kind, folder, runner, server)
 
 
 def marked(kind: str, often: Collection[str] = OFTEN) -> Any:
-    """Those of rarer kinds are slow."""
+    """A kind as a parameter, with the mark of its cost."""
     if kind in often:
         return pytest.param(kind)
-    return pytest.param(kind, marks=pytest.mark.release if kind in RARELY else pytest.mark.slow)
+    return pytest.param(kind, marks=pytest.mark.long if kind in RARELY else pytest.mark.slow)
 
 
-@pytest.fixture(params=[marked(kind) for kind in KINDS])
+@pytest.fixture(
+    params=[
+        marked(kind) if kind in DRIVERS else pytest.param(kind, marks=pytest.mark.long)
+        for kind in KINDS
+    ]
+)
 def kit(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Kit]:
     made = kit_of(request.param, tmp_path, request)
     yield made

@@ -46,7 +46,9 @@ ASYNC = ("async-sqlite", "async-alchemy-sqlite", "async-alchemy-sqlite-connectio
          "async-alchemy-postgres-session", "async-alchemy-postgres-asyncpg-session")  # fmt: skip
 KINDS = SYNC + ASYNC
 OFTEN = {"sqlite", "alchemy-sqlite", "async-sqlite"}
-"""The kinds of a plain run; `make postgres` and `make check` have the others."""
+"""The kinds that need no server, and so have no mark."""
+DRIVERS = {*OFTEN, "psycopg", "async-psycopg-pool", "async-alchemy-postgres"}
+"""One kind for each driver. The others combine these with another database or connection."""
 RARELY = {kind for kind in KINDS if "session" in kind or "django" in kind}
 """The kinds of `make release-check`. `make check` tests them with real models (`test_orms`)."""
 

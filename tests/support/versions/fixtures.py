@@ -38,13 +38,13 @@ PREVIOUS_FORMAT = OLDER[-1]
 
 
 def slow(*values: str) -> Any:
-    """Parameters of a test that `make versions` leaves to `make check`."""
+    """Parameters with the mark `slow`."""
     return pytest.param(*values, marks=pytest.mark.slow)
 
 
 def rare(*values: object) -> Any:
     """Parameters with an older release, which only `make release-check` tests."""
-    return pytest.param(*values, marks=pytest.mark.release)
+    return pytest.param(*values, marks=pytest.mark.long)
 
 
 LATEST_FIRST = [LATEST, *map(rare, OLDER)]

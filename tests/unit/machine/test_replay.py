@@ -45,7 +45,7 @@ def test_equal_replays_pass(recorded: Path) -> None:
     assert "2 runs replayed, 0 differ" in done.stdout
 
 
-@pytest.mark.skipif(not other_pythons(), reason="`make ci` installs another Python")
+@pytest.mark.skipif(not other_pythons(), reason="`make check` installs another Python")
 def test_chains_are_equal_on_other_versions_of_python(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -36,14 +36,14 @@ def test_every_change_is_safe_and_finishes(tmp_path: Path, monkeypatch: pytest.M
     run(tmp_path, monkeypatch, range(SEED, SEED + len(CLUSTERS)))
 
 
-@pytest.mark.release
+@pytest.mark.long
 def test_every_change_is_safe_in_more_schedules(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     run(tmp_path, monkeypatch, range(SEED + 5, SEED + 30))
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.timeout(600)
 def test_every_change_is_safe_in_a_hundred_schedules(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -12,6 +12,8 @@ from pyesdb.projections.one_store import projector as engine
 from tests.support.projections.kits import WRONG, Kit
 from tests.support.waiting import reaches
 
+pytestmark = pytest.mark.smoke
+
 
 def test_catch_up_reaches_the_head_and_resumes_there(kit: Kit) -> None:
     counting = kit.projection(batch=7)

@@ -142,7 +142,7 @@ def test_a_stop_during_the_search_for_that_event_skips_none(
     assert (outcomes, kit.totals(), kit.checkpoint()) == ([], {}, [0])
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.parametrize("kit", sorted(filter(needs_postgres, RARELY)), indirect=True)
 def test_a_running_worker_continues_after_a_restart_of_postgresql(kit: Kit, postgres: Any) -> None:
     worker: Any = (AsyncWorker if kit.is_async else Worker)(kit.db, prefix="s")

@@ -15,6 +15,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.projections import AsyncProjection, Projection
+from tests.support.programs import library
 
 
 @pytest.fixture(autouse=True)
@@ -78,11 +79,11 @@ def connection(file: Path) -> sqlite3.Connection:
 
 
 def engine(file: Path) -> Any:
-    return pytest.importorskip("sqlalchemy").create_engine(f"sqlite:///{file}")
+    return library("sqlalchemy").create_engine(f"sqlite:///{file}")
 
 
 def engine_with_a_creator(file: Path) -> Any:
-    sqlalchemy = pytest.importorskip("sqlalchemy")
+    sqlalchemy = library("sqlalchemy")
     return sqlalchemy.create_engine("sqlite://", creator=lambda: sqlite3.connect(file))
 
 
@@ -153,8 +154,8 @@ def test_a_backup_is_refused_as_a_read_model_and_stays_intact(
 
 
 def test_the_async_api_refuses_the_file_of_a_store_too(tmp_path: Path) -> None:
-    sqlalchemy = pytest.importorskip("sqlalchemy.ext.asyncio")
-    pytest.importorskip("aiosqlite")
+    sqlalchemy = library("sqlalchemy.ext.asyncio")
+    library("aiosqlite")
 
     async def main() -> None:
         async with pyesdb.open_async(tmp_path / "shop") as found:

@@ -123,10 +123,10 @@ def check(cluster: SimulatedCluster, appends: list[Call]) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "part", [0, *(pytest.param(part, marks=pytest.mark.release) for part in range(1, 10))]
+    "part", [0, *(pytest.param(part, marks=pytest.mark.long) for part in range(1, 10))]
 )
 @pytest.mark.parametrize(
-    "waiting", [pytest.param(0, marks=pytest.mark.release), 200], ids=["majority", "all"]
+    "waiting", [pytest.param(0, marks=pytest.mark.long), 200], ids=["majority", "all"]
 )
 @pytest.mark.timeout(600)
 def test_no_entry_is_lost_or_diverges_in_random_schedules(

@@ -148,10 +148,10 @@ def check(cluster: SharingCluster, appends: list[tuple[int, Call]]) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "part", [0, *(pytest.param(part, marks=pytest.mark.release) for part in range(1, 10))]
+    "part", [0, *(pytest.param(part, marks=pytest.mark.long) for part in range(1, 10))]
 )
 @pytest.mark.parametrize(
-    "waiting", [0, pytest.param(200, marks=pytest.mark.release)], ids=["majority", "all"]
+    "waiting", [0, pytest.param(200, marks=pytest.mark.long)], ids=["majority", "all"]
 )
 @pytest.mark.timeout(600)
 def test_no_invariant_breaks_in_random_schedules(

@@ -125,7 +125,7 @@ def no_pause(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "part", [0, 1, *(pytest.param(part, marks=pytest.mark.release) for part in (2, 3, 4))]
+    "part", [0, 1, *(pytest.param(part, marks=pytest.mark.long) for part in (2, 3, 4))]
 )
 def test_every_member_stores_each_acknowledged_event_exactly_once(
     tmp_path: Path, part: int
@@ -133,7 +133,7 @@ def test_every_member_stores_each_acknowledged_event_exactly_once(
     schedules(tmp_path, SEED + part * QUICK, QUICK)
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("part", range(10))
 def test_every_event_is_stored_once_in_thousands_of_schedules(

@@ -13,6 +13,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
+from tests.support.programs import library
 from tests.support.server.reading import SOON_S
 from tests.support.server.tools import serving
 
@@ -128,7 +129,7 @@ with pyesdb.open(sys.argv[1]) as db:
 
 @pytest.mark.slow
 def test_under_gevent_no_greenlet_sees_the_loop_of_a_client(url: str) -> None:
-    pytest.importorskip("gevent")
+    library("gevent")
     named = url.replace("127.0.0.1", "localhost")  # a name is resolved in another greenlet
     command = [sys.executable, "-c", UNDER_GEVENT, named]
     done = subprocess.run(command, capture_output=True, text=True, timeout=SOON_S, check=False)

@@ -73,7 +73,7 @@ def actions(db: pyesdb.Database, store_id: str, random: Random) -> list[Callable
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "run", [0, *(pytest.param(run, marks=pytest.mark.release) for run in range(1, 8))]
+    "run", [0, *(pytest.param(run, marks=pytest.mark.long) for run in range(1, 8))]
 )
 def test_a_point_in_time_restore_has_exactly_the_rows_of_that_time(
     site: Site, run: int, monkeypatch: pytest.MonkeyPatch

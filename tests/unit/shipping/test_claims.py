@@ -15,7 +15,7 @@ from tests.support.options import chosen
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
-    "run", [0, *(pytest.param(run, marks=pytest.mark.release) for run in range(1, 30))]
+    "run", [0, *(pytest.param(run, marks=pytest.mark.long) for run in range(1, 30))]
 )
 def test_backup_guarantees_hold_in_a_simulated_run(tmp_path: Path, clock: Clock, run: int) -> None:
     run_world(tmp_path, clock, run)
