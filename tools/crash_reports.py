@@ -61,7 +61,7 @@ def power(found: Run) -> Run:
 
 
 def tenants(run: Run) -> Run:
-    """`tests/process/crash/test_tenants.py`, which leaves a report only if nothing was lost."""
+    """`tests/system/crash/test_tenants.py`, which leaves a report only if nothing was lost."""
     figures = {
         "kills": sum(run["kill"].values()),
         "power cuts": sum(run["cut"].values()),

@@ -1,4 +1,4 @@
-"""`Store.sql`. Each statement starts a process; tests/unit/sql has the rules of the sandbox."""
+"""`Store.sql`. Each statement starts a process; tests/engine/sqlite tests the sandbox."""
 
 from __future__ import annotations
 

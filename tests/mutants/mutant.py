@@ -5,7 +5,7 @@ The folder `packages` has one file for each package of the source, or for each p
 
     [answer-before-commit]
     why = "The callers are answered before COMMIT."
-    catches = ["tests/unit/machine/test_applier.py::test_a_commit_that_fails"]
+    catches = ["tests/engine/machine/test_applier.py::test_a_commit_that_fails"]
     [[answer-before-commit.change]]
     function = "Applier._commit"
     fragment = '''connection.execute("COMMIT")'''

@@ -1,4 +1,4 @@
-"""A shared stream vanishes or loses messages. `tests/unit/cluster` has seeded schedules of that."""
+"""A shared stream vanishes or loses messages. `tests/cluster/admin` has seeded schedules."""
 
 from __future__ import annotations
 

@@ -9,7 +9,7 @@ from benchmarks.measuring.sides import Missing
 from tests.support.options import absent
 
 
-@pytest.mark.release
+@pytest.mark.long
 def test_both_versions_restore_the_tenants_and_their_requests_are_counted(tmp_path: Path) -> None:
     try:
         cases = benchmark.measure(tmp_path, tmp_path / "bucket", tenants=2, hours=20, sample=1)

@@ -123,7 +123,7 @@ def reachable_folder() -> Iterator[Path]:
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     "row",
-    [pytest.param(row, marks=pytest.mark.release) if row in LONG_ROWS else row for row in ROWS],
+    [pytest.param(row, marks=pytest.mark.long) if row in LONG_ROWS else row for row in ROWS],
 )
 def test_each_benchmark_measures_pyesdb_and_explains_missing_systems(
     row: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest

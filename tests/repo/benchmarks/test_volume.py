@@ -118,7 +118,7 @@ def test_the_volume_check_fails_if_an_append_bypasses_the_volume(
         disk.verify("the writer", lambda: run(statement))
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.usefixtures("unrecorded")
 def test_a_library_that_does_not_load_fails_the_row(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -128,7 +128,7 @@ def test_a_library_that_does_not_load_fails_the_row(
         volume.Comparison(tiny(tmp_path), volume.ONE).run()
 
 
-@pytest.mark.release
+@pytest.mark.long
 @pytest.mark.usefixtures("unrecorded")
 def test_without_a_compiler_only_the_real_disk_is_measured(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

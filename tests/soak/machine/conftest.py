@@ -1,3 +1,0 @@
-from tests.support.machine.fixtures import lab
-
-__all__ = ["lab"]

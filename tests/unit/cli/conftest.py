@@ -1,3 +1,0 @@
-from tests.support.cli.fixtures import shell
-
-__all__ = ["shell"]

@@ -1,3 +1,0 @@
-from tests.support.cluster.fixtures import cluster, make, nodes, program, served
-
-__all__ = ["cluster", "make", "nodes", "program", "served"]
