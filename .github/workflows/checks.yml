@@ -1,0 +1,54 @@
+# Only calls the commands that CONTRIBUTING.md describes.
+name: checks
+
+on:
+  push:
+  pull_request:
+  schedule:
+    - cron: "17 3 * * 0"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  linux:
+    runs-on: ubuntu-latest
+    # The checks install Debian's packages, and use network namespaces and mounts.
+    container:
+      image: python:3.11-bookworm
+      options: --init --privileged --shm-size=8g
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # the tests extract the releases from the history
+      - run: git config --system --add safe.directory '*'
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - if: github.event_name == 'push' || github.event_name == 'pull_request'
+        run: .ci/run
+      - if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+        run: make matrix
+
+  macos:
+    runs-on: macos-latest
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
+      - run: make test
+
+  windows:
+    runs-on: windows-latest
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
+      - run: python -m pip install --no-deps --require-hashes -r requirements/windows.txt
+      - run: python -m pip install --no-deps .
+      # The other folders need forks, signals or several processes on one directory.
+      - run: python -m pytest -m "not stress" --replay=0 tests/system/windows tests/testing tests/contract
