@@ -4,6 +4,8 @@ A folder runs its unmarked tests. A file or test that is named on the command li
 costs, except that a stress test says how to run it.
 """
 
+import os
+
 import pytest
 
 COSTS = {"slow", "long", "stress"}
@@ -26,11 +28,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     config.hook.pytest_deselected(items=deselected)
 
 
-def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, exitstatus: int) -> None:
-    if (
-        exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED
-        and not terminalreporter.config.option.markexpr
-    ):
+def pytest_terminal_summary(
+    terminalreporter: pytest.TerminalReporter, exitstatus: int, config: pytest.Config
+) -> None:
+    is_empty = exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED
+    if is_empty and not config.option.markexpr and any(map(os.path.isdir, config.args)):
         terminalreporter.line(
             "A folder runs only its quick tests. Name a file, or pass `-m 'not stress'`."
         )

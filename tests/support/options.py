@@ -71,6 +71,7 @@ chosen = Options()
 
 def absent(what: str, why: str) -> NoReturn:
     """Skip a test that needs something optional, or fail it if that is required."""
+    __tracebackhide__ = True
     if what in chosen.require:
         pytest.fail(f"--require={what}: {why}")
     pytest.skip(why, allow_module_level=True)

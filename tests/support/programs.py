@@ -32,6 +32,7 @@ def node_package(name: str) -> Path:
 
 def library(name: str) -> ModuleType:
     """Import a library of requirements/check.in."""
+    __tracebackhide__ = True
     try:
         return importlib.import_module(name)
     except ModuleNotFoundError:

@@ -2,7 +2,11 @@
 
 import pyesdb
 from pyesdb.model.error_text import advice, literal
-from pyesdb.server.kurrent.status import to_failure
+from tests.support.programs import library
+
+library("google.protobuf")
+
+from pyesdb.server.kurrent.status import to_failure  # noqa: E402
 
 
 def test_the_error_for_a_frozen_store_names_the_command_that_thaws_it() -> None:
