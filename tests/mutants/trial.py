@@ -19,7 +19,6 @@ import pytest
 
 from tests.mutants import leftovers
 from tests.mutants.mutant import SRC, Mutant, MutantError
-from tests.support.options import KINDS
 
 ROOT = SRC.parent
 
@@ -33,6 +32,9 @@ SERVER = multiprocessing.get_context("forkserver")
 """Forks each run from a process that has imported PRELOADED, which halves the time of a run."""
 
 PRELOADED = ["pytest", "hypothesis.stateful", "apsw", "msgspec", "asyncio"]
+
+KINDS = "default", "created", "recovered", "restored", "copied", "idle", "replicated"
+"""Not imported from tests.support.options, which pytest must be the first to import."""
 
 BACKENDS = [
     *(f"--target={target}" for target in ("sync", "async", "remote", "remote-async")),
