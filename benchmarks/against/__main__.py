@@ -1,86 +1,92 @@
-"""The working tree beside an earlier commit: `python -m benchmarks.against COMMIT`.
+"""The gate: compares the speed and the memory of the working tree with an earlier commit.
 
-Each source tree runs in its own process (`cases`), and the two take turns in short
-rounds. Prints a line for each case, and exits with 1 if a requirement is missed.
+Both trees run at the same time, and take turns in short rounds. The command exits with 0 only if
+every figure was measured, and is within its limit.
 """
 
 import argparse
-import os
-import subprocess
+import shutil
 import sys
 import tempfile
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Sequence
+from math import inf
 from pathlib import Path
 
-from benchmarks.against.bounds import NOW, THEN, verdict
-from benchmarks.against.cases import COMPARISONS, PREPARED
-from benchmarks.measuring.releases import CURRENT, ROOT, extract
-from benchmarks.measuring.rounds import Case, alternate
+from benchmarks.against.cases import COMPARISONS, DEFAULT, PREPARED, TENANTS
+from benchmarks.against.gate import STEP, NotMeasured, compare, start_side
+from benchmarks.against.verdict import NOW, THEN, Outcome, Verdict
+from benchmarks.measuring.releases import CURRENT, extract
 from benchmarks.measuring.sides import Missing
 
 
-@contextmanager
-def _started(
-    source: Path, name: str, side: str, scratch: Path, cache: Path, seconds: float
-) -> Iterator[Callable[[], float]]:
-    """Start a case with the package in `source`. Yields a function that measures one round."""
-    with (
-        tempfile.TemporaryDirectory(dir=scratch) as folder,
-        subprocess.Popen(
-            [sys.executable, "-m", "benchmarks.against.cases", name, side, folder],
-            cwd=ROOT,
-            env={**os.environ, "PYTHONPATH": str(source), PREPARED: str(cache)},
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            text=True,
-        ) as child,
-    ):
+def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
+    cases = [f"{'*' if n in DEFAULT else ' '} {n:<22}{c.title}" for n, c in COMPARISONS.items()]
+    parser = argparse.ArgumentParser(
+        prog="python -m benchmarks.against",
+        description=__doc__,
+        epilog="\n".join(["cases (* runs by default):", *cases]),
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    add = parser.add_argument
+    add("commit")
+    add("--case", action="extend", nargs="+", choices=COMPARISONS, metavar="NAME", help="see below")
+    add("--tolerance", type=float, default=0.1, help="the share of speed that may be lost (0.1)")
+    add("--tenants", type=int, default=2000, help="of the journey and the idle worker (2000)")
+    add("--max-rounds", type=int, default=400, help="after which a case is undecided (400)")
+    add("--seconds", type=float, help="of a round; each case has its own default")
+    add("--scratch", type=Path, help="a folder on the disk to measure")
+    add("--prepared", type=Path, help="a folder that keeps directories of tenants for later runs")
+    options = parser.parse_args(arguments)
+    if not 0 < options.tolerance < 1:
+        parser.error("--tolerance must be between 0 and 1")
+    if options.max_rounds < STEP:
+        parser.error(f"--max-rounds must be at least {STEP}")
+    if options.tenants < 1 or not (options.seconds is None or 0 < options.seconds < inf):
+        parser.error("--tenants and --seconds must be more than 0")
+    if options.scratch and not options.scratch.is_dir():
+        parser.error("--scratch must be an existing folder")
+    return options
 
-        def measure() -> float:
-            assert child.stdin is not None
-            assert child.stdout is not None
-            print(seconds, file=child.stdin, flush=True)
-            if not (line := child.stdout.readline()):
-                raise RuntimeError(f"the process ended with {child.wait()}")
-            return float(line)
 
-        yield measure
+def _run_case(name: str, scratch: Path, options: argparse.Namespace) -> list[Verdict]:
+    comparison = COMPARISONS[name]
+    seconds, cache = options.seconds or comparison.seconds, options.prepared or scratch
+    variables = {PREPARED: str(cache.resolve()), TENANTS: str(options.tenants)}
+    try:
+        with (
+            start_side(scratch / NOW / "src", name, seconds, variables) as now,
+            start_side(scratch / THEN / "src", name, seconds, variables) as then,
+        ):
+            sides = {NOW: now, THEN: then}
+            return compare(comparison, sides, options.tolerance, options.max_rounds)
+    except NotMeasured as reason:
+        return [Verdict(Outcome.NOT_MEASURED, f"{reason}: {Outcome.NOT_MEASURED}")]
 
 
-def main() -> int:
+def main(arguments: Sequence[str] | None = None) -> int:
     """Measure each case with both source trees."""
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.against", description=__doc__)
-    parser.add_argument("commit")
-    parser.add_argument("--case", action="append", choices=COMPARISONS, help="may be repeated")
-    parser.add_argument("--rounds", type=int, default=15)
-    parser.add_argument("--seconds", type=float, default=0.4, help="of a round")
-    parser.add_argument("--scratch", type=Path, help="a folder on the disk to measure")
-    parser.add_argument("--prepared", type=Path, help="a folder that keeps directories of tenants")
-    given = parser.parse_args()
-    if given.rounds < 2 or not given.seconds > 0:
-        parser.error("--rounds must be at least 2, and --seconds more than 0")
-    all_met = True
-    with tempfile.TemporaryDirectory(prefix="bench-", dir=given.scratch) as folder:
+    options, failures = _parse(arguments), dict[str, Outcome]()
+    with tempfile.TemporaryDirectory(prefix="bench-", dir=options.scratch) as folder:
         scratch = Path(folder).resolve()
-        cache = (given.prepared or scratch).resolve()
+        scratch.chmod(0o711)  # PostgreSQL may run as another user
         try:
-            earlier = extract(given.commit, scratch)
+            extract(options.commit, scratch / THEN)
         except Missing as reason:
             raise SystemExit(str(reason)) from None
-        for name in given.case or COMPARISONS:
-            comparison = COMPARISONS[name]
-            other = CURRENT if comparison.baseline else earlier
-            with (
-                _started(CURRENT, name, NOW, scratch, cache, given.seconds) as now,
-                _started(other, name, THEN, scratch, cache, given.seconds) as then,
-            ):
-                case = Case(comparison.title, comparison.unit)
-                alternate(case, {NOW: now, THEN: then}, given.rounds)
-            line, met = verdict(case, comparison.bounds)
-            print(line, flush=True)
-            all_met &= met
-    return 0 if all_met else 1
+        # Compiling costs memory, so both trees start without bytecode.
+        bytecode = shutil.ignore_patterns("__pycache__")
+        shutil.copytree(CURRENT, scratch / NOW / "src", ignore=bytecode)
+        for name in options.case or DEFAULT:
+            print(name, flush=True)
+            for verdict in _run_case(name, scratch, options):
+                print(f"  {verdict.line}", flush=True)
+                if verdict.outcome != Outcome.PASSED and failures.get(name) != Outcome.WORSE:
+                    failures[name] = verdict.outcome
+    if Outcome.UNDECIDED in failures.values():
+        print("An undecided figure is too close to its limit for this noise. Raise --max-rounds.")
+    names = ", ".join(f"{name} ({outcome.lower()})" for name, outcome in failures.items())
+    print(f"FAILED: {names}" if failures else "All cases passed.")
+    return 1 if failures else 0
 
 
 if __name__ == "__main__":

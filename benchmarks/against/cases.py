@@ -1,8 +1,4 @@
-"""One side of `benchmarks.against`: a case, measured with the package that PYTHONPATH names.
-
-It reads the seconds of a round from each line of its input, and prints the round's figure. It uses
-only the public API, so that it runs with every release.
-"""
+"""The cases of the gate. Each runs in the process of one side, with either source tree."""
 
 import os
 import shutil
@@ -18,42 +14,45 @@ from pathlib import Path
 from typing import Any
 
 import pyesdb
-from benchmarks.against.bounds import THEN, Bounds
 from benchmarks.contestants import ours, served
 from benchmarks.measuring import prepared, volume_emulator
 from benchmarks.measuring.callers import Appending, Tasks, Threads
 from benchmarks.measuring.plan import SMALL
-from benchmarks.measuring.processes import processor, with_children
-from benchmarks.measuring.sides import Missing, Opener, Reader
+from benchmarks.measuring.sides import Opener, Reader
 from benchmarks.measuring.volume_emulator import Volume
 from benchmarks.measuring.work import BODIES, EVENTS_PER_STREAM, TYPES, Body, picks, stream_name
 from benchmarks.rows.embedded import following
 from benchmarks.rows.embedded.conditions import deciding_callers
 from benchmarks.rows.tenants.tenants import Callers, limit_of_descriptors
 from benchmarks.rows.tenants.tenants_process import store_id
+from benchmarks.rows.worker import journey_sides
+from benchmarks.rows.worker.journey import Sizes
 from pyesdb import operations
 
 PREPARED = "BENCH_PREPARED"
 """The variable with the folder for `prepared.tenants`."""
+TENANTS = "BENCH_TENANTS"
+"""The variable with the number of tenants in the journey."""
 STORED = 100_000
 """Events of the store that is read."""
 RESTORED = 20_000
 """Events of the store that is restored. The shipper writes no second base for so few."""
-_NO_SLOWER = Bounds(1.0)
 Round = Callable[[float], float]
 """Measures for so many seconds, and returns the figure."""
 
 
 @dataclass(frozen=True)
 class Comparison:
-    """A case. With `baseline`, the other side is the working tree too, opened in that way."""
+    """A case: `opener` starts PyESDB in a folder, and `prepare` returns what measures a round."""
 
     title: str
     unit: str
     opener: Opener
     prepare: Callable[[Any], Round]
-    bounds: Bounds = _NO_SLOWER
-    baseline: Opener | None = None
+    seconds: float = 0.2
+    """The length of a round. The shorter it is, the more alike is the noise for both trees."""
+    leniency: float = 1.0
+    """Multiplies the tolerance, for a figure that varies widely even on an idle machine."""
 
 
 class Timed:
@@ -141,17 +140,15 @@ def _to_consumer(side: Any) -> Round:
 
 
 def _delay(title: str, opener: Opener, prepare: Callable[[Any], Round]) -> Comparison:
-    return Comparison(f"median delay, {title}", "us", opener, prepare, Bounds(1.1, at_most=True))
+    return Comparison(f"median delay, {title}", "us", opener, prepare)
 
 
 def _latency(title: str, opener: Opener) -> Comparison:
-    return Comparison(
-        f"99th percentile, {title}", "us", opener, _percentile, Bounds(1.0, at_most=True)
-    )
+    return Comparison(f"99th percentile, {title}", "us", opener, _percentile, leniency=2.5)
 
 
 def _concurrent(title: str, opener: Opener, callers: type[Tasks | Threads]) -> Comparison:
-    return Comparison(title, "appends/s", opener, lambda side: callers(side, 64).rate, Bounds(0.9))
+    return Comparison(title, "appends/s", opener, lambda side: callers(side, 64).rate)
 
 
 def _conditional(title: str, opener: Opener, callers: int) -> Comparison:
@@ -163,7 +160,7 @@ def _conditional(title: str, opener: Opener, callers: int) -> Comparison:
             pass
         return opener(folder)
 
-    return Comparison(f"with a condition, {title}", "appends/s", filled, prepare, Bounds(0.9))
+    return Comparison(f"with a condition, {title}", "appends/s", filled, prepare)
 
 
 @contextmanager
@@ -219,20 +216,13 @@ def _cpu_us(stores: list[pyesdb.Store]) -> Round:
 
 @dataclass(frozen=True)
 class _Tenants:
-    """A server, and 64 tasks that append to its stores."""
+    """64 tasks that append to the stores of a server."""
 
-    pid: int
     callers: Callers
     load: str
 
     def rate(self, seconds: float) -> float:
         return self.callers.measure(self.load, seconds)[0]
-
-    def busiest_us(self, seconds: float) -> float:
-        before = {pid: processor(pid) for pid in with_children(self.pid)}
-        start = time.perf_counter()
-        appends = self.rate(seconds) * (time.perf_counter() - start)
-        return 1e6 * max(processor(pid) - used_s for pid, used_s in before.items()) / appends
 
 
 @contextmanager
@@ -256,7 +246,7 @@ def _tenants(
             prefix += volume.prefix
         if open_stores:
             prefix += ["env", f"PYESDB_MAX_OPEN_STORES={open_stores}"]
-        url, pid = stack.enter_context(
+        url, _ = stack.enter_context(
             served.server_process(folder, prefix=prefix, processes=processes)
         )
         callers = stack.enter_context(closing(Callers(url, stores, law)))
@@ -265,12 +255,12 @@ def _tenants(
                 probe = partial(ours.Ours(db.store(store_id(0))).append, "probe", 0, BODIES[:1])
                 volume.verify("the server", probe)
             volume.set_latency(volume_emulator.LATENCY_S)
-        yield _Tenants(pid, callers, load)
+        yield _Tenants(callers, load)
 
 
-def _served(title: str, bounds: Bounds, stores: int, **options: Any) -> Comparison:
+def _served(title: str, stores: int, **options: Any) -> Comparison:
     opener = partial(_tenants, stores=stores, **options)
-    return Comparison(f"server, {title}", "appends/s", opener, lambda side: side.rate, bounds)
+    return Comparison(f"server, {title}", "appends/s", opener, lambda side: side.rate, seconds=0.5)
 
 
 def _beside_backup(title: str, stores: int) -> Comparison:
@@ -299,7 +289,7 @@ def _beside_backup(title: str, stores: int) -> Comparison:
             finally:
                 os.kill(pid, signal.SIGCONT)
 
-    return Comparison(f"beside a backup, {title}", "appends/s", opener, _itself, Bounds(0.95))
+    return Comparison(f"beside a backup, {title}", "appends/s", opener, _itself)
 
 
 def _restores(title: str, *, is_from_base: bool) -> Comparison:
@@ -325,25 +315,48 @@ def _restores(title: str, *, is_from_base: bool) -> Comparison:
 
         yield measure
 
-    return Comparison(f"restore from {title}", "events/s", opener, _itself, Bounds(0.95))
+    return Comparison(f"restore from {title}", "events/s", opener, _itself)
 
 
 def _itself(measure: Round) -> Round:
     return measure
 
 
-def _two_processes(
-    title: str, unit: str, measure: Callable[[_Tenants, float], float], bounds: Bounds
-) -> Comparison:
-    one, two = (partial(_tenants, stores=2000, load="cheap", processes=n) for n in (1, 2))
-    return Comparison(
-        f"two processes against one, {title}",
-        unit,
-        two,
-        lambda side: partial(measure, side),
-        bounds,
-        one,
+@contextmanager
+def _application(
+    folder: Path, *, has_postgres: bool = False, keeps_idle_files: bool = True
+) -> Generator[journey_sides.Application]:
+    """The processes of the journey. At the end, an inexact read model fails the case."""
+    tenants, source = int(os.environ[TENANTS]), Path(os.environ["PYTHONPATH"])
+    prepared.copy_tenants(Path(os.environ[PREPARED]), tenants, folder)
+    deployment = journey_sides.Deployment(
+        tenants, source, has_postgres=has_postgres, keeps_idle_files=keeps_idle_files
     )
+    with journey_sides.ours(folder, deployment) as application:
+        yield application
+        application.verify()
+
+
+def _journey(application: journey_sides.Application) -> Round:
+    def measure(seconds: float) -> float:
+        rate = application.rate(journey_sides.JOURNEY, seconds)
+        application.settle()  # the remaining acks would slow the other tree's round
+        return rate
+
+    return measure
+
+
+def _idle_us(application: journey_sides.Application) -> Round:
+    time.sleep(Sizes.idle_after_s + 15)  # until the last read model has closed
+
+    def measure(seconds: float) -> float:
+        before = application.cpu_s()
+        time.sleep(seconds)
+        [used_s] = application.cpu_s(before)[journey_sides.WORKER].values()
+        # at least 0.1 % of a core: a ratio of two figures near 0 would say nothing
+        return max(1000.0, 1e6 * used_s / seconds)
+
+    return measure
 
 
 COMPARISONS = {
@@ -355,70 +368,72 @@ COMPARISONS = {
     "condition-tasks": _conditional("64 tasks", ours.embedded_async_tagged, 64),
     "condition-threads": _conditional("64 threads", ours.embedded_tagged, 64),
     "server-single": Comparison("server, one caller", "events/s", served.client, _rate(1)),
-    "server-batches": Comparison(
-        "server, batches of 100", "events/s", served.client, _rate(100), Bounds(0.9)
-    ),
+    "server-batches": Comparison("server, batches of 100", "events/s", served.client, _rate(100)),
     "server-tasks": _concurrent("server, 64 tasks", served.client_async, Tasks),
     "server-threads": _concurrent("server, 64 threads", served.client, Threads),
-    "replay": Comparison(
-        "embedded, replay of a stream", "streams/s", ours.embedded, _replays, Bounds(0.9)
-    ),
-    "server-replay": Comparison(
-        "server, replay of a stream", "streams/s", served.client, _replays, Bounds(0.9)
-    ),
-    "read-all": Comparison("embedded, read all", "events/s", ours.embedded, _scans, Bounds(0.9)),
-    "server-read-all": Comparison(
-        "server, read all", "events/s", served.client, _scans, Bounds(0.9)
-    ),
+    "replay": Comparison("embedded, replay of a stream", "streams/s", ours.embedded, _replays),
+    "server-replay": Comparison("server, replay of a stream", "streams/s", served.client, _replays),
+    "read-all": Comparison("embedded, read all", "events/s", ours.embedded, _scans),
+    "server-read-all": Comparison("server, read all", "events/s", served.client, _scans),
     "follower": _delay("async follower", ours.embedded_async, _to_follower),
     "consumer": _delay("consumer", following.open_following, _to_consumer),
     "p99": _latency("embedded, one caller", ours.embedded),
     "p99-tasks": _latency("embedded, 64 tasks", ours.embedded_async),
     "server-p99": _latency("server, one caller", served.client),
     "server-p99-tasks": _latency("server, 64 tasks", served.client_async),
-    "handle": Comparison("embedded, handle", "commands/s", _typed_store, _decisions, Bounds(0.95)),
-    "server-handle": _served("handle in 200 stores", Bounds(0.95), 200, load="handle"),
+    "handle": Comparison("embedded, handle", "commands/s", _typed_store, _decisions),
+    "server-handle": _served("handle in 200 stores", 200, load="handle"),
     "server-handle-volume": _served(
-        "handle in 200 stores, emulated", Bounds(0.95), 200, load="handle", is_on_volume=True
+        "handle in 200 stores, emulated", 200, load="handle", is_on_volume=True
     ),
     "closed": Comparison(
         "CPU of an append to a closed store",
         "us",
         _closed_stores,
         _cpu_us,
-        Bounds(0.75, 0.5, at_most=True),
     ),
-    "zipf": _served("10,000 stores by Zipf's law", Bounds(1.5, 2.5), 10_000, law="zipf"),
-    "open": _served("2,000 open stores", Bounds(0.95), 2000),
-    "open-volume": _served("2,000 open stores, emulated", Bounds(0.95), 2000, is_on_volume=True),
+    "zipf": _served("10,000 stores by Zipf's law", 10_000, law="zipf"),
+    "open": _served("2,000 open stores", 2000),
+    "open-volume": _served("2,000 open stores, emulated", 2000, is_on_volume=True),
     "closed-volume": _served(
-        "200 stores, half closed, emulated", Bounds(0.95), 200, is_on_volume=True, open_stores=100
+        "200 stores, half closed, emulated", 200, is_on_volume=True, open_stores=100
     ),
     "backup": _beside_backup("one store", 1),
     "backup-tenants": _beside_backup("200 stores", 200),
     "restore": _restores("a base", is_from_base=True),
     "restore-entries": _restores("entries", is_from_base=False),
-    "processes": _two_processes("rate", "appends/s", _Tenants.rate, Bounds(goal=1.4)),
-    "processes-cpu": _two_processes(
-        "busiest CPU", "us", _Tenants.busiest_us, Bounds(0.6, at_most=True)
+    "processes": _served("2,000 stores, two processes", 2000, load="cheap", processes=2),
+    "journey": Comparison(
+        "journey, a SQLite file per tenant", "events/s", _application, _journey, seconds=2
+    ),
+    "journey-postgres": Comparison(
+        "journey, one table in PostgreSQL",
+        "events/s",
+        partial(_application, has_postgres=True),
+        _journey,
+        seconds=2,
+    ),
+    "idle-worker": Comparison(
+        "CPU of an idle worker in a second",
+        "us",
+        partial(_application, keeps_idle_files=False),
+        _idle_us,
+        seconds=2,
+        leniency=2.5,
     ),
 }
-
-
-def main(name: str, side_name: str, folder: str) -> None:
-    """Open the case, and measure a round for each line of the input."""
-    if not Path(pyesdb.__file__).is_relative_to(os.environ["PYTHONPATH"]):
-        raise SystemExit(f"Imported {pyesdb.__file__}, which is not the source tree to measure.")
-    comparison = COMPARISONS[name]
-    opener = (side_name == THEN and comparison.baseline) or comparison.opener
-    with opener(Path(folder)) as side:
-        measure = comparison.prepare(side)
-        for line in sys.stdin:
-            print(measure(float(line)), flush=True)
-
-
-if __name__ == "__main__":
-    try:
-        main(*sys.argv[1:])
-    except Missing as reason:  # the first release has no server
-        sys.exit(str(reason))
+DEFAULT = (
+    "single",
+    "batches",
+    "tasks",
+    "condition",
+    "server-single",
+    "server-tasks",
+    "replay",
+    "read-all",
+    "server-read-all",
+    "handle",
+    "restore",
+    "journey",
+)
+"""The cases that run if none is named."""

@@ -7,8 +7,17 @@ from pathlib import Path
 
 def memory(pid: int) -> float:
     """Resident memory without the pages of files that any process could use, in MB."""
+    return _status_mb(pid, "RssAnon:")
+
+
+def peak_memory(pid: int) -> float:
+    """The largest resident size that a process has had, in MB."""
+    return _status_mb(pid, "VmHWM:")
+
+
+def _status_mb(pid: int, field: str) -> float:
     rows = Path(f"/proc/{pid}/status").read_text().splitlines()
-    (kib,) = [int(row.split()[1]) for row in rows if row.startswith("RssAnon:")]
+    (kib,) = [int(row.split()[1]) for row in rows if row.startswith(field)]
     return kib / 1000 * 1.024
 
 

@@ -21,6 +21,11 @@ class Case:
     samples: dict[str, list[float]] = field(default_factory=dict)
     absent: dict[str, str] = field(default_factory=dict)
 
+    @property
+    def is_rate(self) -> bool:
+        """Whether more is better. Every other figure is a cost."""
+        return self.unit.endswith("/s")
+
 
 def alternate(case: Case, measures: dict[str, Callable[[], float]], rounds: int) -> Case:
     """Run every contestant once per round, each round beginning with another one.
