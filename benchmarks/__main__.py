@@ -1,4 +1,7 @@
-"""`python -m benchmarks`: measure, keep the results, say what is met and what is short."""
+"""Measure PyESDB beside its peers, store the results, and write the report.
+
+Exits with 1 if anything could not be measured. A missed goal is published, and fails nothing.
+"""
 
 import argparse
 import shutil
@@ -11,7 +14,7 @@ from functools import partial
 from pathlib import Path
 
 from benchmarks.measuring import plan
-from benchmarks.reporting import machine, regression, report, results
+from benchmarks.reporting import files, labels, machine, report, results
 from benchmarks.reporting.results import KEPT, Result
 from benchmarks.rows import ROWS, import_row
 
@@ -30,7 +33,7 @@ def _measure(row: str, make: Callable[[Path], plan.Plan], home: Path) -> Result:
     about["others_cores"] = others.cores()
     shutil.rmtree(folder)
     for case in cases:
-        print("\n".join(report.case_lines(case)), flush=True)
+        print("\n".join(labels.case_lines(case)), flush=True)
     print(f"   {time.monotonic() - start:.0f} s\n", flush=True)
     return Result(
         row=row,
@@ -45,73 +48,44 @@ def _measure(row: str, make: Callable[[Path], plan.Plan], home: Path) -> Result:
     )
 
 
-def _run(arguments: argparse.Namespace) -> int:
-    """Measure, compare with the landed results, and store. 1 if a row has failed or is worse."""
-    kept = results.place(KEPT, plan.QUICK if arguments.quick else "full")
-    rows = [row for row in ROWS if not arguments.row or row in arguments.row]
-    sized = plan.quick if arguments.quick else plan.full
-    landed, found = results.load(kept), dict[str, Result]()
+def _run(arguments: argparse.Namespace) -> list[str]:
+    """Measure the rows, and store each complete result of a full run. Returns the problems."""
+    sized, problems = plan.quick if arguments.quick else plan.full, list[str]()
     with tempfile.TemporaryDirectory(prefix="bench-", dir=arguments.scratch) as scratch:
         home = Path(scratch)
         home.chmod(0o711)  # a server with an account of its own must get through
         make = partial(sized, prepared=home / "prepared", cache=arguments.prepared)
-        for row in rows:
+        for row in [row for row in ROWS if row in (arguments.row or ROWS)]:
             try:
-                found[row] = _measure_surely(row, make, home, landed)
-            except Exception:  # noqa: BLE001  (reported; the other rows take hours, and still run)
+                result = _measure(row, make, home)
+            except Exception as error:  # noqa: BLE001  (the other rows take hours, and still run)
                 traceback.print_exc()
                 shutil.rmtree(home / row, ignore_errors=True)
-            else:
-                results.save(found[row], arguments.out or LAST_OUT)
-    print(report.table(found))
-    changes = regression.compare(landed, found)
-    worse = regression.fails(changes) and not arguments.accept
-    print(f"\n== Against the landed ratios ({_name(kept)})")
-    print("\n".join(regression.lines(changes, landed, found)))
-    obstacle = regression.obstacle(changes)
-    if missing := regression.missing_contestants(landed, found):
-        print("\n== Contestants that have lost their figures", *missing, sep="\n")
-        obstacle = obstacle or "a contestant is missing"
-    if not arguments.out:
-        _land(found, kept, unless="" if arguments.accept else obstacle)
-    if failed := [row for row in rows if row not in found]:
-        print(f"\nFAILED without a result: {', '.join(failed)}. The errors are printed above.")
-    return 1 if worse or failed else 0
+                problems.append(f"{row}: {type(error).__name__}: {error}")
+                continue
+            results.save(result, LAST_OUT)
+            if gaps := result.failures() if arguments.quick else report.gaps(result):
+                problems += gaps
+            elif not arguments.quick:
+                results.save(result, KEPT)
+    if problems:
+        problems.append(f"These rows keep their earlier results. This run's are in {LAST_OUT}.")
+    return problems
 
 
-def _measure_surely(
-    row: str, make: Callable[[Path], plan.Plan], home: Path, landed: dict[str, Result]
-) -> Result:
-    """A row; once more if it looks worse and the rounds overlap. Then the rounds of both count."""
-    result = _measure(row, make, home)
-    unsure = regression.doubtful(regression.compare(landed, {row: result}))
-    if not unsure:
-        return result
-    print("   measured again, because rounds overlap:", *(c.goal.key for c in unsure), flush=True)
-    return regression.pooled(result, _measure(row, make, home))
-
-
-def _name(kept: Path) -> str:
-    return f"benchmarks/{kept.relative_to(KEPT.parent)}"
-
-
-def _land(found: dict[str, Result], kept: Path, *, unless: str) -> None:
-    if unless:
-        print(f"Nothing is written over {_name(kept)} ({unless}); it is in {LAST_OUT}.")
-        print("To land it all the same: --accept")
-        return
-    for result in found.values():
-        results.save(result, kept)
-    report.write(results.shown(KEPT))
-
-
-def _check_docs() -> int:
-    stale = report.stale(results.shown(KEPT))
-    for path in stale:
-        print(f"{path.relative_to(report.ROOT)} does not match benchmarks/results.")
-    if stale:
-        print("Run: python -m benchmarks --docs")
-    return 1 if stale else 0
+def _publish(*, only_check: bool) -> list[str]:
+    """Write the report from the stored results, or compare it with them. Returns the problems."""
+    stored = results.load(KEPT)
+    problems = [f"{row}: no stored result" for row in ROWS if row not in stored]
+    problems += [gap for result in stored.values() for gap in report.gaps(result)]
+    if problems:
+        return [*problems, "The report needs these figures. Measure their rows with --row."]
+    if not only_check:
+        files.write(stored)
+    return [
+        f"{path.relative_to(files.ROOT)} is out of date. Run: python -m benchmarks --docs"
+        for path in files.stale(stored)
+    ]
 
 
 def main() -> int:
@@ -121,18 +95,7 @@ def main() -> int:
         description=__doc__,
     )
     parser.add_argument(
-        "--quick",
-        action="store_true",
-        help="shorter and smaller: compared with, and landed in, benchmarks/results/quick",
-    )
-    parser.add_argument(
         "--row", action="append", choices=ROWS, help="only this benchmark; may be repeated"
-    )
-    parser.add_argument("--out", type=Path, help="where results go; they are not landed, then")
-    parser.add_argument(
-        "--accept",
-        action="store_true",
-        help="let these be the landed results, also where a ratio is more than 20 %% worse",
     )
     parser.add_argument(
         "--scratch", type=Path, help="where databases are made, on the disk to measure"
@@ -140,27 +103,17 @@ def main() -> int:
     parser.add_argument(
         "--prepared", type=Path, help="a folder that keeps directories of tenants for later runs"
     )
-    parser.add_argument(
-        "--docs",
-        action="store_true",
-        help="only write the manual's page, RESULTS.md and the charts from benchmarks/results",
-    )
-    parser.add_argument(
-        "--check-docs",
-        action="store_true",
-        help="only compare these with benchmarks/results; exit 1 if they differ",
-    )
+    add_mode = parser.add_mutually_exclusive_group().add_argument
+    add_mode("--quick", action="store_true", help="a shorter, smaller run that is not published")
+    add_mode("--docs", action="store_true", help="only write the report from the stored results")
+    add_mode("--check-docs", action="store_true", help="only compare the report with them")
     arguments = parser.parse_args()
-    if arguments.check_docs:
-        return _check_docs()
-    if arguments.docs:
-        report.write(results.shown(KEPT))
-        return 0
-    if arguments.out and arguments.out.resolve().is_relative_to(KEPT.resolve()):
-        parser.error("--out must not name the stored results: omit it, and a good run updates them")
-    if arguments.out and arguments.accept:
-        parser.error("--accept lands, --out does not: give one of them")
-    return _run(arguments)
+    problems = [] if arguments.docs or arguments.check_docs else _run(arguments)
+    if not arguments.quick:
+        problems += _publish(only_check=arguments.check_docs)
+    if problems:
+        print("FAILED:", *problems, sep="\n  ")
+    return 1 if problems else 0
 
 
 if __name__ == "__main__":

@@ -369,10 +369,10 @@ GENERATED = {
 
 
 def benchmark_files() -> dict[str, str]:
-    """The pages and charts that are generated from the files in benchmarks/results."""
-    from benchmarks.reporting import report, results
+    """The pages that are generated from the files in benchmarks/results."""
+    from benchmarks.reporting import files, results
 
-    found = report.generated(results.shown(results.KEPT))
+    found = files.generated(results.load(results.KEPT))
     return {str(path.relative_to(ROOT)): text for path, text in found.items()}
 
 

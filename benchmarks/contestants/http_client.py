@@ -27,10 +27,6 @@ class HttpClient:
         """Read the first events of the store."""
         self._call("GET", f"{self._path}/events?limit={limit}", None)
 
-    def page(self, address: str) -> bytes:
-        """Return a page of the console."""
-        return self._call("GET", address, None)
-
     def _call(self, method: str, path: str, body: bytes | None) -> bytes:
         self._connection.request(method, path, body, self._headers)
         response = self._connection.getresponse()

@@ -11,12 +11,7 @@ import pyesdb
 from benchmarks.contestants.ours import Ours, OursAsync, OursTenants, opened_async, opened_tenants
 from benchmarks.measuring.sides import Missing
 
-_SERVE = """
-import sys
-sys.modules.update(dict.fromkeys({without!r}))
-import pyesdb.cli
-sys.exit(pyesdb.cli.main())
-"""
+_SERVE = "import sys, pyesdb.cli; sys.exit(pyesdb.cli.main())"
 
 
 @contextmanager
@@ -31,15 +26,14 @@ def server_process(
     folder: Path,
     *options: str,
     prefix: Sequence[str] = (),
-    without: Sequence[str] = (),
     processes: int = 1,
 ) -> Iterator[tuple[str, int]]:
     """As serving; the address and the process id.
 
-    `prefix`: a command that runs the server. `without`: packages that the server cannot import.
+    `prefix`: a command that runs the server.
     """
-    data, program = str(folder / "data"), _SERVE.format(without=without)
-    command = [sys.executable, "-c", program, "serve", "--data", data, "--port", "0", "--json"]
+    data = str(folder / "data")
+    command = [sys.executable, "-c", _SERVE, "serve", "--data", data, "--port", "0", "--json"]
     if processes > 1:  # earlier releases lack the option
         command += ["--processes", str(processes)]
     child = subprocess.Popen(

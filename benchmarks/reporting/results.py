@@ -6,12 +6,13 @@ from datetime import UTC, datetime
 from pathlib import Path
 from statistics import median
 
-from benchmarks.measuring.plan import QUICK
 from benchmarks.measuring.rounds import Case
 from benchmarks.rows import ROWS
 
 KEPT = Path(__file__).parents[1] / "results"
-"""What was landed: of full runs here, of quick ones in `quick` below."""
+"""The results that the report shows."""
+NOT_OFFERED, NOT_COMPARABLE = "not offered", "not comparable"
+"""A reason for an absence begins with one of these if the row leaves the contestant out."""
 
 
 @dataclass
@@ -34,6 +35,15 @@ class Result:
             if case.name == name:
                 return case
         raise KeyError(f"{self.row} has no case {name!r}")
+
+    def failures(self) -> list[str]:
+        """The contestants that should have a figure and have none, each with the reason."""
+        return [
+            f"{self.row}, {case.name}, {who}: {reason}"
+            for case in self.cases
+            for who, reason in case.absent.items()
+            if not reason.startswith((NOT_OFFERED, NOT_COMPARABLE))
+        ]
 
 
 def now() -> str:
@@ -66,16 +76,6 @@ def load(folder: Path) -> dict[str, Result]:
             plain["cases"] = [Case(**case) for case in plain["cases"]]
             found[row] = Result(**plain)
     return found
-
-
-def place(folder: Path, size: str) -> Path:
-    """Where results of this size are landed."""
-    return folder / QUICK if size == QUICK else folder
-
-
-def shown(folder: Path) -> dict[str, Result]:
-    """What the docs tell: of each row the full result, or the quick one where there is no other."""
-    return load(place(folder, QUICK)) | load(folder)
 
 
 def figure(case: Case, who: str) -> float | None:

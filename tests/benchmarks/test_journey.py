@@ -1,10 +1,7 @@
-"""The journey counts only what its read models show, and its short form measures the costs."""
+"""The journey counts only what its read models show."""
 
 import os
-import re
 import sqlite3
-import subprocess
-import sys
 from contextlib import closing
 from pathlib import Path
 
@@ -12,10 +9,9 @@ import pytest
 
 from benchmarks.measuring import journey_ledger
 from benchmarks.measuring.journey_ledger import CONSUMER, PROJECTION, Ledger, mark
-from benchmarks.measuring.releases import ROOT
 from benchmarks.measuring.rounds import Case
-from benchmarks.reporting import goals, report, results
-from benchmarks.rows.worker import journey, journey_scale
+from benchmarks.reporting import goals, results
+from benchmarks.rows.worker import journey
 
 
 @pytest.fixture
@@ -67,30 +63,5 @@ def test_stalled_workers_fail_the_run(ledger: Ledger, monkeypatch: pytest.Monkey
 def test_a_ratio_can_have_an_upper_limit(beside_ms: float, *, is_met: bool) -> None:
     case = Case(journey.QUIET, "ms", {journey.ALONE: [1.0], journey.BESIDE: [beside_ms]})
     result = results.Result("journey", "", "", "", 1, 0, {}, {}, [case])
-    assert [verdict.met for verdict in goals.verdicts({"journey": result})] == [is_met]
-
-
-@pytest.mark.parametrize(("released", "outcome"), [(24.0, "met"), (26.0, "missed")])
-def test_a_run_prints_the_requirement_below_its_goal(released: float, outcome: str) -> None:
-    samples = {
-        journey_scale.ONE: [100.0],
-        journey_scale.RELEASED: [released],
-        journey.PEER: [200.0],
-    }
-    case = Case(journey_scale.LARGE, "events/s", samples)
-    result = results.Result("journey_scale", "", "", "", 1, 0, {}, {}, [case])
-    goal, required, *_ = report.table({result.row: result}).splitlines()
-    assert goal.endswith("0.50x eventsourcing, PostgreSQL (at least 1): missed")
-    assert required.endswith(f"x PyESDB 0.3.0 (at least 4): {outcome}")
-
-
-@pytest.mark.slow
-def test_the_tuning_benchmark_counts_at_least_two_calls_per_command(tmp_path: Path) -> None:
-    arguments = ["3", "--seconds", "0.1", "--probes", "1", "--keep", tmp_path]
-    command = [sys.executable, "-m", "benchmarks.journey_tuning", *arguments]
-    line = subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True).stdout
-    found = re.fullmatch(
-        r"journey: \S+ events/s \| calls (\S+) .* worker \S+ \| delay .* ms\n", line
-    )
-    assert found, line
-    assert float(found[1]) >= 2
+    goal = goals.Goal("quiet", "", "journey", journey.QUIET, journey.BESIDE, journey.ALONE, 3.0)
+    assert goals._judge(goal, result).is_met is is_met

@@ -66,7 +66,7 @@ def test_every_module_that_is_started_or_documented_by_name_exists() -> None:
     files = [*MODULES.values(), *ROOT.glob("benchmarks/*.md"), *ROOT.glob("docs/**/*.md")]
     by_name = re.compile(r"""(?:["`]|-m )(benchmarks(?:\.\w+)+)""")
     named = {name for path in files for name in by_name.findall(path.read_text("utf-8"))}
-    assert {"benchmarks.against", "benchmarks.against.cases"} < named
+    assert {"benchmarks.against", "benchmarks.against.side"} < named
     assert named - MODULES.keys() - {"benchmarks.md"} == set()
 
 

@@ -16,13 +16,12 @@ from benchmarks.contestants.peers.durable import make_durable
 from benchmarks.contestants.peers.umadb import Uma
 from benchmarks.measuring import syncs, volume_emulator
 from benchmarks.measuring.work import BODIES, stream_name
-from benchmarks.reporting import report, results
+from benchmarks.reporting import labels, results
 from benchmarks.reporting.goals import GOALS
 from benchmarks.rows import ROWS, import_row
 from benchmarks.rows.embedded import disk_usage
 from benchmarks.rows.embedded.conditions import Deciding
 from benchmarks.rows.operations import recovery
-from benchmarks.rows.worker import slow_effects
 from tests.support.benchmarks.plans import tiny
 from tests.support.projections.fixtures import require_postgres
 
@@ -34,8 +33,8 @@ def test_a_measurement_has_at_most_one_goal() -> None:
 
 def test_goals_have_unique_keys_and_known_labels() -> None:
     assert [key for key, times in Counter(goal.key for goal in GOALS).items() if times > 1] == []
-    sides = {side for goal in GOALS for side in (goal.ours, goal.theirs, goal.beside) if side}
-    assert sides - report.LABELS.keys() == set()
+    sides = {side for goal in GOALS for side in (goal.ours, goal.theirs) if side}
+    assert sides - labels.LABELS.keys() == set()
     assert {goal.row for goal in GOALS} - set(ROWS) == set()
 
 
@@ -89,7 +88,6 @@ def test_events_for_umadb_get_the_expected_number_of_tags(tagged: bool, tags: in
 
 LONG_ROWS = {
     "server",
-    "console",
     "cluster",
     "tenants",
     "volume",
@@ -104,7 +102,6 @@ LONG_ROWS = {
     "growth",
     "disk_usage",
     "conditions",
-    "http_api",
     "concurrent_writers",
 }
 """Each takes ten seconds or more, even with a tiny plan."""
@@ -118,12 +115,14 @@ def reachable_folder() -> Iterator[Path]:
         yield Path(folder)
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("unrecorded")
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     "row",
-    [pytest.param(row, marks=pytest.mark.long) if row in LONG_ROWS else row for row in ROWS],
+    [
+        pytest.param(row, marks=pytest.mark.long if row in LONG_ROWS else pytest.mark.slow)
+        for row in ROWS
+    ],
 )
 def test_each_benchmark_measures_pyesdb_and_explains_missing_systems(
     row: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest
@@ -145,8 +144,7 @@ def test_each_benchmark_measures_pyesdb_and_explains_missing_systems(
     cases = import_row(row).run(tiny(tmp_path))
     for case in cases:
         lacks_tool = {syncs.UNAVAILABLE, volume_emulator.UNAVAILABLE} & {*case.absent.values()}
-        is_uncountable = lacks_tool or case.name == slow_effects.REBUILD
-        assert is_uncountable or any(who.startswith("pyesdb") for who in case.samples), case
+        assert lacks_tool or any(who.startswith("pyesdb") for who in case.samples), case
         assert all(sample > 0 for samples in case.samples.values() for sample in samples)
         assert [why for why in case.absent.values() if "failed" in why] == []
-        assert case.samples.keys() | case.absent.keys() <= report.LABELS.keys() | {"pyesdb 20k"}
+        assert case.samples.keys() | case.absent.keys() <= labels.LABELS.keys() | {"pyesdb 20k"}

@@ -46,9 +46,9 @@ _PLACES = {
 _KEPT = ("pyesdb", "pyesdb tagged", "umadb", "umadb tagged")
 """Those whose filled store can be opened again."""
 _POSTGRES = ("eventsourcing pg", "message-db")
-_SHARED = "not measured: it shares its files with PostgreSQL's own tables and log"
+_SHARED = "not comparable: it shares its files with PostgreSQL's own tables and log"
 _CHECKPOINTS = (
-    "not measured: PostgreSQL writes whole pages after a checkpoint, of which there is one in "
+    "not comparable: PostgreSQL writes whole pages after a checkpoint, of which there is one in "
     "minutes, so that the figure would be that of the moment"
 )
 

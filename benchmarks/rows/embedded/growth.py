@@ -119,7 +119,9 @@ def _case(
     with ExitStack() as stack:
         opened, absent = open_all(stack, _openers(plan, place / "small", opener), place)
         if LARGEST not in plan.sizes:
-            absent[name_of(LARGEST)] = f"a {plan.size} run ends at {max(plan.sizes):,} events"
+            absent[name_of(LARGEST)] = (
+                f"not offered: a {plan.size} run ends at {max(plan.sizes):,} events"
+            )
         measures = {who: partial(work, aged) for who, aged in _aged(plan, opened).items()}
         return alternate(Case(name, unit, absent=absent), measures, plan.rounds)
 

@@ -130,7 +130,9 @@ def _contestants(plan: Plan) -> tuple[dict[str, Round], dict[str, str]]:
     rounds: dict[str, Round] = {}
     missing: dict[str, str] = {}
     if LARGEST not in plan.sizes:
-        missing[name_of(LARGEST)] = f"a {plan.size} run ends at {max(plan.sizes):,} events"
+        missing[name_of(LARGEST)] = (
+            f"not offered: a {plan.size} run ends at {max(plan.sizes):,} events"
+        )
     stores: list[tuple[str, str, Any, int, Callable[..., dict[str, float]]]] = [
         (name_of(size), "pyesdb plain", ours.embedded, size, _ours)
         for size in plan.sizes

@@ -1,7 +1,4 @@
-"""A whole application with a store per tenant: from `handle` to a consumer and a read model.
-
-`python -m benchmarks.journey` runs selected parts at other sizes, and stores no results.
-"""
+"""A whole application with a store per tenant: from `handle` to a consumer and a read model."""
 
 import time
 from collections.abc import Callable, Generator
@@ -24,13 +21,13 @@ from benchmarks.rows.worker.journey_sides import Application, Deployment, Round
 TITLE = "From a command to the read model"
 RELEASE = "c22b414e"
 OURS, POSTGRES, RELEASED, PEER = "pyesdb", "pyesdb postgres", "pyesdb 0.2.0", "eventsourcing pg"
-HANDLING, APPENDING, TWO_WORKERS = "pyesdb handle", "pyesdb append", "pyesdb two workers"
+APPENDING, TWO_WORKERS = "pyesdb append", "pyesdb two workers"
 ALONE, BESIDE = "pyesdb alone", "pyesdb beside"
 
-MANY, ONE, CLUSTER = "many tenants", "one tenant", "three nodes"
+MANY, CLUSTER = "many tenants", "three nodes"
 CALLS, SYNCS, DELAY = "calls for an event", "syncs for an event", "delay of a lone command"
 IDLE_CPU, IDLE_MEMORY = "CPU time of an idle worker", "memory of an idle worker"
-COMMANDS, WAITING = "commands without a worker", "a consumer that waits 20 ms"
+WAITING = "a consumer that waits 20 ms"
 QUIET = "99th percentile of a quiet tenant"
 _WAIT_S, _WAITING_TENANTS_MAX = 0.02, 100
 
@@ -71,7 +68,7 @@ def started(case: Case, starters: dict[str, Starter]) -> Generator[dict[str, App
 
 
 class Journey:
-    """The parts of one run. A later part uses the stores of an earlier one."""
+    """The parts of one run."""
 
     def __init__(self, folder: Path, sizes: Sizes) -> None:
         self._folder, self._sizes = folder, sizes
@@ -158,21 +155,6 @@ class Journey:
                 cpu.samples.setdefault(who, []).append(max(1.0, 1000 * used_s / seconds))
                 resident.samples.setdefault(who, []).append(memory(pid))
 
-    def commands(self) -> None:
-        """`handle` beside plain appends, without a worker."""
-        case = self._add_case(COMMANDS, "events/s")
-        start = self._ours("many", Deployment(self._sizes.tenants, workers=0))
-        with started(case, {APPENDING: start}) as running:
-            application = running[APPENDING]
-            application.warm_up(sides.HANDLE)  # each store compiles its statements
-            loads = {APPENDING: (application, sides.APPEND), HANDLING: (application, sides.HANDLE)}
-            self._compare(case, loads)
-
-    def one(self) -> None:
-        """One tenant, beside the release."""
-        starters = {OURS: self._ours("one", Deployment(1)), RELEASED: self._released("one", 1)}
-        self._compare_journeys(ONE, starters)
-
     def workers(self) -> None:
         """Two workers beside one, with a consumer that waits for another service."""
         tenants = min(self._sizes.tenants, _WAITING_TENANTS_MAX)
@@ -204,25 +186,14 @@ class Journey:
         }
 
 
-PARTS: dict[str, Callable[[Journey], None]] = {
-    part.__name__: part
-    for part in (
-        Journey.many,
-        Journey.commands,
-        Journey.one,
-        Journey.workers,
-        Journey.cluster,
-        Journey.quiet,
-    )
-}
-
-
 def run(plan: Plan) -> list[Case]:
     """All parts. Only the smallest plan, for tests, has fewer tenants."""
     sizes = Sizes(rounds=max(1, plan.rounds - 2), seconds=5 * plan.seconds)
     if plan.effort < 1:
         sizes = Sizes(plan.stores, sizes.rounds, sizes.seconds, idle_after_s=0)
     journey = Journey(plan.folder, sizes)
-    for part in PARTS.values():
-        part(journey)
+    journey.many()
+    journey.workers()
+    journey.cluster()
+    journey.quiet()
     return journey.cases

@@ -113,7 +113,6 @@ async def main(url: str, prefix: str, count: str) -> None:
         await shop.create_stores()
         requests: dict[str, Callable[[float], object]] = {
             "journey": lambda seconds: run(shop.run(shop.journey, seconds)),
-            "handle": lambda seconds: run(shop.run(shop.handle, seconds)),
             "append": lambda seconds: run(shop.run(shop.append, seconds)),
             "delay": lambda probes: shop.ledger.delay_ms(
                 random.choices(tenants, k=int(probes)), lambda tenant: run(shop.handle(tenant))

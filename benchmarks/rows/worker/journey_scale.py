@@ -13,8 +13,6 @@ from benchmarks.rows.worker.journey_sides import Application, Deployment
 
 TITLE = "Ten thousand active tenants"
 ONE, THREE, RELEASED = POSTGRES, "pyesdb three processes", "pyesdb 0.3.0"
-SIX = "pyesdb six processes"
-"""Earlier runs measured this contestant instead of `THREE`. The pages name the recorded one."""
 LARGE = "10,000 tenants"
 _TENANTS, _DESCRIPTORS = 10_000, 20_000
 _ROUND = 6

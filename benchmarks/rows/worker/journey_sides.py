@@ -28,8 +28,8 @@ from pyesdb.api.sync.database import backend_of
 from pyesdb.model.calls.administration import ListClients
 
 CALLERS, SERVER, WORKER, READ_MODEL = "callers", "server", "worker", "read model"
-JOURNEY, HANDLE, APPEND = "journey", "handle", "append"
-"""The loads. `HANDLE` and `APPEND` are for a contestant without workers."""
+JOURNEY, APPEND = "journey", "append"
+"""The loads. `APPEND` is for a contestant without workers."""
 _CALLERS = "benchmarks.rows.worker.journey_callers"
 SERVER_CPU, BUSIEST_CPU, TOTAL_CPU = "server CPU", "CPU of its busiest process", "CPU in all"
 _IDLE_SHARE, _IDLE_S = 0.1, 0.5
@@ -284,7 +284,7 @@ def ours(folder: Path, deployment: Deployment) -> Generator[Application]:
         if deployment.has_closed_stores:
             application.wait_for_checkpoints(deployment.tenants)
         else:
-            application.warm_up(JOURNEY if deployment.workers else APPEND)
+            application.warm_up()
         if deployment.keeps_idle_files:  # the consumer's start may outlast the projection's
             application.settle(_START_MAX_S, 4 * _IDLE_S)
         yield application

@@ -1,1 +1,0 @@
-"""A restore of many tenants from a slow S3 server."""

@@ -1,1 +1,0 @@
-"""One worker with thousands of stores."""
