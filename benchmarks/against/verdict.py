@@ -37,7 +37,8 @@ def judge(case: Case, tolerance: float) -> Verdict:
     now, then = case.samples[NOW], case.samples[THEN]
     logarithms = [log(a / b) for a, b in zip(now, then, strict=True)]
     ratio = exp(fmean(logarithms))
-    spread = exp(_STANDARD_ERRORS * stdev(logarithms) / sqrt(len(logarithms)))
+    errors = _STANDARD_ERRORS + 10 / (len(logarithms) - 1)  # approximates Student's t
+    spread = exp(errors * stdev(logarithms) / sqrt(len(logarithms)))
     low, high = ratio / spread, ratio * spread
     if case.is_rate:
         limit = f"at least {1 - tolerance:g}"

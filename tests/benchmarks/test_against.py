@@ -23,12 +23,14 @@ Capture = pytest.CaptureFixture[str]
 SLOWER = """
 import time as _time
 
-def _slow_append(*arguments, _append=Store.append, **options):
+def _slow_append(*arguments, _append=Store.append, _owed_s=[0.0], **options):
     start = _time.perf_counter()
     result = _append(*arguments, **options)
-    end = start + 1.3 * (_time.perf_counter() - start)
-    while _time.perf_counter() < end:
-        pass
+    end = _time.perf_counter()
+    _owed_s[0] += 0.3 * (end - start)
+    if _owed_s[0] > 0.005:  # a sleep that lasts too long shortens the next one
+        _time.sleep(_owed_s[0])
+        _owed_s[0] -= _time.perf_counter() - end
     return result
 
 Store.append = _slow_append
