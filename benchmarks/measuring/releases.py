@@ -1,8 +1,8 @@
 """The source of an earlier commit, for processes that run beside the working tree's."""
 
-import io
 import subprocess
 import tarfile
+import tempfile
 from pathlib import Path
 
 from benchmarks.measuring.sides import Missing
@@ -16,9 +16,11 @@ LATEST = "efccb35e"
 def extract(commit: str, folder: Path) -> Path:
     """Extract the source of a commit, and return the folder for PYTHONPATH. Raises Missing."""
     command = ["git", "archive", "--end-of-options", commit, "src"]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
-    if done.returncode:
-        raise Missing(f"Cannot read commit {commit!r}: {done.stderr.decode().strip()}")
-    with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
-        archive.extractall(folder, filter="data")
+    with tempfile.TemporaryFile() as file:  # in memory, it would raise the peak of one side
+        done = subprocess.run(command, cwd=ROOT, stdout=file, stderr=subprocess.PIPE, check=False)
+        if done.returncode:
+            raise Missing(f"Cannot read commit {commit!r}: {done.stderr.decode().strip()}")
+        file.seek(0)
+        with tarfile.open(fileobj=file) as archive:
+            archive.extractall(folder, filter="data")
     return folder / "src"
