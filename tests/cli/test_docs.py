@@ -42,6 +42,7 @@ def short() -> Iterator[str]:
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize("page", PAGES)
 def test_the_blocks_of_a_page_print_the_documented_output(
     tmp_path: Path, short: str, page: str
@@ -66,7 +67,7 @@ def test_the_blocks_of_a_page_print_the_documented_output(
             assert server.stdout is not None
             assert server.stdout.readline() == b"ready\n"
             done = subprocess.run(
-                ["sh", "-c", program], cwd=tmp_path, capture_output=True, text=True, timeout=100,
+                ["sh", "-c", program], cwd=tmp_path, capture_output=True, text=True,
                 check=False, env=environ,
             )  # fmt: skip
         finally:

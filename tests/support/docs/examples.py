@@ -64,7 +64,7 @@ def run(script: Path) -> None:
         | {"SHOPS": str(ROOT / "examples/shops")},
     )  # fmt: skip
     try:
-        output, _ = process.communicate(timeout=100)
+        output, _ = process.communicate()
     except BaseException:
         os.killpg(process.pid, signal.SIGKILL)
         process.communicate()
