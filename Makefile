@@ -63,11 +63,14 @@ release-check: installed $(VENV)/.demo .venv-$(NEWEST)/.made .venv-deploy/.made 
 	$(MAKE) -k -j2 lint docs wheel
 	$(BIN)/python tools/try_encryption.py
 	$(MAKE) -k suite encryption backends MARKS='$(UP_TO_LONG)' OPTIONS='--require=deploy --require=java --replay=1'
+	$(MAKE) combinations MARKS='smoke and $(UP_TO_SLOW)'
 	$(PYTEST) -m timed -n 0
-	$(MAKE) -k lowest python-$(NEWEST) windows stress MINUTES=0.5 ON_WINDOWS=tests/system/windows
+	$(MAKE) -k lowest python-$(NEWEST) MARKS='$(UP_TO_SMOKE)'
+	$(MAKE) -k windows stress MINUTES=1 OPTIONS=--stores=300 ON_WINDOWS=tests/system/windows
 
 matrix: ## all mutants, the other Pythons, Wine, and the remaining combinations; takes hours
-	$(MAKE) -k mutants python-3.12 python-3.13 python-3.14 windows combinations
+	$(MAKE) -k python-3.12 python-3.13 python-3.14 MARKS='$(UP_TO_SMOKE)'
+	$(MAKE) -k python-$(NEWEST) combinations windows mutants
 
 lint: $(VENV)/.check ## check the style, the imports between packages, and the types
 	$(BIN)/ruff check .
@@ -88,31 +91,33 @@ suite: installed ## run the tests of all folders that MARKS selects
 
 backends: installed ## run the contract on the other targets and kinds of stores
 	$(PYTEST) $(OPTIONS) -m 'backend and $(MARKS)' tests/contract --target=remote-async --target=processes --target=cluster
-	$(PYTEST) $(OPTIONS) -m 'backend and $(MARKS)' tests/contract $(KINDS)
+	$(PYTEST) $(OPTIONS) -m 'backend and $(MARKS)' tests/contract --target=sync --target=async $(KINDS)
 
+# Stores without a key must work with that apsw, too.
 encryption: installed .venv-encryption/.made ## test encrypted stores, with an apsw that can encrypt
 	.venv-encryption/bin/python $(CHECKED) --require=encryption -m 'encryption and $(MARKS)'
+	.venv-encryption/bin/python $(CHECKED) tests/engine/sqlite tests/engine/store tests/system/versions
 
 lowest: installed .venv-lowest/.made ## test with the oldest libraries that pyproject.toml allows
 	.venv-lowest/bin/python $(PIP) check
-	.venv-lowest/bin/python $(CHECKED) -m '$(UP_TO_SLOW)' \
+	.venv-lowest/bin/python $(CHECKED) -m '$(UP_TO_SLOW)' --target=sync --target=async \
 		$(addprefix tests/,cli client cluster/logs contract eventsourcing projections server transfer)
 
 # The async target also calls the synchronous code, and depends more on the version of Python.
 python-%: installed .venv-%/.made ## test with another Python, for example python-3.14
-	.venv-$*/bin/python $(CHECKED) --target=async -m '$(UP_TO_SMOKE)' --ignore=tests/contract
+	.venv-$*/bin/python $(CHECKED) --target=async -m '$(MARKS)' --ignore=tests/contract
 	.venv-$*/bin/python $(CHECKED) --target=async -m '$(UP_TO_LONG)' tests/contract
 
 deploy: installed .venv-deploy/.made ## validate the files in deploy/, and start servers from them
 	$(PYTEST) --require=deploy -m '$(UP_TO_LONG)' tests/system/deploy
 
-combinations: installed s3-servers .venv-encryption/.made
-	$(PYTEST) -m backend tests/contract --target=processes-forwarded
-	$(PYTEST) -m backend tests/contract --target=cluster --sharing
-	.venv-encryption/bin/python $(CHECKED) -m backend tests/contract --target=cluster --encrypted
-	$(PYTEST) -m '$(UP_TO_LONG)' tests/contract --target=sync --target=async --replicated
-	$(PYTEST) -m '$(UP_TO_LONG)' --processes=3 $(addprefix tests/,server/http server/kurrent server/console worker)
-	$(PYTEST) -m '$(UP_TO_LONG)' --seaweedfs tests/engine/shipping/s3
+combinations: installed s3-servers .venv-encryption/.made ## repeat tests with shared streams, encrypted nodes, three processes and SeaweedFS
+	$(PYTEST) -m 'backend and $(MARKS)' tests/contract --target=processes-forwarded
+	$(PYTEST) -m 'backend and $(MARKS)' tests/contract --target=cluster --sharing
+	.venv-encryption/bin/python $(CHECKED) -m 'backend and $(MARKS)' tests/contract --target=cluster --encrypted
+	$(PYTEST) -m '$(MARKS)' tests/contract --target=sync --target=async --replicated
+	$(PYTEST) -m '$(MARKS)' --processes=3 $(addprefix tests/,server/http server/kurrent server/console worker engine/shipping system/versions)
+	$(PYTEST) -m '$(MARKS)' --seaweedfs tests/engine/shipping/s3
 
 # Wine's Python needs pipes as its streams.
 ON_WINDOWS = tests/system/windows tests/testing tests/contract
@@ -125,15 +130,16 @@ mutants: installed .venv-encryption/.made ## check that each mutant makes its te
 	$(BIN)/python tests/mutants/run.py $(SINCE:%=--since=%)
 	.venv-encryption/bin/python tests/mutants/run.py --encryption $(SINCE:%=--since=%)
 
+STRESS_LIMIT_S = $(shell awk 'BEGIN { print 3600 + 120 * $(MINUTES) }')
 stress: installed $(VENV)/.demo ## run the stress tests; MINUTES=10; SEED=... repeats a failed run
-	$(PYTEST) -n 0 -m stress --minutes=$(MINUTES) $(SEED:%=--seed=%) --timeout 0 -s
+	$(PYTEST) -n 0 -m stress --minutes=$(MINUTES) $(SEED:%=--seed=%) --timeout=$(STRESS_LIMIT_S) -s $(OPTIONS)
 
 chaos: $(VENV)/.test nats ## inject faults into three nodes, and change their members; MINUTES=2, NODES=5, FAULTS=members, TENANTS=10, SLEEPING=1, RAFT_GROUP=own|shared; SEED=... repeats a run
 	$(BIN)/python -m tests.support.chaos --minutes=$(if $(filter file,$(origin MINUTES)),2,$(MINUTES)) $(SEED:%=--seed=%) $(NODES:%=--nodes=%) $(FAULTS:%=--faults=%) $(TENANTS:%=--tenants=%) $(RAFT_GROUP:%=--raft-group=%) $(SLEEPING:%=--sleeping)
 
 # --- other tasks -----------------------------------------------------------------------------
 
-bench: .venv-bench/.made nats ## benchmark against similar products; fails if a ratio is 20 % worse than the recorded ratio; BENCH=--quick
+bench: .venv-bench/.made nats ## measure PyESDB beside other event stores, and write the report (hours); BENCH="--quick --row NAME" only prints
 	.venv-bench/bin/python -m benchmarks $(BENCH)
 
 dist: $(VENV)/.check ## build the source archive and the wheel of this commit in dist/, and check them; publishes nothing

@@ -83,6 +83,7 @@ def pytest_configure() -> None:
     """Keep files of tests in memory if there is enough space: an fsync of a busy disk takes longer
     than most tests. These tests do not cover power cuts, and kill -9 loses no file in memory.
     """
+    targets.check_options()
     roomy = os.access(MEMORY, os.W_OK) and shutil.disk_usage(MEMORY).free > ROOM_BYTES
     if roomy and not IS_WINDOWS:
         os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", str(MEMORY))

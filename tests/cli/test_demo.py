@@ -1,6 +1,6 @@
 """`pyesdb demo`, on a small sample: every step, twice in one directory, and what it must refuse.
 
-One worker runs the loads once (tests/support/together.py); the tests share what they left.
+Each load runs once; the tests share what they left.
 """
 
 from __future__ import annotations

@@ -35,5 +35,7 @@ def library(name: str) -> ModuleType:
     __tracebackhide__ = True
     try:
         return importlib.import_module(name)
-    except ModuleNotFoundError:
+    except ModuleNotFoundError as error:
+        if not f"{name}.".startswith(f"{error.name}."):
+            raise  # the library is installed, but broken
         absent("libraries", f"{name} is not installed; `.ci/run` installs it")

@@ -43,6 +43,14 @@ REPLICATED = chosen.replicated
 """Whether all databases of this run are replicated, `$system` included."""
 
 
+def check_options() -> None:
+    """Refuse options that would drop the tests that they ask for."""
+    if kinds := [kind for kind in KINDS if not _FACES_OF_KINDS[kind]]:
+        raise pytest.UsageError(f"--kind={kinds[0]} needs --target=sync or --target=async")
+    if REPLICATED and set(FACES) != set(LOCAL):
+        raise pytest.UsageError("--replicated works only with --target=sync and --target=async")
+
+
 def describe_setup(face: str) -> dict[str, bool]:
     """Each name that `not_on` accepts, and whether it applies to this face in this run."""
     return {
@@ -61,7 +69,7 @@ def describe_setup(face: str) -> dict[str, bool]:
 def is_wanted(item: pytest.Item) -> bool:
     """Whether a test runs on its pair of kind and face. Only the contract runs through a server."""
     face, kind = _face_of(item), _params(item).get("store")
-    if face in REMOTE + PROCESSES and (REPLICATED or item.path.parent.name != "contract"):
+    if face in REMOTE + PROCESSES and item.path.parent.name != "contract":
         return False
     return not face or kind not in KINDS or (kind, face) in TARGETS
 

@@ -93,7 +93,7 @@ class Tenants:
 
 
 LARGE = pytest.param(1000, marks=[pytest.mark.long, pytest.mark.timed])
-"""Its nodes occupy two cores. One worker runs all its tests; see `tests.support.together`."""
+"""Its nodes occupy two cores."""
 
 
 @pytest.fixture(scope="module", params=[8, LARGE])

@@ -34,7 +34,7 @@ def test_every_released_machine_version_with_buckets_has_a_fixture() -> None:
 
 
 def _since(first: int) -> list[Any]:
-    """The versions from `first` on. `make test` has time only for the oldest bucket."""
+    """The versions from `first` on. Only the oldest bucket is a quick test."""
     return [
         pytest.param(number, marks=[pytest.mark.slow] if number > VERSIONS[0] else [])
         for number in VERSIONS

@@ -129,7 +129,7 @@ def inadmissible(entries: Sequence[bytes]) -> str:
 
 def check(run: dict[str, Any], entries: Sequence[bytes], folder: Path, page: bytes) -> str:
     """What is different in a replayed run; "" for nothing."""
-    # the catalog, drafts and the files of tests/machine are not written by the public classes
+    # the catalog, drafts and the files of the machine's tests are not written by the public classes
     if "created" in run["identity"] and (problem := inadmissible(entries)):
         return f"{run['identity']}: {problem}"
     files.template = lambda: page  # type: ignore[assignment]

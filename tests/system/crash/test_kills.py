@@ -35,7 +35,7 @@ KILLS_PER_MINUTE = 50
 
 
 def passed(report: lab.Report) -> lab.Report:
-    again = f".venv/bin/pytest --seed={report.seed} {Path(__file__).relative_to(lab.ROOT)}"
+    again = f"add --seed={report.seed} to the same command"
     assert report.problems == [], f"\n{report.told()}\nrepeat: {again}"
     assert report.events["lost"] == 0
     there = sum(report.events[name] for name in ("there", "scavenged", "erased"))
@@ -114,7 +114,8 @@ def test_the_check_detects_an_unrequested_removal(tmp_path: Path, how: str) -> N
 def test_five_hundred_kills_lose_nothing(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    kills = round(KILLS_PER_MINUTE * stress_seconds() / 60)
+    # A smaller sample could not tell whether over 2 % of the kills miss.
+    kills = max(200, round(KILLS_PER_MINUTE * stress_seconds() / 60))
     seed = SEED or str(int.from_bytes(os.urandom(4)))
     report = lab.run(tmp_path, seed, kills)
     with capsys.disabled():

@@ -49,4 +49,4 @@ def test_acknowledged_events_survive_forks(data_dir: Path, tmp_path: Path) -> No
 
 @pytest.mark.stress
 def test_acknowledged_events_survive_minutes_of_forks(data_dir: Path, tmp_path: Path) -> None:
-    run(data_dir, tmp_path / "ledgers", SEED, stress_seconds(0.1))
+    run(data_dir, tmp_path / "ledgers", SEED, max(8.0, stress_seconds(0.1)))

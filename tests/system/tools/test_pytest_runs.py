@@ -78,6 +78,14 @@ def test_a_test_is_skipped_only_on_the_setups_that_it_names(tmp_path: Path) -> N
     assert mistyped.returncode == pytest.ExitCode.USAGE_ERROR
 
 
+@pytest.mark.parametrize(
+    ("target", "code"), [("async", 0), ("remote", pytest.ExitCode.USAGE_ERROR)]
+)
+def test_a_kind_of_store_needs_a_target_that_has_it(tmp_path: Path, target: str, code: int) -> None:
+    options = "-p", "tests.conftest", "--kind=restored", f"--target={target}"
+    assert run_pytest(tmp_path, COSTS, ".", *options).returncode == code
+
+
 WRONG_STATE = """
 from tests.support.waiting import equals
 
