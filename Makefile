@@ -56,8 +56,8 @@ ci: installed ## what .ci/run runs: also lint, the async and remote contract, an
 
 check: installed $(VENV)/.demo .venv-$(NEWEST)/.made ## also the slow tests, the manual, the wheel and encryption
 	$(MAKE) -k -j2 lint docs wheel
-	$(MAKE) -k suite encryption
 	$(MAKE) backends MARKS='smoke and $(UP_TO_SLOW)'
+	$(MAKE) -k encryption suite
 
 release-check: installed $(VENV)/.demo .venv-$(NEWEST)/.made .venv-deploy/.made s3-servers java ## every test, every backend, the oldest libraries and the newest Python
 	$(MAKE) -k -j2 lint docs wheel

@@ -130,6 +130,7 @@ def _park(shell: Shell) -> None:
             consumer.nack(next(consumer), "park", reason="bad")
 
 
+@pytest.mark.slow
 def test_every_answer_matches_its_schema(
     shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

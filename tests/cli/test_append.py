@@ -152,6 +152,7 @@ def test_bad_input_creates_no_directory(shell: Shell) -> None:
     assert not shell.data.exists()
 
 
+@pytest.mark.slow
 def test_too_many_events_are_refused(shell: Shell) -> None:
     error = shell("append", "s", "T", "-", "--json", stdin="{}\n" * 10_001, code=2).error
     assert (error["code"], error["limit"], error["value"]) == ("limit_exceeded", 10_000, 10_001)

@@ -82,6 +82,7 @@ main(["bench", "--data", sys.argv[1], "--seconds", "0.005"])
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ending", [signal.SIGTERM, signal.SIGHUP])
 def test_an_interrupted_bench_leaves_no_files(tmp_path: Path, ending: signal.Signals) -> None:
     with subprocess.Popen(

@@ -225,6 +225,7 @@ def test_a_deleted_key_or_secret_is_generated_again(shop: Path) -> None:
     assert secret != former
 
 
+@pytest.mark.slow
 def test_an_authority_from_openssl_is_adopted_and_gets_its_key_usage(tmp_path: Path) -> None:
     authority = Authority(tmp_path / "shop", has_key_usage=False)
     shop, former = authority.ca.parent, authority.sign("former", "DNS:former.example.com")

@@ -92,6 +92,7 @@ def test_completion_creates_no_database(shell: Shell, monkeypatch: pytest.Monkey
     assert not shell.data.exists()
 
 
+@pytest.mark.slow
 def test_completion_works_in_a_real_process(made: str) -> None:
     answer = run_there(
         PYESDB_DATA_DIR=made,

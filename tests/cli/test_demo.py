@@ -24,6 +24,8 @@ from pyesdb.engine.shipping.objects import load_zstd
 from tests.support.cli.fixtures import Shell, run_here
 from tests.support.programs import library
 
+pytestmark = pytest.mark.slow
+
 ROWS = 300
 
 
@@ -224,7 +226,6 @@ def test_a_day_is_found_by_bisection(ran: Ran) -> None:
         assert look_back.position_before(db.store("default"), events[0].time) == 0
 
 
-@pytest.mark.slow
 def test_without_a_directory_no_files_remain(
     sample: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -305,7 +306,6 @@ def test_the_year_without_its_package_shows_the_install_command(
     assert "pip install --no-deps no-such-package-of-flights" in " ".join(told.split())
 
 
-@pytest.mark.slow
 def test_the_demo_prints_colours_if_forced(sample: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     library("rich")
     monkeypatch.setenv("FORCE_COLOR", "1")

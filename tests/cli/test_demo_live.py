@@ -22,6 +22,8 @@ from tests.support.cli.fixtures import run_here
 from tests.support.server.serve_command import COMMAND
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def sample(tmp_path_factory: pytest.TempPathFactory) -> Path:

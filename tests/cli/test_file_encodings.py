@@ -40,6 +40,7 @@ def test_a_config_file_may_have_a_windows_encoding(tmp_path: Path) -> None:
         assert [line.split()[1] for line in found.splitlines() if "timeout" in line] == ["7s"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_sql_in_a_windows_encoding_is_read_whole(tmp_path: Path, encoding: str) -> None:
     shell = Shell(tmp_path / "data")
@@ -49,6 +50,7 @@ def test_sql_in_a_windows_encoding_is_read_whole(tmp_path: Path, encoding: str) 
     shell("sql", "-", stdin=too_long.encode(encoding), code=2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_a_certificate_authority_may_have_a_windows_encoding(tmp_path: Path, encoding: str) -> None:
     file, _ = make_certificate(tmp_path, "ca")

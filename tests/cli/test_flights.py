@@ -18,6 +18,8 @@ import pytest
 
 from pyesdb.cli.demo import flights, independent_count, loader, source
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 HEADER = (
     "year,month,day,dep_time,sched_dep_time,dep_delay,arr_time,sched_arr_time,arr_delay,carrier,"

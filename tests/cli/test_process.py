@@ -9,8 +9,12 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 import pyesdb
 from tests.support.cli.fixtures import Shell, run_there
+
+pytestmark = pytest.mark.slow
 
 
 def test_the_command_handles_environment_stdin_and_unicode(tmp_path: Path) -> None:

@@ -22,6 +22,8 @@ from pyesdb.cli import command_table, main
 from tests.support.cli.fixtures import run_here
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 RECORD_IMPORTS = """
 import sys
 
@@ -60,7 +62,6 @@ def imported(folder: Path, package: str = "") -> set[str]:
     return {name for name in (folder / "imports").read_text().split() if name.startswith(package)}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("program", "words", "modules_max", "unwanted"),
     [
@@ -79,7 +80,6 @@ def test_a_short_program_imports_few_modules(
     assert 50 < len(imported(tmp_path, "pyesdb")) <= modules_max
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("program", "words", "is_frozen"),
     [
@@ -179,7 +179,6 @@ def could_import_later(modules: set[str]) -> set[str]:
     return named - modules - {"pyesdb.platform.win32"}
 
 
-@pytest.mark.slow
 def test_a_server_imports_no_module_of_the_package_after_its_start(tmp_path: Path) -> None:
     with running(tmp_path, "serve", "--port", "0", "--data", "data", "--insecure") as server:
         assert server.stdout is not None
@@ -202,7 +201,6 @@ def test_a_server_imports_no_module_of_the_package_after_its_start(tmp_path: Pat
     assert [n for n in could_import_later(at_start) if not n.startswith(chosen_at_start)] == []
 
 
-@pytest.mark.slow
 def test_a_worker_imports_no_module_of_the_package_after_its_start(tmp_path: Path) -> None:
     (tmp_path / "shop.py").write_text(
         dedent("""
@@ -228,7 +226,6 @@ def test_a_worker_imports_no_module_of_the_package_after_its_start(tmp_path: Pat
     assert could_import_later(modules) == set()
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(find_spec("resource") is None, reason="needs a limit of descriptors")
 def test_a_lazy_import_without_free_descriptors_raises_unavailable_and_works_later(
     tmp_path: Path,
@@ -253,7 +250,6 @@ def test_a_lazy_import_without_free_descriptors_raises_unavailable_and_works_lat
     assert run(tmp_path, program).count("A module of PyESDB cannot be opened") == 3
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(sys.platform == "win32", reason="needs fork")
 def test_a_fork_waits_for_a_lazy_import(tmp_path: Path) -> None:
     program = """
@@ -280,7 +276,6 @@ def test_a_fork_waits_for_a_lazy_import(tmp_path: Path) -> None:
     assert run(tmp_path, program) == "0\n"
 
 
-@pytest.mark.slow
 def test_a_lazy_import_works_at_exit(tmp_path: Path) -> None:
     program = """
         import atexit, pyesdb
@@ -295,7 +290,6 @@ def test_a_lazy_import_works_at_exit(tmp_path: Path) -> None:
     assert run(tmp_path, program) == "copy\n"
 
 
-@pytest.mark.slow
 def test_the_engine_is_never_imported_on_an_event_loop(tmp_path: Path) -> None:
     program = """
         import asyncio, sys, threading, pyesdb

@@ -68,6 +68,7 @@ def test_tail_creates_no_database(shell: Shell) -> None:
     assert not shell.data.exists()
 
 
+@pytest.mark.slow
 def test_tail_runs_until_it_is_interrupted(filled: Shell) -> None:
     """As a process of its own: what others append comes, a line each, at once."""
     words = ["tail", "--after", "28", "--json", "--data", str(filled.data)]

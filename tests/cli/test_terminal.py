@@ -36,6 +36,7 @@ def at_a_terminal(*words: str, keys: str) -> tuple[int, str]:
         os.close(terminal)
 
 
+@pytest.mark.slow
 def test_a_terminal_prompts_for_confirmation_before_a_store_is_erased(shell: Shell) -> None:
     shell("store", "create", "acme", "--durability", "os")
     words = ("store", "remove", "acme", "--purge", "--data", str(shell.data))

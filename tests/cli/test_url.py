@@ -166,6 +166,7 @@ def same(answer: Answer) -> tuple[int, str, str]:
     return answer.code, _DIFFERS.sub("~", answer.out), _DIFFERS.sub("~", answer.err)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("clock")
 def test_answers_from_a_server_equal_answers_from_a_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, server: Serving

@@ -18,6 +18,8 @@ from pyesdb.client.websocket import WebSocket
 from pyesdb.wire.frames import encode_binary
 from tests.support.server.serve_command import make_certificate
 
+pytestmark = pytest.mark.slow
+
 GOODBYE = Close(CloseCode.GOING_AWAY, "")
 LAST_FRAMES = encode_binary(b"last", masked=False) + Frame(
     Opcode.CLOSE, GOODBYE.serialize()

@@ -22,6 +22,8 @@ from tests.support.server.reading import SOON_S
 from tests.support.server.tools import Serving, serving
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def served(database: Any) -> Iterator[Serving]:

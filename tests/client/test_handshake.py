@@ -308,6 +308,7 @@ def authority(tmp_path: Path) -> Path:
     return make_certificate(tmp_path, "first")[0]
 
 
+@pytest.mark.slow
 def test_the_tls_ca_option_implies_tls(authority: Path) -> None:
     with answering(response(400, "")) as (port, requests):
         address = f"pyesdb://{SECRET}@127.0.0.1:{port}"
@@ -323,6 +324,7 @@ def test_the_error_for_a_dropped_plain_http_connection_suggests_tls() -> None:
         assert "?tls=on" in str(failure(f"pyesdb://127.0.0.1:{port}"))
 
 
+@pytest.mark.slow
 def test_the_tls_ca_file_is_reloaded_and_a_missing_file_is_a_retryable_error(
     authority: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

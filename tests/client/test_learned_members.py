@@ -80,6 +80,7 @@ def announce(server: Serving, *members: Serving) -> None:
     server.app.service.report_health(NodeHealth(members=hosts))
 
 
+@pytest.mark.slow
 def test_a_connected_client_fails_over_to_an_added_node_with_a_valid_certificate(
     nodes: Nodes,
 ) -> None:
@@ -94,6 +95,7 @@ def test_a_connected_client_fails_over_to_an_added_node_with_a_valid_certificate
     assert (bool(stranger.sessions), bool(new.sessions)) == (False, True)
 
 
+@pytest.mark.slow
 def test_a_client_returns_from_a_learned_member_to_its_own_host(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -107,6 +109,7 @@ def test_a_client_returns_from_a_learned_member_to_its_own_host(
     until(lambda: equals(link.reconnector.place[1], own.port) and not learned.sessions)
 
 
+@pytest.mark.slow
 def test_all_links_know_the_members_before_they_connect(nodes: Nodes) -> None:
     one, other, new = nodes.start(), nodes.start(), nodes.start()
     announce(one, one, other, new)
@@ -114,6 +117,7 @@ def test_all_links_know_the_members_before_they_connect(nodes: Nodes) -> None:
     assert [link.reconnector.hosts[-1][1] for link in links] == [new.port] * 2
 
 
+@pytest.mark.slow
 def test_a_node_names_no_members_to_a_client_of_a_load_balancer(nodes: Nodes) -> None:
     balancer = nodes.start()
     announce(balancer, nodes.start())

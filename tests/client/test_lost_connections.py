@@ -28,6 +28,7 @@ def proxy(database: Any) -> Iterator[Proxy]:
         yield found
 
 
+@pytest.mark.slow
 def test_every_call_takes_effect_once_although_each_reply_is_lost_once(
     proxy: Proxy, database: Any, tmp_path: Path
 ) -> None:
@@ -312,6 +313,7 @@ def test_waiting_tasks_continue_after_an_outage(proxy: Proxy, database: Any) -> 
     asyncio.run(main())
 
 
+@pytest.mark.slow
 def test_a_backup_transfer_resumes_after_a_lost_connection(
     proxy: Proxy, database: Any, tmp_path: Path
 ) -> None:

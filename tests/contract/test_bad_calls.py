@@ -267,6 +267,7 @@ except pyesdb.PyesdbError as error:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(os.name == "nt" or os.geteuid() != 0, reason="only root can change its user")
 def test_a_directory_without_permission_is_access_denied() -> None:
     with TemporaryDirectory() as directory:

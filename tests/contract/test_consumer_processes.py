@@ -18,7 +18,10 @@ import pyesdb
 from pyesdb import NewEvent, select
 from tests.support.contract.tools import output_of
 
-pytestmark = pytest.mark.not_on("windows", reason="it needs the processes and signals of POSIX")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.not_on("windows", reason="it needs the processes and signals of POSIX"),
+]
 
 MORTAL = """
 import os, signal, sys, time

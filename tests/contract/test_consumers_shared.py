@@ -228,6 +228,7 @@ with consumer:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.not_on(
     "windows", reason="it needs forks, modes of files, or another feature that Windows lacks"
 )

@@ -41,6 +41,7 @@ def test_a_read_only_handle_logs_damage_once_and_changes_nothing(
     assert sorted(file.parent.iterdir()) == before
 
 
+@pytest.mark.slow
 @pytest.mark.not_on(
     "replicated", reason="other processes may not open the directory of a replicated database"
 )
@@ -69,6 +70,7 @@ def test_damage_is_logged_once_and_reported_to_other_processes(
         assert not (file.parent / "damage.json").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.not_on(
     "replicated", reason="other processes may not open the directory of a replicated database"
 )

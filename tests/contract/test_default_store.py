@@ -140,6 +140,7 @@ def test_a_used_default_store_is_not_replaced(
     assert db.restore_backup(backup, as_="other").version("s") == 2
 
 
+@pytest.mark.slow
 @pytest.mark.not_on(
     "replicated", reason="other processes may not open the directory of a replicated database"
 )

@@ -19,6 +19,7 @@ except pyesdb.DatabaseLocked:
 """
 
 
+@pytest.mark.slow
 def test_a_read_only_open_does_not_release_an_exclusive_lock(data_dir: Path) -> None:
     with pyesdb.open(data_dir, exclusive=True) as db:
         db.store().append("s", NewEvent("E"))

@@ -8,7 +8,10 @@ import pytest
 
 from tests.support.contract.tools import output_of
 
-pytestmark = pytest.mark.not_on("windows", reason="it needs the processes and signals of POSIX")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.not_on("windows", reason="it needs the processes and signals of POSIX"),
+]
 
 DECODES = """
 import dataclasses, sys, threading

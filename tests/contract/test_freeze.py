@@ -189,6 +189,7 @@ def die(step: str) -> None:
     raise DiedError
 
 
+@pytest.mark.slow
 @pytest.mark.not_on(
     "replicated", reason="other processes may not open the directory of a replicated database"
 )
@@ -209,6 +210,7 @@ def test_a_process_that_has_the_store_open_is_refused_at_once(data_dir: Path) ->
             store.append("s", one())
 
 
+@pytest.mark.slow
 @pytest.mark.not_on(
     "replicated", reason="other processes may not open the directory of a replicated database"
 )

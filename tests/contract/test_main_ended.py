@@ -18,6 +18,7 @@ from pyesdb.engine.store.writing import group_commit
 from tests.support.contract.tools import output_of
 
 pytestmark = [
+    pytest.mark.slow,
     pytest.mark.not_on("windows", reason="it needs the processes and signals of POSIX"),
     pytest.mark.not_on(
         "replicated", reason="it holds the leader or the lock file of a local write queue"

@@ -12,6 +12,8 @@ import pyesdb
 from pyesdb.transfer import import_events
 from tests.support.contract.tools import one
 
+pytestmark = pytest.mark.slow
+
 LOCKED = """
 import fcntl, sys
 with open(sys.argv[1], "r+b") as file:       # SQLite's byte for "in use"

@@ -10,6 +10,7 @@ import pyesdb
 from tests.support.contract.tools import python
 
 pytestmark = [
+    pytest.mark.slow,
     pytest.mark.not_on("windows", reason="it needs the processes and signals of POSIX"),
     pytest.mark.not_on(
         "replicated", reason="other processes may not open the directory of a replicated database"

@@ -116,6 +116,7 @@ def test_a_read_only_handle_sees_later_writes_of_its_process(open_db: Any, fille
     assert content(filled) == before
 
 
+@pytest.mark.slow
 @pytest.mark.not_on("replicated", reason="a replicated store follows its log")
 def test_a_reader_of_an_unused_store_sees_the_writes_of_another_process(data_dir: Path) -> None:
     """Its file can only be opened as one that never changes; another process changes it."""
@@ -161,6 +162,7 @@ READS: dict[str, tuple[Any, list[int]]] = {
 }
 
 
+@pytest.mark.slow
 def test_a_read_skips_nothing_when_a_writer_opens_the_store(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -518,6 +518,7 @@ def test_only_one_of_two_processes_recovers_a_store(data_dir: Path) -> None:
 # -- another process that had it open
 
 
+@pytest.mark.slow
 @pytest.mark.not_on(
     "replicated", reason="other processes may not open the directory of a replicated database"
 )
@@ -537,6 +538,7 @@ def test_a_process_that_kept_the_store_open_continues_after_the_recovery(data_di
         assert db.store("a").version("s") == 2
 
 
+@pytest.mark.slow
 @pytest.mark.not_on(
     "replicated", reason="other processes may not open the directory of a replicated database"
 )

@@ -9,6 +9,8 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 
+pytestmark = [pytest.mark.smoke, pytest.mark.slow]
+
 
 def test_a_statement_reads_the_visible_events(store: Any) -> None:
     store.append("a", [NewEvent("Paid", {"sum": 1.5}), NewEvent("Paid", {"sum": 2})])
@@ -26,7 +28,6 @@ def test_a_statement_reads_the_visible_events(store: Any) -> None:
     assert found == pyesdb.SqlResult(columns, rows, truncated=False, head=4)
 
 
-@pytest.mark.slow
 def test_a_refusal_is_typed_and_the_store_stays_usable(store: Any) -> None:
     with pytest.raises(pyesdb.InvalidSql, match="no such table: command"):
         store.sql("SELECT * FROM command")
@@ -35,7 +36,6 @@ def test_a_refusal_is_typed_and_the_store_stays_usable(store: Any) -> None:
     assert store.sql("SELECT ?, ?, ?", [True, b"x", "\0"]).rows == [(1, b"x", "\0")]
 
 
-@pytest.mark.slow
 def test_a_result_over_the_size_limit_is_returned_truncated(store: Any) -> None:
     store.append("a", [NewEvent("E", bytes(1_000_000)) for _ in range(3)])
     found = store.sql("SELECT e.data FROM events e, events")

@@ -12,9 +12,10 @@ import pytest
 from pyesdb import NewEvent
 from tests.support.contract.tools import new_events, one, output_of
 
-pytestmark = pytest.mark.not_on(
-    "encrypted", reason="it reads a store's file or a backup without its key"
-)
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.not_on("encrypted", reason="it reads a store's file or a backup without its key"),
+]
 
 # In another process, as a person would: closing a second connection here would drop our locks.
 QUERY = """

@@ -102,6 +102,7 @@ def test_the_files_of_a_removed_store_are_moved_and_not_deleted(db: Any, data_di
     assert files <= kept
 
 
+@pytest.mark.slow
 def test_purge_erases_the_data_immediately(db: Any, data_dir: Path) -> None:
     db.create_store("a").append("s", one(data="find-me-" * 20))
     db.remove_store("a", purge=True)

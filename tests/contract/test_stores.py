@@ -70,6 +70,7 @@ def test_a_call_waits_for_a_store_being_created_until_its_timeout(
     assert store.append("s", one()).position == 1
 
 
+@pytest.mark.slow
 def test_a_created_store_survives_an_immediate_crash(data_dir: Path) -> None:
     code = """
 import os, sys, pyesdb

@@ -148,6 +148,7 @@ def test_a_change_reaches_stores_after_reopening(open_db: Any, data_dir: Path) -
     assert full(db.store("a"))
 
 
+@pytest.mark.slow
 @pytest.mark.not_on(
     "replicated", reason="other processes may not open the directory of a replicated database"
 )

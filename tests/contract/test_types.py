@@ -400,6 +400,7 @@ def test_an_event_is_pickled_without_its_types_if_they_cannot_be_pickled(
         _ = twin.body
 
 
+@pytest.mark.slow
 def test_an_event_can_be_sent_to_a_process_that_lacks_its_classes(
     paid: Any, own_store: Any
 ) -> None:
@@ -418,6 +419,7 @@ def test_an_event_can_be_sent_to_a_process_that_lacks_its_classes(
     assert output_of(code, event).split("\n") == ["s {'amount': 7}", "RequestError True"]
 
 
+@pytest.mark.slow
 def test_bodies_can_be_read_in_another_process(paid: Any, own_store: Any) -> None:
     own_store.append("s", NewEvent("Paid", {"amount": 7}))
     event = pickle.dumps(paid.read("s").first()).hex()

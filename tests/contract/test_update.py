@@ -151,6 +151,7 @@ def test_a_limit_applies_as_soon_as_it_is_set_and_until_it_is_reset(db: Any, nam
     over(store)
 
 
+@pytest.mark.slow
 @pytest.mark.not_on(
     "replicated", reason="other processes may not open the directory of a replicated database"
 )
@@ -325,6 +326,7 @@ def test_a_read_is_planned_again_if_its_index_is_dropped(
         assert steps == []
 
 
+@pytest.mark.slow
 @pytest.mark.not_on(
     "replicated", reason="other processes may not open the directory of a replicated database"
 )
@@ -344,6 +346,7 @@ def test_an_index_change_reaches_a_process_that_has_the_store_open(data_dir: Pat
 # -- concurrency
 
 
+@pytest.mark.slow
 @pytest.mark.not_on(
     "replicated", reason="other processes may not open the directory of a replicated database"
 )

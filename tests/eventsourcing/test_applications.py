@@ -409,6 +409,7 @@ def test_a_view_of_another_module_is_refused(env: dict[str, str]) -> None:
     factory.close()
 
 
+@pytest.mark.slow
 def test_without_the_library_the_error_says_what_to_install() -> None:
     code = (
         "import sys\n"

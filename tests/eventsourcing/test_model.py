@@ -6,12 +6,15 @@ from collections.abc import Callable
 from typing import Any
 from uuid import UUID
 
+import pytest
 from eventsourcing.persistence import IntegrityError, StoredEvent, Tracking
 from eventsourcing.popo import POPOProcessRecorder
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from pyesdb.eventsourcing import PyesdbDatastore, PyesdbProcessRecorder
+
+pytestmark = pytest.mark.slow
 
 ORIGINATORS = [UUID(int=number) for number in range(3)]
 FIRST = [0, 1, 1]

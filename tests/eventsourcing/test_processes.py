@@ -17,6 +17,8 @@ from tests.support.crash.batches import SAVED, killed
 from tests.support.eventsourcing.models import Account, Accounts
 from tests.support.stress.tools import environment, stress_seconds
 
+pytestmark = pytest.mark.slow
+
 HERE = Path(__file__).parent
 
 

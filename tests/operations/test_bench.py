@@ -18,6 +18,7 @@ from pyesdb.platform.scratch import scratch_directory
 TINY = 0.005
 
 
+@pytest.mark.slow
 def test_every_case_is_measured_in_every_round(tmp_path: Path) -> None:
     seen: list[tuple[int, int]] = []
     found = bench.measure(
@@ -52,6 +53,7 @@ def test_the_order_of_cases_alternates_and_the_ratio_is_the_median_of_the_rounds
     assert (case.median, case.ratio, case.cpu_busy) == (2, 1, 0.5)
 
 
+@pytest.mark.slow
 def test_an_existing_database_in_the_directory_is_not_touched(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -120,6 +120,7 @@ def test_stores_that_are_created_or_removed_meanwhile_are_no_problem(
     assert found(data) == ["hint stores: acme is starting: being created"]
 
 
+@pytest.mark.slow
 def test_doctor_examines_an_open_database_without_dropping_its_locks(data: Path) -> None:
     with pyesdb.open(data) as db:
         assert found(data) == []
@@ -129,6 +130,7 @@ def test_doctor_examines_an_open_database_without_dropping_its_locks(data: Path)
         assert "DatabaseLocked" in python(alone, str(data)).stderr  # no lock was dropped
 
 
+@pytest.mark.slow
 def test_doctor_names_the_process_with_exclusive_access(data: Path) -> None:
     with pyesdb.open(data, exclusive=True):
         code = "from pyesdb.operations import doctor; import sys; print(doctor(sys.argv[1]))"

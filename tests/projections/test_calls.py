@@ -499,6 +499,7 @@ def test_sqlite_never_blocks_the_event_loop(lite: Kit) -> None:
     asyncio.run(turned())
 
 
+@pytest.mark.slow
 def test_optional_drivers_are_imported_only_on_demand(lite: Kit) -> None:
     code = (
         "import sys, pyesdb.projections as p\n"
@@ -584,6 +585,7 @@ def test_a_store_that_has_lost_events_is_noticed(lite: Kit) -> None:
 # -- the lock of SQLite read models
 
 
+@pytest.mark.slow
 def test_a_lock_is_free_when_its_process_is_dead(tmp_path: Path) -> None:
     file = str(tmp_path / "x.db")
     code = (
@@ -620,6 +622,7 @@ def test_locks_of_one_process_exclude_each_other(tmp_path: Path) -> None:
     assert os.path.exists(file + locks.SUFFIX)
 
 
+@pytest.mark.slow
 def test_a_forked_child_neither_holds_nor_releases_the_lock_of_its_parent(tmp_path: Path) -> None:
     file = str(tmp_path / "x.db")
     code = (

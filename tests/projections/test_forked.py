@@ -13,6 +13,8 @@ from typing import Any
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 CODE = """
 import ctypes, gc, os, sys, threading, warnings, pyesdb
 from pyesdb import NewEvent

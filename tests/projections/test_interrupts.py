@@ -19,6 +19,8 @@ from pyesdb.projections.read_models import locks
 from tests.support.projections.fixtures import kit_of, marked
 from tests.support.projections.kits import ASYNC, Kit
 
+pytestmark = pytest.mark.slow
+
 ROOM = str(Path("pyesdb", "projections"))
 
 

@@ -19,6 +19,8 @@ from tests.support.projections.killing import Scene
 from tests.support.projections.kits import RARELY, needs_postgres
 from tests.support.stress.tools import stress_seconds
 
+pytestmark = pytest.mark.slow
+
 SEED = chosen.seed
 """Read now: the variables of the library are not there any more while a test runs."""
 

@@ -270,6 +270,7 @@ sys.stdin.read()
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("was_read", [False, True])
 def test_a_removed_file_is_created_again_while_another_process_has_it_open(
     workers: Workers, *, was_read: bool

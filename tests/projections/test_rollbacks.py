@@ -15,6 +15,8 @@ from tests.support.projections.fixtures import kit_of, marked
 from tests.support.projections.kits import CONNECTION_LOST, KINDS, Kit, needs_postgres
 from tests.support.waiting import reaches
 
+pytestmark = pytest.mark.slow
+
 UNDONE = "RAISE EXCEPTION 'undone' USING ERRCODE = '{0}'"
 DO = f"DO $$ BEGIN IF nextval('tries') < {{1}} THEN {UNDONE}; END IF; END $$"
 

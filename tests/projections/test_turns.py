@@ -17,6 +17,8 @@ from pyesdb import NewEvent
 from tests.support.projections import turn_child
 from tests.support.projections.fixtures import marked
 
+pytestmark = pytest.mark.slow
+
 STORES = "t-a", "t-b", "t-c"
 
 

@@ -14,9 +14,12 @@ from tests.support.server.serve_command import served
 
 ARENA_BYTES = 64 << 20
 
-pytestmark = pytest.mark.skipif(
-    platform.libc_ver()[0] != "glibc" or sys.maxsize < 2**32, reason="it needs a 64-bit glibc"
-)
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(
+        platform.libc_ver()[0] != "glibc" or sys.maxsize < 2**32, reason="it needs a 64-bit glibc"
+    ),
+]
 
 
 def count_arenas(pid: int) -> int:

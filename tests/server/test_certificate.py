@@ -21,6 +21,8 @@ from pyesdb.wire.certificates import check_for_clients
 from tests.support.cluster.authority import P256, Authority
 from tests.support.server.monitoring import get, samples
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def authority(tmp_path: Path) -> Authority:

@@ -15,7 +15,10 @@ from pyesdb import NewEvent
 from tests.support.options import chosen
 from tests.support.server.serve_command import served
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc"),
+]
 
 
 @pytest.mark.skipif(chosen.processes > 1, reason="it counts the descriptors of one process")

@@ -68,6 +68,7 @@ def test_a_failed_store_is_retried_later(clock: Clock, tmp_path: Path) -> None:
         assert backups.newest["default"] == clock.now.timestamp()
 
 
+@pytest.mark.slow
 def test_everything_is_restored_into_an_empty_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

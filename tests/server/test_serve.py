@@ -16,6 +16,8 @@ import pyesdb
 from pyesdb import NewEvent, operations
 from tests.support.server.serve_command import COMMAND, make_certificate, served
 
+pytestmark = pytest.mark.slow
+
 
 def test_programs_of_the_same_user_need_no_token(tmp_path: Path) -> None:
     with served(tmp_path / "data") as (url, _):
@@ -151,7 +153,6 @@ def test_the_error_names_a_port_that_is_in_use(tmp_path: Path) -> None:
         assert f"port {port}: " in refused("--data", str(tmp_path / "data"), "--port", port)
 
 
-@pytest.mark.slow
 def test_a_server_with_a_certificate_prints_its_address_with_the_tls_option(
     tmp_path: Path, certificate: tuple[Path, Path]
 ) -> None:

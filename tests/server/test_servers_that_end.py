@@ -28,6 +28,8 @@ from tests.support.server.serve_command import served
 from tests.support.server.tools import serving
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 
 class Load:
     """Threads that append numbers to streams of their own, and note what was acknowledged."""
@@ -177,7 +179,6 @@ def consuming(url: str) -> Iterator[subprocess.Popen[str]]:
             process.kill()
 
 
-@pytest.mark.slow
 def test_a_consumer_that_is_killed_loses_no_event(tmp_path: Path) -> None:
     """The next one gets what the killed one held, after its lease."""
     data, count = tmp_path / "data", 300

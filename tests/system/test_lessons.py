@@ -79,6 +79,7 @@ def test_lesson_1_every_write_answers_or_raises(plain: Any) -> None:
 # -- 2: the list of stores lived in one node's memory
 
 
+@pytest.mark.slow
 def test_lesson_2_the_catalog_is_the_same_everywhere_and_after_a_restart(data_dir: Path) -> None:
     with pyesdb.open(data_dir) as db:
         for name in ("a", "b", "c"):
@@ -115,6 +116,7 @@ def test_lesson_3_a_recreated_store_is_empty_and_has_a_new_incarnation(data_dir:
 # -- 4: the expected version was checked outside the transaction, on a stale copy
 
 
+@pytest.mark.slow
 def test_lesson_4_a_cached_version_is_not_trusted(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         store = db.create_store("x")

@@ -12,6 +12,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 
 USERS = """
@@ -132,13 +134,11 @@ def test_the_fixtures_work_in_a_users_project(tmp_path: Path) -> None:
     assert "11 passed" in pytest_of_a_user(tmp_path, USERS, "-p", "pyesdb_pytest")
 
 
-@pytest.mark.slow
 def test_pyesdb_is_imported_only_when_it_is_used(tmp_path: Path) -> None:
     options = ("-p", "pyesdb_pytest", "-p", "no:hypothesispytest", "-p", "no:cov")
     assert "1 passed" in pytest_of_a_user(tmp_path, UNUSED, *options)
 
 
-@pytest.mark.slow
 def test_every_fixture_has_a_docstring(tmp_path: Path) -> None:
     said = pytest_of_a_user(tmp_path, USERS, "-p", "pyesdb_pytest", "--fixtures", "-v")
     for name in ("store", "database", "async_store", "async_database", "clock", "types"):

@@ -166,6 +166,7 @@ VALUES = st.recursive(
 BYTES = st.binary(max_size=200) | VALUES.map(encode)
 
 
+@pytest.mark.slow
 @given(BYTES)
 def test_no_bytes_break_a_decoder(data: bytes) -> None:
     """Each is a value of its type, or refused."""
@@ -188,6 +189,7 @@ def test_no_bytes_break_a_decoder(data: bytes) -> None:
             pass
 
 
+@pytest.mark.slow
 @given(st.lists(BYTES, max_size=3), st.integers(0, 10))
 def test_a_command_round_trips_through_the_codec(texts: list[bytes], count: int) -> None:
     """What is encoded is decoded as it was, whatever its events have."""

@@ -20,6 +20,8 @@ from tests.support.worker.booking import (
     environment,
 )
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(params=["directory", "server"])
 def booking(request: pytest.FixtureRequest, data_dir: Path, tmp_path: Path) -> Iterator[Booking]:

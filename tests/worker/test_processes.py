@@ -50,6 +50,7 @@ def handled(folder: Path) -> set[tuple[str, int]]:
     return {(line.split()[0], int(line.split()[1])) for line in lines}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("half", "number"),
     [("threads", signal.SIGTERM), ("tasks", signal.SIGTERM), ("tasks", signal.SIGINT)],
@@ -75,6 +76,7 @@ def test_a_signal_lets_the_event_in_flight_finish(
         assert (info.lag, info.in_flight) == (0, 0)
 
 
+@pytest.mark.slow
 def test_the_command_rebuilds_a_projection(start: Start, tmp_path: Path, data_dir: Path) -> None:
     with pyesdb.open(data_dir) as db:
         db.create_store("t-1").append("s", [NewEvent("E"), NewEvent("E")])
@@ -182,6 +184,7 @@ def test_workers_are_killed_in_turn_while_the_server_restarts(
         assert workers["threads"].poll() is None
 
 
+@pytest.mark.slow
 def test_listen_serves_health_and_metrics(start: Start, data_dir: Path) -> None:
     [port] = free_ports(1)
     worker = start("tasks", "--data", data_dir, "--listen", f"127.0.0.1:{port}")

@@ -72,6 +72,7 @@ def test_a_token_gets_the_changes_of_its_own_stores() -> None:
         assert len(report(client, foreign)[2]) == 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("notices", [True, False])
 def test_writes_of_another_process_wake_the_worker(
     local: Harness, monkeypatch: pytest.MonkeyPatch, *, notices: bool
@@ -140,6 +141,7 @@ def test_commits_of_the_same_process_are_reported_once_and_cause_no_polls(
     assert (report(watched, cursor)[2], stamps.call_count) == ({}, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_store_notices", [True, False])
 def test_a_write_by_a_short_lived_process_between_two_checks_is_detected(
     watched: Any, data_dir: Path, monkeypatch: pytest.MonkeyPatch, *, has_store_notices: bool
@@ -158,6 +160,7 @@ def test_a_write_by_a_short_lived_process_between_two_checks_is_detected(
     assert set(report(watched, cursor)[2]) == {"default", "t-1", "t-2"}
 
 
+@pytest.mark.slow
 def test_a_process_that_keeps_the_directory_open_is_noticed(watched: Any, data_dir: Path) -> None:
     cursor, script = report(watched)[0], APPEND + "    print(flush=True), sys.stdin.read()"
     command = [sys.executable, "-c", script, data_dir, "t-2"]

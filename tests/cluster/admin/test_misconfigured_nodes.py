@@ -28,6 +28,8 @@ from tests.support.cluster.ports import free_ports
 from tests.support.cluster.serving import Cluster
 from tests.support.waiting import equals, until
 
+pytestmark = pytest.mark.slow
+
 OTHER = "another secret of these tests"
 
 
@@ -129,7 +131,6 @@ def test_a_node_whose_clock_drifts_hands_clients_and_logs_to_the_others(
         assert [event.type for event in store.read("s")] == ["Before", "After"]
 
 
-@pytest.mark.slow
 def test_a_second_node_with_the_same_name_is_refused(
     make: Make, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -181,7 +182,6 @@ def test_a_log_server_that_does_not_sync_is_refused_also_at_a_later_start(
         pass
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("program")
 def test_the_directory_of_another_cluster_of_the_same_name_is_refused(tmp_path: Path) -> None:
     """Its stores would go on with the logs of other stores. Name, node and secret are equal."""

@@ -109,6 +109,7 @@ def test_a_replica_reports_the_hash_chain_at_recent_entries_and_at_every_thousan
 # -- a cluster
 
 
+@pytest.mark.slow
 def test_replicas_of_a_store_in_use_are_equal(nodes: Nodes) -> None:
     stores = [nodes.databases[n].create_store("shop", exist_ok=True) for n in (0, 1)]
     stopped = Event()
@@ -149,6 +150,7 @@ def settled(nodes: Nodes) -> ClusterState:
         assert time.monotonic() < end
 
 
+@pytest.mark.slow
 def test_an_unresponsive_node_is_reported(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     nodes.databases[0].create_store("shop").append("s", NewEvent("E"))
     seen = of(nodes)
@@ -173,6 +175,7 @@ def test_an_unresponsive_node_is_reported(nodes: Nodes, monkeypatch: pytest.Monk
     assert [found.node for found in after.stores[0].copies] == ["a", "b"]
 
 
+@pytest.mark.slow
 def test_replicas_that_a_running_node_does_not_list_are_not_reported_as_healthy(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -195,6 +198,7 @@ def test_replicas_that_a_running_node_does_not_list_are_not_reported_as_healthy(
     assert [each.node for each in found.stores[0].copies] == ["a", "c"]
 
 
+@pytest.mark.slow
 def test_a_wrong_clock_is_reported(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     real = nodes.ask
 
@@ -301,6 +305,7 @@ def test_the_commands_report_whether_the_cluster_is_healthy(
         assert answer.lines[-1] == f"node b was not verified: {status.SILENT}"
 
 
+@pytest.mark.slow
 def test_a_store_created_during_the_check_is_not_reported_to_have_lost_its_log(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:

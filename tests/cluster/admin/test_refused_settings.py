@@ -16,6 +16,8 @@ from pyesdb.model.keys import Key
 from tests.support.cluster.fixtures import SECRET, three
 from tests.support.cluster.nodes import Nodes
 
+pytestmark = pytest.mark.slow
+
 KEY = b"k" * 32
 
 
@@ -30,7 +32,6 @@ def test_a_node_refuses_to_start_with_an_unsupported_setting(
     assert not (tmp_path / "a").exists()
 
 
-@pytest.mark.slow
 def test_an_encrypted_backup_is_not_restored_before_the_upgrade(
     nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -44,7 +45,6 @@ def test_an_encrypted_backup_is_not_restored_before_the_upgrade(
     assert "shop" not in db.list_stores()
 
 
-@pytest.mark.slow
 def test_durability_os_is_refused(nodes: Nodes) -> None:
     db = nodes.databases[0]
     for call, name in (db.create_store, "a"), (db.update_store, "default"), (db.save_template, "t"):
@@ -54,7 +54,6 @@ def test_durability_os_is_refused(nodes: Nodes) -> None:
     assert db.create_store("a", durability="fsync").info().config.origin("durability") == "store"
 
 
-@pytest.mark.slow
 def test_a_restored_store_with_durability_os_gets_fsync_in_a_cluster(
     nodes: Nodes, tmp_path: Path
 ) -> None:

@@ -53,6 +53,8 @@ from tests.support.cluster.zones import log, placed
 from tests.support.machine.plugin import Recorder
 from tests.support.waiting import equals, until
 
+pytestmark = pytest.mark.slow
+
 RENEW = "Replace the files with renewed ones, then send SIGHUP to the server (systemctl reload)"
 FOLLOWED = {
     RENEW: "test_tls::test_a_certificate_is_renewed_by_following_the_advice_in_the_status",
@@ -319,7 +321,6 @@ def data_in(backup: Path | str, folder: Path) -> list[Any]:
         return [event.json() for event in db.restore_backup(backup).read("s")]
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("quick")
 @pytest.mark.parametrize("later", [1, 20])
 def test_the_remedy_backs_up_a_diverged_replica_before_it_is_replaced(
@@ -348,7 +349,6 @@ def test_the_remedy_backs_up_a_diverged_replica_before_it_is_replaced(
     assert data_in(tmp_path / "saved", tmp_path / "restored") == ["x" * 10] * 4
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("quick")
 def test_a_resolved_problem_is_no_longer_reported(nodes: Nodes) -> None:
     fill(nodes, 2)
@@ -365,7 +365,6 @@ def test_a_resolved_problem_is_no_longer_reported(nodes: Nodes) -> None:
     assert nodes.databases[2].get_store_status("shop") == pyesdb.StoreStatus.RUNNING
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("quick")
 @pytest.mark.parametrize("lost", ["folder", "file"])
 @pytest.mark.parametrize("state", ["written", "idle", "asleep"])
@@ -403,7 +402,6 @@ def damage_copies(nodes: Nodes, names: str) -> None:
         assert not overview(nodes).verify(name, "shop", None).ok
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("quick")
 def test_a_damaged_replica_needs_no_backup_if_another_is_intact(nodes: Nodes) -> None:
     fill(nodes, 3, size=20_000)
@@ -415,7 +413,6 @@ def test_a_damaged_replica_needs_no_backup_if_another_is_intact(nodes: Nodes) ->
     check_well(nodes, 3)
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("quick")
 def test_the_remedy_for_damaged_replicas_restores_a_backup_under_a_new_id(
     nodes: Nodes, data_dir: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -432,7 +429,6 @@ def test_the_remedy_for_damaged_replicas_restores_a_backup_under_a_new_id(
     assert len(list(data_dir.glob("*/stores/shop/store.db"))) == 3
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("quick")
 def test_the_status_names_a_store_that_prevents_the_deletion_of_a_shared_stream(
     nodes: Nodes, data_dir: Path, tmp_path: Path
@@ -459,7 +455,6 @@ def test_the_status_names_a_store_that_prevents_the_deletion_of_a_shared_stream(
     assert db.store("neighbour").append("t", NewEvent("E")).version == 1
 
 
-@pytest.mark.slow
 def test_the_status_warns_until_all_nodes_have_the_same_raft_group_setting(nodes: Nodes) -> None:
     fill(nodes, 2)
     cast("Any", node_of(nodes.databases[1])).periods.raft_group = "own"
@@ -472,7 +467,6 @@ def test_the_status_warns_until_all_nodes_have_the_same_raft_group_setting(nodes
     check_well(nodes, 2)
 
 
-@pytest.mark.slow
 def test_the_problem_of_a_shared_stream_is_printed_once(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -489,7 +483,6 @@ def test_the_problem_of_a_shared_stream_is_printed_once(
     assert text.count("has no leader") == text.count("(3 in all): its log has no leader") == 1
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("quick")
 def test_a_halted_replica_continues_after_its_node_is_upgraded(
     nodes: Nodes, replayed: Recorder, monkeypatch: pytest.MonkeyPatch
@@ -517,7 +510,6 @@ def five(data_dir: Path, program: Path) -> Iterator[Nodes]:
     made.discard()
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("quick")
 def test_each_placement_warning_is_resolved_by_its_remedy(five: Nodes) -> None:
     """A node gets its zone as `serve --zone` records it, and is added by ending its drain."""

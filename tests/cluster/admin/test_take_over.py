@@ -43,7 +43,7 @@ from tests.support.cluster.fixtures import SECRET, three
 from tests.support.cluster.nodes import Nodes, log_servers
 from tests.support.cluster.serving import Cluster, wait_until_healthy
 
-pytestmark = pytest.mark.timeout(240)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
 
 
 def fill(base: Path) -> tuple[str, str]:
@@ -176,7 +176,6 @@ def test_an_interrupted_take_over_starts_each_log_after_the_last_entry_of_its_st
         assert max(1, log.first) == last_entry(folder / "store.db", None) + 1, store_id
 
 
-@pytest.mark.slow
 def test_a_take_over_of_a_large_directory_starts_its_stores_as_sleeping(
     tmp_path: Path, replication: Replication, monkeypatch: pytest.MonkeyPatch
 ) -> None:

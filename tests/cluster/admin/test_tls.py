@@ -34,6 +34,8 @@ from tests.support.cluster.fixtures import SECRET, Make, three
 from tests.support.cluster.serving import Cluster
 from tests.support.waiting import equals, until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def authority(tmp_path: Path) -> Authority:
@@ -201,7 +203,6 @@ def test_logs_use_a_renewed_certificate(make: Make, authority: Authority) -> Non
     until(lambda: equals(certificate_of_log_port(members[0], tls), second))
 
 
-@pytest.mark.slow
 def test_a_restarted_log_server_does_not_load_a_refused_certificate(
     make: Make, authority: Authority
 ) -> None:

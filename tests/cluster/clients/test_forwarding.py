@@ -36,7 +36,7 @@ from tests.support.server import tools
 from tests.support.server.raw_client import HELLO, raw
 from tests.support.waiting import reaches, until
 
-pytestmark = pytest.mark.smoke
+pytestmark = [pytest.mark.slow, pytest.mark.smoke]
 
 LONGEST_S = 60
 
@@ -243,7 +243,6 @@ def test_other_nodes_store_events_while_the_disk_of_one_is_full(
         until(lambda: reaches(here.version("s"), 3))
 
 
-@pytest.mark.slow
 def test_other_nodes_wake_a_store_while_the_catalog_of_one_cannot_be_written(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -268,7 +267,6 @@ def test_other_nodes_wake_a_store_while_the_catalog_of_one_cannot_be_written(
             assert other.store("second").append("s", NewEvent("E", 3)).version == 1
 
 
-@pytest.mark.slow
 def test_an_unwritable_store_occupies_no_thread(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -302,7 +300,6 @@ def halt_catalog(served: Served, node: int, patch: pytest.MonkeyPatch) -> None:
     until(lambda: system.health.is_halted)
 
 
-@pytest.mark.slow
 def test_a_node_with_a_halted_catalog_answers_for_a_store_that_only_it_hosts(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -324,7 +321,6 @@ def by_port_of(served: Served, first: int) -> Any:
     return lambda *given: sorted(real(*given), key=lambda one: one.hosts[0][1] != port)
 
 
-@pytest.mark.slow
 def test_a_client_that_does_not_read_gets_a_limited_number_of_answers(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:

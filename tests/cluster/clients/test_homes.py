@@ -25,6 +25,8 @@ from tests.support.cluster.served import SECRET, Served, reconfigure
 from tests.support.server.raw_client import HELLO, raw
 from tests.support.waiting import equals, until
 
+pytestmark = pytest.mark.slow
+
 STORES = [f"shop-{number}" for number in range(6)]
 
 

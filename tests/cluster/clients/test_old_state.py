@@ -24,6 +24,8 @@ from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.placement import LONGEST_S
 from tests.support.cluster.served import PEER, Served
 
+pytestmark = pytest.mark.slow
+
 BALANCE = Decider(initial=int, evolve=lambda balance, event: balance + event.json())
 
 

@@ -20,6 +20,8 @@ from tests.support.cluster.served import Served
 from tests.support.cluster.store_elsewhere import shop
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 
 @contextmanager
 def unreachable(served: Served, nodes: list[int]) -> Iterator[None]:

@@ -14,6 +14,8 @@ from pyesdb.cluster.upkeep import log_scrubbing
 from pyesdb.cluster.upkeep.log_scrubbing import LogScrubber
 from tests.support.cluster.nodes import start_log_servers
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.usefixtures("program")
 def test_the_logs_of_a_single_node_are_checked_for_lost_entries(

@@ -146,6 +146,7 @@ def test_a_replica_with_events_that_no_other_has_is_not_deleted(
         assert len(list(node.layout.trash.glob("shop.unknown.*/store.db"))) == aside
 
 
+@pytest.mark.slow
 def test_a_node_without_a_catalog_copies_it_even_while_the_logs_are_lost(
     nodes: Nodes, data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -180,6 +181,7 @@ def sizes(logs: Replication) -> list[LogSize] | None:
         return None
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(120)
 def test_a_returning_server_does_not_bring_back_abandoned_logs(make: Make) -> None:
     members = three()

@@ -126,6 +126,7 @@ def test_the_first_entry_of_a_log_is_not_taken_from_an_empty_replica() -> None:
     assert logs.first_entry(0) == 2
 
 
+@pytest.mark.slow
 def test_a_node_is_notified_of_a_new_leader(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     logs, resent = nodes.replications[0], threading.Event()
     stream, connection = f"{nodes.prefix}-0", logs._connection

@@ -31,6 +31,8 @@ from tests.support.cluster.serving import Cluster, wait_until_healthy
 from tests.support.cluster.writer import Writer
 from tests.support.waiting import equals, until
 
+pytestmark = pytest.mark.slow
+
 LONGEST_S = 120
 
 
@@ -62,7 +64,6 @@ def test_drained_nodes_are_removed_from_a_log_one_at_a_time() -> None:
 # -- stores
 
 
-@pytest.mark.slow
 def test_a_drained_node_moves_its_stores_to_the_others(served: Served) -> None:
     nodes = served.nodes
     with pyesdb.open(served.url(0)) as db:
@@ -134,7 +135,6 @@ def test_the_status_counts_the_stores_that_must_still_move_off_a_stopped_drained
         until(lambda: equals(left(), 0))
 
 
-@pytest.mark.slow
 def test_a_store_is_recovered_from_the_trash_of_drained_nodes(
     served: Served,
 ) -> None:

@@ -11,6 +11,8 @@ from tests.support.membership.schedules import Operator
 from tests.support.membership.world import World
 from tests.support.options import chosen
 
+pytestmark = pytest.mark.slow
+
 SEED = int(chosen.seed or 0)
 CLUSTERS = [("abc", 5, ""), ("abcde", 5, ""), ("a", 5, ""), ("abc", 4, ""), ("abc", 4, "ab")]
 """The nodes, the machine version, and the nodes of an earlier release."""

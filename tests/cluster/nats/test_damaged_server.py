@@ -91,6 +91,7 @@ def test_damaged_data_is_kept_until_it_can_be_replaced(
     assert not list(server.folder.rglob(snapshot.name))
 
 
+@pytest.mark.slow
 def test_another_program_on_the_port_is_not_mistaken_for_the_log_server(make: Make) -> None:
     server = make(three())
     server.start()

@@ -27,6 +27,8 @@ from tests.support.cluster.fixtures import SECRET, Make, three
 from tests.support.cluster.log_servers import fake, one
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 STARTS = """
 import sys, time
 from pathlib import Path
@@ -234,7 +236,6 @@ def test_the_error_names_a_log_port_that_is_in_use(make: Make) -> None:
         make(members).start()
 
 
-@pytest.mark.slow
 def test_the_error_names_the_server_of_a_deleted_directory(make: Make) -> None:
     members = three()
     server = make(members)
@@ -259,7 +260,6 @@ def test_a_port_holder_is_found_only_at_the_same_address() -> None:
     assert os.getpid() not in find_port_holders(LOOPBACK, port)
 
 
-@pytest.mark.slow
 def test_a_forming_cluster_logs_the_missing_node(
     make: Make, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -276,7 +276,6 @@ def test_a_forming_cluster_logs_the_missing_node(
         first.wait_until_formed(60, stop_when_logged)
 
 
-@pytest.mark.slow
 def test_the_monitoring_port_answers_only_under_its_secret_path(make: Make) -> None:
     server, other = make(one()), make(one(), folder="other")
     server.start()

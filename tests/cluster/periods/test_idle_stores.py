@@ -1,11 +1,15 @@
 """A node closes the files of stores that are not in use, and still follows their logs."""
 
+import pytest
+
 from pyesdb import NewEvent
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.scavenging import clean_replicas
 from tests.support.cluster.copies import are_equal, fill
 from tests.support.cluster.nodes import Nodes
 from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
 
 
 def test_an_idle_replica_stays_closed_until_an_entry_arrives(nodes: Nodes) -> None:

@@ -41,6 +41,8 @@ from tests.support.cluster.served import overview
 from tests.support.cluster.serving import Cluster
 from tests.support.waiting import equals, until
 
+pytestmark = pytest.mark.slow
+
 
 def copy(entry: int, *, is_readable: bool = True, history: int = 0) -> CopyState:
     if not is_readable:
@@ -126,7 +128,6 @@ class Shop:
         return abandoned_streams.abandon_stream(self.nodes[number], request)
 
 
-@pytest.mark.slow
 def test_a_node_applies_no_entry_of_a_stream_that_it_has_abandoned(nodes: Nodes) -> None:
     """The stream still exists here, as it may for a moment on the servers that lag."""
     shop = Shop(nodes)
@@ -147,7 +148,6 @@ def test_a_node_applies_no_entry_of_a_stream_that_it_has_abandoned(nodes: Nodes)
     assert data(nodes.databases[1]) == [0]
 
 
-@pytest.mark.slow
 def test_the_period_ends_only_when_all_nodes_have_answered(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -177,7 +177,6 @@ def test_the_period_ends_only_when_all_nodes_have_answered(
     assert [data(one) for one in nodes.databases] == [[0, 1, 2]] * 3
 
 
-@pytest.mark.slow
 def test_an_unreadable_replica_reports_the_last_entry_that_it_received(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -194,7 +193,6 @@ def test_an_unreadable_replica_reports_the_last_entry_that_it_received(
         shop.abandon(1)
 
 
-@pytest.mark.slow
 def test_abandoning_a_stream_requires_a_stream_name_and_a_known_store(nodes: Nodes) -> None:
     shop = Shop(nodes)
     shop.incarnation += 1
@@ -205,7 +203,6 @@ def test_abandoning_a_stream_requires_a_stream_name_and_a_known_store(nodes: Nod
         shop.abandon(1)
 
 
-@pytest.mark.slow
 def test_a_file_that_is_leaving_the_trash_counts_as_a_replica(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -224,7 +221,6 @@ def test_a_file_that_is_leaving_the_trash_counts_as_a_replica(
         shop.abandon(1)
 
 
-@pytest.mark.slow
 def test_a_file_that_has_moved_to_a_newer_id_counts_as_a_replica(nodes: Nodes) -> None:
     """The store is recovered after the request has read its record."""
     shop = Shop(nodes)
@@ -236,7 +232,6 @@ def test_a_file_that_has_moved_to_a_newer_id_counts_as_a_replica(nodes: Nodes) -
     assert abandoned_streams.has_replica(node, removed)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("new_ids", [["market"], ["market", "mall"]], ids=["once", "twice"])
 def test_a_file_under_a_previous_id_counts_as_a_replica(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch, new_ids: list[str]
@@ -271,7 +266,6 @@ def test_a_file_under_a_previous_id_counts_as_a_replica(
     until(has_answered)
 
 
-@pytest.mark.slow
 def test_a_lagging_node_moves_its_file_from_the_oldest_id_instead_of_copying(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -25,6 +25,8 @@ from tests.support.cluster.placement import FIVE, LONGEST_S, having, hosts, wait
 from tests.support.cluster.served import Served, overview
 from tests.support.waiting import equals, until
 
+pytestmark = pytest.mark.slow
+
 
 def test_replicas_are_spread_evenly_and_few_of_them_move() -> None:
     stores = range(1, 1001)
@@ -136,7 +138,6 @@ def test_a_restore_does_not_replace_a_default_store_that_is_in_use_on_other_node
     until(lambda: equals(having(nodes, "default"), hosts(nodes, "default")))
 
 
-@pytest.mark.slow
 def test_the_only_replica_is_not_deleted(
     served: Served, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

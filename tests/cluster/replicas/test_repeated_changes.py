@@ -16,6 +16,8 @@ from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.restored_store import shop
 from tests.support.server.repeated_requests import answer, begin, carrying_out
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def late_nodes(monkeypatch: pytest.MonkeyPatch) -> None:

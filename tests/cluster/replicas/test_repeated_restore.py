@@ -22,6 +22,8 @@ from tests.support.cluster.restored_store import shop
 from tests.support.server.repeated_requests import answer, carrying_out
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 POLLS = 10
 """A thread that has checked so often whether a node has a copy is waiting for one."""
 

@@ -41,6 +41,8 @@ from tests.support.cluster.tenants import share
 from tests.support.cluster.zones import excluding, log, placed
 from tests.support.waiting import equals, until
 
+pytestmark = pytest.mark.slow
+
 STORES = range(1, 301)
 Logs = dict[int, frozenset[str]]
 
@@ -289,7 +291,6 @@ def five(
         server.set_draining(yes=False)
 
 
-@pytest.mark.slow
 def test_replicas_and_logs_follow_the_zones(five: Five, servers: list[LogServer]) -> None:
     def spread(logs: Logs) -> bool:
         return all(sorted(zones[node] for node in nodes) == [*"xyz"] for nodes in logs.values())
@@ -329,7 +330,6 @@ def test_replicas_and_logs_follow_the_zones(five: Five, servers: list[LogServer]
     append(2)
 
 
-@pytest.mark.slow
 def test_changing_the_replicas_setting_moves_the_replicas_and_the_log(five: Five) -> None:
     def arrive(count: int) -> None:
         """Wait until copies and log are on so many nodes, then append."""
@@ -364,7 +364,6 @@ def test_changing_the_replicas_setting_moves_the_replicas_and_the_log(five: Five
     assert [event.json() for event in db.store("shop").read("s")] == [1, 5, 3]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("has_zones", [True, pytest.param(False, marks=pytest.mark.long)])
 def test_shared_streams_follow_replica_counts_zones_and_a_drain(
     five: Five, has_zones: bool
@@ -403,7 +402,6 @@ def test_shared_streams_follow_replica_counts_zones_and_a_drain(
     until(lambda: all(are_equal(five.nodes, name) for name in counts))
 
 
-@pytest.mark.slow
 def test_the_status_shows_zones_and_their_warnings(
     five: Five, monkeypatch: pytest.MonkeyPatch
 ) -> None:

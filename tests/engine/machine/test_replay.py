@@ -39,6 +39,7 @@ def change_runs(folder: Path, change: Callable[[dict[str, Any]], Any]) -> None:
     (folder / "runs").write_bytes(msgspec.msgpack.encode(runs))
 
 
+@pytest.mark.slow
 def test_equal_replays_pass(recorded: Path) -> None:
     done = replay(recorded)
     assert done.returncode == 0, done.stderr
@@ -76,6 +77,7 @@ def test_chains_are_equal_on_other_versions_of_python(
         assert "1 runs replayed, 0 differ" in done.stdout
 
 
+@pytest.mark.slow
 def test_a_catalog_is_replayed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     recorder = Recorder(tmp_path)
     with monkeypatch.context() as patch:
@@ -88,6 +90,7 @@ def test_a_catalog_is_replayed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.slow
 def test_a_differing_chain_is_detected(recorded: Path) -> None:
     change_runs(recorded, lambda run: run.update(chain=b"\1" * 16))
     done = replay(recorded)
@@ -96,6 +99,7 @@ def test_a_differing_chain_is_detected(recorded: Path) -> None:
     assert "the chain differs" in done.stdout
 
 
+@pytest.mark.slow
 def test_a_differing_table_is_detected_and_named(recorded: Path) -> None:
     change_runs(recorded, lambda run: run["digest"].update(event_tag="something else"))
     done = replay(recorded)
@@ -103,6 +107,7 @@ def test_a_differing_table_is_detected_and_named(recorded: Path) -> None:
     assert "['event_tag'] differ" in done.stdout
 
 
+@pytest.mark.slow
 def test_a_differing_entry_is_detected(recorded: Path) -> None:
     entries = (recorded / "entries").read_bytes()
     runs = msgspec.msgpack.decode((recorded / "runs").read_bytes())

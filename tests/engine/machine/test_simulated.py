@@ -152,6 +152,7 @@ def some_append(random: Random, number: int, stream: str) -> c.AppendEvents:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rates", FAULTS)
 @pytest.mark.parametrize("seed", range(3))
 def test_all_replicas_end_with_equal_files(tmp_path: Path, seed: int, rates: str) -> None:
@@ -179,6 +180,7 @@ def test_all_replicas_end_with_equal_files(tmp_path: Path, seed: int, rates: str
     once_each(members[0].outcomes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_all_replicas_agree_on_deferred_events(tmp_path: Path, seed: int) -> None:
     random = Random(seed)
@@ -210,6 +212,7 @@ def test_all_replicas_agree_on_deferred_events(tmp_path: Path, seed: int) -> Non
         member.applier.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_all_replicas_agree_on_stream_recoveries(tmp_path: Path, seed: int) -> None:
     random = Random(seed)

@@ -176,6 +176,7 @@ os.kill(os.getpid(), signal.SIGKILL)
 """
 
 
+@pytest.mark.slow
 def test_a_catalog_with_a_damaged_wal_is_replaced_although_it_knows_every_store(
     data_dir: Path,
 ) -> None:
@@ -190,6 +191,7 @@ def test_a_catalog_with_a_damaged_wal_is_replaced_although_it_knows_every_store(
         assert [event.type for event in db.store("acme").read("s")] == ["E"]
 
 
+@pytest.mark.slow
 def test_a_rebuild_is_refused_while_the_database_is_open(data: Path) -> None:
     for read_only in (False, True):
         with pyesdb.open(data, read_only=read_only), pytest.raises(pyesdb.DatabaseLocked):

@@ -66,6 +66,7 @@ def full(disk: Path) -> Iterator[pyesdb.Database]:
         yield db
 
 
+@pytest.mark.slow
 def test_operations_that_free_space_work_on_a_full_disk(full: pyesdb.Database) -> None:
     full.remove_store("t-1", purge=True)
     full.remove_store("t-2")
@@ -78,6 +79,7 @@ def test_operations_that_free_space_work_on_a_full_disk(full: pyesdb.Database) -
     assert all(full.store(store_id).verify().ok for store_id in ("t-3", "t-4", "t-5"))
 
 
+@pytest.mark.slow
 def test_a_store_that_was_never_used_reports_the_full_disk(full: pyesdb.Database) -> None:
     store = full.store("never-used")
     with pytest.raises(pyesdb.DiskFull):
@@ -86,6 +88,7 @@ def test_a_store_that_was_never_used_reports_the_full_disk(full: pyesdb.Database
         store.read_all().to_list()
 
 
+@pytest.mark.slow
 def test_asynchronous_calls_free_space_too(disk: Path) -> None:
     async def work() -> None:
         async with pyesdb.open_async(disk / "db") as db:
@@ -100,6 +103,7 @@ def test_asynchronous_calls_free_space_too(disk: Path) -> None:
     asyncio.run(work())
 
 
+@pytest.mark.slow
 def test_without_a_reserve_the_wals_of_other_stores_free_space(disk: Path) -> None:
     """As in a directory of an older version, on a disk that is not full to the last byte."""
     with pyesdb.open(disk / "db") as db:
@@ -116,6 +120,7 @@ def test_without_a_reserve_the_wals_of_other_stores_free_space(disk: Path) -> No
         assert db.store("t-1").append("s", NewEvent("X", {"p": "x" * 300_000})).version == 20
 
 
+@pytest.mark.slow
 def test_space_can_be_freed_although_others_refill_the_disk_after_each_step(disk: Path) -> None:
     """Each step by another process, as from a shell: none has logs that it could empty."""
     with pyesdb.open(disk / "db") as db:
@@ -140,6 +145,7 @@ def test_space_can_be_freed_although_others_refill_the_disk_after_each_step(disk
         step(number)
 
 
+@pytest.mark.slow
 def test_the_reserve_is_recreated(disk: Path) -> None:
     with pyesdb.open(disk / "db") as db:
         db.create_store("t").append("s", NewEvent("X"))

@@ -48,6 +48,7 @@ def opening(data_dir: Path) -> Iterator[subprocess.Popen[bytes]]:
         yield process
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("before", [0, 1])
 def test_a_read_waits_for_the_writer(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch, before: int
@@ -64,6 +65,7 @@ def test_a_read_waits_for_the_writer(
     assert found == list(range(EVENTS))
 
 
+@pytest.mark.slow
 def test_a_newly_opened_connection_waits_for_the_writer(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -96,6 +98,7 @@ def test_a_read_waits_while_the_log_has_only_its_header(
     assert log.stat().st_size == 0
 
 
+@pytest.mark.slow
 def test_a_backup_is_retried_while_a_writer_opens_the_store(
     data_dir: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -66,6 +66,7 @@ def shop(site: Site) -> Site:
     return site
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_folded", [False, True])
 def test_a_write_during_the_last_round_is_left_out_and_named(shop: Site, is_folded: bool) -> None:
     ship_beside_a_write(shop)

@@ -7,6 +7,8 @@ import sys
 from pathlib import Path
 from weakref import getweakrefs
 
+import pytest
+
 from pyesdb.engine.sqlite import forking
 from pyesdb.engine.sqlite.connection import FileConnection
 from pyesdb.engine.sqlite.weak_connections import WeakConnections
@@ -31,6 +33,7 @@ for number in range(50):
 """
 
 
+@pytest.mark.slow
 def test_forgotten_connections_do_not_crash_the_process(tmp_path: Path) -> None:
     done = subprocess.run([sys.executable, "-c", FORGETS, str(tmp_path)], check=False, timeout=60)
     assert done.returncode == 0

@@ -56,6 +56,7 @@ def torn(data_dir: Path) -> Path:
     return left_with_a_flipped_page(data_dir, "os")
 
 
+@pytest.mark.slow
 def test_removing_a_store_keeps_the_commits_after_a_damaged_page(data_dir: Path) -> None:
     """They were synced and acknowledged, and a reader is the first to open and close the file."""
     log = Path(f"{left_with_a_flipped_page(data_dir, 'fsync')}-wal").read_bytes()
@@ -68,12 +69,14 @@ def test_removing_a_store_keeps_the_commits_after_a_damaged_page(data_dir: Path)
             db.store("x").read("s").to_list()
 
 
+@pytest.mark.slow
 def test_an_entry_can_be_committed_to_a_torn_wal_that_was_never_synced(torn: Path) -> None:
     commit.commit_into(torn, [catalog_command(Seal, ("", 1), 1, True, 1)], None, durability="os")
     with closing(files.open_reader(torn)) as reader:
         assert files.read_identity(reader)["sealed"] == 1
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("torn")
 def test_a_store_with_durability_os_can_be_removed_although_its_wal_is_torn(
     data_dir: Path,
@@ -90,6 +93,7 @@ def test_a_store_with_durability_os_can_be_removed_although_its_wal_is_torn(
         assert db.store("x").append("s", NewEvent("E")).version == len(left)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", ["_read_header", "_is_damaged"])
 def test_a_wal_that_could_not_be_checked_keeps_commits_after_a_damaged_page(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch, step: str
@@ -111,6 +115,7 @@ def test_a_wal_that_could_not_be_checked_keeps_commits_after_a_damaged_page(
             db.store("x").append("s", NewEvent("E"))
 
 
+@pytest.mark.slow
 def test_copying_a_selection_fails_if_the_wal_has_commits_after_a_damaged_page(
     data_dir: Path,
 ) -> None:
@@ -121,6 +126,7 @@ def test_copying_a_selection_fails_if_the_wal_has_commits_after_a_damaged_page(
         assert "y" not in db.list_stores()
 
 
+@pytest.mark.slow
 def test_a_read_only_handle_reads_up_to_the_damage_and_refuses_a_backup(
     data_dir: Path, tmp_path: Path
 ) -> None:
@@ -135,6 +141,7 @@ def test_a_read_only_handle_reads_up_to_the_damage_and_refuses_a_backup(
         assert not (tmp_path / "backup").exists()
 
 
+@pytest.mark.slow
 def test_a_read_only_handle_reads_the_whole_wal_of_a_killed_process(
     data_dir: Path, tmp_path: Path
 ) -> None:
@@ -150,6 +157,7 @@ def test_a_read_only_handle_reads_the_whole_wal_of_a_killed_process(
         )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", [Compactor.truncate_wal_tail, Compactor.empty_wal])
 def test_freeing_space_never_truncates_a_wal_with_commits_after_a_damaged_page(
     data_dir: Path, how: Callable[[Compactor], bool]
@@ -172,6 +180,7 @@ def sizes_of_a_young_log(store: pyesdb.Store, log: Path) -> set[int]:
     return found
 
 
+@pytest.mark.slow
 def test_a_new_wal_grows_in_steps_and_is_intact_after_a_crash(data_dir: Path) -> None:
     """Its end is written ahead as zeros, so that few syncs must write a new size."""
     with pyesdb.open(data_dir) as db:

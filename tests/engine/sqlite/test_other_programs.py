@@ -244,6 +244,7 @@ def test_damage_without_another_program_is_never_repaired(left: Path, damage: by
     assert list(other_programs.find_mismatches(file)) == damaged
 
 
+@pytest.mark.slow
 def test_any_flipped_bit_is_harmless_or_found(left: Path) -> None:
     """In pages that another program wrote, and in others."""
     file = file_of(left)

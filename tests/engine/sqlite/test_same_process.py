@@ -58,6 +58,7 @@ def read_bytes(file: Path) -> None:
     file.read_bytes()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("look", [look_plainly, read_bytes])
 def test_opening_the_file_elsewhere_in_the_process_loses_nothing(
     tmp_path: Path, look: object
@@ -78,6 +79,7 @@ def test_opening_the_file_elsewhere_in_the_process_loses_nothing(
         assert db.store("acme").verify().ok
 
 
+@pytest.mark.slow
 def test_a_file_that_is_opened_while_it_closes_is_locked_again(tmp_path: Path) -> None:
     """The close of the only connection has released the locks, and another one opens meanwhile."""
     with pyesdb.open(tmp_path) as db:

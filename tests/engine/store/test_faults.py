@@ -116,6 +116,7 @@ def test_a_full_disk_stores_nothing_and_the_store_stays_usable(
     assert victim.append("s", [NewEvent("E", "x" * 2000) for _ in range(40)]).position == 42
 
 
+@pytest.mark.slow
 def test_a_store_continues_after_a_really_full_disk_is_enlarged(tmp_path: Path) -> None:
     mount = tmp_path / "disk"
     mount.mkdir()

@@ -458,6 +458,7 @@ def command_line(*arguments: str) -> str:
             process.kill()
 
 
+@pytest.mark.slow
 def test_the_command_line_of_a_process_is_shortened_for_error_messages() -> None:
     line = command_line(
         "-c", "import time\nprint(1, flush=True)\ntime.sleep(60)\n" + "x = 1\n" * 99
@@ -466,6 +467,7 @@ def test_the_command_line_of_a_process_is_shortened_for_error_messages() -> None
     assert (len(line), line.count("\n")) == (80, 0)
 
 
+@pytest.mark.slow
 def test_the_command_line_of_a_process_omits_the_folder_of_its_program(tmp_path: Path) -> None:
     program = tmp_path / ("d" * 100) / "worker.py"
     program.parent.mkdir()

@@ -66,6 +66,7 @@ with pyesdb.open(sys.argv[1]) as db:
 """
 
 
+@pytest.mark.slow
 def test_a_file_size_limit_counts_as_a_full_disk(data_dir: Path) -> None:
     assert output_of(LIMITED, str(data_dir)) == "True"
 
@@ -83,5 +84,6 @@ with pyesdb.open(sys.argv[1]) as db:
 """
 
 
+@pytest.mark.slow
 def test_a_backup_over_the_file_size_limit_raises_disk_full(data_dir: Path) -> None:
     assert output_of(COPIED, str(data_dir)).split() == ["disk_full"] * 2

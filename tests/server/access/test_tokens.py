@@ -60,6 +60,7 @@ def test_a_removed_token_ends_its_connections(database: Any, server: Serving) ->
         assert untouched.store().stats().events == 0
 
 
+@pytest.mark.slow
 def test_a_token_removed_by_another_process_ends_its_connections(
     database: Any, server: Serving, tmp_path: Path
 ) -> None:

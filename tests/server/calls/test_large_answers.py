@@ -40,6 +40,7 @@ def client(database: Any, sizes: list[int]) -> Iterator[Any]:
         yield db
 
 
+@pytest.mark.slow
 def test_large_events_are_sent_in_messages_of_limited_size(client: Any, sizes: list[int]) -> None:
     store = client.store()
     wanted = list(range(COUNT + 40))

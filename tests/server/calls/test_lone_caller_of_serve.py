@@ -22,6 +22,8 @@ from tests.support.server.serve_command import make_certificate, served
 from tests.support.server.waiting_call import Caller
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 WARM = OPEN_AFTER + 2 * LONE_CALLS
 
 

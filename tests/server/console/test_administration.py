@@ -18,6 +18,8 @@ from tests.support.cluster.store_elsewhere import shop
 from tests.support.server.console import Browser, browser
 from tests.support.server.http import HttpServer, http_server
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["program", "served"]
 
 
@@ -126,7 +128,6 @@ def test_the_reference_has_every_route(admin: Browser) -> None:
     assert [route["id"] for route in filtered] == ["get_openapi"]
 
 
-@pytest.mark.slow
 def test_each_curl_example_is_a_valid_api_request(tmp_path: Path) -> None:
     """An example may name something that does not exist, but it must be a valid request."""
     with http_server(tmp_path) as server, browser(server.port, server.token) as admin:
@@ -147,7 +148,6 @@ def test_each_curl_example_is_a_valid_api_request(tmp_path: Path) -> None:
         assert not refused, "\n".join(refused)
 
 
-@pytest.mark.slow
 def test_a_cluster_shows_its_replicas_and_can_be_drained_and_upgraded(served: Served) -> None:
     with pyesdb.open(served.url(0)) as db, browser(served.servers[0].port, SECRET) as admin:
         having, _ = shop(served)

@@ -16,6 +16,8 @@ from tests.support.server.console import Browser, browser
 from tests.support.server.tools import Serving
 from tests.support.shipping import Site, bucket_content, site, texts_in
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["site"]
 TAB = "/stores/acme/backups"
 
@@ -219,7 +221,6 @@ def test_pages_and_metrics_report_a_failure_when_no_shipper_runs(
         assert "Failing" in user.get("/server").one("#shipping").text
 
 
-@pytest.mark.slow
 def test_each_form_parses_time_formats_correctly(site: Site, operator: Browser) -> None:
     """The times are before the window, and have passed, so the refusals show how each was read."""
     table = spelled_times.WITH_ZONE | spelled_times.WITHOUT_ZONE | spelled_times.REFUSED

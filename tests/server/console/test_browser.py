@@ -29,7 +29,7 @@ from tests.support.worker.harness import Harness
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Route
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 Check = Callable[[str, str], None]
 """Waits for an element with a text, and then examines the whole page."""

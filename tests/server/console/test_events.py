@@ -15,6 +15,8 @@ from tests.support.programs import program
 from tests.support.server.console import Browser, Element, Page, fields_of
 from tests.support.server.http import HttpServer
 
+pytestmark = pytest.mark.slow
+
 MARKUP = "\"'></textarea></title><blink z=1>{{7*7}}&amp;\u202e"
 SHOWN = MARKUP.replace("\u202e", "\\u202e")
 
@@ -373,7 +375,6 @@ def snippets(page: Page) -> dict[str, str]:
     return {each.one("b").text: each.one("pre").raw_text for each in page.all(".snippet")}
 
 
-@pytest.mark.slow
 def test_the_code_samples_for_an_empty_store_append_an_event(
     admin: Browser, server: HttpServer, store: pyesdb.Store
 ) -> None:
@@ -383,7 +384,6 @@ def test_the_code_samples_for_an_empty_store_append_an_event(
     assert [event.json() for event in store.read("order-1")] == [{"total": 42}] * 3
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "parameters", "types", "ways"),
     [

@@ -13,6 +13,8 @@ from tests.support.server.console import Browser, browser, fields_of
 from tests.support.server.http import HttpServer
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 
 def session_of(user: Browser) -> tuple[str, str]:
     return next((n, v) for n, v in user.client.cookies.items() if n.endswith("-session"))

@@ -16,6 +16,8 @@ from tests.support.server.console import Browser, browser
 from tests.support.server.http import http_client
 from tests.support.server.tools import Serving, serving
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def cluster() -> ScriptedCluster:

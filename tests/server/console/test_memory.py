@@ -13,6 +13,8 @@ from pyesdb.server.console.panel import EventPanel
 from tests.support.server.console import browser
 from tests.support.server.tools import serving
 
+pytestmark = pytest.mark.slow
+
 
 def count_objects(kind: type) -> int:
     return sum(type(each) is kind for each in gc.get_objects())

@@ -1,8 +1,12 @@
 """The form that redacts events."""
 
+import pytest
+
 import pyesdb
 from pyesdb import NewEvent
 from tests.support.server.console import Browser
+
+pytestmark = pytest.mark.slow
 
 
 def test_only_the_previewed_redaction_runs(

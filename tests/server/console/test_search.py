@@ -9,6 +9,8 @@ from pyesdb import NewEvent
 from tests.support.server.console import Browser, Element, Page, fields_of
 from tests.support.waiting import equals, until
 
+pytestmark = pytest.mark.slow
+
 ID = UUID("0a1b2c3d-0000-4000-8000-00000000beef")
 
 

@@ -7,6 +7,8 @@ from pyesdb import NewEvent, operations, select
 from tests.server.console.test_subscriptions import park, parked
 from tests.support.server.console import Browser, Page
 
+pytestmark = pytest.mark.slow
+
 
 def refused(admin: Browser, question: Page, **values: str) -> Page:
     answer = admin.submit(question, **values)

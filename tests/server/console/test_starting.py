@@ -24,6 +24,8 @@ from tests.support.programs import node_package, program
 from tests.support.server.console import Browser, browser
 from tests.support.server.serve_command import COMMAND
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def data(tmp_path: Path) -> Path:

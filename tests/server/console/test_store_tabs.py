@@ -12,6 +12,8 @@ from pyesdb.config.settings import BY_NAME
 from tests.support.server.console import Browser, Element, browser
 from tests.support.server.http import HttpServer, http_server
 
+pytestmark = pytest.mark.slow
+
 MARKUP = "\"'><blink>a/b #1?&x"
 
 
@@ -258,7 +260,6 @@ def test_the_audit_shows_only_the_stores_of_the_token(
     assert {row[2] for row in cells(reader.get("/audit"))} == {store.id}
 
 
-@pytest.mark.slow
 def test_a_long_audit_is_paged_without_a_gap(tmp_path: Path) -> None:
     with pyesdb.open(tmp_path, durability="os") as db:
         db.create_store("old")

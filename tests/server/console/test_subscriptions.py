@@ -10,6 +10,8 @@ from tests.support.server.console import Browser, browser
 from tests.support.server.http import HttpServer
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 MARKUP = "\"'><blink>a/b #1?&x"
 
 

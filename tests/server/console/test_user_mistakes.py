@@ -9,6 +9,8 @@ from pyesdb import NewEvent, operations, select
 from tests.support.server.console import Browser, Page, browser, fields_of
 from tests.support.server.http import HttpServer
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def base(store: pyesdb.Store) -> str:

@@ -12,6 +12,8 @@ from pyesdb.model import limits
 from tests.support.server.api import Api, Shop, api, messages, ok, positions, problem, shop
 from tests.support.server.http import http_client
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["api", "shop"]
 SIZE = 100_000
 SELECT = "SELECT data FROM events"

@@ -193,6 +193,7 @@ def test_a_write_only_token_can_read_its_tracked_position_and_outcomes(
         problem(own.send("GET", "/events"), 403, "access_denied")
 
 
+@pytest.mark.slow
 def test_each_exceeded_limit_has_its_http_status(api: Api, shop: Shop) -> None:
     large = {"events": [{"type": "E", "data": "x" * (1 << 20)}]}
     found = problem(shop.send("POST", "/stream/events", large, stream="s"), 413, "limit_exceeded")

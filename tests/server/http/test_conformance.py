@@ -13,6 +13,8 @@ from pyesdb.server.http.table import ROUTES
 from tests.support.programs import library
 from tests.support.server.http import PATIENCE_S, http_server
 
+pytestmark = pytest.mark.slow
+
 HOOKS = Path(__file__).parents[2] / "support" / "server" / "schemathesis_hooks.py"
 SETTINGS = f"""
 hooks = '{HOOKS}'

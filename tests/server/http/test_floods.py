@@ -17,7 +17,10 @@ from pyesdb import NewEvent, operations
 from pyesdb.server.gateway.bodies import BODY_BYTES_MAX
 from tests.support.server.http import PATIENCE_S, HttpServer, http_server, raw_request
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc"),
+]
 
 MIB = 1 << 20
 GROWTH_MAX = 384 * MIB
@@ -165,7 +168,6 @@ def test_stalled_claims_are_answered_or_throttled(first_flood: Flood) -> None:
     assert {200} <= first_flood.statuses(connections) <= {200, 429}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("count", "path"),
     [

@@ -17,6 +17,8 @@ from tests.support.server.http import http_client, http_server
 from tests.support.server.serve_command import served
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["api", "shop"]
 
 

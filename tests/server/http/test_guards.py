@@ -24,6 +24,8 @@ from tests.support.server.route_examples import Tour
 from tests.support.server.tools import serving
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["api", "shop"]
 KEY = {"Idempotency-Key": "key"}
 OF_ONE_APPEND = re.compile(r'"duplicate":\w+,"token":"[^"]+"')

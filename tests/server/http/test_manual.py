@@ -13,7 +13,7 @@ from tests.support.docs.commands import HOWTO
 from tests.support.programs import program
 from tests.support.server.api import Api, api
 
-pytestmark = pytest.mark.smoke
+pytestmark = [pytest.mark.slow, pytest.mark.smoke]
 
 __all__ = ["api"]
 

@@ -18,6 +18,8 @@ from tests.support.clock import Clock
 from tests.support.programs import library
 from tests.support.server.tools import serving
 
+pytestmark = pytest.mark.slow
+
 Call = Callable[..., Any]
 EXACT = '{"price":1.10,"big":12345678901234567890123}'
 

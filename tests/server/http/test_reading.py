@@ -38,6 +38,7 @@ def lines(shop: Shop, path: str, **query: Any) -> list[Any]:
     return [json.loads(line) for line in response.content.splitlines()]
 
 
+@pytest.mark.slow
 def test_pages_contain_the_same_events_as_reads_through_the_library(shop: Shop) -> None:
     fill(shop, 20)
     moment = shop.store.read_all(after=12).first().created
@@ -228,6 +229,7 @@ def test_malformed_stored_values_cannot_corrupt_a_json_response(shop: Shop) -> N
 NAMES = st.text(st.characters(exclude_categories=["Cc", "Cs", "Zl", "Zp"]), min_size=1, max_size=60)
 
 
+@pytest.mark.slow
 def test_stream_type_and_tag_names_may_contain_any_characters(shop: Shop) -> None:
     @one_store
     @given(NAMES.filter(lambda name: name[0] != "$"))
@@ -268,6 +270,7 @@ ON_ONE_LINE = str.maketrans(
 )
 
 
+@pytest.mark.slow
 def test_json_is_returned_as_written(shop: Shop) -> None:
     @one_store
     @given(TEXTS, objects(TEXTS))

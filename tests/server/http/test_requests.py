@@ -137,6 +137,7 @@ def test_brackets_in_text_do_not_count_as_nesting(shop: Shop) -> None:
     assert shop.send("POST", "/stream/events", body, stream="s").status_code == 200
 
 
+@pytest.mark.slow
 def test_a_body_with_too_many_items_is_refused_before_it_is_decoded(shop: Shop) -> None:
     def listed(item: bytes, count: int) -> bytes:
         return b"[%b]" % b",".join([item] * count)

@@ -17,7 +17,7 @@ from tests.support.server.http import http_client
 from tests.support.server.route_examples import Tour
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.smoke
+pytestmark = [pytest.mark.slow, pytest.mark.smoke]
 
 __all__ = ["api"]
 

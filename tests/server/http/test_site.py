@@ -25,6 +25,8 @@ from tests.support.server.http import http_client, http_server
 from tests.support.server.serve_command import make_certificate
 from tests.support.server.tools import serving
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["database", "own_state"]
 APP, OTHER = "https://app.example", "https://app.example.net"
 APPEND = "/stores/default/stream/events?stream=s"

@@ -8,6 +8,8 @@ import pytest
 
 from tests.support.cli.fixtures import Shell, shell
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["shell"]
 
 

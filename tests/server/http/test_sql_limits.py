@@ -21,6 +21,8 @@ from pyesdb.model import limits
 from tests.support.server.tools import events, serving
 from tests.support.waiting import equals, until
 
+pytestmark = pytest.mark.slow
+
 NUMBERS = "WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM r) "
 ENDLESS = NUMBERS + "SELECT count(*) FROM r"
 ONE_SLOW_CALL = "SELECT instr(printf('%.*c', 4000000, 'a'), printf('%.*c', 2000000, 'a') || 'b')"

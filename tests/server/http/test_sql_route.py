@@ -13,6 +13,8 @@ from pyesdb.model import limits
 from tests.support.server.http import http_client
 from tests.support.server.tools import serving
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[httpx.Client]:

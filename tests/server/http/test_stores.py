@@ -87,6 +87,7 @@ def test_a_store_is_frozen_copied_removed_recovered_and_erased(root: Shop, shop:
     problem(root.send("POST", recover), 404, "store_not_found")
 
 
+@pytest.mark.slow
 def test_a_backup_is_downloaded_and_uploaded(
     api: Api, shop: Shop, tmp_path_factory: pytest.TempPathFactory
 ) -> None:

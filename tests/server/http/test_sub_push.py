@@ -31,6 +31,8 @@ from tests.support.cli.fixtures import Shell
 from tests.support.server.serve_command import make_certificate
 from tests.support.waiting import reaches, until
 
+pytestmark = pytest.mark.slow
+
 KEYS = b"a" * 32, b"b" * 24
 SECRETS = " ".join(f"whsec_{b64encode(key).decode()}" for key in KEYS)
 

@@ -26,6 +26,8 @@ from tests.support.server.api import Api, Shop, api, ok, positions, problem, sho
 from tests.support.server.http import http_client, http_server, raw_request, read_to_end
 from tests.support.waiting import equals, until
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["api", "shop"]
 
 

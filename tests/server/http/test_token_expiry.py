@@ -102,6 +102,7 @@ def test_a_bad_expiry_changes_nothing(api: Api) -> None:
     assert operations.tokens(api.db) == before
 
 
+@pytest.mark.slow
 def test_the_console_sets_shows_and_renews_an_expiry(clock: Clock, api: Api) -> None:
     add(api, "later", days=90)
     with browser(api.port, api.token) as admin:

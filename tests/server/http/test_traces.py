@@ -25,6 +25,8 @@ from pyesdb.worker import Worker
 from tests.support.server.tools import serving
 from tests.support.tracing import PARENT, Traces, header_of
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def database(tmp_path: Path) -> Iterator[pyesdb.Database]:

@@ -12,7 +12,7 @@ from tests.support.docs.commands import HOWTO
 from tests.support.programs import NODE_MODULES, node_package, program
 from tests.support.server.api import Api, api
 
-pytestmark = pytest.mark.smoke
+pytestmark = [pytest.mark.slow, pytest.mark.smoke]
 
 __all__ = ["api"]
 

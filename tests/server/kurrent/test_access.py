@@ -26,6 +26,8 @@ from tests.support.kurrent.server import (
 from tests.support.server.serve_command import COMMAND
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 kurrent = official()
 errors = kurrent.exceptions
 ANY, NO_STREAM = kurrent.StreamState.ANY, kurrent.StreamState.NO_STREAM

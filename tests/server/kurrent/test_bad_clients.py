@@ -17,6 +17,8 @@ from tests.support.kurrent import raw as h2
 from tests.support.kurrent.raw import GOSSIP, STREAMS, RawClient, frame, framed, messages, proposed
 from tests.support.kurrent.server import KurrentServer, event, kurrent_server, new_store, official
 
+pytestmark = pytest.mark.slow
+
 kurrent = official()
 m = messages()
 READ, APPEND, BATCH = (STREAMS + method for method in ("Read", "Append", "BatchAppend"))

@@ -14,6 +14,8 @@ from tests.support.kurrent import server as support
 from tests.support.programs import node_package, program
 from tests.support.server.serve_command import COMMAND, served
 
+pytestmark = pytest.mark.slow
+
 kurrent = support.official()
 PAGE = HOWTO.parent / "coming-from/kurrentdb.md"
 

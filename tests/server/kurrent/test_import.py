@@ -15,6 +15,8 @@ from tests.support.kurrent.server import KurrentServer, event, new_store, offici
 from tests.support.server.serve_command import COMMAND
 from tests.support.waiting import equals, until
 
+pytestmark = pytest.mark.slow
+
 ANY = official().StreamState.ANY
 
 

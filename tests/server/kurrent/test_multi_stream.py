@@ -9,7 +9,7 @@ import pytest
 import pyesdb
 from tests.support.kurrent.server import event, official
 
-pytestmark = pytest.mark.smoke
+pytestmark = [pytest.mark.slow, pytest.mark.smoke]
 
 kurrent = official()
 errors = kurrent.exceptions

@@ -16,6 +16,8 @@ from tests.support.kurrent import server as support
 from tests.support.kurrent.server import KurrentServer, new_store
 from tests.support.programs import node_package, program
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = Path(support.__file__).with_name("client.mjs")
 
 

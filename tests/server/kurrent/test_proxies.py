@@ -22,6 +22,8 @@ from tests.support.server.console import Browser
 from tests.support.server.http import PATIENCE_S, http_server
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 kurrent = official()
 LARGE = [os.urandom(700_000) for _ in range(3)]
 """Together they exceed nginx's default limit for a body."""

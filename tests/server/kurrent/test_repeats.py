@@ -16,6 +16,8 @@ from tests.support.kurrent.overlapping import CALLS, Senders, append_numbers
 from tests.support.kurrent.server import kurrent_server, official
 from tests.support.server.http import http_client
 
+pytestmark = pytest.mark.slow
+
 kurrent = official()
 errors = kurrent.exceptions
 CONFLICT = errors.WrongCurrentVersionError, errors.ConsistencyChecksFailedError

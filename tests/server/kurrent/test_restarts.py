@@ -24,6 +24,8 @@ from tests.support.kurrent.raw import (
 from tests.support.kurrent.server import kurrent_server, official
 from tests.support.programs import library
 
+pytestmark = pytest.mark.slow
+
 
 def test_no_acknowledged_event_is_lost_or_stored_twice(tmp_path: Path) -> None:
     with kurrent_server(tmp_path) as server, closing(Load(server.client)) as load:

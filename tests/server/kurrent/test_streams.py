@@ -12,6 +12,8 @@ from tests.support.kurrent.server import KurrentServer, event, new_store, offici
 from tests.support.server.console import browser
 from tests.support.server.http import http_client
 
+pytestmark = pytest.mark.slow
+
 kurrent = official()
 errors = kurrent.exceptions
 ANY, NO_STREAM, EXISTS = (kurrent.StreamState[name] for name in ("ANY", "NO_STREAM", "EXISTS"))

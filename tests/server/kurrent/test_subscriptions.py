@@ -11,6 +11,8 @@ from pyesdb import NewEvent
 from tests.support.kurrent.raw import STREAMS, RawClient, framed, messages
 from tests.support.kurrent.server import KurrentServer, new_store, official
 
+pytestmark = pytest.mark.slow
+
 kurrent = official()
 errors = kurrent.exceptions
 

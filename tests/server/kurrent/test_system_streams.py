@@ -9,6 +9,8 @@ import pytest
 from tests.support.kurrent.raw import STREAMS, RawClient, framed, messages
 from tests.support.kurrent.server import KurrentServer, event, official
 
+pytestmark = pytest.mark.slow
+
 kurrent = official()
 errors = kurrent.exceptions
 

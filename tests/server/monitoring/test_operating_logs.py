@@ -54,6 +54,7 @@ def test_tokens_are_masked(capsys: pytest.CaptureFixture[str], form: Form) -> No
     assert (text.count("***"), token in text) == (3, False)
 
 
+@pytest.mark.slow
 def test_a_server_logs_json_from_start_to_stop(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "pyesdb.cli", "serve", "--port", "0", "--log", "json"]
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:

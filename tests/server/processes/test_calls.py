@@ -35,6 +35,8 @@ from tests.support.waiting import equals, until
 from tests.support.worker.harness import Harness, counting, probe
 from tests.support.worker.processes import wait_for
 
+pytestmark = pytest.mark.slow
+
 JSON, SILENT = "application/json", "process 2: it does not answer\n"
 
 

@@ -25,7 +25,7 @@ from tests.support.server.serve_command import make_certificate
 from tests.support.waiting import equals, until
 from tests.support.worker.processes import wait_for
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 IDS = one_id_for_each(3, "t")
 

@@ -13,6 +13,8 @@ import pyesdb
 from tests.support.crash.batches import APPENDED, killed
 from tests.support.stress.tools import stress_seconds
 
+pytestmark = pytest.mark.slow
+
 
 def stored_batches(directory: Path) -> int:
     """How many batches are stored; each must be complete, versions and positions too."""

@@ -15,6 +15,8 @@ from tests.support.crash.consumers.check import Event, Handled
 from tests.support.crash.consumers.lab import KILLS, Lab
 from tests.support.stress.tools import stress_seconds
 
+pytestmark = pytest.mark.slow
+
 
 def look(folder: Path, seconds: float, seed: int) -> None:
     report = Lab(folder, seed).run(seconds)
@@ -25,7 +27,6 @@ def look(folder: Path, seconds: float, seed: int) -> None:
     assert report.handled == report.stored
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(200)
 def test_consumers_that_are_killed_lose_no_event(tmp_path: Path) -> None:
     look(tmp_path, 8, random.randrange(1 << 32))

@@ -20,6 +20,8 @@ from tests.support.contract.tools import everything, output_of
 from tests.support.crash.killed_steps import disk, dying
 from tests.support.stress.tools import environment
 
+pytestmark = pytest.mark.slow
+
 BEFORE = ["draft made", "draft filled"]
 BEHIND = ["noted StoreCreated", "draft identified", "draft in place", "noted StoreReady"]
 STEPS = {
@@ -66,7 +68,6 @@ def check(directory: Path, operation: str, *, may_be_undone: bool) -> None:
     assert not list((directory / "trash").iterdir())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("operation", STEPS)
 def test_a_kill_between_two_steps_leaves_a_copy_done_or_undone(
     data_dir: Path, operation: str
@@ -103,7 +104,6 @@ REPLACING = {
 }  # fmt: skip
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("operation", REPLACING)
 def test_a_kill_while_the_default_store_is_replaced_leaves_the_old_or_the_new_store(
     data_dir: Path, operation: str

@@ -20,6 +20,8 @@ from tests.support.crash.lab.places import PLACES
 from tests.support.options import chosen
 from tests.support.stress.tools import stress_seconds
 
+pytestmark = pytest.mark.slow
+
 SEED = chosen.seed
 RESULTS = lab.ROOT / "build/crash/kills.json"
 SHORT = [

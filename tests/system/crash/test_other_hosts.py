@@ -34,6 +34,7 @@ def test_doctor_reports_a_store_that_litestream_replicates(tmp_path: Path) -> No
     assert "Litestream replicates" in str(operations.doctor(tmp_path).findings)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["uwsgi", "python3", ""])
 def test_sql_runs_in_an_embedded_python(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str

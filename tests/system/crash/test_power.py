@@ -13,7 +13,10 @@ import pytest
 from tests.support.crash.power import lab
 from tests.support.options import chosen
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="looks at /proc and record locks")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform != "linux", reason="looks at /proc and record locks"),
+]
 MIDST = ("log write", "log sync", "checkpoint", "lifecycle")
 """Kinds of operations of which the long run must have been cut in several."""
 REPORT = lab.ROOT / "build" / "crash" / "power.json"
@@ -49,7 +52,6 @@ def test_a_power_cut_loses_no_acknowledged_event(tmp_path: Path) -> None:
     assert len(report.cuts) >= 3
 
 
-@pytest.mark.slow
 def test_a_power_cut_after_each_lifecycle_step_loses_nothing(tmp_path: Path) -> None:
     report = lab.run_turns(tmp_path, TURNS)
     nothing_lost(report)

@@ -18,7 +18,10 @@ from tests.support.crash.power.images import Least, content, materialise
 from tests.support.crash.power.lab import ROOT
 from tests.support.stress.tools import environment
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="looks at /proc")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform != "linux", reason="looks at /proc"),
+]
 IMAGES = 6
 
 

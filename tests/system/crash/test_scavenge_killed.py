@@ -11,6 +11,8 @@ from pyesdb import NewEvent
 from tests.support.contract.erasing import found
 from tests.support.crash.killed_steps import dying
 
+pytestmark = pytest.mark.slow
+
 MARKER = "Marker-Ada"
 ROUNDS = 12
 
@@ -64,7 +66,6 @@ def test_a_store_survives_a_kill_after_its_file_was_rewritten(data_dir: Path) ->
     assert len(killed_at(data_dir, ["written anew"])) == 1
 
 
-@pytest.mark.slow
 def test_a_store_survives_a_kill_at_any_step_of_a_scavenge(data_dir: Path) -> None:
     seen = killed_at(data_dir, [f"step:{number}" for number in range(60, 100_000, 460)])
     assert seen[0] is False

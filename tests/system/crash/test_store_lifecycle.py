@@ -10,6 +10,8 @@ import pyesdb
 from pyesdb import NewEvent
 from tests.support.crash.killed_steps import disk, dying
 
+pytestmark = pytest.mark.slow
+
 STEPS = {
     "create": ["noted StoreCreated", "file made", "file in place", "noted StoreReady"],
     "remove": ["noted StoreRemoved", "sealed", "in the trash"],
@@ -83,7 +85,6 @@ def killed_everywhere(directory: Path, operation: str, first: int, stride: int) 
     return died
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("operation", STEPS)
 def test_a_kill_at_any_step_leaves_an_operation_done_or_undone(
     data_dir: Path, operation: str

@@ -17,6 +17,8 @@ from tests.support.crash.killed_steps import dying
 from tests.support.golden.look import HERE
 from tests.support.unpacking import unpack
 
+pytestmark = pytest.mark.slow
+
 HOOKS = ["catalog upgraded", "directory upgraded"]
 
 
@@ -56,7 +58,6 @@ def test_an_upgrade_survives_a_kill_between_two_steps(written: Path, data_dir: P
             check(data_dir)
 
 
-@pytest.mark.slow
 def test_an_upgrade_survives_a_kill_at_any_step(written: Path, data_dir: Path) -> None:
     data_dir = data_dir.with_name("again")
     prepare(written, data_dir)

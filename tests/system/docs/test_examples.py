@@ -36,6 +36,7 @@ SHOPS = {path.stem.removeprefix("with_"): path for path in ROOT.glob("examples/s
 WITH_CODE = [page for page in PAGES if page.stem in SHOPS or program(page).strip()]
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("page", [case(page) for page in WITH_CODE])
 def test_the_examples_of_a_page_run(page: Path, tmp_path: Path) -> None:

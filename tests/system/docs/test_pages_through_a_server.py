@@ -15,6 +15,8 @@ from pyesdb.server import app
 from tests.support.docs.examples import PROGRAMS, ROOT, WITHOUT_A_PAGE, program
 from tests.support.server.fixtures import own_state
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["own_state"]
 
 OFTEN = ("decisions", "projections", "transfer", "typed-events")
@@ -33,7 +35,6 @@ def test_the_examples_of_a_page_run_through_a_server(page: str, tmp_path: Path) 
     run_through_a_server(tmp_path / "page.py", tmp_path)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", WITHOUT_A_PAGE)
 def test_claims_without_an_example_hold_through_a_server(name: str, tmp_path: Path) -> None:
     run_through_a_server(PROGRAMS / name, tmp_path)

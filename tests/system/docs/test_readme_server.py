@@ -36,6 +36,7 @@ def test_the_readme_uses_the_default_address_of_the_server() -> None:
     assert f'open `"{ADDRESS}"` instead of `"shop-data"`' in README
 
 
+@pytest.mark.slow
 def test_the_example_runs_through_a_server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))

@@ -7,6 +7,8 @@ from hypothesis.stateful import run_state_machine_as_test
 
 from tests.support.property.machines import OneProcess, long, short
 
+pytestmark = pytest.mark.slow
+
 
 def test_all_operations_match_the_model() -> None:
     run_state_machine_as_test(OneProcess, settings=short(28, 80))  # type: ignore[no-untyped-call]

@@ -149,6 +149,7 @@ def test_an_interrupted_create_or_remove_can_be_repeated(
             step += 53
 
 
+@pytest.mark.slow
 def test_sixty_interrupts_do_not_disturb_eight_other_threads(data_dir: Path) -> None:
     report = interrupted_child(data_dir, 60)
     assert report["interrupts"] == 60

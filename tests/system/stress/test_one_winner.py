@@ -6,6 +6,8 @@ import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import pytest
+
 import pyesdb
 from pyesdb import NewEvent
 from tests.support.stress.tools import children
@@ -48,6 +50,7 @@ def test_32_tasks_create_one_store_once(data_dir: Path) -> None:
     asyncio.run(run())
 
 
+@pytest.mark.slow
 def test_4_processes_create_one_store_once(data_dir: Path) -> None:
     with children(PROCESSES, "create", data_dir) as started:
         for child in started:

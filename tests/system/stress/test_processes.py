@@ -15,6 +15,8 @@ import pyesdb
 from pyesdb import NewEvent
 from tests.support.stress.tools import Child, children, contents, stress_seconds
 
+pytestmark = pytest.mark.slow
+
 PROCESSES = THREADS = 4
 
 

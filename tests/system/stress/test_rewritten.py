@@ -14,6 +14,8 @@ import pyesdb
 from pyesdb import NewEvent
 from tests.support.stress.tools import children, contents, stress_seconds
 
+pytestmark = pytest.mark.slow
+
 
 def stored_in(path: Path) -> list[str]:
     """The data of all events in a file, which nobody has open."""

@@ -8,6 +8,8 @@ import pytest
 from tests.mutants.changed import select_changed
 from tests.mutants.mutant import Change, Mutant, MutantError
 
+pytestmark = pytest.mark.slow
+
 FILES = {
     "src/p/code.py": "def a(): return 1\ndef b(): return 2\ndef other(): return 3\n",
     "src/p/code.sql": "-- name: c\nSELECT 4;\n",

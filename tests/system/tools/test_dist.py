@@ -133,6 +133,7 @@ def test_what_would_be_broken_on_the_index_is_reported(text: str, problem: str) 
     assert problem in reported
 
 
+@pytest.mark.slow
 @needs_clone
 def test_the_readme_renders_with_its_pictures_and_links() -> None:
     readme = (ROOT / "README.md").read_text("utf-8")
@@ -161,6 +162,7 @@ def test_an_invalid_address_is_refused(address: str) -> None:
         dist.read_repository(URLS.replace(REPOSITORY, address).encode())
 
 
+@pytest.mark.slow
 def test_without_an_address_the_refusal_says_what_to_add_and_leaves_no_old_build(
     tmp_path: Path,
 ) -> None:
@@ -170,6 +172,7 @@ def test_without_an_address_the_refusal_says_what_to_add_and_leaves_no_old_build
     assert not (tmp_path / "dist").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["README.md", "src/tiny/new.py"])
 def test_uncommitted_changes_are_refused(tmp_path: Path, name: str) -> None:
     (commit(tmp_path, PROJECT) / name).write_text("changed")

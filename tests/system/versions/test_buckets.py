@@ -14,6 +14,8 @@ from pyesdb.embedded.database import node_of
 from pyesdb.engine.shipping.shipper import Shipper
 from tests.support.versions.fixtures import LATEST, PREVIOUS_FORMAT, Process, Raised, Start, rare
 
+pytestmark = pytest.mark.slow
+
 SHIP = """
 from datetime import UTC, datetime
 from pyesdb import operations

@@ -40,7 +40,7 @@ from tests.support.versions.fixtures import (
 )
 from tests.support.worker import school
 
-pytestmark = pytest.mark.smoke
+pytestmark = [pytest.mark.slow, pytest.mark.smoke]
 
 PAIRS = [
     (LATEST, "today"),
@@ -389,7 +389,6 @@ def test_workers_of_both_releases_continue_each_others_work(
         assert [row[0] for row in connection.execute("SELECT * FROM confirmed")] == bookings
 
 
-@pytest.mark.slow
 def test_a_released_server_refuses_a_new_query_or_request_clearly(
     server: Server, tmp_path: Path
 ) -> None:
@@ -409,7 +408,6 @@ def test_a_released_server_refuses_a_new_query_or_request_clearly(
         assert db.store().append("s", pyesdb.NewEvent("E")).version == 0
 
 
-@pytest.mark.slow
 def test_a_released_server_cannot_defer_and_a_released_consumer_gets_deferred_events(
     server: Server, connect: Callable[[str], Process]
 ) -> None:
@@ -437,7 +435,6 @@ def test_a_released_server_cannot_defer_and_a_released_consumer_gets_deferred_ev
     assert client("consumer.flush(), db.store().subscription_info('sub').lag") == (None, 0)
 
 
-@pytest.mark.slow
 def test_a_released_server_refuses_newer_arguments_and_a_released_client_reads_their_results(
     server: Server, connect: Callable[[str], Process]
 ) -> None:
@@ -472,7 +469,6 @@ def test_a_released_server_refuses_newer_arguments_and_a_released_client_reads_t
     assert client("db.store().consume('custom').get(60).stream") == "kept"
 
 
-@pytest.mark.slow
 def test_a_released_server_accepts_classes_but_refuses_features_of_version_5(
     server: Server,
 ) -> None:
@@ -488,7 +484,6 @@ def test_a_released_server_accepts_classes_but_refuses_features_of_version_5(
         assert not store.exists("s")
 
 
-@pytest.mark.slow
 def test_a_worker_says_that_the_released_server_is_too_old(server: Server) -> None:
     server.start("a22f5762")
     worker = Worker(server.url())

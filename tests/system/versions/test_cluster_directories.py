@@ -28,7 +28,7 @@ from tests.support.server.http import http_client
 from tests.support.versions.fixtures import LATEST, PREVIOUS_FORMAT, Sources, Start, rare, slow
 from tests.support.waiting import reaches, until
 
-pytestmark = [pytest.mark.usefixtures("program"), pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("program"), pytest.mark.timeout(400)]
 
 
 class Mixed(Cluster):

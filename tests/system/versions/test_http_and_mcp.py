@@ -11,6 +11,8 @@ import pytest
 from tests.support.versions.fixtures import LATEST, ROOT, Sources, Start, rare
 from tests.support.versions.schemas import Json, find_openapi_breaks, find_tool_breaks
 
+pytestmark = pytest.mark.slow
+
 DOCUMENT = "docs/reference/openapi.json"
 """It is generated from the routes, and another test checks that it is current."""
 LIST_TOOLS = """
@@ -108,7 +110,6 @@ def test_the_comparison_allows_an_addition(released: Json, path: str, value: Any
     assert list(find_openapi_breaks(released, edit(released, path, value))) == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("release", [LATEST, rare("c22b414e"), rare("4356f45f")])
 def test_the_mcp_tools_break_no_client(start: Start, release: str) -> None:
     for version in release, "today":

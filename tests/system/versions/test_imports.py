@@ -11,6 +11,8 @@ import pyesdb
 from pyesdb.transfer import import_events
 from tests.support.versions.fixtures import Start
 
+pytestmark = pytest.mark.slow
+
 IMPORT = "import_events(db.create_store('a', exist_ok=True), {!r}, source_id={!r})"
 STORED = "[event.json()['n'] for event in db.store('a').read('s')]"
 

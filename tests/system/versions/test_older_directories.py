@@ -29,7 +29,7 @@ from tests.support.versions.fixtures import (
     rare,
 )
 
-pytestmark = pytest.mark.smoke
+pytestmark = [pytest.mark.slow, pytest.mark.smoke]
 
 WRITE = """
 import pickle
@@ -279,7 +279,6 @@ def test_a_current_backup_is_refused_by_the_released_version(
     assert older.ended
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("release", LATEST_FIRST)
 def test_older_read_models_and_aggregates_continue(
     start: Start, data_dir: Path, release: str

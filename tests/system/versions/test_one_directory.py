@@ -23,6 +23,8 @@ from tests.support.versions.fixtures import (
     rare,
 )
 
+pytestmark = pytest.mark.slow
+
 APPEND = "db.store().append('s', NewEvent('E')).version"
 one_release = pytest.mark.parametrize("older", [PREVIOUS_FORMAT], indirect=True)
 """For tests that start several processes, and check only today's code."""

@@ -9,6 +9,8 @@ import pytest
 import pyesdb
 from tests.support.versions.fixtures import RELEASES, Start
 
+pytestmark = pytest.mark.slow
+
 OBJECTS = """
 import pickle
 with open(":memory:") as db:

@@ -12,7 +12,7 @@ from tests.support.surface import published
 from tests.support.surface.spec import load_surface
 from tests.support.versions.fixtures import LATEST, OLDER, RELEASES, ROOT, Sources, rare, surface_of
 
-pytestmark = pytest.mark.smoke
+pytestmark = [pytest.mark.slow, pytest.mark.smoke]
 
 CHANGED = {
     # this default deleted the older backups of a database with a longer window

@@ -27,7 +27,10 @@ from tests.support.windows.processes import (
     stop,
 )
 
-pytestmark = pytest.mark.skipif(not IS_WINDOWS, reason="it needs Windows: see `make windows`")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(not IS_WINDOWS, reason="it needs Windows: see `make windows`"),
+]
 
 SERVE = "serve", "--data", "data", "--port", "0"
 WORKER = """

@@ -13,7 +13,10 @@ from pyesdb.engine.node import directory
 from pyesdb.platform import IS_WINDOWS, files
 from tests.support.windows.processes import last_word, output_of, python, running
 
-pytestmark = pytest.mark.skipif(not IS_WINDOWS, reason="it needs Windows: see `make windows`")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(not IS_WINDOWS, reason="it needs Windows: see `make windows`"),
+]
 
 HOLDER = """
 import os, sys, pyesdb

@@ -10,7 +10,10 @@ from pyesdb.platform import IS_WINDOWS
 from tests.support.docs.examples import BLOCK, ROOT
 from tests.support.windows.processes import PYESDB, last_word, output_of, python, running
 
-pytestmark = pytest.mark.skipif(not IS_WINDOWS, reason="it needs Windows: see `make windows`")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(not IS_WINDOWS, reason="it needs Windows: see `make windows`"),
+]
 
 README = (ROOT / "README.md").read_text("utf-8")
 (EXAMPLE,) = BLOCK.findall(README)

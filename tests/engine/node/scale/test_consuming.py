@@ -69,6 +69,7 @@ class Steps:
         return False
 
 
+@pytest.mark.slow
 def test_a_thousand_idle_subscriptions_do_not_slow_down_appends(store: pyesdb.Store) -> None:
     def cost() -> int:
         store.append("s", one())
@@ -87,6 +88,7 @@ def test_a_thousand_idle_subscriptions_do_not_slow_down_appends(store: pyesdb.St
     assert store.stats().subscriptions == MANY
 
 
+@pytest.mark.slow
 def test_a_claim_costs_the_same_with_a_thousand_other_subscriptions(store: pyesdb.Store) -> None:
     def cost(name: str) -> int:
         store.save_subscription(name, select.everything, after="end")

@@ -352,6 +352,7 @@ def test_lag_is_known_before_the_first_step(tmp_path: Path) -> None:
 # -- many followers
 
 
+@pytest.mark.slow
 def test_idle_followers_are_not_woken_and_hold_nothing(
     database: pyesdb.Database, store: pyesdb.Store, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -393,6 +394,7 @@ def test_idle_followers_are_not_woken_and_hold_nothing(
     asyncio.run(main())
 
 
+@pytest.mark.slow
 def test_stalled_followers_do_not_block_checkpoints(
     database: pyesdb.Database, store: pyesdb.Store
 ) -> None:
@@ -416,6 +418,7 @@ def test_stalled_followers_do_not_block_checkpoints(
     assert sum(1 for _ in iter(lambda: still[0].get(0), None)) == 99 + 60 * 300
 
 
+@pytest.mark.slow
 def test_a_follower_thread_beside_a_writer_sees_every_position(store: pyesdb.Store) -> None:
     follower = store.follow()
     found: list[int] = []
@@ -450,6 +453,7 @@ with pyesdb.open(sys.argv[1]) as db:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("selector", [None, select.stream("there")], ids=["all", "stream"])
 def test_commits_of_another_process_are_followed(
     store: pyesdb.Store, tmp_path: Path, selector: Any
@@ -498,6 +502,7 @@ with pyesdb.open(sys.argv[1]) as db:
 """
 
 
+@pytest.mark.slow
 def test_a_follower_gets_a_commit_that_becomes_visible_long_after_it_was_written(
     tmp_path: Path,
 ) -> None:
@@ -519,6 +524,7 @@ def test_a_follower_gets_a_commit_that_becomes_visible_long_after_it_was_written
     assert writer.returncode == 0
 
 
+@pytest.mark.slow
 def test_a_nonblocking_get_sees_the_commits_of_other_processes(
     store: pyesdb.Store, tmp_path: Path
 ) -> None:
@@ -553,6 +559,7 @@ def test_a_waiting_follower_gets_an_error_when_the_file_is_lost(
     assert positions(taken(follower, 1)) == [2]
 
 
+@pytest.mark.slow
 def test_a_removal_in_another_process_ends_a_follower(
     database: pyesdb.Database, tmp_path: Path
 ) -> None:
@@ -638,6 +645,7 @@ with open(sys.argv[1], "r+b") as file:
 """
 
 
+@pytest.mark.slow
 def test_a_store_counts_as_possibly_written_while_another_process_holds_its_lock_file(
     store: pyesdb.Store, tmp_path: Path
 ) -> None:
@@ -660,6 +668,7 @@ def test_a_store_counts_as_possibly_written_while_another_process_holds_its_lock
         assert runtime_of(reading.store()).files.may_be_written()  # it cannot tell
 
 
+@pytest.mark.slow
 def test_polling_an_idle_store_leaves_its_files_unchanged(data_dir: Path) -> None:
     """Else each look of the poller would make the next one necessary."""
     append = "import os, sys, pyesdb; s = pyesdb.open(sys.argv[1]).create_store('a')"
@@ -683,6 +692,7 @@ def test_closing_a_node_stops_its_poller(tmp_path: Path) -> None:
     assert "pyesdb-poll" not in [thread.name for thread in threading.enumerate()]
 
 
+@pytest.mark.slow
 def test_a_poller_whose_thread_cannot_start_raises_and_starts_on_the_next_call(
     store: pyesdb.Store, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

@@ -125,6 +125,7 @@ def test_threads_can_use_more_stores_than_may_be_open(crowd: Path) -> None:
         assert len(node_of(db).open_stores) <= 4
 
 
+@pytest.mark.slow
 def test_tasks_can_use_more_stores_than_may_be_open(crowd: Path) -> None:
     async def work() -> None:
         async with await pyesdb.open_async(crowd, config={"max_open_stores": 4}) as db:
@@ -155,6 +156,7 @@ def test_a_read_in_progress_continues_after_an_idle_close(own_store: Any) -> Non
     assert list(names) == ["long"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("use", ["append", "read", "version"])
 def test_a_store_recreated_by_another_process_ends_old_handles(data_dir: Path, use: str) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
@@ -171,6 +173,7 @@ def test_a_store_recreated_by_another_process_ends_old_handles(data_dir: Path, u
         assert db.store("acme").read("s", missing_ok=True).to_list() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rests", [True, False], ids=["rests", "open"])
 def test_a_template_change_of_another_process_takes_effect(data_dir: Path, rests: bool) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
@@ -187,6 +190,7 @@ def test_a_template_change_of_another_process_takes_effect(data_dir: Path, rests
         assert store.append("s", NewEvent("E")).version == 2
 
 
+@pytest.mark.slow
 def test_writes_of_another_process_are_visible_after_an_idle_close(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         store = db.create_store("acme")

@@ -54,18 +54,21 @@ def test_a_read_neither_waits_for_a_commit_nor_sees_it_early(quiet: Any, monkeyp
     assert quiet.version("s") == appended.result().version == 1
 
 
+@pytest.mark.slow
 def test_the_writer_notices_a_commit_that_a_read_saw_first(quiet: Any, data_dir: Path) -> None:
     output_of(APPEND, str(data_dir))
     assert quiet.version("s") == 1
     assert quiet.append("s", NewEvent("E"), expected=1).version == 2
 
 
+@pytest.mark.slow
 def test_a_store_that_another_process_removed_is_not_read(quiet: Any, data_dir: Path) -> None:
     output_of(ELSEWHERE + "db.remove_store('tenant-2')", str(data_dir))
     with pytest.raises(pyesdb.StoreRemoved):
         quiet.version("s")
 
 
+@pytest.mark.slow
 def test_an_unfinished_statement_does_not_hide_later_commits(quiet: Any, data_dir: Path) -> None:
     cursor = runtime_of(quiet).ask_short(lambda reader: reader.execute("SELECT * FROM meta"))
     output_of(APPEND, str(data_dir))

@@ -61,6 +61,7 @@ def test_a_load_and_its_append_share_one_connection(
     assert opens == [store.id]
 
 
+@pytest.mark.slow
 def test_an_append_sees_what_another_process_wrote_after_the_read_that_opened_the_store(
     closed: Any, data_dir: Path
 ) -> None:
@@ -69,6 +70,7 @@ def test_an_append_sees_what_another_process_wrote_after_the_read_that_opened_th
     assert closed.append("s", NewEvent("E"), expected=1).position == 3
 
 
+@pytest.mark.slow
 def test_a_read_that_opens_a_store_wakes_its_consumers_only_for_new_entries(
     closed: Any, data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -170,6 +172,7 @@ def test_a_write_connection_distrusts_the_schema(closed: Any) -> None:
     assert connection.config(apsw.SQLITE_DBCONFIG_TRUSTED_SCHEMA, -1) == 0
 
 
+@pytest.mark.slow
 def test_expiry_opens_no_second_connection_and_checks_a_busy_store_later(
     clock: Any, database: Any, data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -48,6 +48,7 @@ def test_expiry_runs_on_a_store_that_was_written_during_a_backup(clock: Any, dat
     assert [event.version for event in store.read("s")] == [1]
 
 
+@pytest.mark.slow
 def test_a_new_max_age_applies_although_it_could_not_be_read_when_the_store_closed(
     clock: Any, database: Any, data_dir: Path
 ) -> None:

@@ -24,6 +24,8 @@ from tests.support.server.proxy import through_proxy
 from tests.support.shipping import journal_content, texts_in
 from tests.support.waiting import equals, until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def shop(tmp_path: Path) -> Iterator[pyesdb.Database]:

@@ -64,6 +64,7 @@ def count(s3: FakeS3, kind: str, part_of_name: str = "") -> int:
 # -- the wrong server
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("variable", ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"])
 def test_the_url_wins_over_variables(
     fake_s3: FakeS3, monkeypatch: pytest.MonkeyPatch, variable: str
@@ -311,6 +312,7 @@ def test_errors_of_the_storage_library_get_a_remedy(text: str, remedy: str) -> N
     assert remedy in str(cloud_errors.explain(OSError(text), "The bucket", "list objects"))
 
 
+@pytest.mark.slow
 def test_denied_deletions_stop_folding_but_not_the_backup(
     fake_s3: FakeS3, shop: pyesdb.Database, tmp_path: Path
 ) -> None:
@@ -330,6 +332,7 @@ def test_denied_deletions_stop_folding_but_not_the_backup(
     assert restored(fake_s3, "acme") == list("abcd")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("denies_replacing", [False, True])
 def test_denied_deletions_only_warn_until_an_erasure_needs_them(
     fake_s3: FakeS3, shop: pyesdb.Database, clock: Clock, denies_replacing: bool
@@ -571,6 +574,7 @@ assert os.waitpid(pid, 0)[1] == 0
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("program", [FORK, OWN_USE], ids=["pyesdb", "application"])
 def test_a_forked_child_gets_an_error_and_its_parent_continues(
     fake_s3: FakeS3, shop: pyesdb.Database, tmp_path: Path, program: str
@@ -585,6 +589,7 @@ def test_a_forked_child_gets_an_error_and_its_parent_continues(
                 os.killpg(parent.pid, signal.SIGKILL)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "kind", "code"),
     [
@@ -622,6 +627,7 @@ def test_ctrl_c_does_not_wait_for_a_request(
             released.set()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("ending", "next_run"),
     [(signal.SIGTERM, ""), (signal.SIGKILL, "test"), (signal.SIGKILL, "purge")],

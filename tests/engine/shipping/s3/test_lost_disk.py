@@ -21,6 +21,8 @@ from tests.support.server.serve_command import served
 from tests.support.shipping import texts_in
 from tests.support.waiting import equals, until
 
+pytestmark = pytest.mark.slow
+
 TENANTS = "acme", "default", "zeta"
 
 

@@ -77,6 +77,7 @@ def test_the_findings_do_not_depend_on_the_page_size(tmp_path: Path) -> None:
     assert sum("digest differs" in line for line in told(verify_file(path))) == 1
 
 
+@pytest.mark.slow
 def test_memory_does_not_grow_with_the_store(tmp_path: Path) -> None:
     """Eight times the events, in large and in small appends, in the same memory."""
     highest = []
