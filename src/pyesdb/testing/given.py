@@ -6,6 +6,7 @@ events are compared by all fields that the user has specified.
 
 import asyncio
 import re
+import warnings
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from copy import deepcopy
@@ -66,8 +67,9 @@ class Given(Generic[S]):
     def when(self, decide: Callable[[S], object]) -> "When":
         """Run a decision on the state. Any error is kept for `When.then` or `When.raises`.
 
-        As in `Store.handle`, `evolve` must accept the decided events. It gets a copy of the state,
-        and none of the events in an `Append`.
+        As in `Store.handle`, `evolve` gets the decided events, except for the events in an
+        `Append`. It works on a copy of the state. If it fails, `When.raises` sees its error, and
+        `When.then` only warns, because the selector of `handle` may not match that event.
 
         Args:
             decide: Called with the state. It may be a coroutine function.
@@ -77,12 +79,15 @@ class Given(Generic[S]):
             if isawaitable(result) or isasyncgen(result):
                 result = _run_coroutine(_await_decision(result))
             decided = to_events(result, NewEvent, Append)
-            own = [event for event in decided if not isinstance(event, Append)]
-            if own and self._evolve is not None:
-                reduce(self._evolve, map(_copy, own), _copy(self.state))
-            return When(decided, None)
         except Exception as error:  # noqa: BLE001  (`raises` and `then` handle the error)
             return When([], error)
+        own = [event for event in decided if not isinstance(event, Append)]
+        try:
+            if own and self._evolve is not None:
+                reduce(self._evolve, map(_copy, own), _copy(self.state))
+        except Exception as error:  # noqa: BLE001  (as above)
+            return When(decided, error)
+        return When(decided, None)
 
 
 def _copy(value: S) -> S:
@@ -110,7 +115,13 @@ class When:
         """
         __tracebackhide__ = True
         if self.raised is not None:
-            raise self.raised
+            if not self.decided:  # the decision itself has failed
+                raise self.raised
+            warnings.warn(
+                f"evolve has failed on a decided event with {self.raised!r}. Store.handle would "
+                "raise this error too, unless its selector does not match that event.",
+                stacklevel=2,
+            )
         expected = list(map(_to_comparable, events))
         decided = list(map(_to_comparable, self.decided))
         if expected == decided:
