@@ -10,7 +10,7 @@ Invariants:
 
 import heapq
 from collections import OrderedDict
-from collections.abc import Callable, Hashable, Iterable
+from collections.abc import Callable, Collection, Hashable, Iterable
 from datetime import timedelta
 from itertools import count
 from math import inf
@@ -43,6 +43,17 @@ class Closing(NamedTuple):
     consumers: list[ConsumerSteps]
 
 
+def count_threads(plans: Collection[Plan], concurrency: int) -> int:
+    """Return `concurrency`, or more if reserved threads would keep a consumer below `parallel`.
+
+    `ThreadShares.allows` reserves these threads, but never more than half of all threads.
+    """
+    groups = {plan.group for plan in plans if isinstance(plan, ProjectionPlan)}
+    lanes = [plan.parallel for plan in plans if not isinstance(plan, ProjectionPlan)]
+    parallel, reserved = max(lanes, default=1), len(groups) + (len(lanes) > 1)
+    return max(concurrency, parallel + min(reserved, parallel - 1))
+
+
 class Schedule:
     """The jobs of all tenants, in two queues and a timer.
 
@@ -54,6 +65,7 @@ class Schedule:
         self, plans: Iterable[Plan], threads: int, max_turns: Callable[[Hashable], int]
     ) -> None:
         self._plans = list(plans)
+        self.threads = threads
         self.on_turn_end: Callable[[Job], None] = lambda _: None
         """Called after each turn, without the mutex."""
         self._mutex = new_lock()
