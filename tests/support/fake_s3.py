@@ -15,7 +15,7 @@ from uuid import uuid4
 
 import pytest
 
-from tests.support.s3 import use_dummy_keys
+from tests.support.s3 import KEY_ID, SECRET, use_dummy_keys
 
 
 @dataclass
@@ -36,8 +36,9 @@ class Answer(NamedTuple):
     """The connection is closed after this many bytes of the body."""
 
 
-def refusal(status: int, code: str) -> Answer:
-    return Answer(status, f"<Error><Code>{code}</Code><Message>dummy</Message></Error>".encode())
+def refusal(status: int, code: str, message: str = f"Refused {KEY_ID}:{SECRET}") -> Answer:
+    body = f"<Error><Code>{code}</Code><Message>{message}</Message><Token>dummy</Token></Error>"
+    return Answer(status, body.encode())
 
 
 class FakeS3(ThreadingHTTPServer):

@@ -14,6 +14,7 @@ from typing import Any, BinaryIO, cast
 
 import pyesdb
 from pyesdb.config.mistyped_addresses import check_local_file
+from pyesdb.model.import_errors import explain_import_error
 from pyesdb.platform.files import flush, is_reserved_path, remove_file, replace_file, sync
 
 PathOrFile = str | PathLike[str] | BinaryIO
@@ -79,7 +80,9 @@ def import_zstd() -> Any:
     name = "compression.zstd" if sys.version_info >= (3, 14) else "backports.zstd"
     try:
         return import_module(name)
-    except ImportError:
+    except ImportError as error:
+        if message := explain_import_error(error, name, ""):
+            raise pyesdb.RequestError(message) from error
         return None
 
 

@@ -17,6 +17,7 @@ import msgspec
 
 from pyesdb.model.commands import Close, Command, Entry, decode_entry, encode_entry
 from pyesdb.model.errors import Corrupt, InvalidConfig, StoreFailed
+from pyesdb.model.import_errors import explain_import_error
 from pyesdb.model.keys import Key
 
 ENCRYPTION_SINCE = 5
@@ -34,11 +35,12 @@ class EntryCipher:
         try:
             from cryptography.exceptions import InvalidTag, UnsupportedAlgorithm
             from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV
-        except ImportError:
-            raise InvalidConfig(
+        except ImportError as error:
+            advice = (
                 "An encrypted store needs another package for continuous backup, and in a "
                 "cluster: pip install cryptography"
-            ) from None
+            )
+            raise InvalidConfig(explain_import_error(error, "cryptography", advice)) from error
         derived_key = blake2b(key=key.material, person=b"pyesdb-entries", digest_size=32).digest()
         try:
             self._cipher, self._invalid_tag = AESGCMSIV(derived_key), InvalidTag

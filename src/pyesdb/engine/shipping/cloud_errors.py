@@ -1,13 +1,29 @@
 """Explains the cause of a failed request to a cloud bucket, and the remedy.
 
-The cloud library reports the cause only as text. Our messages copy only the status and the error
-code from that text, because a response may quote credentials.
+The cloud library reports the cause only as text. Our messages quote the server's message, or else
+the library's, with secrets masked. They omit the rest of a response, which may repeat the request.
 """
 
+import html
+import os
 import re
 
+from pyesdb.model.access import mask_secrets
+from pyesdb.model.error_text import private, to_message
 from pyesdb.model.errors import AccessDenied, InvalidConfig, PyesdbError, Unavailable
+from pyesdb.model.wording import printable
 
+CONFIGURE = "configure"
+"""The action that creates a client. It sends no request."""
+_QUOTE_MAX = 600
+_SECRET_VARIABLE = r"(?i)(AWS|AZURE|GOOGLE)_\w*(KEY|ACCESS_KEY_ID|SECRET|TOKEN)"
+_SECRETS = (
+    r"(?i:sig|signature|credential|token)=[^\s&]+",
+    r"Bearer \S+",
+    r"\bA[KS]IA[A-Z0-9]{16}\b",
+    r"[A-Za-z0-9+/=%]{40,}",  # the secret or the token of a role, which no variable holds
+    r'(?<=string )".*"',  # the library quotes a key file that it cannot decode
+)
 _NO_KEY = r"/latest/api/token|/computeMetadata/v1/|/metadata/identity/oauth2/"
 _WRONG_KEY = "InvalidAccessKeyId|SignatureDoesNotMatch|InvalidTokenId|InvalidToken|ExpiredToken"
 _MALFORMED_KEY = r"source: (InvalidAccessKey\b|MissingSasComponent|DecodeSasKey)"
@@ -96,8 +112,33 @@ def is_timeout(error: Exception) -> bool:
     return re.search(_TIMEOUT, str(error)) is not None
 
 
-def explain(error: Exception, label: str, action: str) -> PyesdbError:
+def explain(error: Exception, label: str, action: str, scheme: str = "") -> PyesdbError:
     """Convert an error of the library. `label` names the bucket, and `action` the request."""
+    converted, details = _classify(error, label, action), str(error)
+    additions = _quote_cause(details)
+    is_about_keys = isinstance(converted, AccessDenied) or action == CONFIGURE
+    has_profile = scheme == "s3" and os.environ.get("AWS_PROFILE")
+    if has_profile and (is_about_keys or re.search(_NO_KEY, details)):
+        additions += " AWS_PROFILE is ignored: export the profile's keys as variables."
+    return type(converted)(to_message(converted) + private(additions))
+
+
+def _quote_cause(details: str) -> str:
+    """Quote one line, without request ids and durations, so that a failure is logged only once."""
+    answer = re.search(r"<Message>\s*([^<\n]+)|failed for key \S+: (.+) \(code: ", details)
+    if answer:
+        source, text = "server", html.unescape(answer[1] or answer[2])
+    else:
+        source, text = "library", re.split(r"[\n<{]", details)[0]
+        text = re.sub(r"Error performing \w+ \S+ in .*? - ", "", text)
+    values = [value for name, value in os.environ.items() if re.fullmatch(_SECRET_VARIABLE, name)]
+    for secret in sorted(filter(None, values), key=len, reverse=True):
+        text = text.replace(secret, "***")
+    text = mask_secrets(re.sub("|".join(_SECRETS), "***", text)).strip(" :.\r")
+    return text and f' The {source} says: "{printable(text[:_QUOTE_MAX])}".'
+
+
+def _classify(error: Exception, label: str, action: str) -> PyesdbError:
     details, status = str(error), status_of(error)
     # A refused deletion has the status 200, and a code for each object.
     match = re.search(r"<Code>(\w+)</Code>|\(code: (\w+)\)", details)
@@ -109,6 +150,11 @@ def explain(error: Exception, label: str, action: str) -> PyesdbError:
     if re.search(_MALFORMED_KEY, details):
         return InvalidConfig(
             label + " has a malformed account key or SAS token. Copy it again, without quotes."
+        )
+    if action == CONFIGURE:
+        return InvalidConfig(
+            label + " has missing or invalid settings. Check the URL, and the variables for the "
+            "credentials."
         )
     for pattern, text in _CAUSES.items():
         if re.search(pattern, details):

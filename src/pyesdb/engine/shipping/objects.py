@@ -17,6 +17,7 @@ from pyesdb.engine.shipping.history import Change, History, Part, Point
 from pyesdb.model.backup_folders import Lineage
 from pyesdb.model.catalog_summary import CatalogSummary
 from pyesdb.model.errors import InvalidConfig, NewerFormat
+from pyesdb.model.import_errors import explain_import_error
 
 T = TypeVar("T")
 VERSION = 1
@@ -159,14 +160,12 @@ def parse_names(names: Iterable[str]) -> Iterator[StoreObject]:
 @cache
 def load_zstd() -> Any:
     """Import the Zstandard module. Raises InvalidConfig if it is not installed."""
+    library = "compression.zstd" if sys.version_info >= (3, 14) else "backports.zstd"
     try:
-        return import_module(
-            "compression.zstd" if sys.version_info >= (3, 14) else "backports.zstd"
-        )
-    except ImportError:
-        raise InvalidConfig(
-            'Continuous backup needs more packages: pip install "pyesdb[backup]"'
-        ) from None
+        return import_module(library)
+    except ImportError as error:
+        advice = 'Continuous backup needs more packages: pip install "pyesdb[backup]"'
+        raise InvalidConfig(explain_import_error(error, library, advice)) from error
 
 
 def to_frame(content: bytes) -> bytes:
