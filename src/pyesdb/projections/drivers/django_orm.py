@@ -2,7 +2,7 @@
 
 Django has one connection for each thread and alias. So the model holds one only from `open` to
 `close`, or during one transaction of a worker. The transaction is an `atomic` block, in which
-Django refuses a commit or a rollback.
+Django refuses a commit or a rollback. Inside the caller's own `atomic` block, it is a savepoint.
 """
 
 import logging
@@ -15,6 +15,7 @@ from weakref import WeakKeyDictionary
 
 import pyesdb
 from pyesdb.projections.drivers import postgres, sqlite, statement_tables
+from pyesdb.projections.drivers.django_threads import shared_cache_turn
 from pyesdb.projections.drivers.library_model import LibraryModel
 from pyesdb.projections.read_models.interface import SQLITE, Row, has_class, iter_causes
 from pyesdb.projections.read_models.store_files import refuse_store_file
@@ -22,6 +23,11 @@ from pyesdb.projections.read_models.store_files import refuse_store_file
 log = logging.getLogger(__name__)
 _files = WeakKeyDictionary[Any, tuple[object, sqlite.FileIdentity]]()
 """For each of Django's connections: the driver's connection, and the file that it has opened."""
+_TAKE_WRITE_LOCK = "UPDATE pyesdb_checkpoint SET owner = owner WHERE 0"
+NEEDS_OWN_TRANSACTIONS = (
+    "A projection needs its own transactions: call it outside transaction.atomic() and "
+    "ATOMIC_REQUESTS. Test it with TransactionTestCase, or with pytest-django's transactional_db."
+)
 
 
 def is_django_connection(target: object) -> bool:
@@ -44,6 +50,8 @@ class DjangoModel(LibraryModel):
         self._connection: Any = None
         self._transaction: ExitStack | None = None
         self._savepoint, self._has_committed = ExitStack(), False
+        self._has_joined = False
+        """Whether the model works inside the caller's transaction."""
 
     @property
     def tx(self) -> Any:
@@ -52,7 +60,10 @@ class DjangoModel(LibraryModel):
 
     async def open(self, *, reading: bool) -> None:
         """See `ReadModel.open`. The thread's connection may be from before a restart."""
-        del reading
+        self._has_joined = False
+        if (reading or self.may_join) and not self._transactions.get_autocommit(self._alias):
+            await self._join_transaction()
+            return
         try:
             await self.borrow_connection()
             await self.fetch("SELECT 1")
@@ -60,13 +71,26 @@ class DjangoModel(LibraryModel):
             self._db.connections[self._alias].close()
             await self.borrow_connection()
 
+    async def _join_transaction(self) -> None:
+        self._connection, self._has_joined = self._db.connections[self._alias], True
+        if self.dialect is SQLITE:
+            if self.may_join:  # after its first read, a transaction cannot wait for the lock
+                with suppress(self._db.OperationalError):  # the table may be missing
+                    await self.execute(_TAKE_WRITE_LOCK)
+            self._path, kind = str((await self.fetch(sqlite.FILE))[2]), "SQLite"
+        else:
+            kind = (await self.fetch("SHOW transaction_isolation"))[0].upper()
+        if not kind.startswith("READ "):
+            self.wait_problem = (
+                f"A {kind} transaction never sees the rows that are projected meanwhile. Wait "
+                "outside atomic(). With ATOMIC_REQUESTS, mark the view with "
+                "@transaction.non_atomic_requests."
+            )
+
     async def borrow_connection(self) -> None:
         """See `ReadModel.borrow_connection`."""
         if not self._transactions.get_autocommit(self._alias):  # this connects
-            raise pyesdb.RequestError(
-                "A projection needs its own transactions: call it outside transaction.atomic() and "
-                "ATOMIC_REQUESTS, and test it with TransactionTestCase."
-            )
+            raise pyesdb.RequestError(NEEDS_OWN_TRANSACTIONS)
         self._connection = connection = self._db.connections[self._alias]
         if self.dialect is SQLITE:
             self._path = str((await self.fetch(sqlite.FILE))[2])
@@ -91,12 +115,14 @@ class DjangoModel(LibraryModel):
                     await self._unlock_session()
                 is_usable = not (self._is_lost or self._file_identity.is_replaced())
         finally:
-            if not is_usable:
+            if not (is_usable or self._has_joined):
                 connection.close()
                 if self._key is not None:
                     postgres.expect_release(self._key)
             self._unlock_file()
             self._connection = self._key = None
+            if not self._has_joined:
+                shared_cache_turn.end()
 
     @property
     def _is_lost(self) -> bool:
@@ -119,6 +145,9 @@ class DjangoModel(LibraryModel):
     async def _try_begin(self, *, reading: bool) -> None:
         self._transaction = stack = ExitStack()
         try:
+            if self._has_joined:
+                stack.enter_context(self._transactions.atomic(self._alias))
+                return
             if self.dialect is SQLITE and reading:  # `atomic` may be set to take the write lock
                 await self.execute("BEGIN")
                 stack.callback(self._connection.connection.rollback)
@@ -136,7 +165,8 @@ class DjangoModel(LibraryModel):
 
     async def commit(self, stopped: Callable[[], bool]) -> bool:
         """See `ReadModel.commit`. Unlike Django's commit, SQLite's statement can be retried."""
-        if self.dialect is SQLITE and not await self._repeat_while_busy(
+        sends_statement = self.dialect is SQLITE and not self._has_joined
+        if sends_statement and not await self._repeat_while_busy(
             partial(self.execute, "COMMIT"), stopped, is_commit=True
         ):
             await self.rollback()

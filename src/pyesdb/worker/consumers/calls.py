@@ -18,6 +18,7 @@ from queue import SimpleQueue
 
 from pyesdb.api.handler_outage import stray_cancellation_error
 from pyesdb.model.errors import DeadlineExceeded
+from pyesdb.projections.drivers.django_threads import call_like_a_request, thread_connections
 from pyesdb.runtime.concurrency.threads import spawn_thread
 from pyesdb.runtime.telemetry.log import worker_logger as logger
 from pyesdb.worker.jobs.state import Job
@@ -56,6 +57,8 @@ class HandlerCaller:
         self, job: Job, handler: Callable[[], object], timeout_s: float | None
     ) -> object:
         """Return the handler's result or `Overdue`, or raise the handler's error."""
+        if not self._is_async:
+            handler = partial(call_like_a_request, handler)
         try:
             if timeout_s is not None and not self._is_async:
                 return self._call_on_thread(job, handler, timeout_s)
@@ -134,6 +137,7 @@ class HandlerCaller:
                 return
 
 
+@thread_connections()
 def _run_requests(requests: _Requests) -> None:
     while (request := requests.get()) is not None:
         handler, future = request

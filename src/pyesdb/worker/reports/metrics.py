@@ -39,6 +39,11 @@ class RunCounters:
             self._total_s[name] += seconds
             self._average_s[name] += _WEIGHT * (seconds - self._average_s[name])
 
+    def sum_calls(self, names: Iterable[str]) -> int:
+        """Return how many calls or batches these consumers or projections have had."""
+        with self._mutex:
+            return sum(sum(self._buckets[name]) for name in names)
+
     def get_average_duration(self, name: str) -> float:
         """Return the moving average of a handler's call duration. It is never 0."""
         return max(1e-6, self._average_s[name])
