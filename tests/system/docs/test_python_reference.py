@@ -19,7 +19,15 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 MODULES = ["pyesdb"] + [
     f"pyesdb.{name}"
-    for name in ("projections", "worker", "transfer", "operations", "testing", "encryption")
+    for name in (
+        "projections",
+        "worker",
+        "transfer",
+        "operations",
+        "testing",
+        "encryption",
+        "django",
+    )
 ]
 INTERNAL = {
     "Append": "part",

@@ -1,0 +1,25 @@
+"""Registers the app with Django."""
+
+import django
+from django.apps import AppConfig
+from django.core.exceptions import ImproperlyConfigured
+
+from pyesdb.django.settings import read_settings
+
+if django.VERSION < (5, 2):
+    raise ImproperlyConfigured(
+        "The app pyesdb.django needs Django 5.2 or later, for a composite primary key. Upgrade "
+        "Django, or remove the app from INSTALLED_APPS: projections also work without it."
+    )
+
+
+class PyesdbConfig(AppConfig):
+    """The app `pyesdb`."""
+
+    name = "pyesdb.django"
+    label = "pyesdb"
+    verbose_name = "PyESDB"
+
+    def ready(self) -> None:
+        """Report a malformed setting at the start, and not in the first request."""
+        read_settings()

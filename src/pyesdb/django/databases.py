@@ -1,0 +1,87 @@
+"""The database of this process, as `settings.PYESDB` describes it."""
+
+import os
+from collections.abc import Generator
+from contextlib import contextmanager
+
+from django.core.exceptions import ImproperlyConfigured
+from django.core.signals import setting_changed
+from django.dispatch import receiver
+from django.utils.module_loading import import_string
+
+import pyesdb
+from pyesdb.django.settings import read_settings
+from pyesdb.opening import resolve_target
+from pyesdb.platform.mutexes import new_rlock
+
+
+class _ProcessState:
+    def __init__(self) -> None:
+        self.mutex = new_rlock()
+        self.database: pyesdb.Database | None = None
+        self.overridden: list[pyesdb.Database | None] = []
+        """The databases that return when the blocks of `override_settings` end."""
+
+
+_states: dict[int, _ProcessState] = {}
+"""By process id, because uWSGI forks without calling Python's hooks."""
+
+
+def _get_state() -> _ProcessState:
+    pid = os.getpid()
+    return _states.get(pid) or _states.setdefault(pid, _ProcessState())
+
+
+def database() -> pyesdb.Database:
+    """Return this process's database, and open it on first use.
+
+    All threads share it, so do not close it. A forked process opens its own. Call this function
+    for each use, instead of keeping its result in a global variable.
+    """
+    state = _get_state()
+    if state.database is None:
+        with state.mutex:
+            state.database = state.database or _open()
+    return state.database
+
+
+def _open() -> pyesdb.Database:
+    target, options = read_settings()
+    if resolve_target(target) is None:
+        raise ImproperlyConfigured(
+            'Set PYESDB in your settings, for example to BASE_DIR / "events" or to a pyesdb:// '
+            "address."
+        )
+    if isinstance(options.get("types"), str):
+        options["types"] = import_string(options["types"])
+    return pyesdb.open(target, **options)
+
+
+@contextmanager
+def temporary_database() -> Generator[pyesdb.Database]:
+    """For tests: a block in which `database` returns an empty database in memory.
+
+    That database has the `types` of the setting, and is erased when the block ends.
+    """
+    from django.test import override_settings
+
+    options = {"types": read_settings().options.get("types")}
+    with override_settings(PYESDB={"TARGET": ":memory:", "OPTIONS": options}):
+        yield database()
+
+
+@receiver(setting_changed)
+def on_setting_changed(*, setting: str, enter: bool, **_: object) -> None:
+    """Give each block of `override_settings(PYESDB=...)` its own database."""
+    if setting != "PYESDB":
+        return
+    state = _get_state()
+    with state.mutex:
+        previous, state.database = state.database, None
+        if enter:
+            state.overridden.append(previous)
+            return
+        if state.overridden:  # unless the block began before the import, or before a fork
+            state.database = state.overridden.pop()
+    if previous is not None:
+        previous.close()
