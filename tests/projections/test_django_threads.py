@@ -8,7 +8,7 @@ from pyesdb import NewEvent, select
 from pyesdb.worker import Worker
 from tests.support.programs import library
 from tests.support.projections.kits import TABLE, Kit
-from tests.support.waiting import until
+from tests.support.waiting import equals, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.parametrize("timeout", [None, 60])]
 
@@ -43,7 +43,7 @@ def test_an_idle_worker_holds_no_connection_of_the_pool(kit: Kit, timeout: int |
     register(lambda store, event: kit.run_sql(kit.target, "SELECT 1") and None)
     kit.append("a", 1)
     with kit.running(worker) as run:
-        kit.until(lambda: worker.lag("mails") == 0, run)
+        kit.until(lambda: equals(worker.lag("mails"), 0), run)
         statistics = kit.target.pool.get_stats()
     assert (statistics["requests_num"], statistics["pool_available"]) == (1, 1)
 

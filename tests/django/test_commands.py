@@ -1,0 +1,92 @@
+"""Django's own commands handle the checkpoints, and `pyesdb` runs in a Django project."""
+
+import pytest
+
+from tests.support.django_project import WORK, Project
+
+pytestmark = pytest.mark.slow
+in_both = pytest.mark.parametrize("project", ["sqlite", "postgres"], indirect=True)
+
+APPEND = """
+events = [NewEvent(name, {"amount": 5}) for name in ("OrderPlaced", "PaymentReceived")]
+database().create_store("tenant-a").append("order-1", events)
+"""
+CHECK = """
+worker.run_until_idle()
+assert (Order.objects.get().paid, Checkpoint.objects.get().position) == (5, 2)
+assert worker.behind("orders") == []
+"""
+
+
+@in_both
+def test_flush_and_fixtures_keep_rows_and_checkpoints_together(project: Project) -> None:
+    project.shell(f"""
+call_command("makemigrations", check=True)
+call_command("migrate")
+{APPEND}{CHECK}
+columns = connection.introspection.get_table_description(connection.cursor(), "pyesdb_checkpoint")
+fields = Checkpoint._meta.concrete_fields
+assert [(c.name, c.null_ok) for c in columns] == [(f.name, f.null) for f in fields]
+before = Checkpoint.objects.values().get()
+call_command("dumpdata", output="all.json")
+call_command("flush", interactive=False)
+assert [entry.lag for entry in worker.behind("orders")] == [2]
+{CHECK}
+call_command("flush", interactive=False)
+call_command("loaddata", "all.json")
+assert Checkpoint.objects.values().get() == before
+{CHECK}""")
+
+
+@in_both
+def test_the_migration_adopts_a_table_and_keeps_it_when_reversed(project: Project) -> None:
+    project.shell(f"""
+call_command("migrate", "orders")
+{APPEND}{CHECK}
+call_command("migrate")
+call_command("migrate", "pyesdb", "zero")
+assert Checkpoint.objects.get().position == 2
+for column in "losses", "handled":  # as 0.3.0 has created the table
+    connection.cursor().execute("ALTER TABLE pyesdb_checkpoint DROP COLUMN " + column)
+call_command("migrate")
+assert Checkpoint.objects.get().position == 2
+{CHECK}""")
+
+
+def test_manage_py_passes_its_database_and_returns_the_exit_code(project: Project) -> None:
+    project.environment["PYESDB_URL"] = "pyesdb://127.0.0.1:1"  # the setting wins
+    project.shell(f"""
+import io, os
+call_command("migrate")
+{APPEND}{CHECK}
+call_command("pyesdb", "store", "create", "elsewhere", "--data", "other")
+call_command("pyesdb", "store", "list", "--json", stdout=(output := io.StringIO()))
+assert "tenant-a" in output.getvalue() and "elsewhere" not in output.getvalue()
+assert "PYESDB_URL" in os.environ and "PYESDB_DATA_DIR" not in os.environ""")
+    assert "up to date" in project.manage(*WORK, "--status", "--settings", "shop.settings")
+    project.edit("orders/projections.py", "version=1", "version=20")
+    assert "outdated" in project.manage(*WORK, "--status", code=1)
+    assert "--nonsense" in project.manage(*WORK, "--nonsense", code=2)
+
+
+def test_pyesdb_work_sets_django_up_unless_the_module_does(project: Project) -> None:
+    assert "Set DJANGO_SETTINGS_MODULE" in project.python("-m", *WORK, "--status", code=2)
+    project.environment["DJANGO_SETTINGS_MODULE"] = "shop.settings"
+    assert "no stores" in project.python("-m", *WORK, "--status")
+    (project.folder / "own.py").write_text("""
+import django.conf
+django.conf.settings.configure(INSTALLED_APPS=["orders"], PYESDB=":memory:",
+    DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "own.db"}})
+django.setup()
+from orders.worker import worker""")
+    assert "no stores" in project.python("-m", "pyesdb", "work", "own:worker", "--status")
+
+
+def test_a_forked_process_opens_its_own_database(project: Project) -> None:
+    project.shell("""
+import os
+store = database().create_store("a")
+if not (pid := os.fork()):
+    database().store("a").append("s", NewEvent("E"))
+    os._exit(0)
+assert (os.waitpid(pid, 0)[1], store.version("s")) == (0, 0)""")
