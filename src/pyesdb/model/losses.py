@@ -12,7 +12,8 @@ LossKind = Literal["checkpoints", "history", "table", "scavenged", "skipped"]
 
 - "checkpoints": the checkpoints were dropped, and the rows were not. The projection has stopped.
 - "history": the store no longer has events that the rows contain. The projection has stopped.
-- "table": a table that the handlers had written was dropped. The projection continues.
+- "table": a table that the handlers had written was dropped, or the rebuild of another projection
+  has removed its rows. The projection continues.
 - "scavenged": a scavenge removed events before the projection had read them. It continues.
 - "skipped": a consumer has passed events under a name that it selects only now. It continues.
 """
@@ -34,7 +35,11 @@ _EXPLANATIONS: dict[str, tuple[str, str, str]] = {
         "To rebuild the rows",
         _REBUILD,
     ),
-    "table": ("A table was dropped, and lacks its earlier rows.", "To fill it again", _REBUILD),
+    "table": (
+        "A table lacks rows, because it was dropped or another projection was rebuilt.",
+        "To fill it again",
+        _REBUILD,
+    ),
     "scavenged": (
         "A scavenge removed events before the projection had read them. No rebuild restores them.",
         "To keep the rows as they are",

@@ -28,6 +28,7 @@ from pyesdb.projections.errors import (
     HandlerFailed,
     ProjectionGap,
     ProjectionSuperseded,
+    RebuildRefused,
 )
 from pyesdb.projections.migration import migration_sql
 from pyesdb.projections.projection import Projection, Projector
@@ -62,5 +63,6 @@ __all__ = [
     "ProjectionStatus",
     "ProjectionSuperseded",
     "Projector",
+    "RebuildRefused",
     "migration_sql",
 ]

@@ -36,6 +36,13 @@ class CheckpointsLost(pyesdb.ConflictError):
     store: str
 
 
+class RebuildRefused(pyesdb.ConflictError):
+    """`reset` has changed rows that the rebuild would not bring back. It was rolled back."""
+
+    projection: str
+    store: str
+
+
 def handler_error(
     projection: str, event: pyesdb.RecordedEvent, error: BaseException, hint: str
 ) -> HandlerFailed:

@@ -30,7 +30,7 @@ class Losses(msgspec.Struct, frozen=True, omit_defaults=True):
     """The column `losses` of a checkpoint."""
 
     tables: tuple[str, ...] = ()
-    """The tables that were dropped and created again."""
+    """The tables that were dropped and created again, or changed by another `reset`."""
     scavenged: tuple[int, int] | None = None
     """The first and the last position of the batches that lacked scavenged events."""
     start: int = 0
@@ -69,9 +69,9 @@ class Losses(msgspec.Struct, frozen=True, omit_defaults=True):
         sentences: list[str] = []
         if self.tables:
             sentences.append(
-                f"Projection {name!r} lacks the rows of store {store_id!r} that were in the "
-                f"dropped {describe_tables(self.tables)}. Rebuild the projection, or accept the "
-                "loss."
+                f"Projection {name!r} lacks rows of store {store_id!r} in "
+                f"{describe_tables(self.tables)}, because a table was dropped or another "
+                "projection was rebuilt. Rebuild the projection, or accept the loss."
             )
         if self.scavenged:
             sentences.append(

@@ -7,7 +7,7 @@ Django refuses a commit or a rollback. Inside the caller's own `atomic` block, i
 
 import logging
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import AbstractContextManager, ExitStack, suppress
 from functools import partial
 from importlib import import_module
 from typing import Any
@@ -17,7 +17,9 @@ import pyesdb
 from pyesdb.projections.drivers import postgres, sqlite, statement_tables
 from pyesdb.projections.drivers.django_threads import shared_cache_turn
 from pyesdb.projections.drivers.library_model import LibraryModel
+from pyesdb.projections.drivers.tracing import trace_django
 from pyesdb.projections.read_models.interface import SQLITE, Row, has_class, iter_causes
+from pyesdb.projections.read_models.statement_trace import StatementTrace
 from pyesdb.projections.read_models.store_files import refuse_store_file
 
 log = logging.getLogger(__name__)
@@ -217,6 +219,10 @@ class DjangoModel(LibraryModel):
     def _record_writes(self, execute: Callable[..., object], statement: str, *rest: object) -> Any:
         self._written_tables.update(statement_tables.find_written(statement))
         return execute(statement, *rest)
+
+    def trace_statements(self, trace: StatementTrace) -> AbstractContextManager[None]:
+        """See `ReadModel.trace_statements`."""
+        return trace_django(self._connection, trace)
 
     def connection_error(self, error: BaseException | None) -> BaseException | None:
         """See `ReadModel.connection_error`."""

@@ -6,6 +6,7 @@ from pyesdb.projections.read_models import locks, timeouts
 from pyesdb.projections.read_models.interface import (
     POSTGRES,
     SQLITE,
+    Write,
 )
 from pyesdb.projections.read_models.marker import WRITTEN_TABLES
 
@@ -41,8 +42,8 @@ class LibraryModel(sqlite.FileModel):
         if self._keepalives:
             await self.fetch(timeouts.RESTORE_KEEPALIVES, **self._keepalives)
 
-    async def list_writes(self) -> set[str]:
+    async def list_writes(self) -> set[Write]:
         """See `ReadModel.list_writes`."""
         if self.dialect is SQLITE:
             return self._written_tables
-        return {name for (name,) in await self.fetch_all(WRITTEN_TABLES)}
+        return {(row[0], row[1]) for row in await self.fetch_all(WRITTEN_TABLES)}

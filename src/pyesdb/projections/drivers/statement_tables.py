@@ -6,14 +6,19 @@ An authorizer would be exact, but would replace one that the application has set
 import re
 from functools import lru_cache
 
+from pyesdb.projections.read_models.interface import Write
+
 _WRITE = re.compile(
-    r"""\b(?:INTO|(?<!DO )UPDATE(?:\s+OR\s+\w+)?|DELETE\s+FROM)\s+(?:main\.)?"""
+    r"""\b(?:(INTO)|(?<!DO )UPDATE(?:\s+OR\s+\w+)?|DELETE\s+FROM)\s+(?:main\.)?"""
     r"""((?:"[^"]*")+|`[^`]*`|\[[^]]*]|\w+)""",
     re.IGNORECASE,
 )
 
 
 @lru_cache(maxsize=256)
-def find_written(statement: str) -> tuple[str, ...]:
+def find_written(statement: str) -> tuple[Write, ...]:
     """Return the names without their quotes. Other names may be included."""
-    return tuple(name.strip('"`[]').replace('""', '"') for name in _WRITE.findall(statement))
+    return tuple(
+        (name.strip('"`[]').replace('""', '"'), bool(into))
+        for into, name in _WRITE.findall(statement)
+    )

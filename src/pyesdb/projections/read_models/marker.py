@@ -14,6 +14,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from pyesdb.projections.read_models.interface import SQLITE, ReadModel
 
@@ -34,7 +35,15 @@ class Listing(msgspec.Struct, frozen=True, array_like=True):
     has_new_stores: bool = False
     """Whether a store has got its first checkpoint since then, without a rebuild."""
     drops: int = 0
-    """How often a table was created again. Other workers then read the losses of their stores."""
+    """How often rows were lost. When this changes, workers read all their checkpoints again."""
+    # PyESDB 0.4.0 ignores the following fields, and drops them when it writes the marker.
+    without_inserts: frozenset[str] = frozenset()
+    """The tables in which the handlers have only been seen to update or delete rows."""
+
+    @property
+    def with_inserts(self) -> frozenset[str]:
+        """The tables into which the handlers may have inserted rows."""
+        return self.tables - self.without_inserts
 
 
 class Table(NamedTuple):
@@ -70,9 +79,11 @@ SELECT pg_advisory_xact_lock(3489274010291458), coalesce(
     has_schema_privilege({_HOME}, 'CREATE'))"""
 _FIND_VIEW = f"""SELECT CAST(CAST({_HOME} AS regnamespace) AS text),
     (SELECT pg_has_role(relowner, 'USAGE') {_FROM_VIEW})"""
+LISTED_NAME = f"""CASE WHEN n.oid = {_HOME} THEN '' ELSE quote_ident(n.nspname) || '.' END
+    || quote_ident(c.relname)"""
+"""The marker's name for the table `c` in the schema `n`."""
 WRITTEN_TABLES = f"""
-SELECT CASE WHEN n.oid = {_HOME} THEN '' ELSE quote_ident(n.nspname) || '.' END
-    || quote_ident(c.relname)
+SELECT {LISTED_NAME}, pg_stat_get_xact_tuples_inserted(l.relation) > 0
 FROM pg_locks l JOIN pg_class c ON c.oid = coalesce(pg_partition_root(l.relation), l.relation)
 JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE l.pid = pg_backend_pid() AND l.mode = 'RowExclusiveLock' AND c.relkind IN ('r', 'p')
@@ -140,6 +151,14 @@ class Marker:
         else:
             await model.execute(f"COMMENT ON VIEW {prefix}{VIEW} IS '{text}'")
 
+    async def notify_workers(self, names: Iterable[str]) -> None:
+        """Make the next check of running workers read the checkpoints of these projections."""
+        if await self.lock():
+            listings = await self.read()
+            for name in listings.keys() & names:
+                listings[name] = replace(listings[name], drops=listings[name].drops + 1)
+            await self.write(listings)
+
     def normalize(self, names: Iterable[str]) -> set[str]:
         """Return written tables as the marker spells them, without the tables that it omits."""
         if self._model.dialect is SQLITE:  # like SQLite, this ignores only the case of ASCII
@@ -153,6 +172,11 @@ class Marker:
             return {}
         rows = await self._model.fetch_all(self._sql.find_tables, names=lines)
         return {row[0]: Table(*row[1:]) for row in rows}
+
+    async def find_filled(self, names: Iterable[str]) -> dict[str, Table]:
+        """Return the tables that exist and may have rows."""
+        tables = await self.find_existing(names)
+        return {name: table for name, table in tables.items() if await self.has_rows(table)}
 
     async def has_rows(self, table: Table) -> bool:
         """Whether a table has a row, or may have one that this user cannot read."""

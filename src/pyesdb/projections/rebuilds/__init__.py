@@ -1,0 +1,1 @@
+"""What `reset` may change in a rebuild."""
