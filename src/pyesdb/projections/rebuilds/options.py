@@ -9,6 +9,7 @@ import pyesdb
 class RebuildOptions:
     """See `Projection.rebuild`. Raises RequestError."""
 
+    atomic: bool = True
     allow_cascade: bool = False
 
     def __post_init__(self) -> None:

@@ -37,7 +37,7 @@ class ResetGuard:
         self._unexplained: set[str] = set()
         """The tables that a cascade may have reached, from a statement in a function or trigger."""
         self._reset_writes: set[Write] = set()
-        self._affected: set[str] = set()
+        self._affected = set[str]() if options.atomic else {self._name}
         """The projections whose running workers must read their checkpoints again."""
         self._warnings: list[str] = []
 
@@ -146,8 +146,9 @@ class ResetGuard:
         for table in sorted(changes.altered):
             writers = self._find_writers(table)
             others = self._find_listers(table) - {self._name}
-            # PyESDB 0.4.0 has listed each table that a cascade had reached
-            is_listed = self._name in writers and table not in self._cascaded
+            # PyESDB 0.4.0 has listed each table that a cascade had reached, so prefer the replay
+            needs_replay = table in self._cascaded and self._options.atomic
+            is_listed = self._name in writers and not needs_replay
             if table in restored or is_listed:
                 self._check_shared(table, others)
             elif writers - {self._name}:
