@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
 import pyesdb
 from pyesdb.projections import CheckpointsLost, HandlerFailed, Projection
+from pyesdb.projections.checkpoints import dropped_tables
 from pyesdb.worker import Worker
 from tests.support.projections.kits import TABLE, Kit
 from tests.support.projections.turns import Turns, Workers, on
@@ -77,6 +79,41 @@ def test_a_second_drop_also_refuses_the_stores_that_are_new_since_the_first(
     fill(workers, "b")
     workers.kit.change(DROP_CHECKPOINTS)
     assert is_refused(workers, "b")
+
+
+@KINDS
+def test_a_store_that_is_newer_than_all_checkpoints_is_not_refused(workers: Workers) -> None:
+    kit, turns = workers.kit, fill(workers, "ab")
+    for store_id in "cd":  # before any projection has noticed the drop
+        kit.call(kit.db.create_store, store_id)
+        turns.append(store_id, 1)
+    kit.change(DROP_CHECKPOINTS)
+    assert [status(kit, store_id).loss for store_id in "bc"] == ["checkpoints", None]
+    assert [is_refused(workers, store_id) for store_id in "dcba"] == [False, False, True, True]
+
+
+def test_a_store_that_an_earlier_release_has_started_is_refused_too(
+    workers: Workers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    turns = fill(workers, "a")
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(dropped_tables.DropCheck, "record_store", AsyncMock())
+        fill(workers, "b")
+    turns.finish(turns.change("b"))
+    workers.kit.change(DROP_CHECKPOINTS)
+    assert is_refused(workers, "b")
+
+
+def test_among_many_stores_a_new_one_leaves_the_schema_alone(
+    workers: Workers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(dropped_tables, "EXACT_STORES_MAX", 1)
+    fill(workers, "ab")
+    version = workers.kit.rows("PRAGMA schema_version")
+    fill(workers, "c")
+    assert workers.kit.rows("PRAGMA schema_version") == version
+    workers.kit.change(DROP_CHECKPOINTS)
+    assert is_refused(workers, "c")
 
 
 def test_a_failed_rebuild_leaves_the_store_refused(workers: Workers) -> None:
@@ -395,3 +432,28 @@ def test_nothing_is_projected_while_pg_restore_loads_the_tables(workers: Workers
     )
     turns.finish(*changes)
     assert kit.totals() == dict.fromkeys("ab", (2, 2))
+
+
+@on("psycopg")
+@pytest.mark.parametrize("loss", [None, "table"])
+def test_a_forgotten_tenants_schema_may_be_dropped_unless_it_has_other_rows(
+    workers: Workers, loss: str | None
+) -> None:
+    kit, projection = workers.kit, Projection("totals")
+    schemas = {"a": f"{kit.schema}_a", "b": f"{kit.schema}_{'a' if loss else 'b'}"}
+    create = "CREATE SCHEMA {0}; CREATE TABLE {0}.t (store TEXT)"
+    for schema in set(schemas.values()):
+        kit.change(create.format(schema))
+    projection.on("Counted")(
+        lambda tx, e: tx.execute(f"INSERT INTO {schemas[e.store]}.t VALUES (%s)", [e.store])
+    )
+    projection.reset(
+        lambda tx, id_: tx.execute(f"DELETE FROM {schemas[id_]}.t WHERE store = %s", [id_])
+    )
+    fill(workers, "ab", projection)
+    projection.forget("a", kit.target)
+    for statement in "DROP SCHEMA {0} CASCADE", create:
+        kit.change(statement.format(schemas["a"]))
+        assert status(kit, "b", projection).loss == loss
+        kit.catch_up(projection)
+    assert status(kit, "b", projection).loss == loss

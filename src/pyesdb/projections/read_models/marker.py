@@ -31,7 +31,7 @@ class Listing(msgspec.Struct, frozen=True, array_like=True):
     missing: frozenset[str] = frozenset()
     """The tables that were dropped, and that `setup` has not created again."""
     orphaned_at: float = 0.0
-    """When the rows were found without checkpoints (Unix time). Older stores need a rebuild."""
+    """Set if rows were found without checkpoints. Stores created until then need a rebuild."""
     has_new_stores: bool = False
     """Whether a store has got its first checkpoint since then, without a rebuild."""
     drops: int = 0
@@ -39,6 +39,8 @@ class Listing(msgspec.Struct, frozen=True, array_like=True):
     # PyESDB 0.4.0 ignores the following fields, and drops them when it writes the marker.
     without_inserts: frozenset[str] = frozenset()
     """The tables in which the handlers have only been seen to update or delete rows."""
+    newest_store: float = 0.0
+    """No store that has got a checkpoint was created after this (Unix time). 0: unknown."""
 
     @property
     def with_inserts(self) -> frozenset[str]:
@@ -73,10 +75,10 @@ _FROM_VIEW = f"FROM pg_class WHERE relname = '{VIEW}' AND relkind = 'v' AND reln
 _HAS_WRITER = f"""EXISTS (SELECT FROM pg_proc WHERE proname = '{WRITER}'
     AND pronamespace = relnamespace AND proowner = relowner
     AND has_function_privilege(oid, 'EXECUTE'))"""
-_LOCK = f"""
-SELECT pg_advisory_xact_lock(3489274010291458), coalesce(
+_MAY_WRITE = f"""SELECT coalesce(
     (SELECT pg_has_role(relowner, 'USAGE') OR {_HAS_WRITER} {_FROM_VIEW}),
     has_schema_privilege({_HOME}, 'CREATE'))"""
+_LOCK = f"{_MAY_WRITE}, pg_advisory_xact_lock(3489274010291458)"
 _FIND_VIEW = f"""SELECT CAST(CAST({_HOME} AS regnamespace) AS text),
     (SELECT pg_has_role(relowner, 'USAGE') {_FROM_VIEW})"""
 LISTED_NAME = f"""CASE WHEN n.oid = {_HOME} THEN '' ELSE quote_ident(n.nspname) || '.' END
@@ -131,7 +133,11 @@ class Marker:
 
     async def lock(self) -> bool:
         """Exclude other writers until the transaction ends. False: this user may not write."""
-        return self._model.dialect is SQLITE or (await self._model.fetch(_LOCK))[1]
+        return self._model.dialect is SQLITE or (await self._model.fetch(_LOCK))[0]
+
+    async def may_write(self) -> bool:
+        """Whether this user may write the marker."""
+        return self._model.dialect is SQLITE or (await self._model.fetch(_MAY_WRITE))[0]
 
     async def write(self, listings: Listings) -> None:
         """Replace the listings. Call `lock`, and then `read`, first."""
