@@ -10,7 +10,7 @@ from pyesdb.projections import Projection
 
 FOLDER = Path("read-models")
 
-free_places = Projection("free_places", version=1)
+free_places = Projection("free_places", version=1, auto_rebuild=True)
 
 
 def read_model(store_id: str) -> Path:
@@ -26,8 +26,8 @@ def create_table(tx: Connection) -> None:
 
 
 @free_places.reset
-def empty_table(tx: Connection) -> None:
-    """Run before a rebuild."""
+def empty_table(tx: Connection, _hall: str) -> None:
+    """Run before a rebuild. Each hall has its own file."""
     tx.execute("DELETE FROM places")
 
 

@@ -178,7 +178,7 @@ class Totals(Base):
 
 engine = create_async_engine("sqlite+aiosqlite:///totals.db")  # or postgresql+asyncpg://...
 sessions = async_sessionmaker(engine)
-totals = AsyncProjection("totals")
+totals = AsyncProjection("totals", auto_rebuild=True)
 worker.projection(totals, into=sessions)
 
 

@@ -10,13 +10,14 @@ from contextlib import closing, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import msgspec
 import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
-from pyesdb.projections import HandlerFailed, ProjectionSuperseded
+from pyesdb.projections import HandlerFailed, Projection, ProjectionSuperseded
 from pyesdb.testing import frozen_clock
 from pyesdb.worker import SomeStoresFailed, StoreLag
 from pyesdb.worker.consumers.deploys import format_selector
@@ -271,6 +272,21 @@ def test_the_outdated_option_rebuilds_the_stores_that_status_lists(
     assert (f"rebuilds {count} stores" in command(worker, "--status").err) == bool(version)
     assert f"for {count} store" in command(worker, "--rebuild", "counts", "--outdated").out
     assert worker.behind("counts") == []
+
+
+@pytest.mark.parametrize("option", ["--no-atomic", "--allow-cascade"])
+def test_the_command_passes_a_rebuilds_options_on(
+    local: Harness, command: Command, option: str
+) -> None:
+    fill(local, a="E")
+    worker = release(local, 1)
+    with patch.object(
+        Projection, "rebuild", autospec=True, side_effect=Projection.rebuild
+    ) as rebuild:
+        assert command(worker, "--rebuild", "counts", option).code == 0
+    expected = {"atomic": option != "--no-atomic", "allow_cascade": option == "--allow-cascade"}
+    assert rebuild.call_args.kwargs == expected
+    assert "needs --rebuild" in command(worker, option).err
 
 
 def test_an_older_release_does_not_rebuild_outdated_stores(

@@ -10,7 +10,7 @@ import msgspec
 
 import pyesdb
 from pyesdb.model.access import mask_secrets
-from pyesdb.projections.errors import HandlerFailed
+from pyesdb.projections.errors import HandlerFailed, RebuildRefused
 
 ERROR_CHARS = 2_000
 """Longer error messages are truncated, because the row is read in each transaction."""
@@ -56,5 +56,5 @@ def to_failure(kind: FailureKind, error: BaseException, position: int, owner: st
 
 def is_worth_recording(error: BaseException) -> bool:
     """False for errors of the store, and for refusals that any process can detect by itself."""
-    is_own = isinstance(error, (HandlerFailed, pyesdb.RequestError))
+    is_own = isinstance(error, (HandlerFailed, RebuildRefused, pyesdb.RequestError))
     return is_own or not isinstance(error, pyesdb.PyesdbError)

@@ -37,6 +37,8 @@ class Losses(msgspec.Struct, frozen=True, omit_defaults=True):
     """The store's head when the build began. 0 once the checkpoint has reached it."""
     excused: int | None = None
     """How many events up to `start` were gone when the build began, and are still to be passed."""
+    refusal: str = ""
+    """Why a worker has not rebuilt these outdated rows by itself. This is no loss."""
 
     @property
     def kind(self) -> LossKind | None:
@@ -52,9 +54,9 @@ class Losses(msgspec.Struct, frozen=True, omit_defaults=True):
         if removed.passed > ((excused or 0) if after < self.start else 0):
             scavenged = scavenged[0] if scavenged else after + 1, upto
         if upto >= self.start:
-            return Losses(self.tables, scavenged)
+            return Losses(self.tables, scavenged, refusal=self.refusal)
         remaining = excused and max(0, excused - removed.passed)
-        return Losses(self.tables, scavenged, self.start, remaining)
+        return Losses(self.tables, scavenged, self.start, remaining, self.refusal)
 
     def with_tables(self, tables: Iterable[str]) -> "Losses":
         """Add tables that were created again."""
@@ -66,7 +68,7 @@ class Losses(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def describe(self, name: str, store_id: str) -> str | None:
         """Say what was lost, and what to do."""
-        sentences: list[str] = []
+        sentences = [self.refusal] if self.refusal else []
         if self.tables:
             sentences.append(
                 f"Projection {name!r} lacks rows of store {store_id!r} in "

@@ -60,6 +60,10 @@ class StoreProgress:
     """Multiplies `timeouts.IDLE_S` after PostgreSQL has ended a slow handler's transaction."""
     single_until: int = 0
     """Up to this position, each event gets its own transaction; see `is_deferred_violation`."""
+    has_yielded: bool = False
+    """Whether its rebuild has waited a turn for the stores that have new events."""
+    refusal: str = ""
+    """Why its rebuild for this version was rolled back. This worker does not try it again."""
 
     def get_gapless_position(self, release: Release) -> int:
         """Return the position up to which the gap of a release has been checked."""
@@ -75,6 +79,8 @@ class StoreProgress:
             losses=self.losses,
             highest_position=self.highest_position,
             idle_factor=self.idle_factor,
+            has_yielded=self.has_yielded,
+            refusal=self.refusal,
         )
 
 
@@ -90,6 +96,8 @@ class Step(Enum):
     """The checkpoint is past the head: the head is outdated, or the store has lost events."""
     CHECK_EVENT = auto()
     """Check that the store still has the last handled event."""
+    REBUILD = auto()
+    """See `auto_rebuild`."""
     DONE = auto()
     BUSY = auto()
     LAGGING = auto()
@@ -100,7 +108,11 @@ class Step(Enum):
 
 
 FINAL_STEPS = Step.DONE, Step.BUSY, Step.LAGGING, Step.POSTPONED, Step.FAILED
-_FAILURE_KINDS: dict[Step, FailureKind] = {Step.TAKE_OVER: "setup", Step.PROJECT: "events"}
+_FAILURE_KINDS: dict[Step, FailureKind] = {
+    Step.TAKE_OVER: "setup",
+    Step.PROJECT: "events",
+    Step.REBUILD: "events",
+}
 
 
 _NO_EVENTS = Window(0, 0, ())

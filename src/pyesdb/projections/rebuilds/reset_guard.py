@@ -23,7 +23,12 @@ log = logging.getLogger(__name__)
 class ResetGuard:
     """Works in a rebuild's transaction. Call the public methods in their order."""
 
-    def __init__(self, checkpoint: Checkpoint, options: RebuildOptions) -> None:
+    def __init__(
+        self, checkpoint: Checkpoint, options: RebuildOptions, peers: frozenset[str] | None
+    ) -> None:
+        self._peers = peers or frozenset[str]()
+        self._is_unattended = peers is not None
+        """No operator reads the warnings of a worker's own rebuild, so it refuses instead."""
         self._checkpoint = checkpoint
         self._name, self._store_id = checkpoint.name, checkpoint.store_id
         self._model = checkpoint.model
@@ -56,7 +61,8 @@ class ResetGuard:
                 await reset()
 
         self._listings = await self._marker.read()
-        self._changes = await self._counter.observe(traced_reset, self._find_private_tables())
+        harmless = () if self._is_unattended else self._find_private_tables()
+        self._changes = await self._counter.observe(traced_reset, harmless)
         if len(self._changes.altered) > 1:
             await self._find_cascades(trace)
 
@@ -69,6 +75,11 @@ class ResetGuard:
         await self._counter.start(
             self._cascaded | (self._changes.altered - self._find_private_tables())
         )
+
+    def check_scavenged(self, count: int) -> None:
+        """`count` events of the store were scavenged. Raises RebuildRefused."""
+        if count and self._is_unattended and self._changes.altered:
+            self._doubt(f"lacks scavenged events ({count:,}), so totals could fall.")
 
     def _find_private_tables(self) -> frozenset[str]:
         """Return the tables that this projection fills, and that no other projection writes."""
@@ -141,7 +152,7 @@ class ResetGuard:
         else:
             self._doubt("cannot check what `reset` changes, because track_counts is off.")
         self._listings = await self._marker.read()  # a batch may have listed a table meanwhile
-        restored = replayed.inserted | (replayed.updated - changes.deleted)
+        restored = replayed.inserted | (replayed.updated - (changes.deleted - changes.inserted))
         losses, unowned = defaultdict[str, set[str]](set), set[str]()
         for table in sorted(changes.altered):
             writers = self._find_writers(table)
@@ -168,7 +179,8 @@ class ResetGuard:
         if others:
             self._doubt(
                 f"changes rows of table {table}, which these projections also write: "
-                f"{', '.join(sorted(others))}. Check whether they need a rebuild too."
+                f"{', '.join(sorted(others))}. Check whether they need a rebuild too.",
+                may_be_retired=not others & self._peers,
             )
 
     async def _check_unowned(self, tables: set[str]) -> None:
@@ -182,6 +194,11 @@ class ResetGuard:
                 "on_delete=DO_NOTHING in Django, passive_deletes='all' in SQLAlchemy, and ON "
                 "DELETE NO ACTION DEFERRABLE INITIALLY DEFERRED in SQL. To give these rows up, "
                 "rebuild with allow_cascade=True (--allow-cascade)."
+            )
+        if tables and self._is_unattended:
+            self._doubt(
+                f"changes rows of {describe_tables(sorted(tables))}, which its handlers do "
+                "not write."
             )
         if uncertain := cascaded | (tables & self._unexplained):
             self._doubt(
@@ -216,7 +233,13 @@ class ResetGuard:
         if self._affected:
             await self._marker.notify_workers(self._affected)
 
-    def _doubt(self, text: str) -> None:
+    def _doubt(self, text: str, *, may_be_retired: bool = False) -> None:
+        """Warn, or refuse an unattended rebuild. `may_be_retired`: the other writers may be."""
+        if self._is_unattended and not may_be_retired:
+            raise self._refusal(
+                f"{text} auto_rebuild does not allow that. If it is intended, rebuild the store "
+                "yourself, with rebuild() or --rebuild."
+            )
         self._warnings.append(f"{self._label} {text}")
 
     def _refusal(self, text: str) -> RebuildRefused:

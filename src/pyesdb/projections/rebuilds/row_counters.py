@@ -35,7 +35,6 @@ class RowChanges:
 
 
 _OPERATIONS = "INSERT", "UPDATE", "DELETE"
-_SQLITE_TABLES = "SELECT name FROM sqlite_master WHERE type = 'table' AND rootpage > 0"
 _SQLITE_CASCADES = """
 SELECT lower(k."table"), lower(t.name) FROM sqlite_master t, pragma_foreign_key_list(t.name) k
 WHERE t.type = 'table' AND t.rootpage > 0 AND (SELECT foreign_keys FROM pragma_foreign_keys)
@@ -58,6 +57,10 @@ class SqliteCounter:
     async def is_enabled(self) -> bool:
         """Whether the database can count."""
         return True
+
+    async def read_stamp(self) -> object:
+        """Return a value that changes when this transaction changes a row or a table."""
+        return await self._model.fetch("SELECT total_changes(), * FROM pragma_schema_version")
 
     async def start(self, tables: Collection[str]) -> None:
         """Begin to observe at least these tables."""
@@ -97,8 +100,7 @@ class SqliteCounter:
     async def observe(self, reset: RunReset, harmless: Collection[str]) -> RowChanges:
         """Run `reset`. The result may be inexact for the `harmless` tables."""
         del harmless
-        names = self._marker.normalize(await self._fetch_names(_SQLITE_TABLES))
-        await self.start(await self._marker.find_filled(names))
+        await self.start(await self._marker.list_filled_in_file())
         await reset()
         return await self.finish()
 
@@ -147,6 +149,10 @@ class PostgresCounter:
     async def is_enabled(self) -> bool:
         """See `SqliteCounter.is_enabled`."""
         return (await self._model.fetch("SELECT current_setting('track_counts')"))[0] == "on"
+
+    async def read_stamp(self) -> object:
+        """See `SqliteCounter.read_stamp`."""
+        return await self._fetch_tables(_COUNTS), await self._model.fetch(_EXCLUSIVE_LOCKS)
 
     async def _fetch_tables(self, query: str, **values: object) -> dict[int, Row]:
         """Cache each table's names, and return its other columns by its oid."""

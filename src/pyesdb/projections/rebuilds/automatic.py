@@ -1,0 +1,43 @@
+"""Decides when a worker rebuilds a store by itself, for a projection with `auto_rebuild`."""
+
+from pyesdb.projections.checkpoints.checkpoint import CheckpointRow, History
+from pyesdb.projections.declaration import BaseProjection
+from pyesdb.projections.rebuilds.row_counters import new_counter
+from pyesdb.projections.transactions.handlers import HandlerRunner
+
+
+class RebuildNotDueError(Exception):
+    """The checkpoint has changed since a worker decided to rebuild its store."""
+
+
+def _may_rebuild(declared: BaseProjection, row: CheckpointRow, history: History) -> bool:
+    """A loss needs an operator, because the rows may be all that is left of some events."""
+    has_loss = row.history != history or row.is_lost or row.losses.kind is not None
+    return declared.auto_rebuild and not has_loss and row.release.version <= declared.version
+
+
+def is_outdated(declared: BaseProjection, row: CheckpointRow | None, history: History) -> bool:
+    """Whether a worker rebuilds this store because a lower version has built its rows."""
+    if row is None or not _may_rebuild(declared, row, history):
+        return False
+    return (row.release.version if row.built is None else row.built) < declared.version
+
+
+def needs_first_reset(
+    declared: BaseProjection, row: CheckpointRow | None, history: History
+) -> bool:
+    """Whether a worker must check for rows that this store's checkpoint does not cover."""
+    return row is not None and row.is_new and _may_rebuild(declared, row, history)
+
+
+async def would_reset_change(
+    declared: BaseProjection, handlers: HandlerRunner, store_id: str
+) -> bool:
+    """Run `reset`, and undo it. If it changes nothing, the first batch needs no rebuild."""
+    model, counter = handlers.model, new_counter(handlers.model)
+    before = await counter.read_stamp()
+    await model.begin_savepoint()
+    await handlers.run_hook(declared.reset_hook()[0], "reset", store_id)
+    has_changed = await counter.read_stamp() != before
+    await model.end_savepoint(undo=True)  # or its locks would count as the handlers' writes
+    return has_changed or not await counter.is_enabled()

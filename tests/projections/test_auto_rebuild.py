@@ -1,0 +1,250 @@
+"""With `auto_rebuild`, a worker rebuilds the rows that it can rebuild without harm."""
+
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb.projections import (
+    CheckpointsLost,
+    HandlerFailed,
+    Projection,
+    ProjectionGap,
+    ProjectionSuperseded,
+    RebuildRefused,
+)
+from pyesdb.projections.transactions.checks import CheckpointChecks
+from pyesdb.worker import AsyncWorker, Worker
+from tests.support.projections.incidents import (
+    CLEAR_INCIDENTS,
+    CLEAR_NOTES,
+    DEFERRED,
+    add_users_note,
+    count_notes,
+    create_tables,
+    declare,
+    project,
+)
+from tests.support.projections.kits import TABLE, Kit
+from tests.support.projections.turns import SHARED, Workers, on
+
+DATABASES = on("sqlite", "psycopg")
+WITH_KEYS = on("alchemy-sqlite", "psycopg")
+OLD, REBUILT = {"s": (99, 2)}, {"s": (3, 2)}
+
+
+def automatic(kit: Kit, name: str = "totals", version: int = 2) -> Any:
+    projection = kit.projection(name, version=version, batch=1)
+    projection.auto_rebuild = True
+    return projection
+
+
+def build_old_rows(kit: Kit) -> None:
+    kit.append("s", 1, 2)
+    kit.catch_up(kit.projection(version=1))
+    kit.change("UPDATE totals SET n = 99")
+
+
+def work(kit: Kit, *projections: Any) -> list[Any]:
+    """Run a worker, and return the first projection's entries in `behind`."""
+    worker: Any = (AsyncWorker if kit.is_async else Worker)(kit.db, prefix="s")
+    for projection in projections:
+        worker.projection(projection, into=kit.target)
+    kit.call(worker.run_until_idle)
+    return kit.call(worker.behind, projections[0].name)
+
+
+# -- a higher version
+
+
+@on(*SHARED)
+def test_a_higher_version_is_rebuilt_once(workers: Workers) -> None:
+    build_old_rows(kit := workers.kit)
+    assert (work(kit, automatic(kit)), kit.totals()) == ([], REBUILT)
+    kit.change("UPDATE totals SET n = 99")
+    assert (work(kit, automatic(kit)), kit.totals()) == ([], OLD)
+
+
+def test_without_the_option_a_gap_names_it(lite: Kit) -> None:
+    create_tables(lite)
+    project(lite, "Logged Noted", declare(lite, "p"))
+    with pytest.raises(ProjectionGap, match="auto_rebuild=True"):
+        work(lite, declare(lite, "p", "Logged Noted", version=1))
+    assert work(lite, declare(lite, "p", "Logged Noted", version=1, auto_rebuild=True)) == []
+    assert count_notes(lite) == 1
+
+
+def test_a_store_with_new_events_goes_first(workers: Workers) -> None:
+    old, new = workers.new(), workers.new(automatic(workers.kit))
+    old.start("ab")
+    old.finish(old.append("a", 1), old.append("b", 1))
+    built = "SELECT built FROM pyesdb_checkpoint ORDER BY store"
+    assert new.run(new.change("a"))[0].wait_s == 0
+    new.finish(new.append("b", 1))
+    assert workers.kit.rows(built) == [(0,), (2,)]
+    new.finish(new.change("a"))
+    assert workers.kit.rows(built) == [(2,), (2,)]
+
+
+@DATABASES
+def test_reset_may_replace_a_table_on_which_setup_fails(workers: Workers) -> None:
+    build_old_rows(kit := workers.kit)
+    new = automatic(kit)
+    setup = (
+        TABLE.replace("c BIGINT", "c BIGINT, d INT"),
+        "CREATE INDEX IF NOT EXISTS d ON totals (d)",
+    )
+    new.setup(lambda tx: [tx.execute(statement) for statement in setup])
+    new.reset(lambda tx, _: tx.execute("DROP TABLE totals"))
+    assert (work(kit, new), kit.totals()) == ([], REBUILT)
+
+
+def test_a_failed_rebuild_leaves_the_rows_to_the_old_release(lite: Kit) -> None:
+    lite.append("s", 0, type="Broken")
+    build_old_rows(lite)
+    new = automatic(lite)
+    new.on("Broken")(lambda *_: 1 / 0)
+    with pytest.raises(HandlerFailed):
+        work(lite, new)
+    assert "ZeroDivisionError" in lite.status(new).error
+    assert (lite.catch_up(lite.projection(version=1)).lag, lite.totals()) == (0, OLD)
+
+
+def test_a_stop_rolls_the_rebuild_back(workers: Workers) -> None:
+    workers.kit.append("s", 0, type="Stop")
+    build_old_rows(kit := workers.kit)
+    turns = workers.new(new := automatic(kit))
+    new.on("Stop")(lambda *_: turns.turns.stop())
+    assert (turns.run(turns.append("s", 1))[0].error, kit.totals()) == (None, OLD)
+
+
+def test_a_higher_version_that_came_first_is_kept(
+    lite: Kit, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def overtake(*_: object) -> None:
+        lite.change("UPDATE pyesdb_checkpoint SET version = 3, built = 3")
+
+    build_old_rows(lite)
+    monkeypatch.setattr(CheckpointChecks, "find_lost_events", overtake)
+    with pytest.raises(ProjectionSuperseded):
+        work(lite, automatic(lite))
+    assert lite.totals() == OLD
+
+
+# -- what a worker leaves alone
+
+
+@DATABASES
+def test_a_scavenged_store_keeps_its_totals_and_continues(workers: Workers) -> None:
+    build_old_rows(kit := workers.kit)
+    kit.store.delete_stream("s")
+    kit.store.scavenge()
+    kit.append("t", 5)
+    [entry] = work(kit, automatic(kit))
+    assert (entry.outdated, entry.lag, "totals could fall" in entry.error) == (True, 0, True)
+    assert kit.totals() == OLD | {"t": (5, 1)}
+    kit.rebuild(automatic(kit))
+    assert work(kit, automatic(kit)) == []
+
+
+def test_a_scavenged_store_starts_only_if_it_has_no_rows(lite: Kit) -> None:
+    build_old_rows(lite)
+    lite.store.delete_stream("s")
+    lite.store.scavenge()
+    lite.append("t", 5)
+    renamed = automatic(lite, "renamed")
+    with pytest.raises(RebuildRefused):
+        work(lite, renamed)
+    assert ("totals could fall" in lite.status(renamed).error, lite.totals()) == (True, OLD)
+    lite.change("DELETE FROM totals")
+    assert (work(lite, renamed), lite.totals()) == ([], {"t": (5, 1)})
+
+
+def test_a_loss_is_left_to_the_operator(lite: Kit) -> None:
+    build_old_rows(lite)
+    lite.change("DROP TABLE totals")
+    assert [entry.loss for entry in work(lite, automatic(lite))] == ["table"]
+    lite.rebuild(automatic(lite))
+    lite.change("DROP TABLE pyesdb_checkpoint")
+    with pytest.raises(CheckpointsLost):
+        work(lite, automatic(lite))
+
+
+def test_rows_of_events_that_the_store_lacks_are_kept(lite: Kit) -> None:
+    build_old_rows(lite)
+    lite.change("UPDATE pyesdb_checkpoint SET position = 9")
+    with pytest.raises(pyesdb.HistoryChanged):
+        work(lite, automatic(lite))
+    assert lite.totals() == OLD
+
+
+@WITH_KEYS
+@pytest.mark.parametrize("way", ["named", "cascade", "other", "shared"])
+def test_reset_may_change_only_the_projections_own_tables(workers: Workers, way: str) -> None:
+    create_tables(kit := workers.kit)
+    types = "Logged Noted" if way == "shared" else "Logged"
+    others = [declare(kit, "notes", "Noted")] if way in ("other", "shared") else []
+    project(kit, "Logged Noted", declare(kit, "p", types), *others)
+    add_users_note(kit)
+    count, reset = count_notes(kit), f"{CLEAR_NOTES};" * (way == "named") + CLEAR_INCIDENTS
+    [entry] = work(kit, declare(kit, "p", types, reset, version=1, auto_rebuild=True), *others)
+    assert entry.outdated
+    assert entry.error.startswith("RebuildRefused")
+    assert ("table notes" in entry.error, count_notes(kit)) == (True, count)
+
+
+@WITH_KEYS
+@pytest.mark.parametrize("name", ["p", "renamed"])
+def test_users_rows_with_a_deferred_key_survive(workers: Workers, name: str) -> None:
+    create_tables(kit := workers.kit, DEFERRED)
+    project(kit, "Logged", stream="earlier")
+    project(kit, "Logged", declare(kit, "p"))
+    add_users_note(kit)
+    assert work(kit, declare(kit, name, version=1, batch=1, auto_rebuild=True)) == []
+    assert count_notes(kit) == 1
+
+
+def test_the_option_needs_a_reset_for_one_store(lite: Kit) -> None:
+    projection = automatic(lite)
+    projection.reset(lambda _tx: None)
+    with pytest.raises(pyesdb.RequestError, match="takes the store's id"):
+        work(lite, projection)
+    options: Any = {"auto_rebuild": "no"}
+    with pytest.raises(pyesdb.RequestError, match="True or False"):
+        Projection("p", **options)
+
+
+# -- rows without a checkpoint
+
+
+@on(*SHARED)
+def test_a_renamed_projection_counts_each_event_once(workers: Workers) -> None:
+    build_old_rows(kit := workers.kit)
+    assert (work(kit, automatic(kit, "renamed")), kit.totals()) == ([], REBUILT)
+
+
+@DATABASES
+def test_only_a_store_with_loaded_rows_leaves_the_shared_turn(workers: Workers) -> None:
+    kit, turns = workers.kit, workers.new(automatic(workers.kit))
+    turns.start("ab")
+    kit.change("INSERT INTO totals VALUES ('a', 'a', 7, 1)")  # after its checkpoint was created
+    loaded, new = turns.run(turns.append("a", 7), turns.append("b", 1))
+    assert (loaded.model, loaded.wait_s, new.position) == (None, 0, 1)
+    turns.finish(turns.change("a"))
+    assert kit.totals() == {"a": (7, 1), "b": (1, 1)}
+
+
+@DATABASES
+def test_without_the_option_existing_rows_give_one_warning(
+    workers: Workers, caplog: pytest.LogCaptureFixture
+) -> None:
+    kit = workers.kit
+    kit.change("CREATE TABLE users AS SELECT 1 AS id")
+    build_old_rows(kit)
+    kit.db.copy_store("s", "s2")
+    work(kit, kit.projection(version=1))
+    assert "auto_rebuild" not in caplog.text
+    kit.change("ANALYZE totals")
+    turns = workers.new(kit.projection("renamed"))
+    turns.finish(turns.change("s"), turns.change("s2"))
+    assert caplog.text.count("finds rows in table totals") == 1
