@@ -9,7 +9,12 @@ from sqlalchemy import ForeignKey, Text, orm, select
 
 import pyesdb
 from pyesdb.projections import RebuildRefused
+from pyesdb.projections.drivers.target import read_model
 from pyesdb.projections.read_models.statement_trace import StatementTrace
+from pyesdb.projections.read_models.written_tables import WrittenTables
+from pyesdb.projections.transactions.batch import Batch
+from pyesdb.projections.transactions.handlers import HandlerRunner
+from pyesdb.runtime.concurrency.blocking import finish
 from pyesdb.worker import Worker
 from tests.support.projections.fixtures import marked
 from tests.support.projections.incidents import (
@@ -87,6 +92,20 @@ def test_reset_may_name_any_table(kit: Kit, caplog: Logs) -> None:
 def test_a_handlers_cascade_does_not_make_a_table_its_own(kit: Kit, action: str) -> None:
     incidents = with_users_note(kit, action, types="Logged Removed")
     project(kit, "Logged Removed", incidents, stream="other")
+    assert_refused(kit, incidents)
+
+
+@on("psycopg-connection")
+def test_an_earlier_insert_of_the_connection_is_not_the_handlers(kit: Kit) -> None:
+    incidents, written = with_users_note(kit), WrittenTables("incidents")
+    model = read_model(kit.target, is_async=False)
+    finish(model.open(reading=False))
+    with kit.target.transaction():  # one transaction, so that no statistics are flushed meanwhile
+        kit.target.execute("INSERT INTO notes VALUES ('by a request', NULL, 's')")
+        handlers = HandlerRunner(declare(kit, "incidents", "Removed"), model)
+        project(kit, "Removed", stream="other")
+        finish(Batch(handlers, written).handle(kit.store.read_all().to_list()))
+        finish(written.record(model))
     assert_refused(kit, incidents)
 
 
