@@ -118,8 +118,8 @@ class When:
             if not self.decided:  # the decision itself has failed
                 raise self.raised
             warnings.warn(
-                f"evolve has failed on a decided event with {self.raised!r}. Store.handle would "
-                "raise this error too, unless its selector does not match that event.",
+                f"The decider's evolve has failed on a decided event with {self.raised!r}. "
+                "Store.handle would raise this error too, if its selector matches that event.",
                 stacklevel=2,
             )
         expected = list(map(_to_comparable, events))

@@ -20,6 +20,7 @@ MATCHING = re.compile(
 READ_OTHER_LIBRARIES = {
     "api/handler_outage.py": "confluent-kafka",
     "types/codecs.py": "msgspec",
+    "model/import_errors.py": "any optional library",
     "model/formats/json_text.py": "msgspec",
     "server/http/decoding.py": "msgspec",
     "transfer/csv_and_json.py": "msgspec and csv",
