@@ -107,7 +107,7 @@ def test_a_new_version_is_deployed_under_steady_requests(project: Project, tmp_p
                 serve_more_orders()
                 old_worker.terminate()
                 old_worker.wait()
-                project.manage(*WORK, "--rebuild", "orders", "--outdated")
+                until(lambda: reaches([c.get(0)["total"] for c in customers], [300, 300]))
                 serve_more_orders()
                 stop.set()
                 for run in runs:
