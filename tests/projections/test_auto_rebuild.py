@@ -1,5 +1,6 @@
 """With `auto_rebuild`, a worker rebuilds the rows that it can rebuild without harm."""
 
+from contextlib import nullcontext
 from typing import Any
 
 import pytest
@@ -145,6 +146,31 @@ def test_a_scavenged_store_keeps_its_totals_and_continues(workers: Workers) -> N
     assert kit.totals() == OLD | {"t": (5, 1)}
     kit.rebuild(automatic(kit))
     assert work(kit, automatic(kit)) == []
+
+
+@pytest.mark.parametrize(
+    ("table", "reset"),
+    [
+        ("VIRTUAL TABLE incidents USING fts5 (id, store)", CLEAR_INCIDENTS),
+        ("TABLE incidents (id, store UNIQUE)", "REPLACE INTO incidents VALUES (NULL, :store)"),
+    ],
+    ids=["virtual", "replace"],
+)
+@pytest.mark.parametrize("name", ["p", "renamed"])
+def test_a_scavenged_store_keeps_rows_whose_removal_fires_no_trigger(
+    lite: Kit, table: str, reset: str, name: str
+) -> None:
+    lite.change(f"CREATE {table}")
+    project(lite, "Logged", declare(lite, "p"))
+    lite.store.delete_stream("i")
+    lite.store.scavenge()
+    new = declare(lite, name, reset=reset, version=1, auto_rebuild=True)
+    with pytest.raises(RebuildRefused) if name == "renamed" else nullcontext():
+        work(lite, new)
+    assert lite.rows("SELECT id FROM incidents") == [("i",)]
+    assert "totals could fall" in lite.status(new).error
+    lite.change("UPDATE incidents SET store = 'other'")
+    assert work(lite, declare(lite, name, version=1, auto_rebuild=True)) == []
 
 
 def test_a_scavenged_store_starts_only_if_it_has_no_rows(lite: Kit) -> None:

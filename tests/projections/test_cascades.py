@@ -128,6 +128,75 @@ def test_truncate_may_cascade_only_into_empty_tables(kit: Kit) -> None:
     assert kit.rebuild(incidents).lag == 0
 
 
+@on("psycopg", "async-alchemy-postgres-asyncpg-session", "django-postgres")
+@pytest.mark.parametrize("parent", ["seeded", "empty"])
+def test_truncate_cascades_whatever_rows_the_parent_has(kit: Kit, parent: str) -> None:
+    seed = "; INSERT INTO incidents VALUES ('unknown', :store)" * (parent == "seeded")
+    incidents = with_users_note(kit, "SET NULL", reset="TRUNCATE incidents CASCADE" + seed)
+    if parent == "empty":
+        kit.change("DELETE FROM incidents")
+    with pytest.raises(RebuildRefused, match="table notes"):
+        kit.rebuild(incidents)
+    assert kit.rows("SELECT id FROM notes") == [("by a user",)]
+
+
+@on("psycopg-connection")
+def test_truncate_cascades_into_rows_that_the_role_cannot_see(kit: Kit) -> None:
+    incidents = with_users_note(kit, reset="TRUNCATE incidents CASCADE")
+    kit.change("ALTER TABLE notes ENABLE ROW LEVEL SECURITY")
+    kit.change(f"GRANT ALL ON ALL TABLES IN SCHEMA {kit.schema} TO pg_write_all_data")
+    kit.target.execute("SET ROLE pg_write_all_data")
+    kit.target.commit()
+    assert_refused(kit, incidents)
+    kit.change("TRUNCATE notes")
+    assert kit.rebuild(incidents).lag == 0
+
+
+def create_partitions(kit: Kit, table: str, columns: str) -> None:
+    kit.change(f"CREATE TABLE {table} ({columns}) PARTITION BY LIST (id)")
+    for key in "ij":
+        kit.change(f"CREATE TABLE {table}_{key} PARTITION OF {table} FOR VALUES IN ('{key}')")
+
+
+@on("psycopg")
+def test_truncating_one_partition_cascades(kit: Kit) -> None:
+    create_partitions(kit, "incidents", "id TEXT PRIMARY KEY, store TEXT")
+    kit.change("CREATE TABLE notes (id TEXT, incident_id TEXT REFERENCES incidents, store TEXT)")
+    incidents = declare(kit, "incidents", reset="TRUNCATE incidents_i CASCADE")
+    project(kit, "Logged", incidents)
+    project(kit, "Logged", incidents, store=kit.db.create_store("other"), stream="j")
+    assert kit.rebuild(incidents).lag == 0
+    add_users_note(kit)
+    assert_refused(kit, incidents)
+
+
+@on("psycopg")
+@pytest.mark.parametrize(
+    ("reset", "other_loss"),
+    [("TRUNCATE notes_i", None), ("DROP TABLE notes_i", None), ("TRUNCATE notes", "table")],
+)
+def test_another_projections_partition_is_a_loss_for_this_store(
+    kit: Kit, reset: str, other_loss: str | None
+) -> None:
+    kit.change("CREATE TABLE incidents (id TEXT, store TEXT)")
+    create_partitions(kit, "notes", "id TEXT, incident_id TEXT, store TEXT")
+    incidents = declare(kit, "incidents", reset=f"{CLEAR_INCIDENTS};{reset}")
+    notes, other = declare(kit, "notes", "Noted"), kit.db.create_store("other")
+    project(kit, "Logged Noted", incidents, notes)
+    project(kit, "Noted", notes, store=other, stream="j")
+    kit.rebuild(incidents)
+    assert (kit.status(notes).loss, notes.status(other, kit.target).loss) == ("table", other_loss)
+
+
+@on("sqlite-connection")
+def test_replacing_a_row_cascades_in_sqlite(kit: Kit) -> None:
+    reset = "INSERT OR REPLACE INTO incidents VALUES ('unknown', :store)"
+    create_tables(kit)
+    kit.rebuild(incidents := declare(kit, "incidents", reset=reset))
+    kit.change("INSERT INTO notes VALUES ('by a user', 'unknown', 's')")
+    assert_refused(kit, incidents)
+
+
 @on("sqlite-connection")
 def test_dropping_a_table_cascades_in_sqlite(kit: Kit) -> None:
     reset = "DROP TABLE incidents; CREATE TABLE incidents (id TEXT PRIMARY KEY, store TEXT)"

@@ -63,7 +63,7 @@ class ResetGuard:
         self._listings = await self._marker.read()
         harmless = () if self._is_unattended else self._find_private_tables()
         self._changes = await self._counter.observe(traced_reset, harmless)
-        if len(self._changes.altered) > 1:
+        if len(self._changes.altered | self._changes.uncounted) > 1:
             await self._find_cascades(trace)
 
     async def before_replay(self) -> None:
@@ -78,7 +78,8 @@ class ResetGuard:
 
     def check_scavenged(self, count: int) -> None:
         """`count` events of the store were scavenged. Raises RebuildRefused."""
-        if count and self._is_unattended and self._changes.altered:
+        had_rows = self._changes.altered or self._changes.has_hidden_changes
+        if count and self._is_unattended and had_rows:
             self._doubt(f"lacks scavenged events ({count:,}), so totals could fall.")
 
     def _find_private_tables(self) -> frozenset[str]:
@@ -88,7 +89,8 @@ class ResetGuard:
 
     async def _find_cascades(self, trace: StatementTrace) -> None:
         """Follow the declared cascades from the tables that `reset` names to the other tables."""
-        names = {table: self._counter.to_plain_names(table) for table in self._changes.altered}
+        tables = self._changes.altered | self._changes.uncounted
+        names = {table: self._counter.to_plain_names(table) for table in tables}
 
         def find_tables(plain_names: set[str]) -> set[str]:
             return {table for table in names if names[table] & plain_names}

@@ -4,10 +4,10 @@
 """
 
 from collections.abc import Awaitable, Callable, Collection
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from pyesdb.projections.read_models.interface import SQLITE, ReadModel, Row
-from pyesdb.projections.read_models.marker import LISTED_NAME, Marker
+from pyesdb.projections.read_models.marker import LISTED_NAME, Marker, Table
 from pyesdb.projections.read_models.statement_trace import Cascade
 
 RunReset = Callable[[], Awaitable[None]]
@@ -22,6 +22,10 @@ class RowChanges:
     deleted: set[str] = field(default_factory=set[str])
     cleared: set[str] = field(default_factory=set[str])
     """The tables of `deleted` that were truncated or dropped, with the rows of all stores."""
+    uncounted: set[str] = field(default_factory=set[str])
+    """The tables from which TRUNCATE or SQLite's REPLACE may have cascaded."""
+    has_hidden_changes: bool = False
+    """Whether rows may be gone although `altered` is empty."""
 
     @property
     def altered(self) -> set[str]:
@@ -35,6 +39,7 @@ class RowChanges:
 
 
 _OPERATIONS = "INSERT", "UPDATE", "DELETE"
+_TOTAL_CHANGES = "SELECT total_changes()"
 _SQLITE_CASCADES = """
 SELECT lower(k."table"), lower(t.name) FROM sqlite_master t, pragma_foreign_key_list(t.name) k
 WHERE t.type = 'table' AND t.rootpage > 0 AND (SELECT foreign_keys FROM pragma_foreign_keys)
@@ -101,8 +106,12 @@ class SqliteCounter:
         """Run `reset`. The result may be inexact for the `harmless` tables."""
         del harmless
         await self.start(await self._marker.list_filled_in_file())
+        before = await self._model.fetch(_TOTAL_CHANGES)
         await reset()
-        return await self.finish()
+        has_changes = await self._model.fetch(_TOTAL_CHANGES) != before
+        changes = await self.finish()
+        # no trigger fires for a virtual or attached table, or for a row that REPLACE deletes
+        return replace(changes, uncounted=changes.inserted, has_hidden_changes=has_changes)
 
     async def list_cascades(self, changes: RowChanges) -> set[Cascade]:
         """Return the foreign keys that may have caused some of these changes."""
@@ -117,7 +126,7 @@ class SqliteCounter:
 _JOIN_ROOT = """JOIN pg_class c ON c.oid = coalesce(pg_partition_root(t.oid), t.oid)
 JOIN pg_namespace n ON n.oid = c.relnamespace"""
 _USER_TABLES = f"""pg_class t {_JOIN_ROOT}
-WHERE t.relkind = 'r' AND t.relpersistence <> 't' AND n.nspname <> 'pg_catalog'"""
+WHERE t.relkind IN ('r', 'p') AND t.relpersistence <> 't' AND n.nspname <> 'pg_catalog'"""
 _NAMES = f"t.oid, {LISTED_NAME}, c.relname, t.relname"
 _COUNTERS = [
     f"pg_stat_get_xact_tuples_{kind}(t.oid)" for kind in ("inserted", "updated", "deleted")
@@ -127,6 +136,14 @@ SELECT {_NAMES}, {", ".join(_COUNTERS)} FROM {_USER_TABLES} AND {" + ".join(_COU
 """The columns of `pg_stat_xact_user_tables`. That view would first group all tables' indexes."""
 _OIDS = "ANY(CAST(string_to_array(:oids, ' ') AS oid[]))"
 _FIND_TABLES = f"SELECT {_NAMES} FROM {_USER_TABLES} AND t.oid = {_OIDS}"
+"""This includes partitioned tables, because only their lock shows that a partition was dropped."""
+_DESCRIBE_FILES = f"""
+SELECT {_NAMES}, c.oid, t.relfilenode, pg_relation_size(t.oid) > 0,
+    CASE WHEN has_schema_privilege(t.relnamespace, 'USAGE') AND has_table_privilege(t.oid, 'SELECT')
+    AND NOT row_security_active(t.oid) THEN CAST(CAST(t.oid AS regclass) AS text) END
+FROM {_USER_TABLES} AND t.oid = {_OIDS}"""
+"""For each table or partition: its root, its file, whether that has pages, and `Table.spelling`."""
+_LIST_FILES = f"SELECT oid, relfilenode FROM pg_class WHERE oid = {_OIDS}"
 _EXCLUSIVE_LOCKS = """SELECT string_agg(CAST(relation AS text), ' ') FROM pg_locks
 WHERE pid = pg_backend_pid() AND locktype = 'relation' AND mode = 'AccessExclusiveLock'"""
 _POSTGRES_CASCADES = f"""
@@ -183,7 +200,7 @@ class PostgresCounter:
         TRUNCATE and DROP count no rows, and leave only a lock. `reset` is then undone and repeated,
         to see whether these tables had rows. Reading all tables first would lock all of them.
         """
-        model, marker = self._model, self._marker
+        model = self._model
         await self.start(())
         await model.begin_savepoint()
         await reset()
@@ -192,13 +209,34 @@ class PostgresCounter:
         must_repeat = bool(oids) and not (harmless and cleared.issubset(harmless))
         await model.end_savepoint(undo=must_repeat)
         if must_repeat:
-            filled = await marker.find_filled(await self._find_tables(oids))
-            await self.start(())
-            await reset()
-            cleared = filled.keys() - (await marker.find_filled(filled)).keys()
+            return await self._observe_files(reset, oids)
         changes = await self.finish()
         changes.cleared = cleared
         changes.deleted |= cleared
+        return changes
+
+    async def _observe_files(self, reset: RunReset, oids: str) -> RowChanges:
+        """Run a `reset` that locks these tables. TRUNCATE gives a table or partition a new file."""
+        before, filled = await self._fetch_tables(_DESCRIBE_FILES, oids=oids), set[int]()
+        for oid, (_, _, has_pages, spelling) in before.items():
+            is_spellable = spelling and self._marker.normalize([spelling])
+            table = Table(spelling if is_spellable else None, None)
+            if has_pages and await self._marker.has_rows(table):
+                filled.add(oid)
+        await self.start(())
+        await reset()
+        changes = await self.finish()
+        files = {row[0]: row[1] for row in await self._model.fetch_all(_LIST_FILES, oids=oids)}
+        locked = set(map(int, oids.split()))
+        for oid, (root, file, *_) in before.items():
+            if files.get(oid) == file:
+                continue
+            changes.uncounted.add(name := self._tables[oid])
+            if oid in filled:
+                changes.deleted.add(name)
+                # otherwise only a partition was truncated or dropped, which is usually the store's
+                if root in locked and (oid in files) == (root in files):
+                    changes.cleared.add(name)
         return changes
 
     async def _find_tables(self, oids: str) -> set[str]:
@@ -210,7 +248,7 @@ class PostgresCounter:
         return {
             (parent, self._tables[oid])
             for parent, oid, acts in await self._model.fetch_all(_POSTGRES_CASCADES, oids=oids)
-            if acts or self._tables[oid] in changes.cleared
+            if acts or self._tables[oid] in changes.cleared | changes.uncounted
         }
 
     def to_plain_names(self, table: str) -> set[str]:
