@@ -1,6 +1,8 @@
 """A rebuild removes only the rows that it brings back, or says that it has removed others."""
 
+import sqlite3
 from collections.abc import Iterator
+from contextlib import closing
 from functools import cache
 from typing import Any
 
@@ -219,6 +221,13 @@ def test_an_incomplete_marker_gives_a_warning(kit: Kit, caplog: Logs) -> None:
     kit.change("DROP VIEW pyesdb_tables")
     kit.rebuild(incidents)
     assert "table notes, probably through a foreign key" in caplog.text
+
+
+def test_an_unrelated_table_may_need_the_applications_collation(lite: Kit) -> None:
+    with closing(sqlite3.connect(lite.target)) as connection:
+        connection.create_collation("german", lambda *_: 0)
+        connection.execute("CREATE TABLE words (w TEXT COLLATE german PRIMARY KEY) WITHOUT ROWID")
+    assert lite.rebuild(with_users_note(lite)).lag == 0
 
 
 @DATABASES

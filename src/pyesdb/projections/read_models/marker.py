@@ -193,4 +193,11 @@ class Marker:
     async def has_rows(self, table: Table) -> bool:
         """Whether a table has a row, or may have one that this user cannot read."""
         spelling = table.spelling
-        return not spelling or bool(await self._model.fetch(f"SELECT 1 FROM {spelling} LIMIT 1"))
+        if not spelling:
+            return True
+        try:
+            return bool(await self._model.fetch(f"SELECT 1 FROM {spelling} LIMIT 1"))
+        except Exception as error:  # each library has its own class
+            if self._model.dialect is SQLITE and "no query solution" in str(error):
+                return True  # its key has a collation that only the application's connections know
+            raise
