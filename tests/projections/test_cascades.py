@@ -14,6 +14,7 @@ from pyesdb.projections import RebuildRefused
 from pyesdb.projections.drivers.target import read_model
 from pyesdb.projections.read_models.statement_trace import StatementTrace
 from pyesdb.projections.read_models.written_tables import WrittenTables
+from pyesdb.projections.rebuilds import row_counters
 from pyesdb.projections.transactions.batch import Batch
 from pyesdb.projections.transactions.handlers import HandlerRunner
 from pyesdb.runtime.concurrency.blocking import finish
@@ -32,6 +33,7 @@ from tests.support.projections.incidents import (
 from tests.support.projections.kits import Kit
 
 Logs = pytest.LogCaptureFixture
+CREATE_INCIDENTS = "CREATE TABLE incidents (id TEXT PRIMARY KEY, store TEXT)"
 
 
 def on(*kinds: str) -> Any:
@@ -201,7 +203,7 @@ def test_replacing_a_row_cascades_in_sqlite(kit: Kit) -> None:
 
 @on("sqlite-connection")
 def test_dropping_a_table_cascades_in_sqlite(kit: Kit) -> None:
-    reset = "DROP TABLE incidents; CREATE TABLE incidents (id TEXT PRIMARY KEY, store TEXT)"
+    reset = f"DROP TABLE incidents; {CREATE_INCIDENTS}"
     assert_refused(kit, with_users_note(kit, reset=reset))
 
 
@@ -221,6 +223,38 @@ def test_an_incomplete_marker_gives_a_warning(kit: Kit, caplog: Logs) -> None:
     kit.change("DROP VIEW pyesdb_tables")
     kit.rebuild(incidents)
     assert "table notes, probably through a foreign key" in caplog.text
+
+
+@on("sqlite-connection", "alchemy-sqlite")
+@pytest.mark.parametrize(
+    "reset", [CLEAR_INCIDENTS, f"DROP TABLE incidents; {CREATE_INCIDENTS}"], ids=["delete", "drop"]
+)
+def test_a_cascade_is_noticed_among_many_tables(
+    kit: Kit, monkeypatch: pytest.MonkeyPatch, reset: str
+) -> None:
+    monkeypatch.setattr(row_counters, "OBSERVED_TABLES_MAX", 1)
+    assert_refused(kit, incidents := with_users_note(kit, reset=reset))
+    assert_refused(kit, incidents)  # with cached statements
+    kit.change("DELETE FROM notes")
+    assert kit.rebuild(incidents).lag == 0
+
+
+def test_among_many_tables_only_those_of_reset_get_triggers(
+    lite: Kit, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def clear(tx: sqlite3.Connection) -> None:
+        tx.execute("DELETE FROM incidents")
+        observed.update(
+            tx.execute("SELECT tbl_name FROM sqlite_temp_master WHERE type = 'trigger'")
+        )
+
+    monkeypatch.setattr(row_counters, "OBSERVED_TABLES_MAX", 1)
+    incidents, observed = with_users_note(lite), set[tuple[str]]()
+    lite.change("CREATE TABLE other_store AS SELECT 1 AS id")
+    lite.change("DELETE FROM notes")
+    incidents.reset(clear)
+    lite.rebuild(incidents)
+    assert observed == {("incidents",)}
 
 
 def test_an_unrelated_table_may_need_the_applications_collation(lite: Kit) -> None:

@@ -3,6 +3,7 @@
 import sqlite3
 from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager
+from functools import lru_cache
 from importlib import import_module
 from typing import Any
 
@@ -12,7 +13,8 @@ from pyesdb.projections.read_models.statement_trace import Cascade, StatementTra
 @contextmanager
 def trace_sqlite(connection: sqlite3.Connection, trace: StatementTrace) -> Generator[None]:
     """Replace the connection's trace callback, which cannot be restored: it has no getter."""
-    connection.set_trace_callback(trace.add)
+    # SQLite reports a statement again for each row that fires a trigger
+    connection.set_trace_callback(lru_cache(maxsize=16)(trace.add))
     try:
         yield
     finally:

@@ -184,11 +184,11 @@ class Marker:
         tables = await self.find_existing(names)
         return {name: table for name, table in tables.items() if await self.has_rows(table)}
 
-    async def list_filled_in_file(self) -> set[str]:
-        """In SQLite: return all tables that have rows, except virtual tables."""
+    async def list_filled_in_file(self, among: set[str] | None = None) -> set[str]:
+        """In SQLite: return the tables that have rows, except virtual tables."""
         query = "SELECT name FROM sqlite_master WHERE type = 'table' AND rootpage > 0"
         names = self.normalize(name for (name,) in await self._model.fetch_all(query))
-        return set(await self.find_filled(names))
+        return set(await self.find_filled(names if among is None else names & among))
 
     async def has_rows(self, table: Table) -> bool:
         """Whether a table has a row, or may have one that this user cannot read."""

@@ -3,6 +3,7 @@
 `list_writes` cannot show that: a statement locks its table even if it matches no row.
 """
 
+import sqlite3
 from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass, field, replace
 
@@ -38,6 +39,10 @@ class RowChanges:
         return self.inserted | self.altered
 
 
+OBSERVED_TABLES_MAX = 100
+"""In a larger SQLite file, a trial of `reset` selects the tables that get triggers. The file may
+have tables for each store, and the cost of triggers grows with the square of their number."""
+_COUNT_TABLES = "SELECT count(*) FROM sqlite_master WHERE type = 'table'"
 _OPERATIONS = "INSERT", "UPDATE", "DELETE"
 _TOTAL_CHANGES = "SELECT total_changes()"
 _SQLITE_CASCADES = """
@@ -105,13 +110,28 @@ class SqliteCounter:
     async def observe(self, reset: RunReset, harmless: Collection[str]) -> RowChanges:
         """Run `reset`. The result may be inexact for the `harmless` tables."""
         del harmless
-        await self.start(await self._marker.list_filled_in_file())
+        await self.start(await self._marker.list_filled_in_file(await self._try_reset(reset)))
         before = await self._model.fetch(_TOTAL_CHANGES)
         await reset()
         has_changes = await self._model.fetch(_TOTAL_CHANGES) != before
         changes = await self.finish()
         # no trigger fires for a virtual or attached table, or for a row that REPLACE deletes
         return replace(changes, uncounted=changes.inserted, has_hidden_changes=has_changes)
+
+    async def _try_reset(self, reset: RunReset) -> set[str] | None:
+        """Return the tables that `reset` can change, or None to observe all tables."""
+        model = self._model
+        # only the authorizer reports the tables of cascades and triggers, and a library has none
+        if not isinstance(model.tx, sqlite3.Connection):
+            return None
+        if (await model.fetch(_COUNT_TABLES))[0] <= OBSERVED_TABLES_MAX:
+            return None
+        model.forget_writes()
+        model.expect_new_writes(set())
+        await model.begin_savepoint()
+        await reset()
+        await model.end_savepoint(undo=True)
+        return self._marker.normalize(name for name, _ in await model.list_writes())
 
     async def list_cascades(self, changes: RowChanges) -> set[Cascade]:
         """Return the foreign keys that may have caused some of these changes."""
