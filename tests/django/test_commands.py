@@ -90,3 +90,32 @@ if not (pid := os.fork()):
     database().store("a").append("s", NewEvent("E"))
     os._exit(0)
 assert (os.waitpid(pid, 0)[1], store.version("s")) == (0, 0)""")
+
+
+@in_both
+@pytest.mark.parametrize(
+    "register",
+    ["orders.on('E')", "worker.consumer('c', select.everything)"],
+    ids=["projection", "consumer"],
+)
+def test_a_child_forked_in_a_handler_leaves_the_connection_to_its_parent(
+    project: Project, register: str
+) -> None:
+    project.configure("DATABASES['default']['OPTIONS'].pop('init_command', '')  # use a journal")
+    project.shell(f"""
+import os, sys
+from orders.projections import orders
+from pyesdb import select
+call_command("migrate")
+
+@{register}
+def fork(_, event):
+    Order.objects.create(id="before", total=1)
+    if not (pid := os.fork()):
+        sys.exit()
+    os.waitpid(pid, 0)
+    Order.objects.create(id="after", total=1)
+
+database().create_store("tenant-a").append("s", NewEvent("E"))
+worker.run_until_idle(timeout=100)
+assert Order.objects.count() == 2""")

@@ -1,12 +1,14 @@
 """Manages Django's connections on a worker's threads, as Django does around a request.
 
-Nothing here imports Django, or does anything unless the application has configured it.
+Nothing here imports Django, or does anything unless the application has configured it. A child
+that a handler has forked closes nothing, because that would end the session of its parent.
 
 Django's tests use a SQLite database in memory with a shared cache. There, a statement that meets
 another thread's lock fails at once, instead of waiting. So a worker's threads take turns: each
 holds a mutex from its first statement until its call or its transaction ends.
 """
 
+import os
 import sys
 import threading
 from collections.abc import Callable, Generator
@@ -58,19 +60,21 @@ def call_like_a_request(handler: Callable[[], T]) -> T:
     """Call a handler. Before and after it, close or return the connections that are obsolete."""
     if (db := _find_django_db()) is None:
         return handler()
+    pid = os.getpid()
     try:
         db.close_old_connections()
         return handler()
     finally:
-        shared_cache_turn.end()
-        db.close_old_connections()
+        if os.getpid() == pid:
+            shared_cache_turn.end()
+            db.close_old_connections()
 
 
 @contextmanager
 def thread_connections() -> Generator[None]:
     """Wrap the whole life of a thread, and close its connections at the end."""
     with ExitStack() as stack:
-        stack.callback(_close_connections)
+        stack.callback(_close_connections, os.getpid())
         if (db := _find_django_db()) is not None:
             for alias in list(db.connections):
                 with suppress(Exception):  # a test may forbid this database, and need not use it
@@ -94,7 +98,9 @@ def _execute_in_turn(execute: Callable[..., T], *arguments: object) -> T:
     return execute(*arguments)
 
 
-def _close_connections() -> None:
+def _close_connections(owner_pid: int) -> None:
+    if os.getpid() != owner_pid:
+        return
     shared_cache_turn.end()
     if (db := _find_django_db()) is not None:
         with suppress(db.Error):
