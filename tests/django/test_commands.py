@@ -119,3 +119,15 @@ def fork(_, event):
 database().create_store("tenant-a").append("s", NewEvent("E"))
 worker.run_until_idle(timeout=100)
 assert Order.objects.count() == 2""")
+
+
+@pytest.mark.parametrize("form", ["%r", "{'TARGET': %r}"], ids=["text", "dict"])
+def test_djangos_error_reports_do_not_show_the_token(project: Project, form: str) -> None:
+    project.configure("PYESDB = " + form % "pyesdb://dummy@127.0.0.1:1")
+    project.shell("""
+from django.views.debug import ExceptionReporter
+from pyesdb.django.settings import read_settings
+reporter = ExceptionReporter(None, None, None, None)
+for report in reporter.get_traceback_text(), reporter.get_traceback_html():
+    assert "***@127.0.0.1:1" in report and "dummy@" not in report
+assert read_settings().target == 'pyesdb://dummy@127.0.0.1:1'""")

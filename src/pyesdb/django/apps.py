@@ -4,7 +4,7 @@ import django
 from django.apps import AppConfig
 from django.core.exceptions import ImproperlyConfigured
 
-from pyesdb.django.settings import read_settings
+from pyesdb.django.settings import mask_token, read_settings
 
 if django.VERSION < (5, 2):
     raise ImproperlyConfigured(
@@ -21,5 +21,5 @@ class PyesdbConfig(AppConfig):
     verbose_name = "PyESDB"
 
     def ready(self) -> None:
-        """Report a malformed setting at the start, and not in the first request."""
-        read_settings()
+        """Report a malformed setting before the first request, and mask its token."""
+        mask_token(read_settings().target)

@@ -9,6 +9,7 @@ from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 
 import pyesdb
+from pyesdb.model.access import mask_secrets
 
 
 class DatabaseSettings(NamedTuple):
@@ -35,6 +36,23 @@ def read_settings() -> DatabaseSettings:
     names = list(inspect.signature(pyesdb.open).parameters)[1:]
     options = _check_keys(values.get("OPTIONS", {}), 'PYESDB["OPTIONS"]', names)
     return DatabaseSettings(target, options)
+
+
+class _MaskedAddress(str):
+    __slots__ = ()
+
+    def __repr__(self) -> str:
+        return repr(mask_secrets(str(self)))
+
+
+def mask_token(target: str | None) -> None:
+    """Hide the target's token from Django's error pages and mails, which list all settings.
+
+    Django itself hides a setting only if its name has a word such as TOKEN.
+    """
+    if target is not None and mask_secrets(target) != target:
+        masked, is_dict = _MaskedAddress(target), isinstance(settings.PYESDB, Mapping)
+        settings.PYESDB = {**settings.PYESDB, "TARGET": masked} if is_dict else masked
 
 
 def _check_keys(value: object, name: str, keys: list[str]) -> dict[str, Any]:
