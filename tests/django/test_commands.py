@@ -131,3 +131,23 @@ reporter = ExceptionReporter(None, None, None, None)
 for report in reporter.get_traceback_text(), reporter.get_traceback_html():
     assert "***@127.0.0.1:1" in report and "dummy@" not in report
 assert read_settings().target == 'pyesdb://dummy@127.0.0.1:1'""")
+
+
+def test_a_command_uses_the_settings_config_or_refuses_to_run(project: Project) -> None:
+    (project.folder / "own.toml").write_text('durability = "os"')
+    project.configure("PYESDB = {'TARGET': PYESDB, 'OPTIONS': {'config': BASE_DIR / 'own.toml'}}")
+    project.shell(f"""
+from django.core.management import CommandError
+from django.test import SimpleTestCase, override_settings
+create = "pyesdb", "store", "create"
+call_command(*create, "a")
+for setting, problem, store_id, remedy in [
+    (dict(TARGET="events", OPTIONS=dict(config=dict(timeout=9))), "dict", "b", "--config=own.toml"),
+    (":memory:", "in memory", "c", "--data=events"),
+]:
+    with override_settings(PYESDB=setting):
+        with SimpleTestCase().assertRaisesMessage(CommandError, problem):
+            call_command(*create, store_id)
+        call_command(*create, store_id, remedy)
+        call_command(*{WORK}, "--status")
+assert [database().get_store_config(name).durability for name in "abc"] == ["os", "os", "fsync"]""")

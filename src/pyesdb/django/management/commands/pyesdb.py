@@ -3,7 +3,7 @@
 import os
 import sys
 from argparse import REMAINDER, ArgumentParser
-from collections.abc import Generator
+from collections.abc import Generator, Mapping
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from typing import Any
 
@@ -27,13 +27,14 @@ class Command(BaseCommand):
 
     def handle(self, *args: str, **options: Any) -> None:
         """Run the command. An exit code other than 0 becomes a CommandError with that code."""
+        words = _remove_django_options(args) or ["--help"]
         try:
             with (
-                _default_target(read_settings().target),
+                _environment(_to_variables(words)),
                 redirect_stdout(options.get("stdout") or sys.stdout),
                 redirect_stderr(options.get("stderr") or sys.stderr),
             ):
-                main(_remove_django_options(args) or ["--help"], "manage.py pyesdb")
+                main(words, "manage.py pyesdb")
         except SystemExit as end:
             if not isinstance(end.code, int):
                 raise
@@ -49,18 +50,38 @@ def _remove_django_options(words: tuple[str, ...]) -> list[str]:
     return parser.parse_known_args(words)[1]
 
 
+def _to_variables(words: list[str]) -> dict[str, str]:
+    """Pass the setting in variables, so that options and a worker's own database win."""
+    target, options = read_settings()
+    config, variables = options.get("config"), dict[str, str]()
+    flags = {word.partition("=")[0] for word in words}
+    opens_target = words[0] != "work" and not flags & {"--help", "--data", "--url"}
+    if opens_target and target == ":memory:":
+        raise CommandError(
+            "A command cannot reach a database in memory, such as temporary_database(). Call the "
+            "methods of pyesdb.django.database(), or set PYESDB to a directory."
+        )
+    if target is not None:
+        variables = {"PYESDB_URL": "", "PYESDB_DATA_DIR": ""}
+        variables["PYESDB_URL" if is_address(target) else "PYESDB_DATA_DIR"] = target
+    if config and not isinstance(config, Mapping):
+        variables["PYESDB_CONFIG"] = os.fspath(config)
+    elif config and opens_target and "--config" not in flags:
+        raise CommandError(
+            'A command cannot use the dict in PYESDB["OPTIONS"]["config"], so its stores would '
+            "lack these settings and keys. Name a TOML file there, or pass --config."
+        )
+    return variables
+
+
 @contextmanager
-def _default_target(target: str | None) -> Generator[None]:
-    """Set the default in the environment, so that --data, --url and a worker's own database win."""
-    if target is None:
-        yield
-        return
-    names = "PYESDB_URL", "PYESDB_DATA_DIR"
-    previous = {name: os.environ.pop(name) for name in names if name in os.environ}
-    name = "PYESDB_URL" if is_address(target) else "PYESDB_DATA_DIR"
-    os.environ[name] = target
+def _environment(variables: dict[str, str]) -> Generator[None]:
+    """Set variables during a block. An empty value removes a variable."""
+    previous = {name: os.environ.pop(name) for name in variables if name in os.environ}
+    os.environ.update({name: value for name, value in variables.items() if value})
     try:
         yield
     finally:
-        del os.environ[name]
+        for name in variables:
+            os.environ.pop(name, None)
         os.environ.update(previous)
