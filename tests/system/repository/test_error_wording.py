@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 import pyesdb
+from tests.support.programs import library
 
 pytestmark = pytest.mark.slow
 
@@ -49,6 +50,8 @@ def test_only_error_messages_of_other_libraries_are_parsed(sources: dict[str, st
 
 
 def test_each_term_in_a_translation_table_is_used_by_an_error(sources: dict[str, str]) -> None:
+    library("google.protobuf")
+    library("mcp")
     names = {repr(value) for value in (None, *pyesdb.StreamState)}
     for source in sources.values():
         for node in ast.walk(ast.parse(source if re.search(r"(advice|named)\(", source) else "")):
