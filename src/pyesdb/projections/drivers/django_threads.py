@@ -13,6 +13,7 @@ import sys
 import threading
 from collections.abc import Callable, Generator
 from contextlib import ExitStack, contextmanager, suppress
+from importlib import import_module
 from typing import Any, TypeVar
 
 from pyesdb.platform.mutexes import new_lock
@@ -52,8 +53,13 @@ def list_atomic_aliases() -> set[str]:
     """Return the databases in which this thread is inside `atomic()`. This does not connect."""
     if (db := _find_django_db()) is None:
         return set()
-    connections = db.connections.all(initialized_only=True)
-    return {connection.alias for connection in connections if connection.in_atomic_block}
+    transaction: Any = import_module("django.db.transaction")
+    aliases: set[str] = set()
+    for connection in db.connections.all(initialized_only=True):
+        with suppress(transaction.TransactionManagementError):  # it is raised outside `atomic()`
+            transaction.get_rollback(connection.alias)
+            aliases.add(connection.alias)
+    return aliases
 
 
 def call_like_a_request(handler: Callable[[], T]) -> T:
@@ -76,9 +82,9 @@ def thread_connections() -> Generator[None]:
     with ExitStack() as stack:
         stack.callback(_close_connections, os.getpid())
         if (db := _find_django_db()) is not None:
-            for alias in list(db.connections):
+            for alias, settings in list(sys.modules["django.conf"].settings.DATABASES.items()):
                 with suppress(Exception):  # a test may forbid this database, and need not use it
-                    if "cache=shared" in str(db.connections.settings[alias]["NAME"]):
+                    if "cache=shared" in str(settings["NAME"]):
                         _join_shared_cache(db.connections[alias], stack)
         yield
 
