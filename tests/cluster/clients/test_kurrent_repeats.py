@@ -14,6 +14,9 @@ from tests.support.cluster.fixtures import SECRET
 from tests.support.cluster.protocol_clients import Target
 from tests.support.cluster.serving import Cluster, wait_until_healthy
 from tests.support.kurrent.overlapping import Senders
+from tests.support.kurrent.server import official
+
+official()
 
 pytestmark = pytest.mark.slow
 

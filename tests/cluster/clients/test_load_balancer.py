@@ -23,7 +23,10 @@ from tests.support.cluster.authority import Authority
 from tests.support.cluster.balancer import Balancer
 from tests.support.cluster.fixtures import SECRET
 from tests.support.cluster.serving import Cluster, wait_until_healthy
+from tests.support.kurrent.server import official
 from tests.support.waiting import until
+
+official()
 
 pytestmark = pytest.mark.long
 SERVED_AGAIN_S = 35

@@ -20,6 +20,7 @@ from pyesdb.operations import add_token
 from pyesdb.server.access import tokens as access_tokens
 from pyesdb.server.gateway.connection import ServerLoop
 from tests.support.kurrent.raw import RawClient, framed, messages
+from tests.support.kurrent.server import official
 from tests.support.replicated.nodes import replicate
 from tests.support.server.http import http_client
 from tests.support.server.tools import serving
@@ -89,6 +90,8 @@ def test_a_lagging_node_accepts_a_new_token_or_reports_an_outage(
     refused: int,
     in_doubt: int,
 ) -> None:
+    if ask is kurrent:
+        official()
     token, node = add_token(replicated, "new", stores=["*"], may=["admin"]), node_of(replicated)
     tokens, catch_up = node.catalog.tokens, node.system.catch_up_async
     barrier = AsyncMock(side_effect=pyesdb.LeaderUnavailable("no majority"))
