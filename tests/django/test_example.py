@@ -17,6 +17,7 @@ TENANTS = "acme", "zenith"
 VARIANTS = ["sqlite", *(pytest.param(kind, marks=pytest.mark.long) for kind in POSTGRES)]
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("project", VARIANTS, indirect=True)
 def test_its_tests_pass_with_both_runners(project: Project) -> None:
     library("pytest_django")

@@ -5,10 +5,10 @@ import sys
 from pathlib import Path
 from uuid import uuid4
 
-from shop import app, database, ship, worker
 from waiting import wait_until
 
 from pyesdb import NewEvent
+from shop import app, database, ship, worker
 
 
 def test_a_task_that_runs_twice_appends_once():

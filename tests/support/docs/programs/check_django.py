@@ -13,10 +13,10 @@ from django.core.management import call_command
 from django.core.wsgi import get_wsgi_application
 from django.db import connection
 from django.test import AsyncClient, Client
-from shop import Command, Totals, database, tenant_store
 from waiting import wait_until
 
 from pyesdb import NewEvent, select
+from shop import Command, Totals, database, tenant_store
 
 application = get_wsgi_application()  # gunicorn loads this module, and then forks
 

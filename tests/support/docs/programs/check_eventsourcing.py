@@ -7,6 +7,7 @@ from eventsourcing.application import Application
 from eventsourcing.dcb.api import DCBAppendCondition, DCBEvent, DCBQuery, DCBQueryItem
 from eventsourcing.dcb.application import DCBApplication
 from eventsourcing.persistence import IntegrityError, ProgrammingError
+
 from shop import TrainingSchool, env
 
 

@@ -11,10 +11,10 @@ from uuid import uuid4
 
 import httpx2
 from fastapi.testclient import TestClient
-from shop import app, sent
 from waiting import wait_until
 
 import pyesdb
+from shop import app, sent
 
 
 def alembic(*arguments):

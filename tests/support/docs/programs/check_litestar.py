@@ -9,10 +9,10 @@ from uuid import uuid4
 
 import httpx
 from litestar.testing import TestClient
-from shop import app, sent
 from waiting import wait_until
 
 import pyesdb
+from shop import app, sent
 
 
 def total_of(tenant: str) -> int:
