@@ -82,7 +82,9 @@ def test_a_test_is_skipped_only_on_the_setups_that_it_names(tmp_path: Path) -> N
     ("target", "code"), [("async", 0), ("remote", pytest.ExitCode.USAGE_ERROR)]
 )
 def test_a_kind_of_store_needs_a_target_that_has_it(tmp_path: Path, target: str, code: int) -> None:
-    options = "-p", "tests.conftest", "--kind=restored", f"--target={target}"
+    # With `-p`, pytest would import it before it reads the options.
+    (tmp_path / "conftest.py").write_text("pytest_plugins = ['tests.conftest']")
+    options = "--kind=restored", f"--target={target}"
     assert run_pytest(tmp_path, COSTS, ".", *options).returncode == code
 
 
