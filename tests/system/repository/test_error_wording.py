@@ -26,6 +26,7 @@ READ_OTHER_LIBRARIES = {
     "server/http/decoding.py": "msgspec",
     "transfer/csv_and_json.py": "msgspec and csv",
     "projections/drivers/sqlite.py": "sqlite3",
+    "projections/read_models/marker.py": "SQLite",
     "engine/shipping/cloud_errors.py": "obstore",
     "transfer/kurrent/source.py": "KurrentDB's client",
 }
