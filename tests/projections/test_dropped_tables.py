@@ -161,10 +161,14 @@ def test_rows_that_remain_after_the_last_store_is_forgotten_are_no_loss(workers:
 
 def test_projections_with_the_same_statement_each_list_its_table(workers: Workers) -> None:
     """SQLite does not authorize a cached statement again."""
-    kit, first = workers.kit, fill(workers, "a")
+    kit, first = workers.kit, workers.new()
     second = workers.new(kit.projection("other"))
     second.turns.models = first.turns.models
-    first.finish(first.append("a", 1))  # after the marker's change of the schema
+    # A new checkpoint and a first batch write the marker, which empties the cache of statements.
+    first.start("a")
+    second.finish(second.change("a"))
+    for _ in range(2):
+        first.finish(first.append("a", 1))
     second.finish(second.change("a"))
     kit.change(DROP_CHECKPOINTS)
     assert status(kit, "a", kit.projection("other")).loss == "checkpoints"
