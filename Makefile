@@ -95,7 +95,7 @@ backends: installed ## run the contract on the other targets and kinds of stores
 
 # Stores without a key must work with that apsw, too.
 encryption: installed .venv-encryption/.made ## test encrypted stores, with an apsw that can encrypt
-	.venv-encryption/bin/python $(CHECKED) --require=encryption -m 'encryption and $(MARKS)'
+	.venv-encryption/bin/python $(CHECKED) $(OPTIONS) --require=encryption -m 'encryption and $(MARKS)'
 	.venv-encryption/bin/python $(CHECKED) tests/engine/sqlite tests/engine/store tests/system/versions
 
 lowest: installed .venv-lowest/.made ## test with the oldest libraries that pyproject.toml allows

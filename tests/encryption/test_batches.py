@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 import pyesdb
 from pyesdb import NewEvent, StoreFailed
@@ -12,14 +13,14 @@ from pyesdb.engine.log.encoding import PLAIN, EncryptingCodec, ends_period
 from pyesdb.engine.node.cluster.saved_periods import SavedPeriod, SavedPeriods
 from pyesdb.engine.store.offline.commit import last_state
 from pyesdb.engine.store.writing.applier import Applier
-from pyesdb.model.commands import Barrier, Close, Command, catalog_command
+from pyesdb.model.commands import Barrier, Close, Command, catalog_command, with_digest
 from pyesdb.model.keys import Key
 
 pytestmark = pytest.mark.encryption
 
 KEY = Key(b"k" * 32)
 CLOSE: list[Command] = [catalog_command(Close, ("", 0), 0, "")]
-BATCH: list[Command] = [Barrier(b"the id of a batch", b"digest", 1 << 62)]
+BATCH: list[Command] = [replace(with_digest(Barrier, b"id of this batch"), expires=1 << 62)]
 
 
 def test_a_batch_is_read_only_with_its_key_and_by_its_store() -> None:
