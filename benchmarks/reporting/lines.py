@@ -1,4 +1,4 @@
-"""The lines of the report. Every case with a peer has one, whoever wins."""
+"""The lines of the report. Every case with a peer has one, also if the peer wins."""
 
 from dataclasses import dataclass, replace
 
