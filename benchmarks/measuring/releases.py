@@ -9,8 +9,8 @@ from benchmarks.measuring.sides import Missing
 
 ROOT = Path(__file__).resolve().parents[2]
 CURRENT = ROOT / "src"
-LATEST = "efccb35e"
-"""Release 0.3.0."""
+LATEST = "11d2fca5"
+"""Release 0.4.0."""
 
 
 def extract(commit: str, folder: Path) -> Path:

@@ -45,6 +45,7 @@ LABELS = {
     "pyesdb postgres": "PyESDB, one read model in PostgreSQL",
     "pyesdb 0.2.0": "PyESDB 0.2.0",
     "pyesdb 0.3.0": "PyESDB 0.3.0",
+    "pyesdb 0.4.0": "PyESDB 0.4.0",
     "pyesdb three processes": "PyESDB, three processes",
     "pyesdb two workers": "PyESDB, two workers",
     "pyesdb alone": "PyESDB, no busy tenant",

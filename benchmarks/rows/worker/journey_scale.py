@@ -12,7 +12,7 @@ from benchmarks.rows.worker.journey import PEER, POSTGRES, Starter, started
 from benchmarks.rows.worker.journey_sides import Application, Deployment
 
 TITLE = "Ten thousand active tenants"
-ONE, THREE, RELEASED = POSTGRES, "pyesdb three processes", "pyesdb 0.3.0"
+ONE, THREE, RELEASED = POSTGRES, "pyesdb three processes", "pyesdb 0.4.0"
 LARGE = "10,000 tenants"
 _TENANTS, _DESCRIPTORS = 10_000, 20_000
 _ROUND = 6

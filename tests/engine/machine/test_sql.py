@@ -55,9 +55,9 @@ WALKS = {
 
 @pytest.fixture(scope="module")
 def planned(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
-    """The plans of a statement in format 5, followed by format 1 if it has the statement."""
+    """The plans of a statement in format 6, followed by format 1 if it has the statement."""
     folder = tmp_path_factory.mktemp("plans")
-    old, new = _filled(folder / "1.db", 2), _filled(folder / "5.db", 5)
+    old, new = _filled(folder / "1.db", 2), _filled(folder / "6.db", 6)
 
     def plans(text: str) -> list[str]:
         found = _plan(new, text)

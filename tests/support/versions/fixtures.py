@@ -28,13 +28,11 @@ from tests.support.unpacking import unpack
 ROOT = Path(__file__).parents[3]
 TODAY = Path(pyesdb.__file__).parents[1]
 """The sources under test, which may be those of a mutant."""
-OLDER = "1a16b51", "a22f5762", "4356f45f", "c22b414e"
-"""They write the formats 1 to 4. The second adds the server, the third HTTP, the fourth buckets."""
-LATEST = "efccb35e"
-"""Version 0.3.0. It writes format 5, as the current code does."""
+OLDER = "1a16b51", "a22f5762", "4356f45f", "c22b414e", "efccb35e"
+"""They write the formats 1 to 5. The second adds the server, the third HTTP, the fourth buckets."""
+LATEST = "11d2fca5"
+"""Version 0.4.0. It writes format 5."""
 RELEASES = *OLDER, LATEST
-PREVIOUS_FORMAT = OLDER[-1]
-"""The newest release whose directories and clusters need an upgrade."""
 
 
 def slow(*values: str) -> Any:

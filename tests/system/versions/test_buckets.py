@@ -12,7 +12,7 @@ import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.shipping.shipper import Shipper
-from tests.support.versions.fixtures import LATEST, PREVIOUS_FORMAT, Process, Raised, Start, rare
+from tests.support.versions.fixtures import LATEST, Process, Raised, Start, rare
 
 pytestmark = pytest.mark.slow
 
@@ -40,7 +40,7 @@ def url(tmp_path: Path) -> str:
     return (tmp_path / "bucket").as_uri()
 
 
-@pytest.fixture(params=[LATEST, rare("c22b414e")])
+@pytest.fixture(params=[LATEST, rare("efccb35e"), rare("c22b414e")])
 def released(request: pytest.FixtureRequest, start: Start, data_dir: Path, url: str) -> Process:
     """It has shipped a base and an entry. A third event is still in the journal."""
     process = start(request.param)
@@ -71,24 +71,6 @@ def test_the_backup_continues_over_the_upgrade_without_a_gap(
     assert not operations.verify_restore(url).errors
 
 
-def test_the_latest_release_restores_and_continues_a_current_bucket(
-    start: Start, data_dir: Path, url: str
-) -> None:
-    with pyesdb.open(data_dir, durability="os") as db:
-        for text in "base", "entry":
-            db.create_store("shop", exist_ok=True).append("s", NewEvent("E", text))
-            operations.ship(db, url)
-    released = start(LATEST)
-    released(f"from pyesdb import operations; URL, at = {url!r}, None" + RESTORE)
-    assert released("restored") == ["base", "entry"]
-    released(f"db = open({str(data_dir)!r}, durability='os')")
-    released("db.store('shop').append('s', NewEvent('E', 'released'))")
-    released("operations.ship(db, URL); db.close()")
-    assert restore(url) == ["base", "entry", "released"]
-    assert not any(window.gaps for window in operations.backup_windows(url))
-
-
-@pytest.mark.parametrize("released", [PREVIOUS_FORMAT], indirect=True)
 def test_a_release_with_an_older_format_can_restore_only_times_before_the_upgrade(
     released: Process, data_dir: Path, url: str
 ) -> None:

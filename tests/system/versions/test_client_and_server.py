@@ -45,6 +45,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.smoke]
 PAIRS = [
     (LATEST, "today"),
     ("today", LATEST),
+    rare("efccb35e", "today"),
+    rare("today", "efccb35e"),
     rare("c22b414e", "today"),
     rare("today", "c22b414e"),
     rare("4356f45f", "today"),
@@ -567,12 +569,14 @@ with store.consume('mail') as consumer:
 """
 
 
-@pytest.mark.parametrize(("version", "expected"), [("today", (1, ["down"])), slow(LATEST, (0, []))])
+@pytest.mark.parametrize(
+    ("version", "expected"), [("today", (1, ["down"])), slow("efccb35e", (0, []))]
+)
 def test_only_a_current_server_lists_the_retries_of_a_released_consumer(
     server: Server, connect: Callable[[str], Process], version: str, expected: object
 ) -> None:
     server.start(version)
-    released = connect(LATEST)
+    released = connect("efccb35e")
     released(FAILING)
     assert released("store.subscription_info('mail').lag") == 1
     with pyesdb.open(server.url(), timeout=60) as db:

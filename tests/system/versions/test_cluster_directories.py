@@ -25,7 +25,7 @@ from tests.support.cluster.writer import Writer
 from tests.support.kurrent.overlapping import post_numbers
 from tests.support.server.api import Shop, ok, positions, problem
 from tests.support.server.http import http_client
-from tests.support.versions.fixtures import LATEST, PREVIOUS_FORMAT, Sources, Start, rare, slow
+from tests.support.versions.fixtures import LATEST, Sources, Start, rare, slow
 from tests.support.waiting import reaches, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("program"), pytest.mark.timeout(400)]
@@ -197,11 +197,11 @@ def test_all_nodes_are_stopped_and_upgraded(cluster: Mixed, release: str) -> Non
         pytest.param(["PYESDB_MAX_AWAKE_STORES=0"], id="sleeping", marks=pytest.mark.long),
     ],
 )
-@pytest.mark.parametrize("release", [LATEST, rare(PREVIOUS_FORMAT)])
+@pytest.mark.parametrize("release", [LATEST, rare("c22b414e")])
 def test_a_release_is_upgraded_node_by_node_under_load(cluster: Mixed, release: str) -> None:
     """Node a is rolled back once. No append fails, and no acknowledged event is lost."""
-    before, is_older = cluster.machine(), release == PREVIOUS_FORMAT
-    assert (before != MACHINE_VERSION) == is_older
+    before = cluster.machine()
+    assert before < MACHINE_VERSION
     writer = Writer(cluster.address("abc"))
     try:
         wait_for_appends(writer)
@@ -210,7 +210,7 @@ def test_a_release_is_upgraded_node_by_node_under_load(cluster: Mixed, release: 
             cluster.write(f"with-{version}-{name}")
             wait_for_appends(writer)
         upgrade = run_here("cluster", "upgrade", "--url", cluster.url("b"))
-        assert upgrade.code == (4 if is_older else 0)
+        assert upgrade.code == 4
         cluster.run("today", "a")
         assert cluster.machine() == before
         cluster.wait_for("upgrade")
@@ -222,15 +222,14 @@ def test_a_release_is_upgraded_node_by_node_under_load(cluster: Mixed, release: 
     cluster.check()
     cluster.check_appends_of(writer)
 
-    if is_older:
-        cluster.running.pop("c").stop()
-        released = cluster.begin("c", wrapper=cluster.wrapper(release))
-        assert released.process.wait() != 0
-        assert "NewerFormat" in released.said
+    cluster.running.pop("c").stop()
+    released = cluster.begin("c", wrapper=cluster.wrapper(release))
+    assert released.process.wait() != 0
+    assert "NewerFormat" in released.said
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", [LATEST, PREVIOUS_FORMAT])
+@pytest.mark.parametrize("release", [LATEST, "c22b414e"])
 def test_a_cluster_and_its_backups_can_be_downgraded_to_a_release(
     cluster: Mixed, start: Start, tmp_path: Path, release: str
 ) -> None:
@@ -316,7 +315,7 @@ def test_a_subscription_continues_while_the_nodes_are_upgraded(cluster: Mixed) -
     released = cluster.begin("c", wrapper=cluster.wrapper("a22f5762"))
     assert released.process.wait() != 0
     assert "NewerFormat" in released.said
-    assert "has format 5, this pyesdb knows 1: upgrade pyesdb" in released.said
+    assert "has format 6, this pyesdb knows 1: upgrade pyesdb" in released.said
     cluster.run("today", "c")
     cluster.check()
 

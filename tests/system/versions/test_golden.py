@@ -27,7 +27,7 @@ from tests.support.verify.tools import told
 FORMATS = [int(path.stem.removeprefix("format-")) for path in sorted(HERE.glob("format-*.json"))]
 
 
-UNRELEASED: list[int] = []
+UNRELEASED: list[int] = [6]
 """A format that may still change. Its last change writes its fixture, and empties this list."""
 
 

@@ -1,4 +1,4 @@
-"""A release and today's version meet in one directory: they share it, or today's upgrades it."""
+"""A release and today's version meet in one directory, which today's upgrades."""
 
 from __future__ import annotations
 
@@ -14,19 +14,18 @@ from pyesdb.engine.store.offline.commit import last_entry
 from pyesdb.operations import verify_catalog
 from tests.support.versions.fixtures import (
     LATEST,
-    OLDER,
-    PREVIOUS_FORMAT,
+    LATEST_FIRST,
+    RELEASES,
     TODAY,
     Process,
     Raised,
     Start,
-    rare,
 )
 
 pytestmark = pytest.mark.slow
 
 APPEND = "db.store().append('s', NewEvent('E')).version"
-one_release = pytest.mark.parametrize("older", [PREVIOUS_FORMAT], indirect=True)
+one_release = pytest.mark.parametrize("older", [LATEST], indirect=True)
 """For tests that start several processes, and check only today's code."""
 
 
@@ -34,7 +33,7 @@ def marker(data_dir: Path) -> int:
     return json.loads((data_dir / "pyesdb.json").read_text("utf-8"))["format"]
 
 
-@pytest.fixture(params=[PREVIOUS_FORMAT, *map(rare, OLDER[:-1])])
+@pytest.fixture(params=LATEST_FIRST)
 def older(request: pytest.FixtureRequest, start: Start, data_dir: Path) -> Process:
     """A process of each release with an older format, with the directory open."""
     process = start(request.param)
@@ -48,32 +47,6 @@ def files(data_dir: Path) -> dict[Path, bytes]:
     """All that is stored; a lock file may be new, and SQLite changes the index of its log."""
     paths = [path for path in data_dir.rglob("*") if path.is_file()]
     return {p: p.read_bytes() for p in paths if p.suffix != ".lock" and p.name != "store.db-shm"}
-
-
-@pytest.mark.parametrize("versions", [(LATEST, "today"), ("today", LATEST)], ids="-".join)
-def test_the_latest_release_shares_a_directory_with_the_current_code(
-    start: Start, data_dir: Path, versions: tuple[str, str]
-) -> None:
-    """Each process uses the stores and the backup of the other."""
-    first, second = map(start, versions)
-    backup = f"{data_dir}.backup"
-    for process in first, second:
-        process(f"db = open({str(data_dir)!r}, durability='os')")
-    second("follower = db.store().follow()")
-    assert [process(APPEND) for process in (first, second, first)] == [0, 1, 2]
-    assert second("[follower.get(60).version for _ in range(3)]") == [0, 1, 2]
-    first(f"db.backup_store('default', {backup!r}); db.restore_backup({backup!r}, as_='first')")
-    second(f"db.restore_backup({backup!r}, as_='second'); db.freeze_store('first')")
-    first("db.thaw_store('first')")
-    for process in first, second:
-        for name in "first", "second":
-            process(f"db.store({name!r}).append('s', NewEvent('E'))")
-    for process in first, second:
-        assert process("[db.store(name).version('s') for name in db.list_stores()]") == [2, 4, 4]
-        assert process("all(db.store(name).verify().ok for name in db.list_stores())")
-        process("db.close()")
-    with pyesdb.open(data_dir) as db:
-        assert verify_catalog(db).problems == ()
 
 
 def test_a_newer_process_is_refused_while_an_older_one_has_the_directory_open(
@@ -115,7 +88,7 @@ def test_the_refusal_names_all_processes_that_have_the_directory_open(
         older("db.close()")
 
 
-@pytest.mark.parametrize("older", OLDER, indirect=True)
+@pytest.mark.parametrize("older", RELEASES, indirect=True)
 def test_a_closed_directory_is_upgraded_and_the_older_release_refuses_it(
     older: Process, data_dir: Path
 ) -> None:

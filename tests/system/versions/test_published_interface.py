@@ -36,7 +36,13 @@ def test_the_interface_has_every_name_of_the_release(sources: Sources, release: 
 
 @pytest.mark.parametrize(
     ("release", "unlisted"),
-    [(LATEST, ()), rare("c22b414e", ()), rare("4356f45f", ("worker",)), rare("a22f5762", ())],
+    [
+        (LATEST, ()),
+        rare("efccb35e", ()),
+        rare("c22b414e", ()),
+        rare("4356f45f", ("worker",)),
+        rare("a22f5762", ()),
+    ],
 )
 def test_modules_commands_settings_and_json_have_every_name_of_the_release(
     sources: Sources, release: str, unlisted: tuple[str, ...]

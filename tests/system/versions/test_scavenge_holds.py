@@ -11,6 +11,8 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.engine.node import projection_holds, scavenging
+from pyesdb.engine.node.startup import upgrade
+from pyesdb.engine.store.writing import group_commit
 from pyesdb.server.access.rights import Identity
 from tests.support.server.tools import serving
 from tests.support.versions.fixtures import Start
@@ -65,7 +67,10 @@ def test_a_released_worker_holds_a_scavenge(
 def test_a_release_replays_a_bounded_scavenge(
     start: Start, data_dir: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """A cluster applies these entries on nodes of both releases, until its upgrade."""
     url = (tmp_path / "bucket").as_uri()
+    for module in group_commit, upgrade:
+        monkeypatch.setattr(module, "MACHINE_VERSION", 5)
     monkeypatch.setattr(projection_holds, "WAIT_S", 0.0)
     monkeypatch.setattr(scavenging, "erase_journal", lambda *_: True)  # as if a shipper was running
     with pyesdb.open(data_dir, durability="os") as db:

@@ -21,8 +21,11 @@ def test_the_record_passes_through_a_backup_by_the_release(
     release = start("efccb35e")
     release(f"db = open({str(data_dir)!r}, durability='os')")
     release("db.create_store('seed').append('s', NewEvent('E')); db.close()")
-    with pyesdb.open(data_dir, durability="os") as db:
-        db.copy_store("seed", "shop").append("s", [NewEvent("E"), NewEvent("E")])
+    recording = start("11d2fca5")  # it writes the record, in a format that 0.3.0 can open
+    recording(f"db = open({str(data_dir)!r}, durability='os')")
+    recording("db.copy_store('seed', 'shop').append('s', [NewEvent('E'), NewEvent('E')])")
+    recording("db.close()")
+    with pyesdb.open(data_dir, read_only=True) as db:
         seed, shop = db.store("seed").info(), db.store("shop").info()
     release(f"from pyesdb import operations; db = open({str(data_dir)!r}, durability='os')")
     assert release("db.store('shop').verify().ok")

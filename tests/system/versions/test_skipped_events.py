@@ -9,10 +9,13 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
+from pyesdb.server.access.rights import Identity
 from pyesdb.worker import Worker
+from tests.support.server.tools import serving
 from tests.support.versions.fixtures import Start
 
 pytestmark = pytest.mark.slow
+WORKER = Identity("worker", ("*",), frozenset({"read", "write"}))
 
 RELEASED_WORKER = """
 from dataclasses import make_dataclass
@@ -39,12 +42,12 @@ def test_a_released_worker_continues_and_keeps_the_record(start: Start, data_dir
     released(RELEASED_WORKER)
     for name in "New", "Old":
         types.add(Issued, name=name)
-    with pyesdb.open(data_dir) as db:
+    with pyesdb.open(data_dir) as db, serving(db, authenticate=lambda _: WORKER) as server:
         store, worker = db.create_store("t-1"), Worker(db, prefix="t-", types=types)
         worker.consumer("mails", Issued, max_retries=5)(lambda *_: None)
         store.append("s", [NewEvent("New"), NewEvent("Old")])
-        assert released(f"run({str(data_dir)!r}, 'Old')") == ([2], [])
+        assert released(f"run({server.url()!r}, 'Old')") == ([2], [])
         worker.run_until_idle()
         store.append("s", NewEvent("New"))
-        assert released(f"run({str(data_dir)!r}, 'New', 'Old')") == ([3], [])
+        assert released(f"run({server.url()!r}, 'New', 'Old')") == ([3], [])
         assert [entry.loss for entry in worker.behind("mails")] == ["skipped"]

@@ -123,6 +123,9 @@ CREATE TABLE stream_hiding (        -- a stream's last deletion or truncation (m
     deadlines INTEGER NOT NULL      -- 1 if the deletion has dropped a deferred event
 ) STRICT;
 
+-- name: format_6
+PRAGMA user_version=6;
+
 -- name: format_1_views
 -- Each view names an index that format 3 makes partial, so it fails once the file is migrated.
 CREATE TEMP VIEW by_stream AS SELECT * FROM main.event INDEXED BY event_by_stream;
