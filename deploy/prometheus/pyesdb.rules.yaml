@@ -71,6 +71,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The lag of {{ $labels.subscription }} in {{ $labels.store }} keeps growing."
+      - alert: EventsWaiting
+        expr: min by (job, store, subscription) (pyesdb_subscription_waiting_seconds) > 600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >
+            An event of {{ $labels.subscription }} in {{ $labels.store }} has waited for over 10 minutes.
+            Check that its consumer runs, and read the consumer's log.
       - alert: DeferredEventsOverdue
         expr: >
           time() - max by (job, store, subscription)

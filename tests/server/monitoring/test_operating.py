@@ -14,7 +14,7 @@ import pyesdb
 from pyesdb.server import health
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.app import App, app
-from pyesdb.server.monitoring import metrics
+from pyesdb.server.monitoring import series_limits
 from tests.support.contract.remote import Serving
 from tests.support.server.monitoring import get, samples
 
@@ -95,8 +95,8 @@ def test_metrics_name_the_stores_of_their_reader_only(db: pyesdb.Database) -> No
 def test_the_number_of_series_is_bounded(
     db: pyesdb.Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(metrics, "STORES_MAX", 2)
-    monkeypatch.setattr(metrics, "SUBSCRIPTIONS_MAX", 1)
+    monkeypatch.setattr(series_limits, "STORES_MAX", 2)
+    monkeypatch.setattr(series_limits, "SUBSCRIPTIONS_MAX", 1)
     for name in ("a", "b", "c", "used"):
         db.create_store(name).save_subscription("s", pyesdb.select.everything)
     application = app(db, lambda _: EVERYBODY)

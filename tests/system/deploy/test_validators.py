@@ -98,6 +98,10 @@ ALERTS = {
         {"pyesdb_subscription_lag": "5000-10"},
         {"pyesdb_subscription_lag": "5000+10"},
     ),
+    "EventsWaiting": (
+        {"pyesdb_subscription_waiting_seconds": "590"},
+        {"pyesdb_subscription_waiting_seconds": "0+60"},
+    ),
     "DeferredEventsOverdue": (
         {"pyesdb_subscription_next_deferred_timestamp_seconds": "1700"},
         {"pyesdb_subscription_next_deferred_timestamp_seconds": "1400"},

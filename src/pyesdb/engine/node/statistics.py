@@ -191,9 +191,9 @@ def _read(reader: Reader, store_id: str, status: StoreStatus) -> StoreSample:
         last = reader.all("created_at", stats.position)
     subscriptions = [
         SubscriptionFigures(
-            s.name, s.lag, s.in_flight, s.parked, s.consumers, s.deferred, s.next_deferred
+            s.name, s.lag, s.in_flight, s.parked, s.consumers, s.deferred, s.next_deferred, since
         )
-        for s in [state.info for state in states]
+        for s, since in [(state.info, state.waiting_since) for state in states]
     ]
     counts = stats.events, stats.streams, stats.bytes, stats.position
     return StoreSample(

@@ -34,6 +34,7 @@ from pyesdb.model.losses import LossKind
 from pyesdb.model.results import CertificateState, ClientFigures, StoreFigures, StoreStatus
 from pyesdb.model.token_expiry import next_to_expire
 from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.server.monitoring import series_limits
 from pyesdb.server.monitoring.spans import tracer
 from pyesdb.wire.messages import package_version
 
@@ -45,10 +46,6 @@ if TYPE_CHECKING:
     from pyesdb.server.access.rights import Identity
     from pyesdb.server.monitoring.workers import WorkerView
 
-STORES_MAX = 1000
-"""At most this many stores get their own series: used stores first, then others by id."""
-SUBSCRIPTIONS_MAX = 2000
-"""The maximum number of subscriptions with their own series."""
 NAMES_MAX = 200
 """The limit on worker names, and on projections, with their own series. Failing ones come first."""
 _BOUNDS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
@@ -123,7 +120,7 @@ class CallMeter:
             self.errors[code] += 1
         store_calls = self.stores.get(store_id)
         if store_calls is None:
-            if store_id not in self._known_stores or len(self.stores) >= STORES_MAX:
+            if store_id not in self._known_stores or len(self.stores) >= series_limits.STORES_MAX:
                 return
             store_calls = self.stores[store_id] = {}
         calls = store_calls.get(operation)
@@ -250,10 +247,8 @@ class MetricsCollector:
 
     def collect(self) -> Iterator[Metric]:
         """Yield all metrics that the reader may see."""
-        stores, meter = self.stores, self.meter
-        if len(stores) > STORES_MAX:
-            stores = sorted(stores, key=lambda f: (f.store_id not in meter.stores, f.store_id))
-            del stores[STORES_MAX:]
+        meter, now = self.meter, now_us() / 1e6
+        stores = series_limits.choose_stores(self.stores, meter.stores, meter.backups, now)
         yield from _collect_stores(stores, meter.backups)
         if self.backup is not None and self.backup.url:
             text = "The age of the oldest change that a round of continuous backup has not shipped."
@@ -261,7 +256,7 @@ class MetricsCollector:
             text = "1 if continuous backup has an error."
             yield _build_gauge("pyesdb_backup_failing", text, int(bool(self.backup.error)))
         yield from _collect_calls(stores, meter)
-        yield from _collect_subscriptions(stores)
+        yield from _collect_subscriptions(self.stores, meter, now)
         if self.workers is not None:
             yield from _collect_workers(self.workers)
         if self.clients is not None:
@@ -339,7 +334,9 @@ def _collect_calls(stores: list[StoreFigures], meter: CallMeter) -> Iterator[Met
     yield failed
 
 
-def _collect_subscriptions(stores: list[StoreFigures]) -> Iterator[Metric]:
+def _collect_subscriptions(
+    stores: list[StoreFigures], meter: CallMeter, now: float
+) -> Iterator[Metric]:
     labels = ["store", "subscription"]
     help_texts = {
         "lag": "Events and positions that are not delivered yet.",
@@ -348,11 +345,14 @@ def _collect_subscriptions(stores: list[StoreFigures]) -> Iterator[Metric]:
         "deferred": "Events that are to be delivered again at a later time.",
         "consumers": "Consumers that have events.",
     }
-    pairs = [([store.store_id, sub.name], sub) for store in stores for sub in store.subscriptions]
-    del pairs[SUBSCRIPTIONS_MAX:]
+    chosen = series_limits.choose_subscriptions(stores, meter.stores, now)
+    pairs = [([store_id, sub.name], sub) for store_id, sub in chosen]
     for name, text in help_texts.items():
         values = [(key, getattr(subscription, name)) for key, subscription in pairs]
         yield _build_metric(f"pyesdb_subscription_{name}", text, labels, values)
+    text = "How long the oldest event has waited for its ack. Parked events do not count."
+    waits = [(key, series_limits.seconds_since(sub.waiting_since, now)) for key, sub in pairs]
+    yield _build_metric("pyesdb_subscription_waiting_seconds", text, labels, waits)
     text = "When the first deferred event is due. It stays in the past if no consumer claims it."
     times = [(key, sub.next_deferred.timestamp()) for key, sub in pairs if sub.next_deferred]
     yield _build_metric("pyesdb_subscription_next_deferred_timestamp_seconds", text, labels, times)
