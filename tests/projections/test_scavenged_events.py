@@ -11,7 +11,7 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.engine.store.reading import answers
 from pyesdb.model.calls import queries as q
-from pyesdb.projections import HandlerFailed
+from pyesdb.projections import HandlerFailed, Projection
 from tests.support.projections.kits import LONGEST_S, Kit
 from tests.support.projections.turns import Workers, on
 from tests.support.waiting import equals
@@ -142,6 +142,48 @@ def test_a_scavenge_during_a_rebuild_is_a_loss_and_the_next_rebuild_ends_it(lite
     assert lite.status(lite.projection()).loss == "scavenged"
     lite.rebuild(lite.projection())
     assert lite.status(lite.projection()).error is None
+
+
+@HOW
+@pytest.mark.parametrize(("type_", "loss"), [("Other", None), ("Counted", "scavenged")])
+def test_only_a_removed_type_that_the_projection_selects_is_a_loss(
+    workers: Workers, how: str, type_: str, loss: str | None
+) -> None:
+    """The second scavenge removes an earlier event of the selected type."""
+    kit = workers.kit
+    kit.append("handled", 1)
+    kit.catch_up(kit.projection())
+    kit.append("gone", 1, type=type_)
+    kit.append("gone", 1, type="Heartbeat")
+    kit.append("kept", 1)
+    remove(kit, "gone")
+    remove(kit, "handled")
+    assert catch_up(workers, how, batch=1).loss == loss
+
+
+def test_a_scavenge_that_recorded_no_types_stays_a_loss(
+    workers: Workers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    kit = workers.kit
+    kit.catch_up(kit.projection())
+    kit.append("before-the-upgrade", 1)
+    with monkeypatch.context() as patch:
+        patch.setattr("pyesdb.engine.machine.scavenge.record_removed_types", lambda *_: None)
+        remove(kit, "before-the-upgrade")
+    for loss in "scavenged", None:
+        kit.append("gone", 1, type="Other")
+        remove(kit, "gone")
+        assert catch_up(workers, "catch_up").loss == loss
+        kit.projection().accept_loss("s", kit.target)
+
+
+def test_a_projection_of_all_types_may_have_missed_any_removed_event(lite: Kit) -> None:
+    projection = Projection("all")
+    projection.on()(lambda *_: None)
+    lite.catch_up(projection)
+    lite.append("gone", 1, type="Other")
+    remove(lite, "gone")
+    assert lite.catch_up(projection).loss == "scavenged"
 
 
 def test_a_checkpoint_of_an_empty_store_is_no_new_build(workers: Workers) -> None:

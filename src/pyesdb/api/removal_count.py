@@ -9,13 +9,17 @@ class RemovalCount:
     def __init__(self) -> None:
         self.total: int | None = 0
         """The store's removed events at the last fetch. None: the server does not count them."""
+        self.last_selected = 0
+        """No removed event after this position was selected, as far as the follower has read."""
         self._gaps: list[tuple[int, int]] = []
 
     def add(self, examined: q.Examined) -> None:
         """Record a query's result. A server may have truncated it after counting."""
         removed = examined.removed
         self.total = None if removed is None else removed.total
-        if removed is not None:
+        if removed is not None and removed.gaps:
+            last = examined.scanned if removed.last_selected is None else removed.last_selected
+            self.last_selected = max(self.last_selected, last)
             self._gaps += [gap for gap in removed.gaps if gap[0] < examined.scanned]
 
     def take(self, position: int) -> int:

@@ -21,7 +21,7 @@ LARGE = {"event", "event_tag", "event_payload", "command", "stream", "tag", "pru
 PARTS = ("and_", "pick_", "join_")
 """Statements that are pieces of a larger one (store.reading.plan); planned through it, below."""
 
-ONLY_3 = r"\b(recent|recent_tag|recent_records|event_key|stream_(revision|revival|hiding))\b"
+ONLY_3 = r"\b(recent(_tag|_records)?|event_key|removed_type|stream_(revision|revival|hiding))\b"
 """Columns, tables and views that format 1 does not have."""
 
 ONCE = "cut_"

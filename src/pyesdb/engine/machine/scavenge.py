@@ -15,6 +15,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from pyesdb.engine.machine.forgetting import record_removals
+from pyesdb.engine.machine.removed_types import record_removed_types
 from pyesdb.engine.machine.state import ERASING_PAST_DEFERRED_SINCE, Stream
 from pyesdb.engine.machine.stored_appends import (
     array_header_bytes,
@@ -172,10 +173,13 @@ def _remove_events(tx: Tx, name: str, stream: Stream, rows: list[Row]) -> int:
     if tx.has_recent:  # an index run would do, but a full disk may have no room for it
         tx.run("save_recent_records", stream.id, first, end_version)
     freed_bytes = 0
+    last_positions: dict[str, int] = {}
     for start in range(0, len(rows), _ROWS):
         count = min(_ROWS, len(rows) - start)
         part = tx.all("events_to_sweep", stream.id, rows[start][0], count)
         freed_bytes += sum(_drop_event(tx, row) for row in part)
+        last_positions.update((row[3], row[1]) for row in part)
+    record_removed_types(tx, last_positions)
     if not leaves_gap:
         next_rows = tx.all("places_to_sweep", stream.id, end_version, 1)
         stream.swept = min(next_rows[0][0], stream.first) if next_rows else stream.first

@@ -50,6 +50,9 @@ UPDATE stream_hiding SET until = min(until, (SELECT s.first FROM stream s WHERE 
 UPDATE stream_hiding SET first = min(first, until);
 DELETE FROM stream_hiding WHERE first = until AND NOT deleted;
 
+-- name: cut_removed_types
+UPDATE removed_type SET position = min(position, ?);
+
 -- name: cut_prunings
 DELETE FROM pruned WHERE position > ?;
 

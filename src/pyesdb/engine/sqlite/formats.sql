@@ -126,6 +126,11 @@ CREATE TABLE stream_hiding (        -- a stream's last deletion or truncation (m
 -- name: format_6
 PRAGMA user_version=6;
 
+CREATE TABLE removed_type (         -- what scavenges have removed (machine.removed_types)
+    digest BLOB PRIMARY KEY,        -- of the type's name; empty for any type
+    position INTEGER NOT NULL       -- no later event of this type was removed
+) STRICT, WITHOUT ROWID;
+
 -- name: format_1_views
 -- Each view names an index that format 3 makes partial, so it fails once the file is migrated.
 CREATE TEMP VIEW by_stream AS SELECT * FROM main.event INDEXED BY event_by_stream;

@@ -146,6 +146,8 @@ class Removed(msgspec.Struct, frozen=True, array_like=True):
     """The number of removed events in the whole store."""
     gaps: list[tuple[int, int]]
     """A position, and the number of removed events between it and the scan's next event or end."""
+    last_selected: int | None = None
+    """No removed event after this position has a selected type. None: unknown, or no gaps."""
 
 
 class Examined(msgspec.Struct, frozen=True):

@@ -21,6 +21,8 @@ class Removed(NamedTuple):
     """In the batch's positions."""
     total: int | None = None
     """In the whole store. None if the events did not come from a read."""
+    is_harmless: bool = False
+    """Whether the types of the `passed` events show that the projection selects none of them."""
 
 
 NOTHING_REMOVED = Removed()
@@ -51,7 +53,8 @@ class Losses(msgspec.Struct, frozen=True, omit_defaults=True):
             return self
         excused = removed.total if self.excused is None else self.excused
         scavenged = self.scavenged
-        if removed.passed > ((excused or 0) if after < self.start else 0):
+        allowed = (excused or 0) if after < self.start else 0
+        if removed.passed > allowed and not removed.is_harmless:
             scavenged = scavenged[0] if scavenged else after + 1, upto
         if upto >= self.start:
             return Losses(self.tables, scavenged, refusal=self.refusal)

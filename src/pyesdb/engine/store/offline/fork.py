@@ -14,6 +14,7 @@ Invariants:
 from pathlib import Path
 
 from pyesdb.engine.machine import Tx
+from pyesdb.engine.machine.removed_types import RECORDS_REMOVED_TYPES_SINCE
 from pyesdb.engine.machine.state import (
     DELETED,
     ERASING_PAST_DEFERRED_SINCE,
@@ -77,6 +78,8 @@ def _truncate_after(tx: Tx, position: int) -> None:
         tx.run("cut_revival_positions", position)
     if tx.meta["machine"] >= RECOVERS_SINCE:
         tx.run("cut_hidings")
+    if tx.meta["machine"] >= RECORDS_REMOVED_TYPES_SINCE:
+        tx.run("cut_removed_types", position)
     for key in (REDACTED_AT, RECOVERED_AT):
         if tx.meta.get(key, 0) > position:
             tx.set_meta(key, position)

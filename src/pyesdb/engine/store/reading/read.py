@@ -19,6 +19,7 @@ from itertools import islice, pairwise
 from operator import itemgetter
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
+from pyesdb.engine.machine.removed_types import find_last_removed
 from pyesdb.engine.machine.state import ACTIVE, DELETED
 from pyesdb.engine.sqlite.statements import Row, statement
 from pyesdb.engine.store.reader import NameCache, Reader
@@ -661,22 +662,24 @@ def read_for_follower(reader: Reader, source: Source, query: q.Examine) -> q.Exa
     is_left_out = is_selective and not (events and events[-1].position == scanned)
     rows = reader.all("id_at", scanned) if is_left_out else []
     last_id = rows[0][0] if rows else b""
-    removed = _count_removed(reader, query.after, events, scanned) if query.counts_removed else None
+    removed = _count_removed(reader, query, events, scanned) if query.counts_removed else None
     return q.Examined(events, scanned, read.store_head, read._page_rows, last_id, removed)  # pyright: ignore[reportPrivateUsage]
 
 
 def _count_removed(
-    reader: Reader, after: int, events: list[RecordedEvent], scanned: int
+    reader: Reader, query: q.Examine, events: list[RecordedEvent], scanned: int
 ) -> q.Removed:
     """Count the missing positions around a scan's events. Positions are consecutive."""
     gaps: list[tuple[int, int]] = []
     counters = read_last_state(reader)
     if total := counters.position - counters.events:
-        for low, high in pairwise([after, *(event.position for event in events), scanned + 1]):
+        for low, high in pairwise(
+            [query.after, *(event.position for event in events), scanned + 1]
+        ):
             count = high - low - 1
             if count and (count := count - reader.all("count_between", low, high)[0][0]):
                 gaps.append((low, count))
-    return q.Removed(total, gaps)
+    return q.Removed(total, gaps, find_last_removed(reader.all, query.select) if gaps else None)
 
 
 def stream_fields(stream: str, row: Row) -> dict[str, Any]:
