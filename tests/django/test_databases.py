@@ -61,6 +61,23 @@ def test_a_temporary_database_is_empty_and_has_the_types(app: Any, tmp_path: Pat
     assert bodies == [Placed(1), Placed(2)]
 
 
+def test_a_test_cannot_reach_the_real_stores_by_mistake(
+    app: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PYESDB_DATA_DIR", str(tmp_path / "real"))
+    utils = library("django.test.utils")
+    utils.setup_test_environment()
+    try:
+        with pytest.raises(Exception, match="temporary_database"):
+            app.database()
+        for block in app.temporary_database(), setting(tmp_path / "chosen"):
+            with block:
+                app.database().create_store("a")
+    finally:
+        utils.teardown_test_environment()
+    assert not (tmp_path / "real").exists()
+
+
 def test_without_the_setting_the_environment_names_the_database(
     app: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -4,6 +4,8 @@ import os
 from collections.abc import Generator
 from contextlib import contextmanager
 
+from django.conf import settings
+from django.core import mail
 from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
 from django.dispatch import receiver
@@ -36,13 +38,30 @@ def database() -> pyesdb.Database:
     """Return this process's database, and open it on first use.
 
     All threads share it, so do not close it. A forked process opens its own. Call this function
-    for each use, instead of keeping its result in a global variable.
+    for each use, instead of keeping its result in a global variable. In Django's tests, it needs
+    `temporary_database` or `override_settings`, so that no test appends to your real stores.
     """
+    if _is_unprotected_test():
+        raise ImproperlyConfigured(
+            "This test would use the real stores of the setting PYESDB, and Django does not undo "
+            "its events. Enter pyesdb.django.temporary_database() in setUp or in a fixture, or "
+            "name a database for the test with override_settings(PYESDB=...)."
+        )
     state = _get_state()
     if state.database is None:
         with state.mutex:
             state.database = state.database or _open()
     return state.database
+
+
+def _is_unprotected_test() -> bool:
+    """Django's test runners create the outbox, and allow the host of the test client."""
+    return (
+        hasattr(mail, "outbox")
+        and "testserver" in settings.ALLOWED_HOSTS
+        and not any(state.overridden for state in list(_states.values()))
+        and read_settings().target != ":memory:"
+    )
 
 
 def _open() -> pyesdb.Database:
