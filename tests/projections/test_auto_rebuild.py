@@ -240,6 +240,42 @@ def test_the_option_needs_a_reset_for_one_store(lite: Kit) -> None:
         Projection("p", **options)
 
 
+@on(*SHARED)
+@pytest.mark.parametrize("reset", ["DELETE FROM incidents", CLEAR_INCIDENTS], ids=["all", "own"])
+def test_reset_may_not_delete_the_rows_of_other_stores(workers: Workers, reset: str) -> None:
+    create_tables(kit := workers.kit)
+    project(kit, "Logged", declare(kit, "p"))
+    other = kit.call(kit.db.create_store, "s2")
+    project(kit, "Logged", declare(kit, "p"), store=other, stream="j")
+    behind = work(kit, declare(kit, "p", reset=reset, version=1, auto_rebuild=True))
+    assert kit.rows("SELECT id FROM incidents ORDER BY id") == [("i",), ("j",)]
+    refusals = ["empties table incidents" in entry.error for entry in behind]
+    assert refusals == ([] if reset == CLEAR_INCIDENTS else [True, True])
+
+
+def test_a_new_store_does_not_delete_the_rows_of_other_stores(lite: Kit) -> None:
+    create_tables(lite)
+    projection = declare(lite, "p", reset="DELETE FROM incidents", auto_rebuild=True)
+    project(lite, "Logged")
+    assert work(lite, projection) == []
+    project(lite, "Logged", store=lite.db.create_store("s2"), stream="j")
+    with pytest.raises(RebuildRefused, match="for any store"):
+        work(lite, projection)
+    assert lite.rows("SELECT id FROM incidents") == [("i",)]
+
+
+@on(*SHARED)
+def test_reset_may_fail_for_a_store_that_does_not_exist(workers: Workers) -> None:
+    create_tables(kit := workers.kit)
+    project(kit, "Logged", declare(kit, "p"))
+    other = kit.call(kit.db.create_store, "s2")
+    project(kit, "Logged", declare(kit, "p"), store=other, stream="j")
+    kit.change("CREATE TABLE resets (store TEXT CHECK (store IN ('s', 's2')))")
+    reset = f"INSERT INTO resets VALUES (:store);{CLEAR_INCIDENTS}"
+    assert work(kit, declare(kit, "p", reset=reset, version=1, auto_rebuild=True)) == []
+    assert kit.rows("SELECT store FROM resets ORDER BY store") == [("s",), ("s2",)]
+
+
 # -- rows without a checkpoint
 
 

@@ -1,9 +1,15 @@
 """Decides when a worker rebuilds a store by itself, for a projection with `auto_rebuild`."""
 
-from pyesdb.projections.checkpoints.checkpoint import CheckpointRow, History
+from pyesdb.projections.checkpoints.checkpoint import Checkpoint, CheckpointRow, History
+from pyesdb.projections.checkpoints.losses import describe_tables
 from pyesdb.projections.declaration import BaseProjection
+from pyesdb.projections.errors import RebuildRefused
+from pyesdb.projections.read_models.interface import is_lock_timeout, is_retryable_conflict
+from pyesdb.projections.read_models.marker import Listing, Marker
 from pyesdb.projections.rebuilds.row_counters import new_counter
 from pyesdb.projections.transactions.handlers import HandlerRunner
+
+UNUSED_STORE_ID = "pyesdb_no_such_store"
 
 
 class RebuildNotDueError(Exception):
@@ -41,3 +47,33 @@ async def would_reset_change(
     has_changed = await counter.read_stamp() != before
     await model.end_savepoint(undo=True)  # or its locks would count as the handlers' writes
     return has_changed or not await counter.is_enabled()
+
+
+async def check_reset_scope(handlers: HandlerRunner, checkpoint: Checkpoint) -> None:
+    """Raise RebuildRefused if `reset` ignores its store's id, and other stores share the tables.
+
+    No table says which store a row belongs to. So this runs `reset` for a store that does not
+    exist, and undoes it.
+    """
+    if not await checkpoint.has_other_stores():
+        return
+    model, marker = handlers.model, Marker(handlers.model)
+    filled = await marker.find_filled((await marker.read()).get(checkpoint.name, Listing()).tables)
+    emptied = set[str]()
+    await model.begin_savepoint()
+    try:
+        await handlers.run_hook(handlers.declared.reset_hook()[0], "reset", UNUSED_STORE_ID)
+    except Exception as error:  # a hook that looks its store up may fail
+        if is_lock_timeout(error) or is_retryable_conflict(error) or model.connection_error(error):
+            raise
+    else:
+        emptied = filled.keys() - (await marker.find_filled(filled)).keys()
+    await model.end_savepoint(undo=True)
+    if emptied:
+        raise RebuildRefused(
+            f"Projection {checkpoint.name!r} was not rebuilt for store {checkpoint.store_id!r}. "
+            f"Its `reset` empties {describe_tables(sorted(emptied))} for any store, so the other "
+            "stores would lose their rows. Let it delete only the rows of the store that it gets.",
+            projection=checkpoint.name,
+            store=checkpoint.store_id,
+        )
