@@ -152,8 +152,8 @@ def render(before: Figures, after: Figures, growth: tuple[float, float], cpu: ob
         f"{table}\n\n`python -m benchmarks.added_nodes` wrote these figures. In one run, "
         f"{len(STORES)} stores with three replicas took {APPENDS_PER_S} appends a second.\n"
         f"All nodes shared one machine ({cpu}), and each figure includes the node's nats-server.\n"
-        f"The logs had spread after {growth[0]:.0f} s. No append failed meanwhile, and the longest "
-        f"took {growth[1]:.1f} s."
+        f"Under that load, spreading the logs to the added nodes takes {growth[0]:.0f} s, and an "
+        f"append takes up to {growth[1]:.1f} s meanwhile."
     )
 
 
