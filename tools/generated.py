@@ -18,7 +18,7 @@ import click
 ROOT = Path(__file__).parents[1]
 sys.path.insert(0, str(ROOT))
 
-from tools import http_reference, kurrent_messages  # noqa: E402  (needs the path above)
+from tools import excerpts, http_reference, kurrent_messages  # noqa: E402  (needs the path above)
 
 
 def _bytes(value: float) -> str:
@@ -380,6 +380,7 @@ def main(arguments: list[str]) -> int:
     """Writes or compares every generated file; 1 when one differs."""
     stale = 0
     texts = {name: make() for name, make in GENERATED.items()} | benchmark_files()
+    texts |= excerpts.pages(ROOT)
     for name, text in texts.items():
         path = ROOT / name
         if path.exists() and path.read_text("utf-8") == text:

@@ -22,6 +22,7 @@ from tests.support.docs.examples import (
     run,
 )
 from tests.support.options import absent
+from tools.excerpts import EXCERPT
 
 PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md"))]
 
@@ -73,7 +74,7 @@ def test_documented_claims_without_an_example_are_true(name: str, tmp_path: Path
 
 
 FENCES = {
-    "python", "sh", "sql", "text", "{include}", "{literalinclude}", "{toctree}", "{eval-rst}",
+    "python", "sh", "sql", "text", "{include}", "{toctree}", "{eval-rst}",
     "docker", "ini", "js", "nginx", "toml", "ts", "yaml",
 }  # fmt: skip
 
@@ -81,5 +82,6 @@ FENCES = {
 def test_pages_use_only_the_code_fences_that_are_tested() -> None:
     """Python is spelled `python`, so that no example escapes."""
     for page in PAGES:
-        fences = set(re.findall(r"^ *```(\S+)$", page.read_text("utf-8"), re.MULTILINE))
+        text = EXCERPT.sub("", page.read_text("utf-8"))  # the examples have their own tests
+        fences = set(re.findall(r"^ *```(\S+)$", text, re.MULTILINE))
         assert fences <= FENCES, page
