@@ -18,7 +18,7 @@ from tests.support.docs.examples import ADDRESS, BLOCK, ROOT
 
 README = (ROOT / "README.md").read_text("utf-8")
 (EXAMPLE,) = BLOCK.findall(README)
-(COMMANDS,) = re.findall(r"^```text\n(.*?)^```$", README, re.MULTILINE | re.DOTALL)
+COMMANDS, *_ = re.findall(r"^```text\n(.*?)^```$", README, re.MULTILINE | re.DOTALL)
 INSTALL, SERVE = map(shlex.split, COMMANDS.splitlines())
 
 
