@@ -44,11 +44,8 @@ def wide(kept_store: Any) -> Any:
 def test_a_sparse_selector_finds_all_events_over_several_scan_ranges(
     wide: Any, case: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(read, "SPAN", 30)
-    monkeypatch.setattr(plan, "_RARE_TAG_EVENTS", 5)
+    monkeypatch.setattr(read, "SPAN", 2)  # the smallest index has 36 rows
     monkeypatch.setattr(plan, "_STREAMS_MAX", 2)
-    # the prefix "b-" has more streams, and "a-" fewer
-    monkeypatch.setattr(plan, "_BROAD_PREFIX_STREAMS", 200)
     pieces: list[AllRead] = []
     real = AllRead._fetch_rows
     monkeypatch.setattr(
@@ -57,7 +54,7 @@ def test_a_sparse_selector_finds_all_events_over_several_scan_ranges(
     chosen, right = SPARSE[case]
     wanted = [n for n in range(1, 401) if right(n)]
     assert positions(wide.read_all(select=chosen).to_list()) == wanted
-    assert len(pieces) >= 400 // 30, "others wait for a long statement, and nothing can end it"
+    assert len(pieces) >= 36 // 2, "others wait for a long statement, and nothing can end it"
     assert positions(wide.read_all(select=chosen, backwards=True).to_list()) == wanted[::-1]
     for limit in (1, 3):
         assert positions(wide.read_all(select=chosen, limit=limit).to_list()) == wanted[:limit]

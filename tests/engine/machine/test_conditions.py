@@ -7,6 +7,7 @@ import pytest
 from pyesdb import Selector, select
 from pyesdb.model import limits
 from pyesdb.model.calls.outcomes import Refused
+from pyesdb.model.commands import RaiseMachine
 from pyesdb.model.versions import ANY
 from tests.support.machine.lab import Lab, event, events, refused, stored
 
@@ -150,3 +151,23 @@ def test_a_condition_on_a_scavenged_tag_needs_no_scan_with_or_without_the_cache(
     if known == "reopened":
         crowded.reopen()
     assert stored(crowded.append("t", 1, condition=COSTLY, after=2))[0] == 1
+
+
+@pytest.mark.usefixtures("unrecorded")
+@pytest.mark.parametrize("common", [select.tags("b"), select.stream("s")], ids=["tag", "stream"])
+def test_a_rare_type_keeps_a_condition_within_its_limit_from_version_6_on(
+    crowded: Lab, common: Selector
+) -> None:
+    crowded.append("s", events(1000, "Common", tags=["b"]))
+    crowded.append("t", events(1200, "Rarer"))
+    condition = common & select.event_type("Rarer")
+    crowded.do(RaiseMachine, 5)
+    assert refused(crowded.append("u", 1, condition=condition)) == "limit_exceeded"
+    crowded.do(RaiseMachine, 6)
+    assert stored(crowded.append("u", 1, condition=condition))[0] == 1
+    crowded.append("t", events(400, "Rarer"))
+    assert refused(crowded.append("u", 1, condition=condition)) == "limit_exceeded"
+    assert (
+        refused(crowded.append("u", 1, condition=common & select.event_type("Common")))
+        == "condition_failed"
+    )

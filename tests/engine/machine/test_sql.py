@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
+from pyesdb.engine.machine.indexes import Index, StreamIndex
 from pyesdb.engine.sqlite.statements import repeat_rows, statement, texts
-from pyesdb.engine.store.reading.plan import IndexWalk, StreamWalk
 from pyesdb.model.commands import RaiseMachine, RecordLog
 from pyesdb.model.versions import ANY
 from tests.support.machine.lab import Lab, event
@@ -108,7 +108,7 @@ def scans(plan: list[str]) -> list[str]:
     found = []
     for line in plan:
         scanned = re.match(r"SCAN (\w+)", line)
-        if scanned and not line.startswith("SCAN CONSTANT"):
+        if scanned and not line.startswith(("SCAN CONSTANT", "SCAN json_each")):
             found.append(line)
     return found
 
@@ -183,7 +183,7 @@ INDEXES = {
     "visible_from": "sqlite_autoindex_stream_1",
     "streams_listed": "sqlite_autoindex_stream_1",
     "streams_matching": "sqlite_autoindex_stream_1",
-    "stream_at_offset": "COVERING INDEX sqlite_autoindex_stream_1",
+    "count_by_prefix": "COVERING INDEX sqlite_autoindex_stream_1",
     "system_streams": "sqlite_autoindex_stream_1",
     "count_of_type": "INDEX event_by_type (type=? AND rowid>? AND rowid<?)",
     "streams_from": "sqlite_autoindex_stream_1 (name>? AND name<?)",
@@ -266,6 +266,8 @@ PICKS = {
     "pick_payload": "USING PRIMARY KEY (path=? AND value=? AND position>? AND position<?)",
     "pick_type": "event_by_type (type=? AND rowid>? AND rowid<?)",
     "pick_stream": "event_by_stream (stream=? AND version>? AND version<?)",
+    "pick_any_of_prefix": "INTEGER PRIMARY KEY (rowid>? AND rowid<?)",
+    "pick_any_of_list": "INTEGER PRIMARY KEY (rowid>? AND rowid<?)",
     "pick_any": "INTEGER PRIMARY KEY (rowid>? AND rowid<?)",
 }
 
@@ -275,7 +277,7 @@ PICKS = {
 def test_selector_queries_use_an_index_and_need_no_sort(
     planned: Any, name: str, order: str
 ) -> None:
-    walk = StreamWalk if name == "pick_stream" else IndexWalk
+    walk = StreamIndex if name == "pick_stream" else Index
     filters = " ".join(statement(part) for part in ("and_tag", "and_type"))
     plan = planned(f"{statement(name)} {filters} ORDER BY d.{walk.order} {order} LIMIT 10")
     assert any(PICKS[name] in line for line in plan), plan

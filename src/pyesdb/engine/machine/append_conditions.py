@@ -6,6 +6,18 @@ the file. This limits how long an append can block the store.
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
+from pyesdb.engine.machine.indexes import (
+    FEW,
+    Index,
+    Span,
+    StreamIndex,
+    TagIndex,
+    TypeIndex,
+    choose_smallest,
+    find_version_after,
+)
 from pyesdb.engine.machine.refusals import over_limit
 from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model import limits
@@ -14,13 +26,25 @@ from pyesdb.model.commands import Condition
 from pyesdb.model.selectors import Clause
 from pyesdb.model.sql import SqlValue
 
+SMALLEST_INDEX_SINCE = 6
+"""From this machine version on, a clause walks its smallest index, whatever its kind."""
 _NARROW = 256
+_PAGE = 1000
+
+
+class _ClauseIds(NamedTuple):
+    """The ids of a clause's names. None means any type or any stream."""
+
+    tags: list[int]
+    types: list[int] | None
+    streams: list[int] | None
 
 
 class _ScanBudget:
-    def __init__(self) -> None:
-        self.scan_rows = limits.CONDITION_SCAN_MAX
-        self.count_rows = limits.CONDITION_SCAN_MAX
+    def __init__(self, rows: int) -> None:
+        self.scan_rows = self.count_rows = rows
+        self.choice_rows = 4 * rows
+        """Limits the counts of `choose_smallest`. A counted row is cheaper than an examined one."""
 
     def spend(self, rows: int) -> bool:
         self.scan_rows -= rows
@@ -37,7 +61,7 @@ def find_matching_position(tx: Tx, condition: Condition) -> int | Refused | None
         return None
     if any(_may_match_buffered(tx, clause) for clause in clauses):
         tx.flush()
-    budget = _ScanBudget()
+    budget = _ScanBudget(limits.CONDITION_SCAN_MAX)
     for clause in clauses:
         position = _find_match(tx, clause, after, budget)
         if position is not None:
@@ -76,8 +100,66 @@ def _find_match(tx: Tx, clause: Clause, after: int, budget: _ScanBudget) -> int 
         types = [i for i in map(tx.types.get, clause.types) if i is not None]
     if streams == [] or types == []:
         return None  # no event has any of these names
+    ids = _ClauseIds([tx.tags[tag] for tag in clause.tags], types, streams)
+    has_choice = len(ids.tags) + bool(types) + bool(streams) > 1
+    if (
+        has_choice
+        and tx.meta["machine"] >= SMALLEST_INDEX_SINCE
+        and _may_be_long(tx, clause, after)
+    ):
+        return _find_by_size(tx, clause, ids, after, budget)
+    return _find_by_kind(tx, clause, ids, after, budget)
+
+
+def _may_be_long(tx: Tx, clause: Clause, after: int) -> bool:
+    """Whether `_find_by_kind` may examine more than a few rows. Uses only the cache."""
+    if tx.state.position - after <= FEW:
+        return False
     if clause.tags:
-        tags = [tx.tags[tag] for tag in clause.tags]
+        return True
+    return sum([s.last + 1 for s in map(tx.stream, clause.streams or ()) if s]) > FEW
+
+
+def _find_by_size(
+    tx: Tx, clause: Clause, ids: _ClauseIds, after: int, budget: _ScanBudget
+) -> int | None:
+    """Walk the smallest index. If every index is too large to count, choose one by its kind."""
+    indexes: list[Index] = [TagIndex([(tag,)]) for tag in ids.tags]
+    if ids.streams:
+        indexes.append(StreamIndex(ids.streams))
+    if ids.types:
+        indexes.append(TypeIndex([(type_,) for type_ in ids.types]))
+    span = Span(tx.all, after, tx.state.position + 1)
+    for bound in (_PAGE, budget.scan_rows + 1):
+        limit = min(bound, budget.scan_rows + 1, budget.choice_rows // len(indexes))
+        index, rows = choose_smallest(indexes, span, limit)
+        budget.choice_rows -= rows * len(indexes)
+        if rows < limit:
+            budget.spend(rows)
+            return _find_in_index(tx, index, span, ids) if rows else None
+        # Large indexes often match at once, which saves counting them to their ends.
+        if limit == _PAGE and (match := _find_by_kind(tx, clause, ids, after, _ScanBudget(_PAGE))):
+            return match
+    return _find_by_kind(tx, clause, ids, after, budget)
+
+
+def _find_in_index(tx: Tx, index: Index, span: Span, ids: _ClauseIds) -> int | None:
+    """Return the first position of an index that matches the whole clause."""
+    tags = [tag for tag in ids.tags if not (isinstance(index, TagIndex) and (tag,) in index.keys)]
+    for position in sorted(
+        [row[0] for args in index.bind(span) for row in tx.all(index.PICK, *args)]
+    ):
+        if _matches(tx, position, tags, ids.types, ids.streams):
+            return position
+    return None
+
+
+def _find_by_kind(
+    tx: Tx, clause: Clause, ids: _ClauseIds, after: int, budget: _ScanBudget
+) -> int | None:
+    """Walk the index of a tag, or else of the streams, or else of the types."""
+    tags, types, streams = ids
+    if tags:
         return _find_by_tags(tx, tags, types, streams, after, budget)
     if streams is not None:
         return _find_by_streams(tx, clause, types, after, budget)
@@ -112,15 +194,13 @@ def _find_by_tags(
     rarest, other_tags = counts[0][1], [tag for _, tag in counts[1:]]
     last = after
     while True:
-        page = tx.all("tag_positions", rarest, last, 1000)
+        page = tx.all("tag_positions", rarest, last, _PAGE)
         if not budget.spend(len(page)):
             return None
         for (position,) in page:
-            if all(tx.all("has_tag", tag, position) for tag in other_tags) and _has_type_and_stream(
-                tx, position, types, streams
-            ):
+            if _matches(tx, position, other_tags, types, streams):
                 return position
-        if len(page) < 1000:
+        if len(page) < _PAGE:
             return None
         last = page[-1][0]
 
@@ -134,9 +214,11 @@ def _count_tag(tx: Tx, tag: int, after: int, limit: int, budget: _ScanBudget) ->
     return count
 
 
-def _has_type_and_stream(
-    tx: Tx, position: int, types: list[int] | None, streams: list[int] | None
+def _matches(
+    tx: Tx, position: int, tags: list[int], types: list[int] | None, streams: list[int] | None
 ) -> bool:
+    if tags and not all(tx.all("has_tag", tag, position) for tag in tags):
+        return False
     if types is None and streams is None:
         return True
     type_, stream = tx.all("event_kind", position)[0]
@@ -151,15 +233,16 @@ def _find_by_streams(
         stream = tx.stream(name)
         if stream is None:
             continue
+        first = find_version_after(tx.all, stream.id, after) if stream.last > FEW else 0
         before = stream.last + 1
         while True:
-            page = tx.all("stream_positions", stream.id, before, after, 1000)
+            page = tx.all("stream_positions", stream.id, first, before, after, _PAGE)
             if not budget.spend(len(page)):
                 return None
             for _, position, type_ in page:
                 if position > after and (types is None or type_ in types):
                     return position
-            if len(page) < 1000 or page[-1][1] <= after:
+            if len(page) < _PAGE or page[-1][1] <= after:
                 break
             before = page[-1][0]
     return None

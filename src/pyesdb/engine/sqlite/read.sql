@@ -85,7 +85,9 @@ SELECT (SELECT version FROM by_stream WHERE stream = ? ORDER BY version DESC LIM
 SELECT version, position FROM by_stream WHERE stream = ? AND version >= ? ORDER BY version LIMIT 1;
 
 -- name: streams_listed
-SELECT name FROM stream WHERE name > ? AND name >= ? AND name < ? AND state = 0 ORDER BY name LIMIT ?;
+-- SQLite would seek to only one of two lower bounds.
+SELECT name FROM stream WHERE name >= max(?1, ?2) AND name <> ?1 AND name < ?3 AND state = 0
+ORDER BY name LIMIT ?4;
 
 -- name: stream_info
 SELECT s.id, s.state, s.first, s.swept, s.created, s.touched, s.max_age, s.max_count, s.custom,
@@ -104,9 +106,6 @@ SELECT coalesce(max(touched), 0) FROM stream;
 
 -- name: streams_matching
 SELECT id FROM stream WHERE name >= ? AND name < ? ORDER BY name LIMIT ?;
-
--- name: stream_at_offset
-SELECT 1 FROM stream WHERE name >= ? AND name < ? ORDER BY name LIMIT 1 OFFSET ?;
 
 -- name: system_streams
 SELECT id FROM stream WHERE name >= '$' AND name < '%' AND name <> '$events' ORDER BY name;
@@ -129,8 +128,33 @@ WHERE stream = ?1 AND source = ?2 AND version <= ?3 ORDER BY version DESC LIMIT 
 
 -- name: all_snapshots
 SELECT source, stream, version, data, metadata, created FROM snapshot
-WHERE (?1 IS NULL OR stream = ?1) AND (?2 IS NULL OR source = ?2)
-ORDER BY stream, source, version;
+WHERE ?1 IS NULL OR source = ?1 ORDER BY stream, source, version;
+
+-- name: stream_snapshots
+SELECT source, stream, version, data, metadata, created FROM snapshot
+WHERE stream = ?1 AND (?2 IS NULL OR source = ?2) ORDER BY source, version;
+
+-- name: count_by_tag
+SELECT count(*) FROM (SELECT 1 FROM by_tag WHERE tag = ? AND position > ? AND position < ? LIMIT ?);
+
+-- name: count_by_type
+SELECT count(*) FROM (SELECT 1 FROM event WHERE type = ? AND position > ? AND position < ? LIMIT ?);
+
+-- name: count_by_stream
+SELECT count(*) FROM (SELECT 1 FROM by_stream WHERE stream = ? AND version >= ? AND version < ? LIMIT ?);
+
+-- name: count_by_payload
+SELECT count(*) FROM (SELECT 1 FROM event_payload
+    WHERE path = ? AND value = ? AND position > ? AND position < ? LIMIT ?);
+
+-- name: count_by_prefix
+SELECT count(*) FROM (SELECT 1 FROM stream WHERE name >= ?1 AND name < ?2
+    UNION ALL SELECT 1 FROM stream s CROSS JOIN by_stream e ON e.stream = s.id
+    WHERE s.name >= ?1 AND s.name < ?2 LIMIT ?3);
+
+-- name: count_by_list
+SELECT count(*) FROM (SELECT 1 FROM json_each(?1)
+    UNION ALL SELECT 1 FROM json_each(?1) j CROSS JOIN by_stream e ON e.stream = j.value LIMIT ?2);
 
 -- name: pick_tag
 SELECT d.position FROM by_tag d WHERE d.tag = ? AND d.position > ? AND d.position < ?
@@ -144,7 +168,23 @@ SELECT d.position FROM event d WHERE d.type = ? AND d.position > ? AND d.positio
 
 -- name: pick_stream
 SELECT d.position, d.version FROM by_stream d
-WHERE d.stream = ? AND d.version >= ? AND d.version <= ? AND d.position > ? AND d.position < ?
+WHERE d.stream = ? AND d.version >= ? AND d.version < ?
+
+-- name: pick_prefix
+SELECT d.position FROM stream s CROSS JOIN by_stream d ON d.stream = s.id
+WHERE s.name >= ? AND s.name < ? AND d.position > ? AND d.position < ?
+
+-- name: pick_any_of_prefix
+SELECT d.position FROM event d CROSS JOIN stream s ON s.id = d.stream
+WHERE s.name >= ? AND s.name < ? AND d.position > ? AND d.position < ?
+
+-- name: pick_list
+SELECT d.position FROM json_each(?) j CROSS JOIN by_stream d ON d.stream = j.value
+WHERE d.position > ? AND d.position < ?
+
+-- name: pick_any_of_list
+SELECT d.position FROM event d
+WHERE +d.stream IN (SELECT value FROM json_each(?)) AND d.position > ? AND d.position < ?
 
 -- name: pick_any
 SELECT d.position FROM event d WHERE d.position > ? AND d.position < ?
@@ -161,11 +201,10 @@ AND (SELECT e.type FROM event e WHERE e.position = d.position) IN (?)
 -- name: and_stream
 AND (SELECT e.stream FROM event e WHERE e.position = d.position) IN (?)
 
--- name: and_stream_prefix
-AND (SELECT e.stream FROM event e WHERE e.position = d.position) IN
-    (SELECT id FROM stream WHERE name >= ? AND name < ?)
+-- name: and_list
+AND (SELECT e.stream FROM event e WHERE e.position = d.position) IN (SELECT value FROM json_each(?))
 
--- name: and_broad_prefix
+-- name: and_prefix
 AND EXISTS (SELECT 1 FROM event e CROSS JOIN stream s ON s.id = e.stream
     WHERE e.position = d.position AND s.name >= ? AND s.name < ?)
 

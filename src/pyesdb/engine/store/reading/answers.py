@@ -157,7 +157,9 @@ def _to_snapshot(row: Row) -> Snapshot:
 
 def list_snapshots(reader: Reader, source: str | None, stream: str | None) -> list[Snapshot]:
     """All snapshots, by stream, source and version."""
-    return [_to_snapshot(row) for row in reader.all("all_snapshots", stream, source)]
+    if stream is None:
+        return [_to_snapshot(row) for row in reader.all("all_snapshots", source)]
+    return [_to_snapshot(row) for row in reader.all("stream_snapshots", stream, source)]
 
 
 def snapshot_at(reader: Reader, source: str, stream: str, version_: int | None) -> Snapshot:

@@ -1,15 +1,24 @@
 """The query plan of a selector: one or more ordered index walks over positions, merged.
 
-Each clause walks its narrowest index: tag, indexed payload, stream, type, or else all positions.
+Each clause walks its smallest index (`machine.indexes`), and its other indexes filter the walk.
 Conditions without an index (patterns with a leading *, other payload paths) are *residual*: Python
 checks them on the fetched rows.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from json import dumps
 
+from pyesdb.engine.machine.indexes import (
+    FEW,
+    Args,
+    Index,
+    Span,
+    StreamIndex,
+    TagIndex,
+    TypeIndex,
+    choose_smallest,
+)
 from pyesdb.engine.machine.tidy import indexed_paths
 from pyesdb.engine.sqlite.statements import Row, repeat_rows, statement
 from pyesdb.engine.store.reader import Reader
@@ -23,74 +32,104 @@ PARAMETERS_MAX = 30_000
 """SQLite allows 32,766 parameters of a statement."""
 
 _STREAMS_MAX = 64
-"""At most this many streams are walked individually. Above that, the plan filters a scan."""
-_BROAD_PREFIX_STREAMS = 20_000
-"""If more streams than this match a prefix, a filter looks up each event's stream. Otherwise each
-statement collects the streams first, which makes the check of one event cheaper."""
-_RARE_TAG_EVENTS = 1000
-"""A tag with fewer events than this is rare."""
+"""At most this many streams are walked individually. More streams form a `_StreamGroup`."""
+_SHORT_PAGES, _SHORT_ROWS_MAX = 16, 1024
+"""An index is short if it has fewer rows than this many pages, and than this maximum."""
 TOP = chr(0x10FFFF) * 129  # sorts after any suffix: a name has at most 128 such characters
 
 
-class IndexWalk:
-    """One ordered index walk: a statement in which only the range of positions is unbound."""
+class _AllEvents(Index):
+    """All positions, for a clause that has no index."""
 
-    order = "position"
-    """The sort column of the walked index."""
-
-    def __init__(
-        self, text: str, index_args: Sequence[SqlValue], filter_args: Sequence[SqlValue] = ()
-    ) -> None:
-        self.text = text
-        self.index_args = tuple(index_args)
-        self.filter_args = tuple(filter_args)
-
-    def args(self, reader: Reader, low: int, high: int) -> tuple[SqlValue, ...]:
-        """Return the parameters for the positions between `low` and `high`, both exclusive."""
-        del reader
-        return (*self.index_args, low, high, *self.filter_args)
+    PICK = "pick_any"
 
 
-class StreamWalk(IndexWalk):
-    """A walk along one stream. It begins with a seek: versions and positions grow together."""
+class _PayloadIndex(Index):
+    """The events with a value at an indexed path."""
 
-    order = "version"  # by position, SQLite would sort the whole stream for each page
-
-    def __init__(self, stream: int, filters: _Filters) -> None:
-        super().__init__(statement("pick_stream") + filters.text, (stream,), filters.args)
-        self.stream = stream
-
-    def args(self, reader: Reader, low: int, high: int) -> tuple[SqlValue, ...]:
-        """Return the parameters, which include the matching range of versions."""
-        first = _version_after(reader, self.stream, low)
-        last = _version_after(reader, self.stream, high - 1)
-        return (self.stream, first, last, low, high, *self.filter_args)
+    COUNT, PICK, FILTER = "count_by_payload", "pick_payload", "and_payload"
 
 
-def _version_after(reader: Reader, stream: int, position: int) -> int:
-    """Return a stream's first version past a position, or its next version if there is none."""
-    last_version = reader.all("last_version", stream)[0][0]
-    low, high = 0, 0 if last_version is None else last_version + 1
-    while low < high:
-        middle = (low + high) // 2
-        row = reader.all("version_behind", stream, middle)
-        if row and row[0][1] <= position:
-            low = row[0][0] + 1
-        else:
-            high = middle
-    return low
+class _StreamGroup(Index):
+    """The events of many streams, which no index has in the order of their positions.
+
+    A walk either collects and sorts all events of the streams, or scans the span if that is less.
+    """
+
+    SCAN: str
+
+    def __init__(self, key: Args) -> None:
+        super().__init__([key])
+        self._rows = 0
+        """The number of streams plus the number of their events, as far as they were counted."""
+        self._is_counted = False
+
+    def count(self, span: Span, limit: int) -> int:
+        limit = min(limit, span.width)
+        if self._rows < limit and not self._is_counted:
+            self._rows = span.ask(self.COUNT, *self.keys[0], limit)[0][0]
+            self._is_counted = self._rows < limit
+        return min(self._rows, limit)
+
+    def choose_statement(self, span: Span) -> str:
+        return self.PICK if self._is_counted and self._rows < span.width else self.SCAN
 
 
-class _Filters:
-    """Additional conditions on the positions of a walk."""
+class _PrefixGroup(_StreamGroup):
+    """The streams in a range of names."""
 
-    def __init__(self) -> None:
-        self.text = ""
-        self.args: list[SqlValue] = []
+    COUNT, PICK, FILTER, SCAN = "count_by_prefix", "pick_prefix", "and_prefix", "pick_any_of_prefix"
 
-    def add(self, name: str, *args: SqlValue, count: int = 0) -> None:
-        self.text += " " + (repeat_rows(name, count) if count else statement(name))
-        self.args += args
+
+class _ListedGroup(_StreamGroup):
+    """The streams whose ids are in a JSON array."""
+
+    COUNT, PICK, FILTER, SCAN = "count_by_list", "pick_list", "and_list", "pick_any_of_list"
+
+
+class _ClausePlan:
+    """The indexes of one clause. The first index is the most likely to be the smallest."""
+
+    def __init__(self, indexes: list[Index]) -> None:
+        self._indexes = self.candidates = indexes or [_AllEvents([()])]
+        self._walked = self._indexes[0]
+        self.is_sparse = len(indexes) > 1 or isinstance(self._walked, _StreamGroup)
+        """Whether a walk may examine many rows without a match."""
+
+    def choose(self, span: Span, limit: int) -> int:
+        """Choose the index for a span, and return its number of rows there, up to `limit`."""
+        if span.width <= FEW:
+            return min(span.width, limit)
+        self._walked, rows = choose_smallest(self.candidates, span, limit)
+        return rows
+
+    def collects_streams(self, span: Span) -> bool:
+        """Whether the walk collects a group's events, which costs the same for any wider span."""
+        walked = self._walked
+        return isinstance(walked, _StreamGroup) and walked.choose_statement(span) == walked.PICK
+
+    def count_parts(self) -> tuple[int, int]:
+        """Return upper bounds for the numbers of walks and parameters."""
+        sizes = [len(index.keys) for index in self.candidates]
+        total = sum([len(index.keys) + 1 for index in self._indexes])
+        return max(sizes), max([size * (total - size + 3) for size in sizes])
+
+    def build_walks(self, span: Span, ending: str, args: list[SqlValue]) -> list[str]:
+        """Return a statement for each key of the chosen index, and add its parameters to `args`."""
+        walked = self._walked
+        text = statement(walked.choose_statement(span))
+        filter_args: list[SqlValue] = []
+        for index in self._indexes:
+            if index is not walked:
+                count = len(index.keys)
+                text += " " + (
+                    repeat_rows(index.FILTER, count) if count > 1 else statement(index.FILTER)
+                )
+                for key in index.keys:
+                    filter_args += key
+        for walk_args in walked.bind(span):
+            args += (*walk_args, *filter_args)
+        return [f"{text} ORDER BY d.{walked.order} {ending}"] * len(walked.keys)
 
 
 class SelectorPlan:
@@ -98,9 +137,8 @@ class SelectorPlan:
 
     def __init__(self, reader: Reader, selector: Selector) -> None:
         self.has_residual = False
-        self.is_sparse = False
-        """Whether a walk may scan many positions without a match, and so is split into spans."""
-        self.walks: list[IndexWalk] = []
+        self.clauses: list[_ClausePlan] = []
+        """The clauses that may match an event."""
         names = _SelectorIds(reader, selector)
         self._revision: int | None = None
         indexed: tuple[str, ...] = ()
@@ -108,10 +146,11 @@ class SelectorPlan:
             self._revision, indexed = _read_indexed_paths(reader)
         for clause in selector.clauses:
             self._add_clause(reader, clause, names, indexed)
-        parameters = sum(len(walk.index_args) + len(walk.filter_args) + 4 for walk in self.walks)
-        if len(self.walks) > WALKS_MAX or parameters > PARAMETERS_MAX:
-            self.has_residual = True
-            self.walks = [IndexWalk(statement("pick_any"), ())]
+        if self._is_too_large():
+            for plan in self.clauses:
+                plan.candidates = plan.candidates[:1]
+            if self._is_too_large():
+                self.has_residual, self.clauses = True, [_ClausePlan([])]
 
     def _add_clause(
         self, reader: Reader, clause: Clause, names: _SelectorIds, indexed: tuple[str, ...]
@@ -121,80 +160,97 @@ class SelectorPlan:
         tags = [names.tags.get(tag) for tag in clause.tags]
         if types == [] or streams == [] or None in tags:
             return
-        filters = _Filters()
-        payload = [field for field in clause.payload if field[0] in indexed]
-        ranges = _stream_prefixes(clause)
-        self.has_residual |= len(payload) < len(clause.payload) or any(
-            pattern[:-1] != prefix for pattern, prefix in ranges
-        )
-        if streams is None:
+        indexes: list[Index] = [TagIndex([(tag,)]) for tag in tags]
+        for field in clause.payload:
+            if field[0] in indexed:
+                indexes.append(_PayloadIndex([field]))
+            else:
+                self.has_residual = True
+        groups: list[Index] = []
+        if streams is None and clause.stream_patterns:  # else `find_stream_ids` has applied them
+            ranges = [(pattern, pattern.partition("*")[0]) for pattern in clause.stream_patterns]
+            self.has_residual |= any(pattern[:-1] != prefix for pattern, prefix in ranges)
             streams, ranges = _resolve_prefixes(reader, ranges)
             if streams == []:
                 return
-        few = True  # the walk has few index entries, or they were not counted
-        other_tags: list[int] = []
-        walks: list[tuple[str, tuple[SqlValue, ...]]] = []
-        if tags:
-            tag_ids = [tag for tag in tags if tag is not None]
-            (rarest_tag, *other_tags), few = _sort_by_rarity(reader, tag_ids)
-            walks = [("pick_tag", (rarest_tag,))]
-        elif payload:
-            walks = [("pick_payload", payload.pop(0))]
-        for tag in other_tags:
-            filters.add("and_tag", tag)
-        for field in payload:
-            filters.add("and_payload", *field)
-        for _, prefix in ranges:
-            if prefix:
-                names_between = prefix, prefix + TOP
-                is_broad = reader.all("stream_at_offset", *names_between, _BROAD_PREFIX_STREAMS)
-                filters.add("and_broad_prefix" if is_broad else "and_stream_prefix", *names_between)
-        self._add_walks(walks, streams, types, filters, few=few and bool(walks))
+            groups = [_PrefixGroup((prefix, prefix + TOP)) for _, prefix in ranges if prefix]
+        if streams and len(streams) > _STREAMS_MAX:
+            groups.append(_ListedGroup((dumps(streams),)))
+        elif streams:
+            indexes.append(StreamIndex(streams))
+        if types:
+            indexes.append(TypeIndex([(type_,) for type_ in types]))
+        self.clauses.append(_ClausePlan(indexes + groups))
 
-    def _add_walks(
-        self,
-        walks: Sequence[tuple[str, tuple[SqlValue, ...]]],
-        streams: list[int] | None,
-        types: list[int] | None,
-        filters: _Filters,
-        *,
-        few: bool,
-    ) -> None:
-        if not walks and streams is not None and len(streams) <= _STREAMS_MAX:
-            if types is not None:
-                filters.add("and_type", *types, count=len(types))
-            self.walks += [StreamWalk(stream, filters) for stream in streams]
-            return
-        if streams is not None:
-            filters.add("and_stream", *streams, count=len(streams))
-        if not walks and types is not None:
-            walks = [("pick_type", (type_,)) for type_ in types]
-        elif types is not None:
-            filters.add("and_type", *types, count=len(types))
-        self.is_sparse |= bool(filters.text) and not few
-        for name, index_args in walks or [("pick_any", ())]:
-            self.walks.append(IndexWalk(statement(name) + filters.text, index_args, filters.args))
+    def _is_too_large(self) -> bool:
+        walks = parameters = 0
+        for clause in self.clauses:
+            clause_walks, clause_parameters = clause.count_parts()
+            walks += clause_walks
+            parameters += clause_parameters
+        return walks > WALKS_MAX or parameters > PARAMETERS_MAX
 
     def is_stale(self, reader: Reader) -> bool:
         """Whether the settings have changed, so an index of this plan may no longer exist."""
         return self._revision is not None and _read_indexed_paths(reader)[0] != self._revision
 
     def positions(
-        self, reader: Reader, low: int, high: int, limit: int, *, backwards: bool
-    ) -> list[int]:
-        """Return the next distinct positions between `low` and `high` (exclusive), in order."""
-        if not self.walks:
+        self, reader: Reader, low: int, high: int, limit: int, rows_max: int, *, backwards: bool
+    ) -> tuple[list[int], int | None]:
+        """Return the next distinct positions between `low` and `high` (exclusive), in order.
+
+        The search stops after about `rows_max` rows. The second result is then the last examined
+        position, and otherwise None. A later call must stay within this call's range.
+        """
+        span = Span(reader.all, low, high)
+        sparse: list[_ClausePlan] = []
+        for clause in self.clauses:
+            if clause.is_sparse:
+                short = min(FEW + limit * _SHORT_PAGES, _SHORT_ROWS_MAX, rows_max)
+                clause.is_sparse = clause.choose(span, short) == short
+                if clause.is_sparse:
+                    sparse.append(clause)
+        if not sparse:
+            return self._walk(reader, span, limit, backwards=backwards), None
+        # Counting long indexes to their ends would cost more than a page, so the spans grow.
+        positions: list[int] = []
+        width = max(FEW, 2 * limit)
+        while rows_max > 0:
+            span = _begin_span(reader, low, high, width, backwards=backwards)
+            rows = max([clause.choose(span, rows_max) for clause in sparse])
+            if rows == rows_max:
+                span = _begin_span(reader, low, high, rows_max, backwards=backwards)
+            elif all(clause.collects_streams(span) for clause in sparse):
+                span = Span(reader.all, low, high)
+            positions += self._walk(reader, span, limit, backwards=backwards)
+            low, high = (low, span.low + 1) if backwards else (span.high - 1, high)
+            if len(positions) >= limit or high - low <= 1:
+                return positions[:limit], None
+            width, rows_max = width * 8, rows_max - rows
+        return positions, high if backwards else low
+
+    def _walk(self, reader: Reader, span: Span, limit: int, *, backwards: bool) -> list[int]:
+        """Merge the walks of all clauses in one statement."""
+        ending = f"{'DESC' if backwards else 'ASC'} LIMIT {limit}"
+        args: list[SqlValue] = []
+        walks: list[str] = []
+        for clause in self.clauses:
+            walks += clause.build_walks(span, ending, args)
+        if not walks:
             return []
-        order = "DESC" if backwards else "ASC"
-        parts = [
-            f"SELECT position FROM ({walk.text} ORDER BY d.{walk.order} {order} LIMIT {limit})"
-            for walk in self.walks
-        ]
-        text = f"SELECT DISTINCT position FROM ({' UNION ALL '.join(parts)})"
-        args = [arg for walk in self.walks for arg in walk.args(reader, low, high)]
-        text += f" ORDER BY position {order} LIMIT {limit}"
-        result: list[Row] = reader.execute(text, args).fetchall()
-        return [row[0] for row in result]
+        text = walks[0]
+        if len(walks) > 1:
+            union = " UNION ALL ".join([f"SELECT position FROM ({walk})" for walk in walks])
+            text = f"SELECT DISTINCT position FROM ({union}) ORDER BY position {ending}"
+        rows: list[Row] = reader.execute(text, args).fetchall()
+        return [row[0] for row in rows]
+
+
+def _begin_span(reader: Reader, low: int, high: int, width: int, *, backwards: bool) -> Span:
+    """Return the first `width` positions of a range, in the direction of the read."""
+    if backwards:
+        return Span(reader.all, max(low, high - width - 1), high)
+    return Span(reader.all, low, min(high, low + width + 1))
 
 
 def _read_indexed_paths(reader: Reader) -> tuple[int, tuple[str, ...]]:
@@ -247,12 +303,6 @@ class _SelectorIds:
         )
 
 
-def _stream_prefixes(clause: Clause) -> list[tuple[str, str]]:
-    if clause.streams is not None:
-        return []  # `find_stream_ids` applies the patterns to the names
-    return [(pattern, pattern.partition("*")[0]) for pattern in clause.stream_patterns]
-
-
 def _resolve_prefixes(
     reader: Reader, ranges: list[tuple[str, str]]
 ) -> tuple[list[int] | None, list[tuple[str, str]]]:
@@ -264,13 +314,3 @@ def _resolve_prefixes(
             if len(matches) <= _STREAMS_MAX:
                 return [row[0] for row in matches], ranges[:index] + ranges[index + 1 :]
     return None, ranges
-
-
-def _sort_by_rarity(reader: Reader, tags: list[int]) -> tuple[list[int], bool]:
-    """Sort tags by rarity, and return whether the first is rare. A single tag is not counted."""
-    if len(tags) == 1:
-        return tags, True
-    counts = sorted(
-        [(reader.all("count_tag", tag, 0, _RARE_TAG_EVENTS)[0][0], tag) for tag in tags]
-    )
-    return [tag for _, tag in counts], counts[0][0] < _RARE_TAG_EVENTS

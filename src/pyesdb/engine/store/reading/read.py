@@ -19,6 +19,7 @@ from itertools import islice, pairwise
 from operator import itemgetter
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
+from pyesdb.engine.machine.indexes import find_version_after
 from pyesdb.engine.machine.removed_types import find_last_removed
 from pyesdb.engine.machine.state import ACTIVE, DELETED
 from pyesdb.engine.sqlite.statements import Row, statement
@@ -116,8 +117,10 @@ _ROWS, _COLUMNS = Fetcher(fetch_page, fetch_at), Fetcher(JoinedPage, join_at)
 _FIRST_PAGE_ROWS, _PAGE_ROWS_MAX = 64, 1024
 _JOINED_ROWS_MAX, _JOINED_BYTES = 4096, 1 << 20
 """The row limit and the target size of a columnar page."""
+_SKIPPED_ROWS_MAX = 256
+"""A read of an earlier state skips this many later events faster than it finds its last version."""
 SPAN = 200_000
-"""One statement scans at most this many positions if matches may be sparse. A statement cannot be
+"""One query examines at most this many rows of a walk if matches may be sparse. A query cannot be
 stopped, and other reads and calls wait for it."""
 
 
@@ -460,6 +463,9 @@ class StreamRead(Read):
             next_rows = reader.all("version_behind", self._stream_id, self._high + 1)
             if next_rows:
                 self._head = min(self._head, next_rows[0][1] - 1)
+        if until is not None and self._high - self._low > _SKIPPED_ROWS_MAX:
+            end = find_version_after(reader.all, self._stream_id, self._position)
+            self._high = min(self._high, end - 1)
         self.is_done = self.is_done or self._low > self._high
         if self._page_rows > self._high - self._low + 1 > 0:
             self._page_rows = self._high - self._low + 1
@@ -531,7 +537,7 @@ class AllRead(Read):
         self._hides_system = not self._query.system and bool(reader.all("system_streams"))
         if self._selector is not None:
             self._plan = self._build_plan(reader, self._selector)
-            self.is_done = self.is_done or not self._plan.walks
+            self.is_done = self.is_done or not self._plan.clauses
         self._is_filtered = self._is_filtered or self._hides_system
         self.is_done = self.is_done or self._low >= self._head
 
@@ -547,18 +553,12 @@ class AllRead(Read):
 
         The selector is planned again if an index of the plan may have been dropped meanwhile.
         """
-        low, high = self._low, self._high
-        if plan.is_sparse and self._backwards:
-            low = max(low, high - SPAN - 1)
-        elif plan.is_sparse:
-            high = min(high, low + SPAN + 1)
-        positions = plan.positions(reader, low, high, limit, backwards=self._backwards)
+        bounds = self._low, self._high, limit, SPAN
+        result = plan.positions(reader, *bounds, backwards=self._backwards)
         while self._selector is not None and plan.is_stale(reader):
             plan = self._plan = self._build_plan(reader, self._selector)
-            positions = plan.positions(reader, low, high, limit, backwards=self._backwards)
-        if len(positions) == limit or (low, high) == (self._low, self._high):
-            return positions, None
-        return positions, low + 1 if self._backwards else high - 1
+            result = plan.positions(reader, *bounds, backwards=self._backwards)
+        return result
 
     def _fetch_rows(self, reader: Reader, limit: int, fetcher: Fetcher[P]) -> P:
         if self._plan is None and fetcher is _COLUMNS and not self._backwards:

@@ -23,7 +23,7 @@ from pyesdb.model.names import check_stream
 from pyesdb.model.selectors import EVERYTHING, Clause, Selector, check_selector, selects
 
 _SPAN = 10_000
-"""The limit on positions per statement, if the statement may have to examine each one."""
+"""The limit on examined rows per step, if matches may be sparse."""
 _POSITIONS_MAX = 256
 """One statement returns at most this many positions."""
 _PAGE_BYTES = ANSWER_BYTES // 2
@@ -42,13 +42,12 @@ def search(
     The caller must hold a read transaction, so that the indexes of the plan stay valid.
     """
     plan = SelectorPlan(reader, selector)
-    has_filters = any(walk.filter_args for walk in plan.walks)
     hides_system = not system and bool(reader.all("has_system_streams")[0][0])
     needs_data = any(clause.payload for clause in selector.clauses)
     while high - low > 1:
-        span = min(_SPAN, high - low - 1) if has_filters else high - low - 1
-        bounds = (high - span - 1, high) if backwards else (low, low + span + 1)
-        positions = plan.positions(reader, *bounds, _POSITIONS_MAX, backwards=backwards)
+        positions, reached = plan.positions(
+            reader, low, high, _POSITIONS_MAX, _SPAN, backwards=backwards
+        )
         for position in positions:
             is_selected = True
             if plan.has_residual or hides_system:
@@ -58,9 +57,10 @@ def search(
                     or selects(selector, stream, type_, decode_tags(tags), data)
                 )
             yield position, is_selected
-        reached = high - span if backwards else low + span
         if len(positions) == _POSITIONS_MAX:
             reached = positions[-1]
+        elif reached is None:
+            reached = low + 1 if backwards else high - 1
         if not positions or reached != positions[-1]:
             yield reached, False
         low, high = (low, reached) if backwards else (reached, high)
