@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial, singledispatch, singledispatchmethod, wraps
-from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
@@ -23,17 +22,6 @@ from tests.support.contract.tools import everything, named, types, versions
 
 def sold(seat: int, **more: Any) -> NewEvent:
     return NewEvent("Sold", {"seat": seat}, **more)
-
-
-@pytest.fixture
-def rival(face: Any, db: Any, data_dir: Path, own_store: Any) -> Iterator[Any]:
-    """Another writer, which appends while a decision is made."""
-    if (data_dir / "pyesdb.json").exists():
-        database = pyesdb.open(data_dir, durability="os")
-    else:  # a cluster, whose directories only its nodes open
-        database = pyesdb.open(face.serving[data_dir.resolve()].url)
-    with database:
-        yield database.store(own_store.id)
 
 
 def meddling(rival: Any, times: int, *events: NewEvent) -> Callable[[Seats], Any]:

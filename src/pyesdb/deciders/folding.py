@@ -59,6 +59,11 @@ class Fold(Generic[S]):
         self._snapshot_types = set(types) if is_array(types) else None
         return True
 
+    def rebase(self, source: str, version: int) -> None:
+        """Continue as if the state had been loaded from the snapshot that now holds it."""
+        self.source, self.base = source, version
+        self._first_version = self._next_version = None
+
     def find_substitute(self, snapshots: list[Snapshot], first: int) -> str | None:
         """Return the source of a substitute snapshot, for a stream that starts at version `first`.
 
@@ -69,10 +74,12 @@ class Fold(Generic[S]):
         candidates = [s for s in snapshots if s.version + 1 >= first]
         if codec is None or not candidates:
             return None
+        if not first:  # a snapshot of 0.1.0 cannot prove that it fits, so the events are safer
+            candidates = [s for s in candidates if "made_by" in s.metadata]
         candidates.sort(key=lambda snapshot: snapshot.version, reverse=True)
         substitute = next((s for s in candidates if codec.fits(s)), None)
         if substitute is not None:
-            if substitute.source in codec.legacy_sources:
+            if first and substitute.source in codec.legacy_sources:
                 logger.warning(
                     "A state of %r starts from a snapshot of pyesdb 0.1.0 at version %d, because "
                     "the events before version %d are gone: this snapshot does not record its "
@@ -82,7 +89,7 @@ class Fold(Generic[S]):
                     first,
                 )
             return substitute.source
-        if outdated := next((s for s in candidates if codec.is_namesake(s)), None):
+        if first and (outdated := next(filter(codec.is_namesake, candidates), None)):
             self.has_reported_loss = True
             logger.warning(
                 "A state is computed from its events from version %d on: those before are "

@@ -66,7 +66,9 @@ class SnapshotCodec(Generic[S]):
         self._shapes: Mapping[str, str] = {} if types is None else types.shapes(code=code)
         function = unwrap_function(evolve)
         name = f"{getattr(function, '__module__', '')}.{getattr(function, '__qualname__', '')}"
-        self._name = name[-_NAME_MAX:] + ("" if version is None else f"@{version}")
+        self.prefix = name[-_NAME_MAX:]
+        """The start of the sources of all versions of this decider."""
+        self._name = self.prefix + ("" if version is None else f"@{version}")
         self.source = f"{self._name}/{self._compute_digest(self._shapes)}"
 
     def _encode_initial_state(self, first: S, second: S) -> str:

@@ -122,6 +122,10 @@ SELECT outcome, digest FROM records WHERE id = ? ORDER BY digest;
 SELECT source, stream, version, data, metadata, created FROM snapshot
 WHERE stream = ?1 AND source = ?2 AND version = ?3;
 
+-- name: last_snapshot_of_sources
+SELECT source, stream, version, data, metadata, created FROM snapshot
+WHERE stream = ?1 AND source >= ?2 AND source < ?3 ORDER BY source DESC, version DESC LIMIT 1;
+
 -- name: newest_snapshot
 SELECT source, stream, version, data, metadata, created FROM snapshot
 WHERE stream = ?1 AND source = ?2 AND version <= ?3 ORDER BY version DESC LIMIT 1;

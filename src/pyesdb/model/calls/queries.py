@@ -278,6 +278,9 @@ class Snapshots(Query[list[Snapshot]], frozen=True):
 
     source: str | None
     stream: str | None
+    newest_of: str | UnsetType = UNSET
+    """With a stream: list only the newest snapshot of each source that has this prefix. An older
+    server ignores this field, and lists them all."""
 
 
 class SnapshotAt(Query[Snapshot], frozen=True):

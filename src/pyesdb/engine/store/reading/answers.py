@@ -194,6 +194,17 @@ def snapshot_to_load(
     return None
 
 
+def _answer_snapshots(reader: Reader, query: q.Snapshots) -> list[Snapshot]:
+    if query.stream is None or not query.newest_of:
+        return list_snapshots(reader, query.source, query.stream)
+    snapshots: list[Snapshot] = []
+    before = query.newest_of + TOP
+    while rows := reader.all("last_snapshot_of_sources", query.stream, query.newest_of, before):
+        snapshots.append(_to_snapshot(rows[0]))
+        before = snapshots[-1].source
+    return snapshots[::-1]
+
+
 def newest_snapshot(reader: Reader, source: str, stream: str, until: int | None) -> Snapshot | None:
     """Return the newest snapshot at or below a version. None means any version."""
     limit = POSITION_MAX if until is None else until
@@ -277,7 +288,7 @@ _ANSWERS: dict[type, _Answer] = {
     q.SnapshotAt: lambda reader, _, __, query: snapshot_at(
         reader, query.source, query.stream, query.version
     ),
-    q.Snapshots: lambda reader, _, __, query: list_snapshots(reader, query.source, query.stream),
+    q.Snapshots: lambda reader, _, __, query: _answer_snapshots(reader, query),
     q.Statistics: lambda reader, _, __, ___: stats(reader),
     q.LastChange: lambda reader, _, __, ___: last_touched(reader),
     q.SubscriptionNamed: lambda reader, _, __, query: subscription(reader, query.name),

@@ -1,0 +1,108 @@
+"""A decider folds a long stream once, whatever happens to its calls and to other event types."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import Decider, EventTypes
+from pyesdb.api.decisions import Deadline
+
+folded: list[int] = []
+
+
+@dataclass
+class Booked:
+    cents: int
+
+
+@dataclass
+class Subscribed:
+    topic: str
+
+
+def evolve(total: list[int], event: Booked) -> list[int]:
+    folded.append(event.cents)
+    total[0] += event.cents
+    return total
+
+
+LEDGER = Decider(initial=lambda: [0], evolve=evolve, version=1)
+
+
+def registered(*classes: type) -> EventTypes:
+    types = EventTypes()
+    for cls in classes:
+        types.add(cls)
+    return types
+
+
+def book(store: Any, decide: Any = lambda _: Booked(1)) -> tuple[int, int]:
+    """Return the total after a command, and the number of events that it has folded."""
+    folded.clear()
+    return store.handle(LEDGER, "ledger", decide, snapshot_every=10).state[0], len(folded)
+
+
+@pytest.fixture
+def ledger(db: Any, own_store: Any) -> Any:
+    store = db.store(own_store.id, types=registered(Booked))
+    store.append("ledger", [Booked(1)] * 100)
+    return store
+
+
+def test_an_unrelated_event_class_keeps_the_newest_snapshot_in_use(db: Any, ledger: Any) -> None:
+    assert book(ledger, lambda _: [Booked(1)] * 10) == (110, 110)
+    deployed = db.store(ledger.id, types=registered(Booked, Subscribed))
+    folded.clear()
+    assert (deployed.state(LEDGER, "ledger").state, folded) == ([110], [])
+    assert book(deployed) == (111, 1)
+    assert book(deployed) == (112, 1)
+    assert book(ledger) == (113, 3), "the previous release keeps its own snapshot"
+
+
+def test_retries_fold_only_the_new_events(own_store: Any, ledger: Any, rival: Any) -> None:
+    conflicts = [pyesdb.NewEvent("Booked", {"cents": 1}) for _ in range(2)]
+
+    def decide(total: list[int]) -> Booked:
+        if conflicts:
+            rival.append("ledger", conflicts.pop())
+            total[0] = -1  # this must reach no snapshot
+        return Booked(1)
+
+    assert book(ledger, decide) == (103, 101 + 2 + 3)
+    assert [snapshot.version for snapshot in own_store.list_snapshots()] == [99]
+
+
+def test_a_refusal_keeps_the_load(ledger: Any) -> None:
+    with pytest.raises(ZeroDivisionError):
+        book(ledger, lambda _: 1 / 0)
+    assert book(ledger) == (101, 1)
+
+
+def test_a_timeout_keeps_the_load(ledger: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr("pyesdb.api.handling.Deadline", lambda _: Deadline(0))
+        with pytest.raises(pyesdb.DeadlineExceeded):
+            book(ledger)
+    assert book(ledger) == (101, 1)
+
+
+@pytest.mark.parametrize(("change", "count"), [("deletion", 1), ("recovery", 11)])
+def test_a_load_that_a_change_has_outdated_is_not_stored(
+    own_store: Any, rival: Any, change: str, count: int
+) -> None:
+    own_store.append("s", [pyesdb.NewEvent("E") for _ in range(10)])
+    own_store.truncate_stream("s", before_version=2)
+    changes = [rival.delete_stream if change == "deletion" else rival.recover_stream]
+
+    def add(state: int, event: Any) -> int:
+        if changes and event.version == 9:
+            changes.pop()("s")
+            rival.append("s", pyesdb.NewEvent("E"))
+        return state + 1
+
+    counter = Decider(initial=int, evolve=add, version=1)
+    assert own_store.handle(counter, "s", lambda _: None, snapshot_every=2).state == count
