@@ -40,3 +40,38 @@ def test_a_result_over_the_size_limit_is_returned_truncated(store: Any) -> None:
     store.append("a", [NewEvent("E", bytes(1_000_000)) for _ in range(3)])
     found = store.sql("SELECT e.data FROM events e, events")
     assert (found.rows, found.truncated) == ([(bytes(1_000_000),)] * 4, True)
+
+
+def test_the_owner_sets_the_limits(store: Any) -> None:
+    numbers = "WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM r) "
+    result = store.sql(numbers + "SELECT n FROM r", max_rows=1500, cpu_time=60)
+    assert (len(result.rows), result.truncated) == (1500, True)
+    with pytest.raises(pyesdb.DeadlineExceeded, match=r"after 0\.05 s of CPU"):
+        store.sql(numbers + "SELECT count(*) FROM r", cpu_time=0.05, timeout=120)
+    for limit in {"max_rows": 0}, {"max_rows": 10**7}, {"cpu_time": 121}, {"cpu_time": -1}:
+        with pytest.raises(pyesdb.RequestError, match="must be"):
+            store.sql("SELECT 1", **limit)
+
+
+def test_a_statement_runs_in_each_matching_store(db: Any) -> None:
+    for name, count in ("t-a", 2), ("t-b", 1), ("other", 1):
+        db.create_store(name).append("s", [NewEvent("E") for _ in range(count)])
+    statement, errors = "SELECT version FROM events", {}
+    rows = db.sql(statement, prefix="t-", max_rows=1, on_error=errors.__setitem__)
+    assert list(rows) == [{"store": "t-a", "version": 0}, {"store": "t-b", "version": 0}]
+    assert {name: error.code for name, error in errors.items()} == {"t-a": "limit_exceeded"}
+    with pytest.raises(pyesdb.LimitExceeded, match="store t-a was cut short"):
+        list(db.sql(statement, prefix="t-", max_rows=1))
+    for wrong, reason in ("SELEC 1", "syntax"), ("SELECT 1 AS store", "two columns"):
+        with pytest.raises(pyesdb.InvalidSql, match=reason):
+            list(db.sql(wrong, on_error=errors.__setitem__))
+
+
+def test_an_event_as_a_dict_has_the_columns_of_the_view(store: Any) -> None:
+    store.append("a", [NewEvent("E", {"n": 1}, metadata={"m": 2}, tags=["t"]), NewEvent("E", b"1")])
+    first, binary = store.read("a").to_list()
+    result = store.sql("SELECT * FROM events WHERE position = 1")
+    row = dict(zip(result.columns, result.rows[0], strict=True))
+    row |= {"store": store.id, "created": first.created, "time": first.time}
+    assert first.to_dict() == row | {"data": {"n": 1}, "metadata": {"m": 2}, "tags": ["t"]}
+    assert binary.to_dict()["data"] == b"1"

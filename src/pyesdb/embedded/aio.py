@@ -91,9 +91,9 @@ class AsyncEmbeddedStore(LocalStore):
 
     def ask(self, query: Query[T], timeout_s: float | None = None) -> Awaitable[T]:
         """Run a query."""
-        if query.__class__ is Sql:  # the query may take seconds, and must be cancellable
+        if isinstance(query, Sql):  # the query may take seconds, and must be cancellable
             return self._database.run_long(
-                lambda report: cast(T, self._store.sql(cast(Sql, query), timeout_s, report.check)),
+                lambda report: cast(T, self._store.sql(query, timeout_s, report.check)),
                 None,
             )
         return self._database.run_in_pool(lambda: self._store.ask(query))

@@ -146,8 +146,8 @@ class EmbeddedStore(LocalStore):
 
     def ask(self, query: Query[T], timeout_s: float | None = None) -> T:
         """Run a query."""
-        if query.__class__ is Sql:
-            return cast(T, self.sql(cast(Sql, query), timeout_s))
+        if isinstance(query, Sql):
+            return cast(T, self.sql(query, timeout_s))
         runtime = self.runtime
         ask = runtime.ask_short if query.__class__ in BRIEF else runtime.ask
         result = ask(partial(answer, self._source, runtime.clock, query))

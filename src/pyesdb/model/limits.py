@@ -139,6 +139,9 @@ SQL_COLUMNS_MAX = 100
 SQL_RESULT_BYTES_MAX = 4 << 20
 """A result must fit into one message."""
 
+SQL_RAISED_ROWS_MAX = 1_000_000
+"""The server holds a whole result in memory, where each row takes about 100 bytes more."""
+
 SQL_PROCESSES_MAX = 2
 """Each statement can occupy a CPU. A token runs one statement at a time."""
 

@@ -8,7 +8,9 @@ from typing import Any, cast
 import msgspec
 
 from pyesdb.model import limits
-from pyesdb.model.errors import InvalidSql
+from pyesdb.model.checks import check_int
+from pyesdb.model.durations import seconds
+from pyesdb.model.errors import InvalidConfig, InvalidSql
 from pyesdb.model.patterns import compile_lazily
 
 SqlValue = int | float | str | bytes | None
@@ -68,6 +70,17 @@ def check_statement(sql: object, parameters: object) -> tuple[str, Parameters]:
             f"{limits.SQL_TEXT_BYTES_MAX:,}. Shorten them."
         )
     return sql, values
+
+
+def check_limits(max_rows: object = None, cpu_time: object = None) -> tuple[int, float]:
+    """Return a statement's limits on rows and on CPU seconds. None selects the default."""
+    rows = limits.SQL_ROWS_MAX if max_rows is None else max_rows
+    cpu_s = limits.SQL_CPU_MAX_S if cpu_time is None else seconds(cpu_time, "cpu_time")
+    if cpu_s > limits.TIMEOUT_MAX_S:
+        raise InvalidConfig(
+            f"The CPU time must be at most {limits.TIMEOUT_MAX_S:g} seconds, not {cpu_s:g}."
+        )
+    return check_int(rows, "max_rows", least=1, most=limits.SQL_RAISED_ROWS_MAX), cpu_s
 
 
 def _check_name(name: object) -> str:

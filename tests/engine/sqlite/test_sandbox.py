@@ -68,6 +68,11 @@ def test_hidden_events_are_not_in_the_view(run: Run) -> None:
     assert run("SELECT count(*) FROM events").rows == [(4,)]
 
 
+def test_an_unfiltered_statement_reads_in_position_order(run: Run) -> None:
+    by_stream = run("SELECT * FROM events WHERE stream > ''").rows
+    assert run("SELECT * FROM events").rows == sorted(by_stream) != by_stream
+
+
 def test_streams_have_their_state_and_erased_names_are_left_out(run: Run) -> None:
     found = {name: rest for name, *rest in run("SELECT stream, state, version FROM streams").rows}
     assert set(found) == {"expired", "deleted", "tombstoned", "revived", "cut", "counted", "kept"}

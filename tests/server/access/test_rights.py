@@ -33,6 +33,8 @@ KINDS.sort(key=str)  # workers import modules in different orders
 
 def made(kind: type[Any]) -> Any:
     """One of a kind; the fields that name stores have a name."""
+    if kind is q.SqlWithLimits:
+        return kind("SELECT 1", [], 1, 1.0)
     return kind(**dict.fromkeys(kind.__struct_fields__, "tenant-8"))
 
 

@@ -127,8 +127,15 @@ def public(kind: type) -> set[str]:
 
 
 def test_these_tests_cover_every_public_method() -> None:
-    assert public(Database) == {each.method for each in EXAMPLES} | {"store", "close"}
+    assert public(Database) == {each.method for each in EXAMPLES} | {"store", "close", "sql"}
     assert public(Store) == set(STORE)
+
+
+@pytest.mark.slow
+def test_sql_across_stores_sees_only_the_own_store(tenants: Any) -> None:
+    mine = tenants[1]
+    assert list(mine.sql("SELECT 1 AS n", prefix="tenant-")) == [{"store": MINE, "n": 1}]
+    assert list(mine.sql("SELECT 1 AS n", tags=["t8"])) == []
 
 
 def check_same_refusal(function: Callable[[str], Any]) -> None:

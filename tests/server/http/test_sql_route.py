@@ -42,6 +42,9 @@ def test_a_tenant_reads_its_own_store(client: httpx.Client) -> None:
     ("name", "body", "status", "code"),
     [
         ("other", {"sql": "SELECT * FROM events"}, 403, "access_denied"),
+        ("mine", {"sql": "SELECT 1", "max_rows": 1001}, 403, "access_denied"),
+        ("mine", {"sql": "SELECT 1", "cpu_time": 3}, 403, "access_denied"),
+        ("mine", {"sql": "SELECT 1", "cpu_time": 0}, 400, "request_error"),
         ("mine", {"sql": "ATTACH '../other/store.db' AS other"}, 400, "invalid_sql"),
         ("mine", {"sql": "SELECT ?", "parameters": [2**63]}, 400, "invalid_sql"),
         ("mine", {"sql": "SELECT ?", "parameters": [[]]}, 400, "request_error"),
@@ -52,6 +55,12 @@ def test_bad_requests_get_their_status_and_code(
 ) -> None:
     answer = client.post(f"/stores/{name}/sql", json=body)
     assert (answer.status_code, answer.json()["code"]) == (status, code)
+
+
+def test_a_tenant_may_lower_a_limit(client: httpx.Client) -> None:
+    body = {"sql": "SELECT position FROM events", "max_rows": 1, "cpu_time": 2}
+    answer = client.post("/stores/mine/sql", json=body).json()
+    assert (answer["rows"], answer["truncated"]) == ([[1]], True)
 
 
 def test_an_endless_statement_is_not_retryable(

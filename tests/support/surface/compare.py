@@ -132,8 +132,9 @@ def async_class(expected: Class, cls: type) -> Iterator[str]:
             continue
         target = getattr(cls, twin)
         yield from parameters(where, method, target)
-        if is_awaited(target) == (name in NEVER_AWAITED):
-            yield f"{where} must {'not ' if name in NEVER_AWAITED else ''}be awaited"
+        is_plain = name in NEVER_AWAITED or f"{expected.name}.{name}" in NEVER_AWAITED
+        if is_awaited(target) == is_plain:
+            yield f"{where} must {'not ' if is_plain else ''}be awaited"
         returns = str(inspect.signature(target).return_annotation)
         if method.returns.startswith(ITERATOR) and "Async" not in returns:
             yield f"{where} returns no async iterator but {returns}"

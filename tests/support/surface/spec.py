@@ -18,7 +18,7 @@ TWINS = ("Database", "Store", "Events", "Follower", "Consumer", "Loaded")
 
 NEVER_AWAITED = {
     "store", "read", "read_all", "streams", "follow", "consume", "parked", "audit", "handling",
-    "resolve", "plain",
+    "resolve", "plain", "Database.sql",
     "ack", "ack_until", "nack", "defer", "stop", "set_window",
 }  # fmt: skip
 """Methods which are plain calls in the async half too (the header of api.pyi)."""

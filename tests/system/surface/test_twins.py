@@ -12,7 +12,7 @@ import pyesdb
 
 DIFFERENT = {
     "Database": {
-        *("audit", "_audit"),  # an async generator has no `yield from`
+        *("audit", "_audit", "sql"),  # an async generator has no `yield from`
     },
     "Store": {
         *("_iter_parked", "_iter_streams", "parked", "streams"),  # as above

@@ -1,18 +1,24 @@
-"""`pyesdb sql`: runs one read-only SQL statement on a store."""
+"""`pyesdb sql`: runs one read-only SQL statement on a store, or on many stores."""
 
 import json
 import sys
 import warnings
+from collections.abc import Callable
+from contextlib import closing
 from typing import Any
 
 import click
+from msgspec import UNSET, UnsetType
 
 import pyesdb
+from pyesdb.api.sql import add_store_column, build_query, check_complete, report_failure
+from pyesdb.cli import exits
+from pyesdb.cli.failures import FailureReporter, warn
 from pyesdb.cli.options.settings import common_options, current, database
-from pyesdb.cli.options.values import to_utf8
+from pyesdb.cli.options.values import DURATION, to_utf8
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import Document
-from pyesdb.model.limits import SQL_TEXT_BYTES_MAX
+from pyesdb.model.limits import SQL_RAISED_ROWS_MAX, SQL_ROWS_MAX, SQL_TEXT_BYTES_MAX
 from pyesdb.model.sql import VIEWS, to_csv_lines, to_json_rows
 from pyesdb.model.views import view_of
 
@@ -23,9 +29,13 @@ _STDIN_BYTES = 2 * SQL_TEXT_BYTES_MAX + 4
 
 @view_of(pyesdb.SqlResult)
 class SqlRows(Document):
-    """The result of a statement. Bytes are `{"base64": ...}`."""
+    """The result of a statement. Bytes are `{"base64": ...}`.
+
+    With --prefix or --tag, each store has one document, which has `store`.
+    """
 
     rows: list[list[Any]]
+    store: str | UnsetType = UNSET
 
 
 @click.command(epilog=_COLUMNS, cls=show.JsonCommand, prints=SqlRows)
@@ -38,37 +48,82 @@ class SqlRows(Document):
     help="The value for :NAME: a number, null, or text (repeatable).",
 )
 @click.option("--csv", "as_csv", is_flag=True, help="Print CSV that is safe for a spreadsheet.")
+@click.option("--prefix", help="Instead of --store: every store whose id starts with this.")
+@click.option(
+    "--tag",
+    "tags",
+    multiple=True,
+    help="Instead of --store: every store with this tag (repeatable: all).",
+)
+@click.option(
+    "--max-rows",
+    type=click.IntRange(1, SQL_RAISED_ROWS_MAX),
+    help="The limit on each store's rows. Default: 1000.",
+)
+@click.option("--cpu-time", type=DURATION, help="The limit on each store's CPU time. Default: 2s.")
 @common_options
-def sql(statement: str, pairs: tuple[str, ...], as_csv: bool) -> None:
+def sql(
+    statement: str,
+    *,
+    pairs: tuple[str, ...],
+    as_csv: bool,
+    prefix: str | None,
+    tags: tuple[str, ...],
+    max_rows: int | None,
+    cpu_time: float | None,
+) -> int:
     """Run one SELECT on the views `events` and `streams`.
 
-    If STATEMENT is -, it is read from stdin. Deleted events are not visible. The result has at
-    most 1,000 rows. On a server, the token needs the right `manage`.
+    If STATEMENT is -, it is read from stdin. Deleted events are not visible. On a server, the token
+    needs the right `manage`, or `admin` to raise a limit.
+
+    With --prefix or --tag, it runs in each store, and the first column is the store. The exit code
+    is then 1 if a store has failed or was cut short.
     """
     settings = current()
     if as_csv and settings.json:
         raise click.UsageError("Use --csv or --json, not both.")
-    parameters = dict(map(_parse_parameter, pairs))
+    if prefix == "" or "" in tags:  # an unset variable must not match every store
+        raise click.UsageError("--prefix or --tag is empty. Specify a value, or omit it.")
+    if (prefix or tags) and settings.store is not None:
+        raise click.UsageError("Specify either --store, or --prefix and --tag (one or both).")
     if statement == "-":
         raw = sys.stdin.buffer.read(_STDIN_BYTES)
         statement = to_utf8(raw).decode(errors="surrogateescape")
-    with database(read_only=True) as db:
-        result = db.store(settings.store).sql(statement, parameters or ())
-    if settings.json:
-        show.line(SqlRows.of(result, rows=to_json_rows(result)))
-        return
-    if as_csv:
-        _print_csv(result)
-    else:
-        headers = [text.printable(name) for name in result.columns]
-        show.print_table(headers, ([_format_cell(value) for value in row] for row in result.rows))
+    query = build_query(statement, dict(map(_parse_parameter, pairs)) or (), max_rows, cpu_time)
+    with closing(_Printer(as_csv=as_csv)) as printer, database(read_only=True) as db:
+
+        def run(store_id: str | None) -> pyesdb.SqlResult:
+            store = db.store(store_id)
+            return store.sql(query.sql, query.parameters, max_rows=max_rows, cpu_time=cpu_time)
+
+        if prefix or tags:
+            return _run_in_each(
+                list(db.list_stores(prefix=prefix, tags=tags or None)), run, printer
+            )
+        printer.add(result := run(settings.store))
     if result.truncated:
         warnings.warn(
             f"Only the first {text.plural(len(result.rows), 'row')} fit in a result: aggregate, "
-            "or run it again with `ORDER BY position`, and then continue after the last position "
-            "with `WHERE position > N`.",
+            "raise --max-rows, or run it again with `ORDER BY position`, and then continue after "
+            "the last position with `WHERE position > N`.",
             stacklevel=1,
         )
+    return exits.OK
+
+
+def _run_in_each(
+    store_ids: list[str], run: Callable[[str], pyesdb.SqlResult], printer: "_Printer"
+) -> int:
+    if not store_ids:
+        warn("No store matches the filters. `pyesdb store list` shows the stores.")
+    failures = FailureReporter()
+    for store_id in store_ids:
+        with report_failure(store_id, lambda failed_id, error: failures.add(error, failed_id)):
+            result = run(store_id)
+            printer.add(add_store_column(store_id, result), store_id)
+            check_complete(store_id, result)
+    return exits.FAILED if failures.code else exits.OK
 
 
 def _parse_parameter(pair: str) -> tuple[str, Any]:
@@ -86,7 +141,35 @@ def _format_cell(value: object) -> object:
     return f"<{text.plural(len(value), 'byte')}>" if isinstance(value, bytes) else value
 
 
-def _print_csv(result: pyesdb.SqlResult) -> None:
-    """Print CSV. A file or a pipe gets the text unchanged, and a terminal gets it escaped."""
-    for line in to_csv_lines(result.columns, result.rows):
-        click.echo(text.printable(line) if sys.stdout.isatty() else line.encode())
+class _Printer:
+    """Prints the results of one statement as they arrive. Close it after use."""
+
+    def __init__(self, *, as_csv: bool) -> None:
+        self._as_csv = as_csv
+        self._has_header = False
+        self._columns: tuple[str, ...] = ()
+        self._rows: list[list[object]] = []
+        """The rows of the next table, which needs them all to align its columns."""
+
+    def add(self, result: pyesdb.SqlResult, store_id: str | UnsetType = UNSET) -> None:
+        if current().json:
+            show.line(SqlRows.of(result, rows=to_json_rows(result), store=store_id))
+        elif self._as_csv:
+            lines = to_csv_lines(result.columns, result.rows)
+            for line in lines[1:] if self._has_header else lines:
+                # A file or a pipe gets the text unchanged, and a terminal gets it escaped.
+                click.echo(text.printable(line) if sys.stdout.isatty() else line.encode())
+            self._has_header = True
+        else:
+            self._columns = result.columns
+            self._rows += [[_format_cell(value) for value in row] for row in result.rows]
+            if len(self._rows) >= SQL_ROWS_MAX:
+                self._print_table()
+
+    def _print_table(self) -> None:
+        rows, self._rows, self._has_header = self._rows, [], True
+        show.print_table([text.printable(name) for name in self._columns], rows)
+
+    def close(self) -> None:
+        if self._rows or (self._columns and not self._has_header):
+            self._print_table()

@@ -31,6 +31,9 @@ _REPLY_START = b"\0pyesdb reply\0"
 _TABLE_FUNCTIONS = ["json_each", "json_tree", "jsonb_each", "jsonb_tree"]
 _UNSAFE_FUNCTIONS = {"load_extension", "sqlite_log"}
 _NO_STATEMENT = re.compile(r"(?:[\s;]|--[^\n]*+|/\*(?>.*?(?:\*/|\Z)))*+", re.DOTALL)
+_STREAM = re.compile(r"\bstreams?\b", re.IGNORECASE)
+_SEARCH = re.compile(r"\b(where|by|join|distinct|min|max)\b", re.IGNORECASE)
+"""A statement that has both patterns may gain from the index of streams. They affect only speed."""
 _ONE_SELECT = "Only one SELECT statement on the views `events` and `streams` is allowed."
 _STATEMENT_ERRORS = (
     apsw.SQLError, apsw.BindingsError, apsw.MismatchError, apsw.RangeError, apsw.ConstraintError,
@@ -47,6 +50,7 @@ class SqlRequest(msgspec.Struct, frozen=True):
     sql: str
     parameters: Parameters
     cpu_s: float
+    max_rows: int = limits.SQL_ROWS_MAX
 
 
 class Reply(msgspec.Struct, frozen=True):
@@ -55,6 +59,7 @@ class Reply(msgspec.Struct, frozen=True):
     result: SqlResult | None = None
     code: str = ""
     message: str = ""
+    fields: dict[str, bool] = {}
 
 
 def main(request_bytes: int) -> None:
@@ -68,7 +73,8 @@ def main(request_bytes: int) -> None:
         try:
             reply = Reply(run(request))
         except PyesdbError as error:
-            reply = Reply(None, error.code, str(error))
+            fields = vars(error) if isinstance(error, InvalidSql) else {}
+            reply = Reply(None, error.code, str(error), fields)
     body = msgspec.msgpack.encode(reply)
     sys.stdout.buffer.write(_REPLY_START + len(body).to_bytes(8) + body)
     sys.stdout.buffer.flush()
@@ -128,18 +134,27 @@ def _check(sql: str, parameters: Parameters) -> tuple[str, ...]:
     try:
         connection.execute(sql, parameters)
     except KeyError as error:
-        raise InvalidSql(f"The statement has the parameter {error}, but no value for it.") from None
+        raise _compile_error(
+            f"The statement has the parameter {error}, but no value for it."
+        ) from None
     except apsw.ExecTraceAbort:
         pass
-    except apsw.Error:
-        if not refusals:
-            raise
-        raise InvalidSql(refusals[0]) from None
+    except apsw.Error as error:
+        if refusals:
+            raise _compile_error(refusals[0]) from None
+        if isinstance(error, _STATEMENT_ERRORS):
+            raise _compile_error(f"The statement failed: {error!s:.500}") from None
+        raise
     finally:
         connection.close()
     if not columns:
-        raise InvalidSql(_ONE_SELECT)
+        raise _compile_error(_ONE_SELECT)
     return tuple(columns)
+
+
+def _compile_error(message: str) -> InvalidSql:
+    """Return an error that no event has caused, so that a statement across stores ends at once."""
+    return InvalidSql(message, in_every_store=True)
 
 
 def _restrict_to_select(connection: apsw.Connection) -> list[str]:
@@ -181,16 +196,33 @@ def _read(path: Path, request: SqlRequest, columns: tuple[str, ...]) -> SqlResul
         views = statement("sandbox_views")
         if formats.format_of(connection) == formats.FIRST_FORMAT:
             views = views.replace("e.recent", "NULL")
+        if not (_STREAM.search(request.sql) and _SEARCH.search(request.sql)):
+            views, definition = _in_position_order(views, definition)
         connection.execute(views)
         connection.execute(definition.replace("CREATE VIEW", "CREATE TEMP VIEW", 1))
         if not request.identity.items() <= files.read_identity(connection).items():
             raise _file_changed_error(path)
         head = connection.execute(statement("head")).get
         _restrict_to_select(connection)
-        rows, truncated = _fetch_rows(connection.execute(request.sql, request.parameters), columns)
+        cursor = connection.execute(request.sql, request.parameters)
+        rows, truncated = _fetch_rows(cursor, columns, request.max_rows)
     if is_unlocked and not files.is_unwritten(path):
         raise _file_changed_error(path)
     return SqlResult(columns, rows, truncated, head)
+
+
+def _in_position_order(views: str, definition: str) -> tuple[str, str]:
+    """Return equivalent views that read an event before its stream.
+
+    Otherwise SQLite begins with the streams, and jumps through the file for their events. It never
+    reorders a LEFT JOIN. The small index of streams with hidden events replaces the table.
+    """
+    views = views.replace(
+        "JOIN main.stream s ON",
+        "LEFT JOIN main.stream s INDEXED BY stream_to_sweep ON s.first > s.swept AND",
+    )
+    views = views.replace(">= s.first", ">= coalesce(s.first, 0)")
+    return views, definition.replace("JOIN stream s", "LEFT JOIN stream s")
 
 
 def _text_if_json(*columns: Any) -> str | bytes:
@@ -206,7 +238,9 @@ def _file_changed_error(path: Path) -> Unavailable:
     return Unavailable(f"{path} was replaced or opened for writing meanwhile. Try again.")
 
 
-def _fetch_rows(cursor: apsw.Cursor, columns: tuple[str, ...]) -> tuple[list[Row], bool]:
+def _fetch_rows(
+    cursor: apsw.Cursor, columns: tuple[str, ...], max_rows: int
+) -> tuple[list[Row], bool]:
     """Return the rows that fit in a result, and whether there are more."""
     rows: list[Row] = []
     size = len(msgspec.msgpack.encode(columns))
@@ -216,7 +250,7 @@ def _fetch_rows(cursor: apsw.Cursor, columns: tuple[str, ...]) -> tuple[list[Row
         size += len(msgspec.msgpack.encode(row))
         if size > limits.SQL_RESULT_BYTES_MAX and not rows:
             raise apsw.TooBigError
-        if size > limits.SQL_RESULT_BYTES_MAX or len(rows) == limits.SQL_ROWS_MAX:
+        if size > limits.SQL_RESULT_BYTES_MAX or len(rows) == max_rows:
             return rows, True
         rows.append(row)
     return rows, False

@@ -348,6 +348,13 @@ class Sql(Query[SqlResult], frozen=True):
     parameters: Parameters
 
 
+class SqlWithLimits(Sql, Query[SqlResult], frozen=True):
+    """A statement with its own limits. A subclass, because an older server ignores new fields."""
+
+    max_rows: int
+    cpu_s: float
+
+
 # -- consumers
 
 

@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from pyesdb.engine.node.node import Node
 from pyesdb.model import commands as c
+from pyesdb.model import limits
 from pyesdb.model.access import RIGHTS, Need, Right, matches
 from pyesdb.model.calls import administration as a
 from pyesdb.model.calls import queries as q
@@ -83,6 +84,10 @@ def required_rights(call: object, store_id: str) -> list[Need]:
     match call:
         case c.AppendEvents():
             return [("write", store_id)]
+        case q.SqlWithLimits() if (
+            call.max_rows > limits.SQL_ROWS_MAX or call.cpu_s > limits.SQL_CPU_MAX_S
+        ):
+            return [("admin", SYSTEM)]
         case q.Sql():  # needs "manage" because a statement can occupy a CPU for seconds
             return [("manage", store_id)]
         case q.Query():

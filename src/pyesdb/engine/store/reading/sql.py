@@ -19,11 +19,10 @@ from pyesdb.engine.sqlite import cipher, sandbox
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.connections import ReaderPool
 from pyesdb.engine.store.reading.progress import head
-from pyesdb.model import limits
-from pyesdb.model.calls.queries import Sql
+from pyesdb.model.calls.queries import Sql, SqlWithLimits
 from pyesdb.model.errors import DeadlineExceeded, InvalidSql, PyesdbError, Unavailable, error_for
 from pyesdb.model.keys import Key
-from pyesdb.model.sql import SqlResult, check_statement
+from pyesdb.model.sql import SqlResult, check_limits, check_statement
 from pyesdb.platform.processes import DETACHED, OUT_OF_TIME, list_python_paths
 from pyesdb.runtime.telemetry.log import store_logger as logger
 
@@ -59,6 +58,8 @@ def run_sql(
 ) -> SqlResult:
     """Return a statement's result. `check_caller` is called regularly, and may raise to cancel."""
     sql, parameters = check_statement(query.sql, query.parameters)
+    own_limits = (query.max_rows, query.cpu_s) if isinstance(query, SqlWithLimits) else ()
+    max_rows, cpu_s = check_limits(*own_limits)
     deadline = time.monotonic() + timeout_s
 
     def check_cancelled() -> None:
@@ -74,9 +75,7 @@ def run_sql(
     def run(key: Key | None) -> SqlResult:
         path, identity = os.fsencode(store.path), {"incarnation": store.incarnation}
         material = None if key is None else key.material
-        request = sandbox.SqlRequest(
-            path, material, identity, sql, parameters, limits.SQL_CPU_MAX_S
-        )
+        request = sandbox.SqlRequest(path, material, identity, sql, parameters, cpu_s, max_rows)
         return _run_in_child(request, check_cancelled)
 
     check_cancelled()
@@ -101,7 +100,8 @@ def _run_in_child(request: sandbox.SqlRequest, check_cancelled: Callable[[], Non
     if child.returncode == OUT_OF_TIME:
         raise DeadlineExceeded(
             f"The statement was stopped after {request.cpu_s:g} s of CPU time. Let it read fewer "
-            "events: add a condition on `position`, `stream` or `type`.",
+            "events: add a condition on `position`, `stream` or `type`. The owner of a directory "
+            "or an administrator can also raise the limit with `cpu_time` (--cpu-time).",
             retryable=False,
         )
     try:
@@ -114,7 +114,7 @@ def _run_in_child(request: sandbox.SqlRequest, check_cancelled: Callable[[], Non
             "says why."
         ) from None
     if reply.result is None:
-        raise error_for(reply.code, reply.message, {})
+        raise error_for(reply.code, reply.message, reply.fields)
     return reply.result
 
 

@@ -5,10 +5,10 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
+from pyesdb.api.sql import build_query, default_timeout
 from pyesdb.model import limits
-from pyesdb.model.calls import queries as q
 from pyesdb.model.errors import DeadlineExceeded, InvalidSql
-from pyesdb.model.sql import check_statement, to_json_rows
+from pyesdb.model.sql import to_json_rows
 from pyesdb.server.http.fields import Reading, Strict, doc
 from pyesdb.server.http.problems import set_status
 from pyesdb.server.http.request import Request
@@ -26,6 +26,14 @@ class SqlStatement(Strict):
         list[_Scalar | bool] | dict[str, _Scalar | bool],
         doc("An array of values for `?`, or an object of values for `:name`."),
     ] = msgspec.field(default_factory=list[_Scalar | bool])
+    max_rows: Annotated[
+        Annotated[int, Meta(ge=1, le=limits.SQL_RAISED_ROWS_MAX)] | None,
+        doc("The limit on rows. More than the default of 1,000 needs the right `admin`."),
+    ] = None
+    cpu_time: Annotated[
+        Annotated[float, Meta(gt=0, le=limits.TIMEOUT_MAX_S)] | None,
+        doc("The limit on CPU seconds. More than the default of 2 needs the right `admin`."),
+    ] = None
 
 
 class SqlBytes(msgspec.Struct):
@@ -56,8 +64,10 @@ async def run_sql(request: Request, query: Reading, body: SqlStatement) -> SqlRo
     Deleted, truncated and expired events are not visible. A statement that exceeds its CPU time
     gets `deadline_exceeded` with status 422, because a retry would fail too.
     """
+    statement = build_query(body.sql, body.parameters, body.max_rows, body.cpu_time)
+    request.timeout = request.timeout or default_timeout(statement)
     try:
-        result = await request.ask(q.Sql(*check_statement(body.sql, body.parameters)))
+        result = await request.ask(statement)
     except DeadlineExceeded as error:
         if not error.retryable:
             set_status(error, 422)
