@@ -139,7 +139,7 @@ def test_a_refusal_of_the_target_stops_the_import_and_keeps_the_earlier_events(
     file = export(a, tmp_path / "a.jsonl")
     for _ in range(2):
         with pytest.raises(pyesdb.StreamTombstoned, match="'z'"):
-            import_events(b, file)
+            import_events(b, file, batch=3)
         assert kept(b, after=1) == kept(a, before=4)
         assert b.tracked(export_events(a, io.BytesIO()).source) == 3
 

@@ -6,6 +6,8 @@ failed batch, so the stored events are always a prefix. Grouping never changes t
 """
 
 from collections.abc import Callable, Iterator
+from itertools import groupby
+from operator import attrgetter
 
 import pyesdb
 from pyesdb.runtime.telemetry.tracing import untraced
@@ -21,62 +23,71 @@ BATCH_BYTES = 1 << 20
 
 
 class ImportBatch:
-    """The events for one `append_many` call, in order and grouped by stream.
+    """The events for one `append_many` call, in order.
 
-    A stream appears once in a batch, with all its events in a row, because older servers accept
-    nothing else. So a batch ends where a stream occurs again after another stream. A server that
-    can keep versions has no such rule. With `keep_versions`, a batch instead ends before a gap in a
-    stream's versions, so that the store refuses the next batch.
+    With `keep_versions`, a batch ends before a gap in a stream's versions, so that the store
+    refuses the next batch.
     """
 
     def __init__(self, events_max: int, bytes_max: int, *, keep_versions: bool = False) -> None:
         self._keep_versions = keep_versions
         self._events_max = events_max
         self._bytes_max = bytes_max
-        self._parts: list[tuple[str | None, int | None, list[pyesdb.NewEvent]]] = []
-        self._next_versions: dict[str | None, int | None] = {}
-        """The next version of each stream, or None if its versions are not kept."""
+        self._events: list[SourceEvent] = []
+        self._next_versions: dict[str | None, int] = {}
+        """The next version of each stream whose versions are kept."""
         self._bytes = 0
         self.count = 0
         self.position = 0
 
     def fits(self, event: SourceEvent) -> bool:
         """True if an event can be added without breaking the order or a limit."""
-        if not self.count:
-            return True
-        if (next_version := self._next_versions.get(event.stream)) is not None:
-            is_in_order = event.version == next_version
-        else:
-            is_new = event.stream not in self._next_versions
-            is_in_order = is_new or event.stream == self._parts[-1][0]
-        return (
-            is_in_order
+        return not self.count or (
+            self._next_versions.get(event.stream, event.version) == event.version
             and self.count < self._events_max
             and self._bytes + event.size <= self._bytes_max
         )
 
     def add(self, event: SourceEvent) -> None:
         """Add an event."""
-        version = event.version if self._keep_versions and event.stream else None
-        if not self._parts or self._parts[-1][0] != event.stream:
-            self._parts.append((event.stream, version, []))
-        self._parts[-1][2].append(event.event)
-        self._next_versions[event.stream] = None if version is None else version + 1
+        if self._keep_versions and event.stream and event.version is not None:
+            self._next_versions[event.stream] = event.version + 1
+        self._events.append(event)
         self._bytes += event.size
         self.count += 1
         self.position = event.position
 
+    def split(self) -> list["ImportBatch"]:
+        """Divide the batch wherever a stream occurs again after another stream."""
+        batches: list[ImportBatch] = []
+        streams: set[str | None] = set()
+        for stream, events in groupby(self._events, attrgetter("stream")):
+            if not batches or stream in streams:
+                batches.append(self.new_empty())
+                streams.clear()
+            streams.add(stream)
+            for event in events:
+                batches[-1].add(event)
+        return batches
+
+    def new_empty(self) -> "ImportBatch":
+        """Return an empty batch with the same limits."""
+        return ImportBatch(self._events_max, self._bytes_max, keep_versions=self._keep_versions)
+
     @property
     def first_stream(self) -> str:
         """The stored stream name of the batch's first event."""
-        return self._parts[0][0] or export_format.EVENTS
+        return self._events[0].stream or export_format.EVENTS
 
     def appends(self) -> list[pyesdb.Append]:
         """Return the batch as appends for `append_many`."""
-        return [
-            pyesdb.Append(stream, events, first_version=first)
-            for stream, first, events in self._parts
-        ]
+        appends: list[pyesdb.Append] = []
+        for stream, group in groupby(self._events, attrgetter("stream")):
+            part = list(group)
+            first = part[0].version if stream in self._next_versions else None
+            events = [item.event for item in part]
+            appends.append(pyesdb.Append(stream, events, first_version=first))
+        return appends
 
 
 class BatchWriter:
@@ -97,7 +108,14 @@ class BatchWriter:
         progress, it has stored this batch's first event. So the append requires that this event's
         stream has not changed since the cursor was read.
         """
-        result = self._append(batch)
+        try:
+            result = self._append(batch)
+        except pyesdb.NewerFormat:  # before machine version 3, a call may name a stream only once
+            if len(parts := batch.split()) == 1:
+                raise
+            for part in parts:
+                self.store(part)
+            return
         if result.duplicate:
             self.duplicates += batch.count
             return
@@ -160,7 +178,7 @@ def run(
         for event in _verify_resume_point(store, writer.source, reader, events):
             if not batch.fits(event) or tracking.has_boundary(batch.position, event.position):
                 writer.store(batch)
-                batch = ImportBatch(events_max, bytes_max, keep_versions=keep_versions)
+                batch = batch.new_empty()
                 if on_progress is not None:
                     on_progress(*reader.progress())
             batch.add(event)

@@ -1,6 +1,6 @@
 """Exports and stores as event sources. The target tracks their increasing positions."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from hashlib import blake2b
 from typing import NamedTuple, Protocol
@@ -190,11 +190,9 @@ class StoreEvents:
         """Yield the events after a position, up to the current head."""
         if resume_at:
             self._find_last_stored(resume_at)
-        events = self._store.read_all(
-            after=max(resume_at, self.after), before=self._before, select=self._select
-        )
+        events = VisibleEvents(self._store, self._select, max(resume_at, self.after), self._before)
         self._head = events.head
-        for event in filter_visible(self._store, events):
+        for event in events:
             self._last_position = event.position
             copy = export_format.copy_of(event)
             stream = export_format.to_target_stream(event.stream)
@@ -202,9 +200,9 @@ class StoreEvents:
 
     def _find_last_stored(self, resume_at: int) -> None:
         """Find the last event that an earlier run stored. An event visible now was visible then."""
-        events = self._store.read_all(before=resume_at + 1, select=self._select, backwards=True)
-        with events:
-            last = next(filter_visible(self._store, events), None)
+        last = self._store.read_all(
+            before=resume_at + 1, select=self._select, backwards=True, limit=1, hidden=False
+        ).first()
         if last is not None:
             self.last_skipped = SkippedEvent(last.position, last.stream, last.id)
 
@@ -216,24 +214,46 @@ class StoreEvents:
         """Nothing to record: the ids of the events are sufficient proof."""
 
 
-def filter_visible(
-    store: pyesdb.Store, events: Iterable[pyesdb.RecordedEvent]
-) -> Iterator[pyesdb.RecordedEvent]:
-    """Yield the events of a `read_all` that are not deleted, truncated or expired.
+class VisibleEvents:
+    """A store's events that are not deleted, truncated or expired, up to its current `head`.
 
-    A transfer must not revive such events in another store. The first visible version of a stream
-    is read once, at its first event. So an event that is hidden during the transfer may be
-    included, because it was visible when the transfer started.
+    A transfer must not revive hidden events in another store. But once it has begun a stream, it
+    also includes the events that are hidden meanwhile, or the stream would have a hole. A second
+    read finds those events. It starts only when the first read skips a position.
     """
-    first_versions: dict[str, int] = {}
-    for event in events:
-        first = first_versions.get(event.stream)
-        if first is None:
-            if len(first_versions) == _CACHED_STREAMS_MAX:
-                first_versions.clear()
-            first = first_versions[event.stream] = store.stream_info(event.stream).first_version
-        if event.version >= first:
+
+    def __init__(
+        self, store: pyesdb.Store, select: pyesdb.Selector | None, after: int, before: int | None
+    ) -> None:
+        self._store, self._select, self._before = store, select, before
+        self._visible = store.read_all(after=after, before=before, select=select, hidden=False)
+        self.head = self._visible.head
+        self._begun_streams: set[str] = set()
+        self._all: Iterator[pyesdb.RecordedEvent] | None = None
+        self._next: pyesdb.RecordedEvent | None = None
+
+    def __iter__(self) -> Iterator[pyesdb.RecordedEvent]:
+        last, begun_streams = 0, self._begun_streams
+        for event in self._visible:
+            if last and event.position > last + 1:
+                yield from self._read_newly_hidden(last, event.position)
+            if len(begun_streams) == _CACHED_STREAMS_MAX:
+                begun_streams.clear()
+            begun_streams.add(event.stream)
+            last = event.position
             yield event
+        if 0 < last < self.head:
+            yield from self._read_newly_hidden(last, self.head + 1)
+
+    def _read_newly_hidden(self, after: int, before: int) -> Iterator[pyesdb.RecordedEvent]:
+        if self._all is None:
+            events = self._store.read_all(after=after, before=self._before, select=self._select)
+            self._all = iter(events)
+            self._next = next(self._all, None)
+        while (event := self._next) is not None and event.position < before:
+            if event.position > after and event.stream in self._begun_streams:
+                yield event
+            self._next = next(self._all, None)
 
 
 def _estimate_size(event: pyesdb.RecordedEvent) -> int:

@@ -40,7 +40,7 @@ def child(batch: int, place: str) -> None:
 
     engine.BatchWriter._append = append  # type: ignore[method-assign]
     with pyesdb.open(directory) as db:
-        result = import_events(db.store(), file, source_id="flights")
+        result = import_events(db.store(), file, source_id="flights", batch=50)
     print(result.events, result.skipped, flush=True)
 
 

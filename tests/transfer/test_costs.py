@@ -1,0 +1,71 @@
+"""The commits and calls of a transfer do not depend on its streams."""
+
+from __future__ import annotations
+
+import io
+from itertools import groupby
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import Append, NewEvent
+from pyesdb.model.refusals import not_upgraded_error
+from pyesdb.transfer import copy_events, export_events, import_events
+from tests.support.transfer.fixtures import Two, counted, fill, kept, lines
+
+
+def test_alternating_streams_share_a_commit(two: Two, tmp_path: Path) -> None:
+    a, b = two
+    import_events(a, lines(tmp_path / "x", *counted(300)))
+    before = b.verify().entries
+    copy_events(a, b)
+    assert a.verify().entries < 10
+    assert b.verify().entries == before + 1
+    assert kept(b) == kept(a)
+
+
+def test_an_old_target_gets_each_stream_once_in_a_call(
+    two: Two, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    a, b = two
+    fill(a)
+    append_many = pyesdb.Store.append_many
+
+    def refuse_repeats(store: pyesdb.Store, appends: list[Append], **options: Any) -> Any:
+        if len({part.stream for part in appends}) < len(appends):
+            raise not_upgraded_error("append to a stream twice in one call")
+        return append_many(store, appends, **options)
+
+    monkeypatch.setattr(pyesdb.Store, "append_many", refuse_repeats)
+    assert [copy_events(a, b).events for _ in range(2)] == [10, 0]
+    assert kept(b) == kept(a)
+
+
+def test_an_export_asks_nothing_about_single_streams(
+    two: Two, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    a, _ = two
+    a.append_many([Append(f"s-{n}", NewEvent("T")) for n in range(100)])
+    a.delete_stream("s-7")
+    queries: list[object] = []
+    ask = pyesdb.Store._ask
+    monkeypatch.setattr(pyesdb.Store, "_ask", lambda *args: queries.append(args) or ask(*args))
+    assert export_events(a, io.BytesIO()).events == 99
+    assert queries == []
+
+
+def test_a_stream_that_is_hidden_during_a_copy_gets_no_hole(two: Two) -> None:
+    a, b = two
+    for stream, count in ("x", 1), ("y", 5000), ("deleted", 2), ("x", 2):
+        a.append(stream, [NewEvent("T") for _ in range(count)])
+    a.delete_stream("deleted")
+
+    def hide(*_: int) -> None:
+        a.truncate_stream("y", before_version=4999)
+        a.truncate_stream("x", before_version=3)
+
+    copy_events(a, b, batch=200, keep_versions=True, on_progress=hide)
+    runs = groupby(event.stream for event in b.read_all())
+    assert [(name, len(list(run))) for name, run in runs] == [("x", 1), ("y", 5000), ("x", 2)]
