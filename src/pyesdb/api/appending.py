@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Literal
 from uuid import UUID
 
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 
 from pyesdb.api.typed import Types, resolve_selector
 from pyesdb.model import commands as c
@@ -16,6 +16,7 @@ from pyesdb.model.appends import Append, EventEncoder, build_part, limit_error, 
 from pyesdb.model.calls.outcomes import Appended, Outcome
 from pyesdb.model.calls.queries import Recorded
 from pyesdb.model.checks import check_int, check_uuid
+from pyesdb.model.durations import to_us
 from pyesdb.model.errors import InvalidEvent, RequestError
 from pyesdb.model.event_classes import to_event_list
 from pyesdb.model.event_ids import assign_ids, derive_ids, record_failure
@@ -104,6 +105,7 @@ def append_many(
             begins.append(parts[-1].stream)
         counts[item.stream] = offset + len(item.events)
     _check_many(parts)
+    created = _collect_created(appends)
     id_ = uuid7_bytes() if command_id is None else check_uuid(command_id, "command_id").bytes
     guard = None if condition is None else _check_condition(condition, types)
     source = None if tracking is None else _check_tracking(tracking)
@@ -113,7 +115,17 @@ def append_many(
         part if effect_id else _set_ids(part, (store, part.stream), item.events, keep_ids=keep_ids)
         for part, item in zip(parts, appends, strict=True)
     ]
-    return c.append_events(id_, parts, guard, source, many=True, begins=tuple(begins) or UNSET)
+    return c.append_events(
+        id_, parts, guard, source, many=True, begins=tuple(begins) or UNSET, created=created
+    )
+
+
+def _collect_created(appends: list[Append]) -> tuple[int, ...] | UnsetType:
+    # an Append that an earlier release has pickled lacks the attribute
+    times = [to_us(item.created) for item in appends if getattr(item, "created", None)]
+    if times and len(times) != len(appends):
+        raise RequestError("Either all parts of append_many have `created`, or none.")
+    return tuple(times) or UNSET
 
 
 def _set_ids(

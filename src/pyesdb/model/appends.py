@@ -1,10 +1,12 @@
 """The parts of an append: events for one stream, checked against the limits of one call."""
 
+from datetime import datetime
 from typing import Any, Protocol
 
 from pyesdb.model import commands as c
 from pyesdb.model import limits
 from pyesdb.model.checks import check_int
+from pyesdb.model.durations import to_us
 from pyesdb.model.error_text import THE_CALL, named
 from pyesdb.model.errors import LimitExceeded, RequestError
 from pyesdb.model.event_classes import kind_of, to_event_list
@@ -36,13 +38,17 @@ class Append:
         first_version: Replaces `expected` when you move events from another store. The first event
             gets this version, so the stream must either be at the version before, or never have had
             events.
+        created: When another store has recorded the events, if you move them. Either all parts of a
+            call have it, or none. It must not be before the `created` of the store's previous
+            event, in the future, or older than `max_age`. It needs the right `manage`.
     """
 
-    __slots__ = ("_part", "events", "expected", "first_version", "stream")
+    __slots__ = ("_part", "created", "events", "expected", "first_version", "stream")
     stream: str | None
     events: list[Any]
     expected: ExpectedVersion
     first_version: int | None
+    created: datetime | None
 
     def __init__(
         self,
@@ -51,7 +57,11 @@ class Append:
         *,
         expected: ExpectedVersion = StreamState.ANY,
         first_version: int | None = None,
+        created: datetime | None = None,
     ) -> None:
+        if created is not None and to_us(created, "created") < 0:
+            raise RequestError(f"created must not be before 1970, but is {created}.")
+        self.created = created
         self.events = [events] if isinstance(events, NewEvent) else list(to_event_list(events))
         self.first_version = first_version
         if first_version is not None:

@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 from uuid import UUID
 
+from pyesdb.model.durations import to_datetime
 from pyesdb.model.error_text import THE_CALL, advice, literal, named
 from pyesdb.model.errors import LimitExceeded, NewerFormat
 from pyesdb.model.versions import decode_expected, version_of
@@ -82,7 +83,27 @@ def _describe_missing_snapshot(f: Fields) -> str:
     return f"There is no snapshot of {f['stream']!r} by {f['source']!r}{at}"
 
 
+_CREATED_BOUNDS = {
+    "order": (
+        "the event before it has {}, and `created` never decreases",
+        "Use a store without newer events, or do not keep `created`",
+    ),
+    "future": ("the store's clock is only at {}", "Check the clocks and the time zone"),
+    "max_age": (
+        "max_age would hide each event before {} at once",
+        "Raise max_age, or leave out the older events",
+    ),
+}
+"""Why an event cannot keep its `created`, and the remedy."""
+
+
 def _describe_request_error(f: Fields) -> str:
+    if "bound" in f:
+        problem, remedy = _CREATED_BOUNDS[f["rule"]]
+        return (
+            f"An event cannot keep its `created` of {to_datetime(f['time'])}, because "
+            f"{problem.format(to_datetime(f['bound']))}. Its batch was not stored. {remedy}."
+        )
     if "last" not in f:
         return "The positions of a claim must increase."
     return (

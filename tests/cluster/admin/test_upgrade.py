@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 import pyesdb
 from pyesdb import (
+    Append,
     ConflictError,
     InvalidConfig,
     NewerFormat,
@@ -276,6 +277,17 @@ def test_no_stream_is_recovered_before_the_upgrade(nodes: Nodes) -> None:
         store.recover_stream("early")
     nodes.catch_up()
     assert [list(db.store("shop").streams()) for db in nodes.databases] == [["late"]] * 3
+
+
+def test_no_event_keeps_its_created_before_the_upgrade(nodes: Nodes) -> None:
+    store, then = nodes.databases[0].create_store("shop"), datetime(2020, 1, 1, tzinfo=UTC)
+    appends = [Append("s", NewEvent("E"), created=then)]
+    with pytest.raises(NewerFormat, match="pyesdb cluster upgrade"):
+        store.append_many(appends)
+    overview(nodes).upgrade()
+    store.append_many(appends)
+    nodes.catch_up()
+    assert [e.created for db in nodes.databases for e in db.store("shop").read("s")] == [then] * 3
 
 
 def test_no_subscription_is_replaced_before_the_upgrade(nodes: Nodes) -> None:

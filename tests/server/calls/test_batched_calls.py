@@ -34,7 +34,9 @@ def test_a_wrong_call_among_appends_fails_alone(database: Any, server: Serving) 
     def call(command: Any, store: str = "default", of: int = incarnation) -> m.Call:
         return m.Call(0, "command", store, of, 60_000, m.encode(command))
 
+    backdated = c.append_events(bytes(16), append_command("x").appends, many=True, created=(1,))
     wrong = [
+        (call(backdated), "access_denied"),
         (call(append_command("x"), "other"), "access_denied"),
         (call(append_command("x"), of=incarnation + 1), "store_removed"),
         (call(c.with_digest(c.TruncateStream, bytes(16), "first", 1)), "access_denied"),

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from pyesdb.engine.machine.append_conditions import find_matching_position
 from pyesdb.engine.machine.deduplication import RecordMap
+from pyesdb.engine.machine.kept_created import check_created
 from pyesdb.engine.machine.refusals import (
     over_limit,
     refuse,
@@ -24,6 +25,7 @@ from pyesdb.engine.machine.state import (
     ACTIVE,
     DELETED,
     ERASING_PAST_DEFERRED_SINCE,
+    KEPT_CREATED,
     REDACTED_AT,
     TOMBSTONED,
     Stream,
@@ -165,7 +167,7 @@ def append(tx: Tx, command: AppendEvents) -> Appended | Refused:
         elif part.events:
             has_new_events = True
         else:
-            originals.append(_write_events(tx, part))  # no events: only return the result
+            originals.append(_write_events(tx, part, tx.now))  # no events: only return the result
     if has_duplicate and not has_new_events:
         results = originals if joined is parts else _split_results(tx, parts, joined, originals)
         return Appended(tuple(results), command.many, duplicate=True)
@@ -174,11 +176,34 @@ def append(tx: Tx, command: AppendEvents) -> Appended | Refused:
     refusal = None if joined is parts else _check_later_parts(tx, parts, begins)
     if refusal := refusal or _check_conflicts(tx, command):
         return refusal
-    _set_first_versions(tx, joined, begins)
+    return _write(tx, command, joined, begins)
+
+
+def _write(
+    tx: Tx, command: AppendEvents, joined: tuple[StreamAppend, ...], begins: set[str]
+) -> Appended:
     if command.tracking:
         tx.run("set_tracked", *command.tracking)
     command = _add_trace(tx, command, command.trace) if command.trace else command
-    return Appended(tuple([_write_events(tx, part) for part in command.appends]), command.many)
+    if command.created:
+        return _write_with_times(tx, command, command.created, joined)
+    _set_first_versions(tx, joined, begins)
+    results = [_write_events(tx, part, tx.now) for part in command.appends]
+    return Appended(tuple(results), command.many)
+
+
+def _write_with_times(
+    tx: Tx, command: AppendEvents, times: tuple[int, ...], joined: tuple[StreamAppend, ...]
+) -> Appended:
+    """Write an append that has `created`. The caller's clock may be slightly ahead of the log's."""
+    parts = [(part, min(time, tx.now)) for part, time in zip(command.appends, times, strict=True)]
+    for part, created in parts:
+        if part.events and tx.stream(part.stream) is None:
+            tx.add_stream(part.stream, created)
+    _set_first_versions(tx, joined, set(command.begins or ()))
+    results = tuple([_write_events(tx, part, created) for part, created in parts])
+    tx.set_meta(KEPT_CREATED, tx.state.position)
+    return Appended(results, command.many)
 
 
 def _join_by_stream(parts: tuple[StreamAppend, ...]) -> tuple[StreamAppend, ...]:
@@ -410,6 +435,8 @@ def _check_conflicts(tx: Tx, command: AppendEvents) -> Refused | None:
         return refusal
     if command.condition and (refusal := _check_condition(tx, command.condition)):
         return refusal
+    if command.created and (refusal := check_created(tx, command.appends, command.created)):
+        return refusal
     return _check_quotas(tx, command) if tx.has_quotas else None
 
 
@@ -445,14 +472,14 @@ def _check_quotas(tx: Tx, command: AppendEvents) -> Refused | None:
     return None
 
 
-def _write_events(tx: Tx, part: StreamAppend) -> Result:
+def _write_events(tx: Tx, part: StreamAppend, created: int) -> Result:
     stream = tx.streams.get(part.stream)
     if not part.events:
         return (-1, 0, -1, -1) if stream is None else _to_empty_result(stream)
     if stream is None:
         stream = tx.add_stream(part.stream)
     state = tx.state
-    version, position, created = stream.last, state.position, tx.now
+    version, position = stream.last, state.position
     first_version, first_position = version + 1, position + 1
     id_, events, types = stream.id, tx.new_events, tx.types
     last_kind, type_id = "", 0

@@ -11,6 +11,7 @@ import msgspec
 
 from pyesdb.model import commands as c
 from pyesdb.model import limits
+from pyesdb.model.durations import LAST_US
 from pyesdb.model.errors import AccessDenied, InvalidConfig, InvalidEvent, RequestError
 from pyesdb.model.events import LARGE_BYTES, Record, record_bytes
 from pyesdb.model.formats.encoding import check_content_type, decode_json
@@ -126,6 +127,7 @@ def _check_append(command: c.AppendEvents) -> None:
         raise RequestError("The trace of an append must be a W3C traceparent.")
     if command.begins:
         _check_first_versions(parts, command.begins)
+    _check_created(command)
     if command.keys:
         _check_keys(command, command.keys, event_count)
     if command.context is not msgspec.UNSET:
@@ -143,6 +145,15 @@ def _check_append(command: c.AppendEvents) -> None:
     if command.tracking is not None:
         check_label(command.tracking[0], "source")
         _check_int(command.tracking[1], "position")
+
+
+def _check_created(command: c.AppendEvents) -> None:
+    if (times := command.created) is msgspec.UNSET:
+        return
+    if not (times and command.many) or len(times) != len(command.appends) or command.keys:
+        raise RequestError("An append with `created` must have one for each part, and no keys.")
+    for time in times:
+        _check_int(time, "created", most=LAST_US)
 
 
 def _check_context(command: c.AppendEvents, context: list[bytes], event_count: int) -> int:

@@ -82,6 +82,8 @@ def required_rights(call: object, store_id: str) -> list[Need]:
     `store_id` is the store to which the call is sent. A call of an unknown type needs "admin".
     """
     match call:
+        case c.AppendEvents(created=tuple()):  # it changes what the store says about the past
+            return [("write", store_id), ("manage", store_id)]
         case c.AppendEvents():
             return [("write", store_id)]
         case q.SqlWithLimits() if (

@@ -58,6 +58,7 @@ class ClientCommands:
         """Validate and queue commands that arrived together. Each succeeds or fails on its own.
 
         For consecutive appends to one store, the rights and the store are checked only once.
+        An append with `created` needs another right, so it is always checked.
         """
         checked_store: EmbeddedStore | None = None
         for call in calls:
@@ -67,7 +68,7 @@ class ClientCommands:
                     call.run_on_thread(self._admit_large)
                     continue
                 command = codec.decode_command(call.message.body)
-                is_append = command.__class__ is AppendEvents
+                is_append = type(command) is AppendEvents and not command.created
                 if (
                     is_append
                     and checked_store is not None

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import msgspec
 
 from pyesdb.engine.machine.append import payload_rows, stored_digest
-from pyesdb.engine.machine.state import State, decode_state
+from pyesdb.engine.machine.state import KEPT_CREATED, State, decode_state
 from pyesdb.engine.machine.stored_appends import array_header_bytes
 from pyesdb.engine.machine.tidy import indexed_paths
 from pyesdb.engine.sqlite.errors import FAILURES
@@ -46,6 +46,7 @@ class EventCheck:
         """False if some rows were unreadable. The counters are then not compared."""
         self.paths: tuple[str, ...] = ()
         self._last_created = 0
+        self._kept_to = 0  # up to this position, an event may be older than its entry
         self._state = State()
         self._checked_to = start_position  # the position before the next page
         self._follows_damage = False  # whether the events before the next page were unreadable
@@ -120,7 +121,8 @@ class EventCheck:
         first, last = self._checked_to, rows[-1][POSITION]
         pruned = {row[0]: row[1:] for row in self._query("verify_pruned_of", first, last)}
         payloads: list[tuple[str, str, int]] = []
-        self.paths = indexed_paths(dict(self._query("meta")))
+        meta = dict(self._query("meta"))
+        self.paths, self._kept_to = indexed_paths(meta), meta.get(KEPT_CREATED, 0)
         previous, partial = first, self._follows_damage
         for group in _group_by_append(rows):
             scavenged = self._check_append(group, pruned.get(group[-1][POSITION]), partial=partial)
@@ -227,7 +229,7 @@ class EventCheck:
         previous = self._state
         if (
             state.position != position
-            or state.clock != created
+            or not created <= state.clock <= (self.clock if position <= self._kept_to else created)
             or state.seq <= previous.seq
             or state.commands <= previous.commands
             or state.streams < previous.streams

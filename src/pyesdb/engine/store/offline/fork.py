@@ -18,6 +18,7 @@ from pyesdb.engine.machine.removed_types import RECORDS_REMOVED_TYPES_SINCE
 from pyesdb.engine.machine.state import (
     DELETED,
     ERASING_PAST_DEFERRED_SINCE,
+    KEPT_CREATED,
     RECOVERED_AT,
     REDACTED_AT,
     REVISIONS_SINCE,
@@ -80,7 +81,7 @@ def _truncate_after(tx: Tx, position: int) -> None:
         tx.run("cut_hidings")
     if tx.meta["machine"] >= RECORDS_REMOVED_TYPES_SINCE:
         tx.run("cut_removed_types", position)
-    for key in (REDACTED_AT, RECOVERED_AT):
+    for key in (KEPT_CREATED, REDACTED_AT, RECOVERED_AT):
         if tx.meta.get(key, 0) > position:
             tx.set_meta(key, position)
     for name in ("cut_types", "cut_tags", "cut_tracking"):
