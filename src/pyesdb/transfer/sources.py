@@ -2,8 +2,9 @@
 
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import lru_cache
 from hashlib import blake2b
-from typing import NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 from uuid import UUID
 
 import msgspec
@@ -200,9 +201,10 @@ class StoreEvents:
 
     def _find_last_stored(self, resume_at: int) -> None:
         """Find the last event that an earlier run stored. An event visible now was visible then."""
-        last = self._store.read_all(
-            before=resume_at + 1, select=self._select, backwards=True, limit=1, hidden=False
-        ).first()
+        _, events = _read_visible(
+            self._store, before=resume_at + 1, select=self._select, backwards=True
+        )
+        last = next(events, None)
         if last is not None:
             self.last_skipped = SkippedEvent(last.position, last.stream, last.id)
 
@@ -226,8 +228,7 @@ class VisibleEvents:
         self, store: pyesdb.Store, select: pyesdb.Selector | None, after: int, before: int | None
     ) -> None:
         self._store, self._select, self._before = store, select, before
-        self._visible = store.read_all(after=after, before=before, select=select, hidden=False)
-        self.head = self._visible.head
+        self.head, self._visible = _read_visible(store, after=after, before=before, select=select)
         self._begun_streams: set[str] = set()
         self._all: Iterator[pyesdb.RecordedEvent] | None = None
         self._next: pyesdb.RecordedEvent | None = None
@@ -254,6 +255,17 @@ class VisibleEvents:
             if event.position > after and event.stream in self._begun_streams:
                 yield event
             self._next = next(self._all, None)
+
+
+def _read_visible(
+    store: pyesdb.Store, **options: Any
+) -> tuple[int, Iterator[pyesdb.RecordedEvent]]:
+    """Return the head and the visible events of a `read_all` with these options."""
+    with suppress(pyesdb.NewerFormat):  # the first released server cannot leave out hidden events
+        events = store.read_all(hidden=False, **options)
+        return events.head, iter(events)
+    events, describe = store.read_all(**options), lru_cache(_CACHED_STREAMS_MAX)(store.stream_info)
+    return events.head, (e for e in events if e.version >= describe(e.stream).first_version)
 
 
 def _estimate_size(event: pyesdb.RecordedEvent) -> int:

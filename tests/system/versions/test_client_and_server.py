@@ -23,6 +23,7 @@ from pyesdb.model.calls.monitoring import SumUpStores
 from pyesdb.model.catalog_summary import CatalogSummary, TokenDigest
 from pyesdb.operations import backup_catalog
 from pyesdb.operations.restore_catalog import CatalogRestore, Outcome
+from pyesdb.transfer import copy_events
 from pyesdb.worker import Worker
 from tests.support.cluster.ports import free_ports
 from tests.support.contract.newer_calls import NEWER_CALLS
@@ -582,3 +583,17 @@ def test_only_a_current_server_lists_the_retries_of_a_released_consumer(
     with pyesdb.open(server.url(), timeout=60) as db:
         info = db.store().subscription_info("mail")
     assert (info.retrying, [retry.reason for retry in info.retries]) == expected
+
+
+@pytest.mark.parametrize("release", [slow(LATEST), slow("a22f5762")])
+def test_events_are_copied_on_an_older_server(server: Server, release: str) -> None:
+    server.start(release)
+    with pyesdb.open(server.url(), timeout=60) as db:
+        source, target = db.store(), db.create_store("target")
+        for stream in "abcabc":
+            source.append(stream, pyesdb.NewEvent("E"))
+        source.delete_stream("c")
+        assert [copy_events(source, target).events for _ in range(2)] == [4, 0]
+        assert [event.stream for event in target.read_all()] == [*"abab"]
+        with pytest.raises(pyesdb.NewerFormat):
+            target.append_many([pyesdb.Append("a", [], created=datetime.now(UTC))])
