@@ -36,6 +36,7 @@ from pyesdb.engine.node.full_disk import append_event
 from pyesdb.engine.node.locking import run_locked
 from pyesdb.engine.sqlite import cipher, files, replace_directory
 from pyesdb.engine.sqlite.cipher import Keys
+from pyesdb.engine.sqlite.empty_file import write_empty_file
 from pyesdb.engine.sqlite.errors import FAILURES, MovedError, format_remedy, map_errors, translate
 from pyesdb.engine.sqlite.files import content_stamp
 from pyesdb.engine.store.offline import commit
@@ -290,6 +291,9 @@ def _write_draft(
     except FileExistsError:  # left by a process that ended
         remove_tree(draft)
         draft.mkdir(mode=0o700)
+    if key is None and not begins:
+        write_empty_file(draft / "store.db", identity)
+        return
     with closing(files.create_staging(draft / "store.db", identity, key)) as connection:
         if begins:
             commit.begin_after(connection, begins, 0)
