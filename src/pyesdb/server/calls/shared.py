@@ -102,6 +102,8 @@ class SharedState:
         self.paths = PathRedactor(database.node)
         self._stores: dict[str, EmbeddedStore] = {}
         self._prune_at = PRUNE_GROWTH
+        self._pruned_version = -1
+        """`OpenStores.version` at the last pruning; -1 if a store was cached since then."""
         self.meter = CallMeter(self._stores, options.certificate, options.backups)
         overview = options.overview
         others = overview or siblings
@@ -168,7 +170,7 @@ class SharedState:
             store = self.database.find(store_id, None, timeout_s)
             if len(self._stores) >= self._prune_at:
                 self._prune_cache()
-            self._stores[store_id] = store
+            self._stores[store_id], self._pruned_version = store, -1
         return store
 
     def find_newest(self, store_id: str, timeout_s: float, *, copying: bool) -> EmbeddedStore:
@@ -193,6 +195,9 @@ class SharedState:
     def _prune_cache(self) -> None:
         """Drop removed and closed stores, because the cache keeps their runtimes in memory."""
         node = self.database.node
+        if node.open_stores.version == self._pruned_version and node.replication is None:
+            return
+        self._pruned_version = node.open_stores.version
         for store_id, store in self._stores.copy().items():
             incarnation = store.incarnation
             must_follow = store.may_lag and not replica_files.may_lack_runtime(node, incarnation)

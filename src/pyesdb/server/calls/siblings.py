@@ -75,6 +75,8 @@ class Siblings:
         """The last answers of each process, which stand in while the process is silent."""
         self._silent: set[int] = set()
         self._catalog_position = node.catalog.count()[1]
+        self._checked_version = -1
+        """The last `OpenStores.version` at which no store of another process was open."""
         self._unannounced: set[str] = set()
         self._announce_lock = threading.Lock()
         self._has_commits, self._closed = threading.Event(), threading.Event()
@@ -95,9 +97,14 @@ class Siblings:
         return find_owner(store_id, self.count) == self.own
 
     def _close_their_stores(self) -> None:
-        for runtime in self._node.open_stores.all():
-            if not self.owns(runtime.store_id):
-                self._node.open_stores.close(runtime)
+        open_stores = self._node.open_stores
+        if (version := open_stores.version) == self._checked_version:
+            return
+        theirs = [runtime for runtime in open_stores.all() if not self.owns(runtime.store_id)]
+        for runtime in theirs:
+            open_stores.close(runtime)
+        if not theirs:
+            self._checked_version = version
 
     # -- requests
 

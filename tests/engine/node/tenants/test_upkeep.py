@@ -1,5 +1,7 @@
 """Expiry, accounting and shutdown, when stores close or become quiet at an awkward moment."""
 
+import gc
+import weakref
 from pathlib import Path
 from typing import Any
 
@@ -8,6 +10,7 @@ import pytest
 
 from pyesdb import Append, NewEvent
 from pyesdb.engine.node.upkeep import open_stores
+from pyesdb.engine.sqlite.connection import FileConnection
 from pyesdb.engine.store.reading import answers
 from tests.support.contract.tools import output_of
 from tests.support.scale.tools import let_rest, node_of, open_ids, runtime_of, written_stores
@@ -89,3 +92,27 @@ def test_shutdown_needs_no_mutex_that_a_signal_may_have_interrupted(
         patch.setattr(opened, "_mutex", None)
         opened.close_in_parallel()
     assert not any(runtime_of(store).files.is_open for store in stores)
+
+
+def test_shutdown_closes_the_oldest_connection_first_and_frees_none_meanwhile(
+    database: Any, monkeypatch: Any
+) -> None:
+    """Otherwise apsw would search all open connections for each store."""
+    node_of(database).periodic_tasks.stop()
+    stores, opened = written_stores(database, 4), node_of(database).open_stores
+    connections = [weakref.ref(runtime_of(store).applier.file.connection) for store in stores]
+    closed: list[int] = []
+
+    def before_close(connection: Any) -> None:
+        gc.collect()
+        if None not in (alive := [reference() for reference in connections]):
+            closed.append(alive.index(connection))
+        original(connection)
+
+    original = FileConnection.before_close
+    with monkeypatch.context() as patch:
+        patch.setattr(open_stores, "LARGE_MAX", 2)
+        patch.setattr(open_stores, "_CLOSERS", 1)
+        patch.setattr(FileConnection, "before_close", before_close)
+        opened.close_in_parallel()
+    assert closed == [0, 1, 2, 3]

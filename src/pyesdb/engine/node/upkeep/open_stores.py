@@ -19,6 +19,7 @@ from itertools import islice
 from msgspec import Struct, field
 
 from pyesdb.engine.node.upkeep.budget import LARGE_BYTES, LARGE_MAX, ResourceBudget, Usage
+from pyesdb.engine.sqlite.forking import open_connections
 from pyesdb.engine.store.cache_sizes import LARGE, SMALL
 from pyesdb.engine.store.open_files import OpenFiles
 from pyesdb.engine.store.runtime import StoreRuntime
@@ -79,6 +80,8 @@ class OpenStores:
         self._read_only = read_only
         self._mutex = new_lock()
         self._open: dict[StoreRuntime, _Account] = {}
+        self.version = 0
+        """Grows when a store opens or closes. Other periodic tasks then examine the stores."""
         self._candidates: dict[StoreRuntime, float] = {}
         """Eviction candidates, least recently used last, with `last_active` at sort time."""
         self._due: set[StoreRuntime] = set()
@@ -130,6 +133,7 @@ class OpenStores:
                 has_room = self.budget.used.stores < self.budget.large_stores
                 runtime.files.set_sizes(LARGE if has_room and not self._is_crowded() else SMALL)
                 self._open[runtime] = _Account(runtime.operation_count)
+                self.version += 1
                 if visit is not None:
                     visit.opened = runtime
             self._open[runtime].has_changed = True
@@ -159,6 +163,7 @@ class OpenStores:
                 account.usage = usage
 
     def _remove(self, runtime: StoreRuntime) -> None:
+        self.version += 1
         self._candidates.pop(runtime, None)
         self._lightly_used.pop(runtime, None)
         for stores in (self._due, self._unmeasured, self._unchecked):
@@ -260,9 +265,14 @@ class OpenStores:
         This does not take the mutex, because a signal handler may have interrupted its holder.
         """
         if len(self._open) > LARGE_MAX:
+            # apsw searches its list of open connections at each close, from the oldest one, and
+            # searches the whole list when it frees a connection. So the oldest stores close first,
+            # and no connection is freed until the list is short.
+            connections = list(open_connections)
             # Failures are ignored, because the node closes any remaining stores afterwards.
             with suppress(RuntimeError), ThreadPoolExecutor(_CLOSERS) as closers:
                 closers.map(OpenFiles.close_if_idle, [store.files for store in self._open.copy()])
+            connections.clear()
 
     # -- periodic tasks
 
