@@ -204,7 +204,8 @@ class LocalStores:
             for record in (*trashed, *records):
                 if record.ready or record.in_trash:
                     self._track(record)
-            for incarnation in node.catalog.erased_among(self.all):
+            changed = {number for id_ in ids for number in node.catalog.list_incarnations(id_)}
+            for incarnation in node.catalog.erased_among(self.all.keys() & changed):
                 self._forget(self.all.pop(incarnation))
         self.position = position
         for store in {*self._watcher.take(), *self._polled} - self.active:

@@ -23,7 +23,7 @@ from pyesdb.model.catalog_summary import CatalogSummary
 from pyesdb.model.console_records import ACTION_PREFIX
 from pyesdb.model.errors import LimitExceeded
 from pyesdb.model.events import RecordedEvent
-from pyesdb.server.access.rights import Identity, check_template, find_hidden_templates
+from pyesdb.server.access.rights import Identity, check_template
 from pyesdb.server.calls.shared import SharedState
 from pyesdb.server.monitoring.lists import MonitoringQueries
 
@@ -80,9 +80,12 @@ def default_store(database: EmbeddedDatabase, identity: Identity) -> str:
 
 
 def _list_templates(node: Node, identity: Identity) -> dict[str, dict[str, object]]:
-    hidden = find_hidden_templates(node, identity)
     templates = listing.list_templates(node)
-    return {name: dict(settings) for name, settings in templates.items() if name not in hidden}
+    return {
+        name: dict(settings)
+        for name, settings in templates.items()
+        if not node.catalog.is_template_hidden(name, identity.may_see)
+    }
 
 
 def _summarize_catalog(node: Node, identity: Identity) -> CatalogSummary:

@@ -134,9 +134,12 @@ def list_stores(context: RequestContext, request: a.ListStores) -> dict[str, Sto
         raise RequestError(f"prefix must be a str, not {type(prefix).__name__}.")
     required_tags = set(request.tags or ())
     stores = {SYSTEM: _describe_catalog(node)} if request.system and visible(SYSTEM) else {}
-    records = {prefix: node.catalog.get(prefix)} if prefix and request.exact else None
-    for store_id, record in sorted((records or node.catalog.records()).items()):
-        if record and record.exists and store_id.startswith(prefix or "") and visible(store_id):
+    catalog = node.catalog
+    records = (
+        [catalog.get(prefix)] if prefix and request.exact else catalog.with_prefix(prefix or "")
+    )
+    for record in records:
+        if record and record.exists and visible(store_id := record.store_id):
             store_info = _to_store_info(node, record)
             if required_tags.issubset(store_info.config.tags):
                 stores[store_id] = store_info
