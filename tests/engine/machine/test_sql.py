@@ -1,4 +1,4 @@
-"""Every statement is used, and none walks through a table where an index is meant."""
+"""Statements use their intended indexes. tests/system/growth checks what operations cost."""
 
 from __future__ import annotations
 
@@ -15,9 +15,6 @@ from pyesdb.model.commands import RaiseMachine, RecordLog
 from pyesdb.model.versions import ANY
 from tests.support.machine.lab import Lab, event
 
-LARGE = {"event", "event_tag", "event_payload", "command", "stream", "tag", "pruned", "delivery"}
-"""Tables that grow with the store. A whole walk through one of them needs a reason below."""
-
 PARTS = ("and_", "pick_", "join_")
 """Statements that are pieces of a larger one (store.reading.plan); planned through it, below."""
 
@@ -26,31 +23,6 @@ ONLY_3 = r"\b(recent(_tag|_records)?|event_key|removed_type|stream_(revision|rev
 
 ONCE = "cut_"
 """Statements that run once in a draft, on whole tables (store.offline.fork)."""
-
-WALKS = {
-    # meant to walk in order of the key, a page at a time: "SCAN" without a bound, with a LIMIT
-    "last_event_state": "the last row of the table",
-    "newest_record": "the last row of the table",
-    "head": "the last row of the table",
-    "dictionary_ids": "the last rows of the tables",
-    "hidden_events": "the partial index of streams to sweep",
-    "last_hidden": "likewise",
-    "has_expired": "the streams with an age, as the expiry that it often saves",
-    "has_retention": "the partial index of streams with an age",
-    "all_snapshots": "a list of snapshots, which may be that of all",
-    "subscription_cursors": "a handful of subscriptions",
-    "meta": "a handful of rows",
-    "type_names": "all types",
-    "last_touched": "all streams, for a clean-up, when the last event is not there any more",
-    "described_streams": "all streams, once for a copy",
-    "first_revisions": "all streams, once for the upgrade",
-    "unused_streams": "all streams, once for each scavenge",
-    "unused_types": "all types, once for each scavenge",
-    "unused_tags": "all tags, once for each scavenge",
-    "reclaimed": "all streams, once for each scavenge or backup",
-    "repair_totals": "a count, once for a file that another program wrote to",
-    "repair_recorded": "likewise",
-}
 
 
 @pytest.fixture(scope="module")
@@ -103,19 +75,6 @@ def _without_recent(plan: list[str]) -> list[str]:
     return found
 
 
-def scans(plan: list[str]) -> list[str]:
-    """The tables that a plan walks through from one end to the other."""
-    found = []
-    for line in plan:
-        scanned = re.match(r"SCAN (\w+)", line)
-        if scanned and not line.startswith(("SCAN CONSTANT", "SCAN json_each")):
-            found.append(line)
-    return found
-
-
-ALIASES = {"e": "event", "s": "stream", "d": "event", "t": "type", "x": "event_tag"}
-
-
 def complete(name: str) -> bool:
     return name not in ("schema", "create_log_records") and not name.startswith(
         (*PARTS, ONCE, "format_")
@@ -123,23 +82,8 @@ def complete(name: str) -> bool:
 
 
 @pytest.mark.parametrize("name", [name for name in texts() if complete(name)])
-def test_no_statement_scans_a_large_table(planned: Any, name: str) -> None:
-    plan = planned(statement(name))
-    large = [
-        line
-        for line in scans(plan)
-        if ALIASES.get(line.split()[1], line.split()[1]) in LARGE and name not in WALKS
-    ]
-    assert not large, plan
-
-
-def test_statements_with_repeated_rows_scan_no_table(planned: Any) -> None:
-    for name in ("streams_by_name", "types_by_name", "tags_by_name", "records", "events_at"):
-        assert not scans(planned(repeat_rows(name, 5))), name
-
-
-def test_every_listed_scan_names_an_existing_statement() -> None:
-    assert set(WALKS) <= set(texts())
+def test_every_statement_compiles_in_its_formats(planned: Any, name: str) -> None:
+    planned(statement(name))  # raises SQLError
 
 
 INDEXES = {
@@ -282,9 +226,3 @@ def test_selector_queries_use_an_index_and_need_no_sort(
     plan = planned(f"{statement(name)} {filters} ORDER BY d.{walk.order} {order} LIMIT 10")
     assert any(PICKS[name] in line for line in plan), plan
     assert not any("TEMP B-TREE" in line for line in plan), plan
-
-
-@pytest.mark.parametrize("name", [name for name in texts() if name.startswith("and_")])
-def test_selector_filters_scan_no_table(planned: Any, name: str) -> None:
-    plan = planned(f"{statement('pick_any')} {statement(name)} ORDER BY d.position LIMIT 10")
-    assert not scans(plan), plan

@@ -51,7 +51,7 @@ def record_deletion(tx: Tx, name: str, stream: Stream) -> None:
 def record_truncation(tx: Tx, name: str, stream: Stream, until: int) -> None:
     """Record a truncation, before it changes the stream."""
     if _is_recorded(tx):
-        sources = dict.fromkeys(row[0] for row in tx.all("snapshots_since", name, until - 1))
+        sources = [row[0] for row in tx.all("snapshot_sources_since", name, until - 1)]
         hiding = Hiding(0, stream.first, until, tx.now, sources=b"".join(map(digest_of, sources)))
         tx.run("set_hiding", stream.id, *hiding)
 
