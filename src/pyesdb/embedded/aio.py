@@ -83,11 +83,9 @@ class AsyncEmbeddedStore(LocalStore):
         self, command: Command, limit_s: float, loop: asyncio.AbstractEventLoop
     ) -> Outcome:
         try:
-            outcome = await self.runtime.submit_async(command, limit_s, loop)
+            return await self.runtime.submit_async(command, limit_s, loop)
         except DiskFull:
             return await self._database.run_in_pool(lambda: self._store.submit(command, limit_s))
-        self.on_submitted(command)
-        return outcome
 
     def ask(self, query: Query[T], timeout_s: float | None = None) -> Awaitable[T]:
         """Run a query."""

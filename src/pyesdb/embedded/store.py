@@ -25,7 +25,6 @@ from pyesdb.model.commands import (
     TRACESTATE_SINCE,
     AppendEvents,
     Command,
-    SetStreamMetadata,
 )
 from pyesdb.model.errors import Corrupt, PyesdbError
 from pyesdb.model.events import Origin
@@ -90,11 +89,6 @@ class LocalStore:
         """Return a token for the last entry that this process has seen, or a later `applied`."""
         return Token(self.incarnation, max(applied, self.runtime.applier.newest_entry))
 
-    def on_submitted(self, command: Command) -> None:
-        """Set `has_max_age` if the command may have given a stream a `max_age`."""
-        if isinstance(command, SetStreamMetadata):
-            self.runtime.expiry.has_max_age = True
-
     def attach_trace(self, command: Command, trace: str) -> Command:
         """Add the caller's span to an append, if tracing is enabled and all nodes support it."""
         if (
@@ -140,17 +134,18 @@ class EmbeddedStore(LocalStore):
             return self.runtime.submit(command, limit_s)
         with full_disk.use_reserve(self.node.layout):
             action = partial(self.runtime.submit, command, limit_s)
-            outcome = full_disk.retry_with_room(self.node, self.runtime, action)
-        self.on_submitted(command)
-        return outcome
+            return full_disk.retry_with_room(self.node, self.runtime, action)
 
     def ask(self, query: Query[T], timeout_s: float | None = None) -> T:
         """Run a query."""
         if isinstance(query, Sql):
             return cast(T, self.sql(query, timeout_s))
         runtime = self.runtime
-        ask = runtime.ask_short if query.__class__ in BRIEF else runtime.ask
-        result = ask(partial(answer, self._source, runtime.clock, query))
+        question = partial(answer, self._source, runtime.clock, query)
+        if query.__class__ not in BRIEF:
+            runtime.expiry.check_before_read(timeout_s)
+            return runtime.ask(question)
+        result = runtime.ask_short(question)
         if query.__class__ is Poll and isinstance(result, PollResult):
             # The file may still have an older machine version. The claim will upgrade the file.
             return replace(result, defers=runtime.applier.can_defer)
@@ -167,6 +162,7 @@ class EmbeddedStore(LocalStore):
             from pyesdb.engine.store.reading.sql import run_sql
 
         limit_s = self.timeout_s if timeout_s is None else timeout_s
+        self.runtime.expiry.check_before_read(limit_s)
         return run_sql(self.runtime, query, limit_s, check_cancelled)
 
     def catch_up(self, timeout_s: float) -> None:

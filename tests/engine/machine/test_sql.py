@@ -18,7 +18,7 @@ from tests.support.machine.lab import Lab, event
 PARTS = ("and_", "pick_", "join_")
 """Statements that are pieces of a larger one (store.reading.plan); planned through it, below."""
 
-ONLY_3 = r"\b(recent(_tag|_records)?|event_key|removed_type|stream_(revision|revival|hiding))\b"
+ONLY_3 = r"\b(recent(_tag|_records)?|event_key|removed_type|stream_(revision|revival|hiding|due))\b"
 """Columns, tables and views that format 1 does not have."""
 
 ONCE = "cut_"
@@ -44,6 +44,7 @@ def _filled(path: Path, machine: int) -> Lab:
     lab = Lab(path)
     lab.do(RaiseMachine, machine)
     lab.do(RecordLog, 1, 0, b"")
+    lab.rows(statement("create_stream_due"))
     for number in range(50):
         lab.append(f"s{number}", [event(f"T{number % 3}", tags=["a", f"b{number}"])] * 2, ANY)
     return lab
@@ -172,6 +173,10 @@ def test_the_queue_of_a_stream_is_read_with_covering_index_lookups(planned: Any)
 
 ORDERED = [
     "deferred_until",
+    "due_streams",
+    "first_stream_due",
+    "end_of_expired",
+    "next_to_expire",
     "deferred_of_stream",
     "overdue_deliveries",
     "due_deliveries",

@@ -134,20 +134,3 @@ def test_a_state_from_before_a_base_makes_no_gap_in_the_backup(tmp_path: Path) -
             shipper._run_round()
             shipper._run_round()  # records the bases that were written during the previous round
             assert not view.newest_span(runtime.incarnation).has_gap
-
-
-def test_expiry_skips_a_busy_store_only_once(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    with pyesdb.open(tmp_path, durability="os") as db:
-        node_of(db).periodic_tasks.stop()
-        store = db.create_store("a")
-        store.append("s", NewEvent("E"))
-        store.set_stream_metadata("s", max_age=3600)
-        runtime: Any = node_of(db).running("a")
-        runtime.expiry.reset()
-        with monkeypatch.context() as patch:
-            patch.setattr(type(runtime.files), "is_writer_busy", True)
-            for _ in range(2):
-                runtime.expiry.expire_if_used()
-        assert runtime.expiry.has_max_age

@@ -412,3 +412,30 @@ def test_stores_share_streams_only_after_the_upgrade(
     cluster.write("sharing")
     cluster.check()
     cluster.check_appends_of(writer)
+
+
+def test_replicas_agree_on_expiry_and_conditions_beside_a_released_node(cluster: Mixed) -> None:
+    def expire_and_conflict(store_id: str) -> None:
+        with pyesdb.open(cluster.url("a"), timeout=60) as db:
+            store = db.create_store(store_id, max_age=1)
+            store.append("own", [NewEvent("Common" if n % 50 else "Rare") for n in range(200)])
+            store.append_many([pyesdb.Append(f"s{n}", NewEvent("E")) for n in range(1100)])
+            store.set_stream_metadata("own", max_age=2)
+            rare = pyesdb.select.stream("own") & pyesdb.select.event_type("Rare")
+            with pytest.raises(pyesdb.ConditionFailed) as failure:
+                store.append("s", NewEvent("E"), condition=pyesdb.AppendCondition(rare))
+            matches.append(failure.value.position)
+            expired_at = store.stream_info("own").updated.timestamp() + 2
+        until(lambda: time.time() > expired_at)
+        with pyesdb.open(cluster.url("b"), timeout=60) as db:  # its first read proposes the expiry
+            store = db.store(store_id)
+            until(lambda: store.stream_info("own").count + store.stream_info("s1099").count == 0)
+        cluster.wait_for("verify")
+
+    matches: list[int] = []
+    cluster.run("today", "ab")
+    expire_and_conflict("mixed")
+    cluster.run("today", "c")
+    cluster.wait_for("upgrade")
+    expire_and_conflict("upgraded")
+    assert matches == [151, 1]  # the stream is walked backwards, and the type forwards

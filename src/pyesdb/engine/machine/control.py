@@ -7,6 +7,7 @@ from collections.abc import Mapping
 import msgspec
 
 from pyesdb.engine.machine import tidy
+from pyesdb.engine.machine.expiry import DUE_EXPIRY_SINCE, restart_expiry
 from pyesdb.engine.machine.state import MACHINE_VERSION, REVISIONS_SINCE, MachineSettings
 from pyesdb.engine.machine.transaction import Tx, newer_machine_error
 from pyesdb.engine.sqlite.statements import Meta
@@ -115,6 +116,8 @@ def raise_machine(tx: Tx, command: RaiseMachine) -> Done:
             tx.flush()
             tx.run("create_revisions")
             tx.run("first_revisions")
+        if tx.meta["machine"] < DUE_EXPIRY_SINCE <= command.version:
+            restart_expiry(tx)
         tx.set_meta("machine", command.version)
         if tx.can_defer:
             tx.run("index_deliveries")  # a file of an older release lacks some of these indexes

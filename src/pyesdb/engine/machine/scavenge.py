@@ -11,10 +11,10 @@ hidden versions of a stream may have gaps, and `swept` stays at its first remain
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import NamedTuple
 
 from pyesdb.engine.machine.forgetting import record_removals
+from pyesdb.engine.machine.indexes import Ask
 from pyesdb.engine.machine.removed_types import record_removed_types
 from pyesdb.engine.machine.state import ERASING_PAST_DEFERRED_SINCE, Stream
 from pyesdb.engine.machine.stored_appends import (
@@ -37,8 +37,6 @@ from pyesdb.model.selectors import Selector, selects
 _STREAMS = 100
 _ROWS = 16
 """At most this many events are loaded at once, because each may be a megabyte."""
-Ask = Callable[..., list[Row]]
-"""Runs a named statement and returns all rows."""
 
 
 class NeededEvents:

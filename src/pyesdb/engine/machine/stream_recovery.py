@@ -7,10 +7,11 @@ that a scavenge has erased, or events that retention or an earlier deletion or t
 hidden.
 """
 
+from pyesdb.engine.machine.expiry import find_first_created_since, schedule_expiry
 from pyesdb.engine.machine.hiding import Hiding, find_last_hiding
 from pyesdb.engine.machine.refusals import not_found, refuse, stream_tombstoned
 from pyesdb.engine.machine.state import ACTIVE, RECOVERED_AT, TOMBSTONED, Stream
-from pyesdb.engine.machine.streams import find_first_created_since, increment_revision
+from pyesdb.engine.machine.streams import increment_revision
 from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model.calls.outcomes import Done, Refused
 from pyesdb.model.commands import RecoverStream
@@ -33,6 +34,7 @@ def recover(tx: Tx, command: RecoverStream) -> Done | Refused:
         return _refuse_recovery(reason)
     stream.state, stream.first = ACTIVE, first
     tx.touch(name, stream)
+    schedule_expiry(tx, stream)
     tx.run("drop_hiding", stream.id)
     increment_revision(tx, stream)
     snapshots = hiding.snapshots if hiding.deleted else _drop_snapshots(tx, name, first, hiding)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec import UNSET
 
+from pyesdb.engine.machine.expiry import schedule_expiry
 from pyesdb.engine.machine.hiding import record_deletion, record_truncation
 from pyesdb.engine.machine.refusals import (
     not_found,
@@ -19,7 +20,6 @@ from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model.calls.outcomes import Done, Refused
 from pyesdb.model.commands import (
     DeleteStream,
-    Expire,
     SetStreamMetadata,
     TruncateStream,
     needs_version_3,
@@ -157,47 +157,9 @@ def set_metadata(tx: Tx, command: SetStreamMetadata) -> Done | Refused:
             stream.first = max(stream.first, stream.last + 1 - stream.max_count)
     tx.touch(command.stream, stream)
     tx.flush()
+    if "max_age" in changes:
+        schedule_expiry(tx, stream)
     if "custom" in changes:
         tx.run("set_stream_custom", changes["custom"], stream.id)
     revision = increment_revision(tx, stream)
     return Done(revision if needs_version_3(command) else None)
-
-
-def expire(tx: Tx, command: Expire) -> Done:
-    """Hide events whose `created` is older than max_age, for the next streams in order of id.
-
-    The outcome is the id to continue after, or None at the end. The cut-off is the earlier of the
-    proposer's clock and the log's clock, so one wrong clock cannot hide events too early.
-    """
-    default = tx.settings.max_age
-    tx.flush()
-    statement = "aged_streams" if default is None else "all_streams"
-    rows = tx.all(statement, command.after, command.limit)
-    tx.load_streams([name for _, name in rows])
-    now = min(command.now, tx.now)
-    for _, name in rows:
-        stream = tx.stream(name)
-        age = stream and (stream.max_age if stream.max_age is not None else default)
-        if stream and age is not None and stream.state == ACTIVE:
-            _hide_before(tx, name, stream, now - age)
-    return Done(rows[-1][0] if len(rows) == command.limit else None)
-
-
-def _hide_before(tx: Tx, name: str, stream: Stream, created: int) -> None:
-    first = find_first_created_since(tx, stream, stream.first, created)
-    if first > stream.first:
-        stream.first = first
-        tx.touch(name, stream)
-
-
-def find_first_created_since(tx: Tx, stream: Stream, start: int, created: int) -> int:
-    """Return the first version, at least `start`, whose event is not older than `created`."""
-    low, high = start, stream.last + 1
-    while low < high:  # `created` never decreases along a stream
-        middle = (low + high) // 2
-        rows = tx.all("event_created", stream.id, middle)
-        if rows and rows[0][0] < created:
-            low = rows[0][1] + 1
-        else:
-            high = middle
-    return low

@@ -31,7 +31,7 @@ _READER_KEPT_S = 10.0
 
 
 class OpenFiles:
-    """The connections and caches of one store. `before_close()` is called before each close."""
+    """The connections and caches of one store."""
 
     def __init__(
         self,
@@ -39,10 +39,8 @@ class OpenFiles:
         applier: Applier,
         readers: ReaderPool,
         lock: LockFile | None,
-        before_close: Callable[[], None],
     ) -> None:
         self._queue, self._applier, self._readers, self._lock = queue, applier, readers, lock
-        self._before_close = before_close
         self._is_replica = not isinstance(queue, WriteQueue)
         self.names = NameCache()
         self.sizes = LARGE
@@ -140,7 +138,6 @@ class OpenFiles:
 
     def close(self) -> None:
         """Close the files until the next call, unless a read uses them. Only for the leader."""
-        self._before_close()
         if self._readers.close_if_idle():
             self.is_configured = self._must_close = False
             is_small = self._is_replica or self.sizes is SMALL

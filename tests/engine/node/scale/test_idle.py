@@ -304,6 +304,7 @@ def test_expiry_runs_on_idle_stores_and_closes_them_again(clock: Any, data_dir: 
             store.append("s", NewEvent("E"))
         by_stream.set_stream_metadata("s", max_age=60)
         for store in (ageing, plain, by_stream):
+            assert store.version("s") == 0  # so the last read does not check again
             let_rest(store)
         clock.move(seconds=61)
         node_of(db).periodic_tasks.run("age")

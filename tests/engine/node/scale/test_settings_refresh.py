@@ -12,7 +12,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.engine.node.catalog import catalog as c
-from pyesdb.engine.store.runtime import Expiry
+from pyesdb.engine.store import expiry
 from tests.support.scale.tools import let_rest, node_of, rests
 
 TWO = [NewEvent("E"), NewEvent("E")]
@@ -143,6 +143,7 @@ def test_a_file_that_was_replaced_while_its_store_was_idle_is_read(db: Any, data
 def test_a_failed_expiry_is_retried(clock: Any, db: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     store, node = db.create_store("ageing", max_age=60), node_of(db)
     store.append("s", NewEvent("E"))
+    assert store.version("s") == 0  # so the last read does not check again
     let_rest(store)
     clock.move(seconds=61)
 
@@ -150,7 +151,7 @@ def test_a_failed_expiry_is_retried(clock: Any, db: Any, monkeypatch: pytest.Mon
         raise pyesdb.Unavailable("the disk hiccups")
 
     with monkeypatch.context() as patch:
-        patch.setattr(Expiry, "expire", broken)
+        patch.setattr(expiry, "_submit_step", broken)
         node.periodic_tasks.run("age")
     node.periodic_tasks.run("age")
     assert store.read("s").to_list() == []

@@ -13,12 +13,10 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.engine.sqlite import files, wal_tail
-from pyesdb.engine.store.runtime import Expiry
 from tests.support.contract.tools import output_of
 from tests.support.scale.tools import (
     let_rest,
     node_of,
-    open_ids,
     record_opens,
     runtime_of,
     written_stores,
@@ -184,20 +182,7 @@ def test_expiry_opens_no_second_connection_and_checks_a_busy_store_later(
     )
     clock.move(seconds=61)
     opens = record_opens(monkeypatch)
-    assert runtime_of(store).queue.run_if_idle(runtime_of(store).expiry.expire_if_used)
+    assert runtime_of(store).queue.run_if_idle(opened.expire)
     assert opens == []
     opened.expire()
     assert store.read("s").to_list() == []
-
-
-def test_expiry_does_not_reopen_a_store_that_closes_during_its_run(
-    database: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    stores, expire = written_stores(database, 4), Expiry.expire_if_used
-    monkeypatch.setattr(
-        Expiry, "expire_if_used", lambda self: (list(map(let_rest, stores)), expire(self))
-    )
-    opens = record_opens(monkeypatch)
-    for _ in range(2):
-        node_of(database).open_stores.expire()
-    assert (opens, open_ids(database)) == ([], [])

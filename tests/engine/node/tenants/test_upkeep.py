@@ -8,13 +8,12 @@ from typing import Any
 import apsw
 import pytest
 
-from pyesdb import Append, NewEvent
+from pyesdb import NewEvent
 from pyesdb.engine.node.upkeep import open_stores
 from pyesdb.engine.sqlite.connection import FileConnection
-from pyesdb.engine.store.reading import answers
+from pyesdb.engine.store import expiry
 from tests.support.contract.tools import output_of
 from tests.support.scale.tools import let_rest, node_of, open_ids, runtime_of, written_stores
-from tests.support.stress.interrupts import interrupt
 
 
 def test_prepared_statements_of_the_last_burst_count_towards_the_memory_budget(
@@ -48,37 +47,38 @@ def test_expiry_runs_on_a_store_that_was_written_during_a_backup(clock: Any, dat
     with opened.visit(store.id, keep_if_used=False):
         store.append("s", NewEvent("E"))
     opened.expire()
-    assert [event.version for event in store.read("s")] == [1]
+    assert runtime_of(store).peek(lambda reader: reader.all("visible_from", "s")) == [(1,)]
 
 
 @pytest.mark.slow
-def test_a_new_max_age_applies_although_it_could_not_be_read_when_the_store_closed(
-    clock: Any, database: Any, data_dir: Path
+def test_the_max_age_of_another_process_applies_to_the_next_read_after_a_pause(
+    clock: Any, database: Any, data_dir: Path, monkeypatch: Any
 ) -> None:
+    monkeypatch.setattr(expiry, "VALID_S", -1)
+    monkeypatch.setattr(expiry, "READ_WAIT_S", 60)
     store, opened = written_stores(database, 3)[-1], node_of(database).open_stores
     opened.expire()
+    assert store.version("s") == 0
     output_of(
         "import sys, pyesdb\nwith pyesdb.open(sys.argv[1]) as db: "
         "db.store('tenant-2').set_stream_metadata('s', max_age=60)",
         str(data_dir),
     )
-    with pytest.raises(KeyboardInterrupt):
-        runtime_of(store).ask_short(lambda _: interrupt())
-    let_rest(store)
     clock.move(seconds=61)
-    opened.expire()
     assert store.read("s").to_list() == []
 
 
-@pytest.mark.parametrize(("streams", "is_lent"), [(10, True), (1000, False)])
-def test_writes_do_not_wait_while_expiry_scans_many_streams(
-    database: Any, monkeypatch: Any, streams: int, is_lent: bool
+@pytest.mark.parametrize("is_lent", [True, False], ids=["due streams", "all streams"])
+def test_writes_do_not_wait_while_expiry_scans_all_streams(
+    database: Any, monkeypatch: Any, is_lent: bool
 ) -> None:
     written_stores(database, 2)
     store, blocked = database.create_store("aging", max_age=60), []
-    store.append_many([Append(f"s{n}", [NewEvent("E")]) for n in range(streams)])
+    store.append("s", NewEvent("E"))
     queue: Any = runtime_of(store).queue
-    monkeypatch.setattr(answers, "has_expired", lambda *_, **__: blocked.append(not queue.is_idle))
+    if not is_lent:
+        monkeypatch.setattr(expiry, "DUE_EXPIRY_SINCE", 99)
+    monkeypatch.setattr(expiry, "_read_due_time", lambda *_: blocked.append(not queue.is_idle) or 0)
     node_of(database).open_stores.expire()
     assert blocked == [is_lent]
 

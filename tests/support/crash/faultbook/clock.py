@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from uuid import uuid4
 
 from pyesdb import NewEvent
+from pyesdb.engine.store.expiry import expire_all_streams
 from pyesdb.runtime.telemetry.clock import set_source
 from tests.support.crash.faultbook.book import entry
 from tests.support.crash.faultbook.scene import HURT, OTHER, Scene
@@ -75,7 +76,7 @@ def other_process(scene: Scene) -> None:
     assert scene.append("aged", 3)
     scene.db._backend.node.open_stores.expire()
     runtime = scene.db.store("aged")._store().runtime
-    runtime.expiry.expire(10)
+    expire_all_streams(runtime.submit, 10, lambda: None)
     assert len(scene.read("aged")) == 9
     again = scene.db.store("once").append("s", event, command_id=command)
     assert (again.position, again.duplicate) == (first.position, True)

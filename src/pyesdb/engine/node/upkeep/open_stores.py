@@ -103,6 +103,8 @@ class OpenStores:
         self._crowded_until = 0.0
         """Until then, only busy stores get large caches. The number of open stores is no
         criterion, because shrinking closes stores that are still active."""
+        self._expiring: set[StoreRuntime] = set()
+        """The open stores that have a `max_age`, or were active since the last expiry run."""
         self._recently_closed: set[StoreRuntime] = set()
         """Stores that closed since the last expiry run, which must still expire their events."""
         self._failed_stores: set[StoreRuntime] = set()
@@ -166,7 +168,7 @@ class OpenStores:
         self.version += 1
         self._candidates.pop(runtime, None)
         self._lightly_used.pop(runtime, None)
-        for stores in (self._due, self._unmeasured, self._unchecked):
+        for stores in (self._due, self._expiring, self._unmeasured, self._unchecked):
             stores.discard(runtime)
         if (account := self._open.pop(runtime, None)) is not None:
             self.budget.replace(account.usage, _NOTHING)
@@ -246,7 +248,7 @@ class OpenStores:
             self._remove(runtime)
             if runtime.health.failure:
                 self._failed_stores.add(runtime)
-            elif was_used and runtime.expiry.is_due and not self._read_only:
+            elif was_used and runtime.expiry.has_limit and not self._read_only:
                 self._recently_closed.add(runtime)
         if was_open:
             self.on_closed(runtime)
@@ -315,6 +317,7 @@ class OpenStores:
                 self._crowded_until = time.monotonic() + CROWDED_S
             self._resize_count += 1
             due = _pop_stores(self._due, len(self._due))
+            self._expiring.update(self._open.keys() & due)
             return [
                 (runtime, self._open[runtime])
                 for runtime in (self._select_urgent(due) if self._is_crowded() else self._open)
@@ -399,13 +402,20 @@ class OpenStores:
     def expire(self) -> None:
         """Apply max_age to the stores open since the last run. Idempotent across processes."""
         with self._mutex:
-            closed = self._recently_closed.difference(self._open)
+            closed = [
+                runtime
+                for runtime in self._recently_closed.difference(self._open)
+                if runtime.expiry.is_due
+            ]
             self._recently_closed.clear()
-            expiring = [runtime for runtime in self._open if runtime.expiry.may_expire]
+            candidates = self._open.keys() & self._expiring.union(self._due)
+            expiring = [runtime for runtime in candidates if runtime.expiry.is_due]
+            self._expiring = {runtime for runtime in candidates if runtime.expiry.has_limit}
+            self._expiring.update(expiring)  # the check may find a limit, or fail
         for runtime in [*expiring, *closed]:
             try:
                 with self.visit(runtime.store_id):
-                    runtime.expiry.expire_if_used()
+                    runtime.expiry.check()
             except Exception as error:  # noqa: BLE001  (only this store; the next run tries again)
                 logger.warning("The expiry check of store %s failed: %s", runtime.store_id, error)
                 if not runtime.files.is_open:

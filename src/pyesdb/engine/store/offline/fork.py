@@ -14,6 +14,7 @@ Invariants:
 from pathlib import Path
 
 from pyesdb.engine.machine import Tx
+from pyesdb.engine.machine.expiry import DUE_EXPIRY_SINCE, restart_expiry
 from pyesdb.engine.machine.removed_types import RECORDS_REMOVED_TYPES_SINCE
 from pyesdb.engine.machine.state import (
     DELETED,
@@ -79,6 +80,8 @@ def _truncate_after(tx: Tx, position: int) -> None:
         tx.run("cut_revival_positions", position)
     if tx.meta["machine"] >= RECOVERS_SINCE:
         tx.run("cut_hidings")
+    if tx.meta["machine"] >= DUE_EXPIRY_SINCE:
+        restart_expiry(tx)
     if tx.meta["machine"] >= RECORDS_REMOVED_TYPES_SINCE:
         tx.run("cut_removed_types", position)
     for key in (KEPT_CREATED, REDACTED_AT, RECOVERED_AT):

@@ -235,16 +235,6 @@ def hidden_events(reader: Reader) -> int:
     return reader.all("hidden_events")[0][0]
 
 
-def has_expired(reader: Reader, now: int, max_age: float | None) -> bool:
-    """Whether a visible event is too old at `now` (us). `max_age` is the store's setting."""
-    return bool(reader.all("has_expired", now, max_age and round(max_age * 1e6))[0][0])
-
-
-def has_retention(reader: Reader) -> bool:
-    """Whether any stream has a `max_age`."""
-    return bool(reader.all("has_retention")[0][0])
-
-
 def parked_events(
     reader: Reader, store: Source, name: str, after: int, limit: int
 ) -> list[ParkedEvent]:
