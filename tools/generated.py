@@ -75,7 +75,7 @@ _LIMITS = {
     "TOKEN_LIFETIME_MAX_S": ("lifetime in a token's `expires`", "RequestError"),
     "CLIENT_HELLO_MAX_S": ("time until a client's first message", "disconnected"),
     "CLIENT_READ_MAX_S": ("time in which a client reads nothing", "disconnected"),
-    "CLIENT_SUBSCRIPTIONS_MAX": ("subscriptions consumed on a connection", "RequestError"),
+    "CLIENT_SUBSCRIPTIONS_MAX": ("subscriptions watched singly on a connection", "wider notices"),
     "REDACTION_PATHS_MAX": ("paths of a redaction", "RequestError"),
     "REDACTION_DEPTH_MAX": ("keys in a path of a redaction", "RequestError"),
     "SQL_TEXT_BYTES_MAX": ("text of an SQL statement", "InvalidSql"),

@@ -189,7 +189,7 @@ def test_consumers_that_begin_together_are_all_watched(
                 told.set()
                 early.join(SOON_S)
                 known = store._binding.last.history
-                assert len(known.watched_subscriptions) == 2
+                assert len(known.watch.interest.subscriptions) == 2
 
 
 def test_a_repeated_request_does_not_conflict_with_its_own_success_after_a_restart(

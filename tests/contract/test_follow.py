@@ -25,10 +25,10 @@ def later(action: Callable[[], Any]) -> threading.Thread:
 
 def once_it_waits(store: Any, action: Callable[[], Any]) -> threading.Thread:
     """Do something on another thread when a follower of the store waits."""
-    head = store._store().changes.head
+    changes = store._store().changes
 
     def act() -> None:
-        while not head.waiting:
+        while not changes.is_watched:
             time.sleep(0.001)
         action()
 

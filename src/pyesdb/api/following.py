@@ -20,10 +20,12 @@ from pyesdb.api.server_outage import OutageLogger
 from pyesdb.model.calls import queries as q
 from pyesdb.model.errors import HistoryChanged
 from pyesdb.model.events import RecordedEvent
+from pyesdb.model.name_hashes import Hashes, hash_selector
 from pyesdb.model.results import StoreInfo
 from pyesdb.model.selectors import Selector
 from pyesdb.model.versions import Cursor
 from pyesdb.runtime.concurrency.blocking import Answer, result_of
+from pyesdb.runtime.concurrency.signals import Waiter
 
 _FIRST_PAGE = 64
 _QUERY_TIMEOUT_MIN_S = 1.0
@@ -67,11 +69,15 @@ class FollowState:
         hidden: bool | UnsetType = UNSET,
     ) -> None:
         self.store = store
+        self._has_joined = False
+        self._hashes: Hashes | None = None
+        """Set at the first wait, if the follower can skip the events that lack these names."""
         self._selector = selector
         self._system = system
         self._hidden = hidden
-        self.scanned = head if after is None else after
-        """The last position examined."""
+        self._scanned = head if after is None else after
+        self._skipped = 0
+        """Apart from `_scanned`, because another thread may read `position` during a fetch."""
         self._failures = store.changes.failures
         """The value of `store.changes.failures` at the last fetch."""
         self._page_size = _FIRST_PAGE
@@ -80,6 +86,40 @@ class FollowState:
         self.removals: RemovalCount | None = None
         store.changes.head.on_read(head)
         self.outage = OutageLogger(store, f"A follower of store {store.store_id!r}")
+
+    @property
+    def scanned(self) -> int:
+        """The last position that was examined, or skipped because of its names."""
+        if self._hashes is None:
+            return self._scanned
+        after = max(self._scanned, self._skipped)
+        self._skipped = skipped = self.store.changes.names.skip(after, self._hashes)
+        return skipped
+
+    def add_waiter(self, waiter: Waiter) -> None:
+        """Wake `waiter` at an event that may be selected. Check `is_behind` before waiting."""
+        changes = self.store.changes
+        if not self._has_joined:
+            # only a query counts the removed events
+            self._hashes = hash_selector(self._selector) if self.removals is None else None
+            changes.join(self, self._hashes, uses_names=self._hashes is not None)
+            self._has_joined = True
+        if self._hashes is None:
+            changes.head.add(waiter)
+        else:
+            changes.names.add(waiter, self._hashes)
+
+    def discard_waiter(self, waiter: Waiter) -> None:
+        """End a wait."""
+        changes = self.store.changes
+        (changes.head if self._hashes is None else changes.names).discard(waiter)
+
+    def close(self) -> None:
+        """Let the store's watch end. Safe in any thread or signal handler."""
+        self._has_joined = True  # a concurrent first wait must not join any more
+        self.store.changes.leave(self)
+
+    __del__ = close
 
     def take(self) -> RecordedEvent | None:
         """Return the next fetched event, or None if no fetched events remain."""
@@ -99,7 +139,7 @@ class FollowState:
     def is_behind(self) -> bool:
         """Whether the store may have events that were not fetched yet."""
         changes = self.store.changes
-        return changes.head.position > self.scanned or changes.failures != self._failures
+        return changes.position > self.scanned or changes.failures != self._failures
 
     def query_timeout_s(self, end: float | None) -> float | None:
         """Return the timeout for one query to a server, given the deadline `end` (monotonic)."""
@@ -126,7 +166,7 @@ class FollowState:
         # Make no calls below, so that no signal handler can interrupt these assignments.
         self._events = examined.events
         self._next_index = 0
-        self.scanned = examined.scanned
+        self._scanned = examined.scanned
         self._page_size = examined.page
         self._failures = failures
 
@@ -150,7 +190,7 @@ class FollowState:
     @property
     def lag(self) -> int:
         """The number of positions between `position` and the head known to this process."""
-        return max(0, self.store.changes.head.position - self.position)
+        return max(0, self.store.changes.position - self.position)
 
 
 class _StartedFollower(Protocol):

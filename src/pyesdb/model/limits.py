@@ -116,7 +116,7 @@ CLIENT_READ_MAX_S = 60.0
 """A client that is stuck must not keep its connection and its memory."""
 
 CLIENT_SUBSCRIPTIONS_MAX = 4096
-"""Counted over all stores. The server keeps a waiter for each one."""
+"""Counted over all stores. Past this number, a change wakes all consumers of its store."""
 
 CONTROL_CALL_BYTES_MAX = 64 << 10
 """A watch, a job or the lookup of a store. The server decodes these on its event loop."""

@@ -22,6 +22,7 @@ from pyesdb.model.calls import queries as q
 from pyesdb.server.calls import quotas, service, shared
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
+from tests.support.followers import list_watchers
 from tests.support.server.raw_client import HELLO, raw
 from tests.support.server.tools import Serving
 from tests.support.waiting import equals, reaches, until
@@ -307,7 +308,7 @@ def test_large_calls_are_not_decoded_on_the_event_loop(
 def test_the_limit_on_watched_subscriptions_applies_across_all_stores(
     database: Any, server: Serving, token: str
 ) -> None:
-    """Each needs memory, whether it exists or not."""
+    """Each needs memory, whether it exists or not. Past the limit, a store has a single waiter."""
     database.create_store("other")
     numbers = tuple(range(3000))
     body = msgspec.msgpack.encode(m.Watch(on=True, subscriptions=numbers))
@@ -327,5 +328,5 @@ def test_the_limit_on_watched_subscriptions_applies_across_all_stores(
                         ended[each.n] = ""
                     elif isinstance(each, m.Failed):
                         ended[each.n] = each.message
-    assert (ended[1], ended[2]) == ("", "")
-    assert "may watch at most 4,096" in ended[3]
+        assert sorted(each.subscription_count for each in list_watchers(server)) == [1, 3000]
+    assert ended == {1: "", 2: "", 3: ""}

@@ -597,3 +597,31 @@ def test_events_are_copied_on_an_older_server(server: Server, release: str) -> N
         assert [event.stream for event in target.read_all()] == [*"abab"]
         with pytest.raises(pyesdb.NewerFormat):
             target.append_many([pyesdb.Append("a", [], created=datetime.now(UTC))])
+
+
+WAITING = """
+import threading, time
+
+store, events = db.store(), []
+follower = store.follow(select.stream('cart-1'))
+threading.Thread(target=events.extend, args=(follower,), daemon=True).start()
+
+def wait_for(position, count):
+    while follower.position < position or len(events) < count:
+        time.sleep(0.01)
+    return [event.position for event in events]
+"""
+
+
+@pytest.mark.parametrize(("client_version", "server_version"), PAIRS[:2])
+def test_a_waiting_follower_of_one_stream_works_between_releases(
+    server: Server, connect: Callable[[str], Process], client_version: str, server_version: str
+) -> None:
+    server.start(server_version)
+    with pyesdb.open(server.url(), timeout=60) as db:
+        db.store().append("other", pyesdb.NewEvent("E"))
+        client = connect(client_version)
+        client(WAITING)
+        for stream, positions in ("other", []), ("cart-1", [3]), ("other", [3]), ("cart-1", [3, 5]):
+            head = db.store().append(stream, pyesdb.NewEvent("E")).position
+            assert client(f"wait_for({head}, {len(positions)})") == positions

@@ -150,19 +150,19 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
         waiter: AsyncWaiter,
         timeout_s: float | None,
     ) -> None:
-        head = store.changes.head
         try:
-            head.add(waiter)
+            follow.add_waiter(waiter)
             if not (self._is_stopped or follow.is_behind or store.end_error is not None):
                 await waiter.wait(timeout_s)
         finally:
-            head.discard(waiter)
+            follow.discard_waiter(waiter)
 
     def stop(self) -> None:
         """See `Follower.stop`."""
         self._is_stopped = True
         if self._started is not None:
             self._started[2].wake()
+            self._follow.close()
 
     async def __aenter__(self) -> Self:
         if self._started is None:

@@ -126,14 +126,13 @@ class Follower(Iterator[RecordedEvent]):
         return True
 
     def _wait(self, end: float | None) -> None:
-        head = self._store.changes.head
         try:
-            head.add(self._waiter)
+            self._follow.add_waiter(self._waiter)
             if self._is_stopped or self._follow.is_behind or self._store.end_error is not None:
                 return
             self._waiter.wait(None if end is None else end - time.monotonic())
         finally:
-            head.discard(self._waiter)
+            self._follow.discard_waiter(self._waiter)
 
     def stop(self) -> None:
         """End the iteration after the current event. Safe in any thread or signal handler.
@@ -142,6 +141,7 @@ class Follower(Iterator[RecordedEvent]):
         """
         self._is_stopped = True
         self._waiter.wake()
+        self._follow.close()
 
     def __enter__(self) -> Self:
         return self

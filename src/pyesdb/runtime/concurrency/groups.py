@@ -24,6 +24,8 @@ from pyesdb.runtime.concurrency.weak import live_values
 
 CLOSING_S = 2.0
 """How long a closing database waits for consumers that are still open."""
+ALL_SUBSCRIPTIONS = -1
+"""The number of a group that is notified of the changes of every subscription."""
 
 
 class GroupMember(Protocol):
@@ -63,6 +65,8 @@ class ConsumerGroup:
         self.changed = Signal()
         """Notified when events are returned or settled, or the subscription changes."""
         self._members: WeakValueDictionary[int, GroupMember] = WeakValueDictionary()
+        self.open_members: set[int] = set()
+        """The `id` of each consumer that has not been closed."""
         # reentrant, because garbage collection may call `leave` while this thread holds the mutex
         self._mutex = new_rlock()
         self._turns: dict[object, _Turn] = {}
@@ -71,6 +75,11 @@ class ConsumerGroup:
         """Add a consumer."""
         with self._mutex:
             self._members[id(member)] = member
+            self.open_members.add(id(member))
+
+    def on_closed(self, member: GroupMember) -> None:
+        """Record that a consumer needs no more notifications. It may still hold events."""
+        self.open_members.discard(id(member))
 
     @property
     def members(self) -> list[GroupMember]:
@@ -139,14 +148,14 @@ class ConsumerGroups:
         return live_values(self._groups)
 
     def subscription_numbers(self) -> list[int]:
-        """The subscriptions that have a group."""
-        return sorted(group.number for group in self.all())
+        """The subscriptions that have an open consumer."""
+        return sorted(group.number for group in self.all() if group.open_members)
 
     def on_change(self, number: int) -> None:
         """Notify the waiters of one subscription."""
-        group = self._groups.get(number)
-        if group is not None:
-            group.changed.notify()
+        for group in self._groups.get(number), self._groups.get(ALL_SUBSCRIPTIONS):
+            if group is not None:
+                group.changed.notify()
 
     def notify_all(self) -> None:
         """Let all waiters poll again."""

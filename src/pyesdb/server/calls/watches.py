@@ -2,12 +2,16 @@
 
 A notice carries no events; the client fetches the events afterwards. No change can be missed,
 because the watcher registers again before it reads the position.
+
+A watch with hashes reports other events late, because they only advance its followers' positions.
 """
 
 from __future__ import annotations
 
+import asyncio
 import threading
 from collections.abc import Callable
+from random import uniform
 
 import msgspec
 from msgspec.structs import replace
@@ -16,6 +20,8 @@ from pyesdb.client.store import RemoteStore
 from pyesdb.embedded.store import EmbeddedStore
 from pyesdb.model import limits
 from pyesdb.model.errors import Ended, PyesdbError, RequestError, StoreRemoved
+from pyesdb.model.name_hashes import HASHES_MAX, Hashes
+from pyesdb.runtime.concurrency.groups import ALL_SUBSCRIPTIONS
 from pyesdb.runtime.concurrency.signals import Signal
 from pyesdb.server.calls.call import ClientCall, ClientState, Reply, is_error_of_one_node
 from pyesdb.wire import messages as m
@@ -23,6 +29,12 @@ from pyesdb.wire.errors import encode_error
 
 RETRY_S, SEARCH_MS = 1.0, 15_000
 """The pause between searches for another replica to watch, and the deadline of one search."""
+
+DELAY_S, DELAY_MAX_S = 0.2, 30.0
+"""A notice that no follower waits for is delayed by this much for each watch with hashes. So a
+store sends about five such notices a second, until the maximum applies."""
+CLIENT_HASHES_MAX = 16_384
+"""If the watches of a client have more hashes, further watches report every event at once."""
 
 _watch_decoder = msgspec.msgpack.Decoder(m.Watch)
 
@@ -36,7 +48,7 @@ class ClientWatches:
         self._client, self._restart = client, restart
         self._watchers: dict[tuple[str, int], tuple[Watcher, int]] = {}
         """Maps each store to its watcher, and to the number of the call that started the watch."""
-        self._subscription_count = self._restart_count = 0
+        self._subscription_count = self._hash_count = self._restart_count = 0
         self._all_stores = _AllStoresWatcher(client)
 
     def start(self, call: ClientCall, store: EmbeddedStore | RemoteStore | None = None) -> None:
@@ -52,6 +64,9 @@ class ClientWatches:
             self._all_stores.set_reply(call.reply if watch.on else None)
             call.succeed(None)
             return
+        previous = self._watchers.get((message.store, message.incarnation or 0))
+        if previous is not None and not watch.on:
+            store = previous[0].store  # ending a watch needs no look-up
         store = store or self._client.shared.cached_store(message.store, message.incarnation)
         if store is None:
             call.run_on_thread(self._look_up_store)
@@ -60,15 +75,22 @@ class ClientWatches:
             raise StoreRemoved(
                 f"Store {message.store!r} was removed, and another store has its id now."
             )
-        key, limit = (store.store_id, store.incarnation), limits.CLIENT_SUBSCRIPTIONS_MAX
+        key = store.store_id, store.incarnation
         is_superseded = key in self._watchers and self._watchers[key][1] > message.n
         if not is_superseded:
             self._stop(key)
-            if self._subscription_count + len(watch.subscriptions) > limit:
-                raise RequestError(f"A client may watch at most {limit:,} subscriptions.")
             if watch.on:
-                self._add(call, store, watch)
+                self._add(call, store, self._fit_limits(watch))
         call.succeed(None, store.runtime if isinstance(store, EmbeddedStore) else None)
+
+    def _fit_limits(self, watch: m.Watch) -> m.Watch:
+        """Past a client's limits, return a wider watch, which needs less memory."""
+        subscription_count = self._subscription_count + len(watch.subscriptions)
+        if watch.subscriptions and subscription_count > limits.CLIENT_SUBSCRIPTIONS_MAX:
+            watch = replace(watch, subscriptions=(ALL_SUBSCRIPTIONS,))
+        if len(watch.hashes or ()) > min(HASHES_MAX, CLIENT_HASHES_MAX - self._hash_count):
+            watch = replace(watch, hashes=None)
+        return watch
 
     def _look_up_store(self, call: ClientCall) -> None:
         call.run_on_loop(self.start, call.store())
@@ -79,25 +101,35 @@ class ClientWatches:
 
         def report() -> m.Changed | None:
             is_halted = isinstance(store, EmbeddedStore) and store.runtime.health.is_halted
+            is_current = key in self._watchers and self._watchers[key][0] is watcher
             if self._restart is None or not (is_halted or is_error_of_one_node(store.end_error)):
-                return watcher.report(client.redact_error)
-            if key in self._watchers and self._watchers[key][0] is watcher:
+                changed = watcher.report(client.redact_error)
+                if changed.ended is not None and is_current:
+                    self._stop(key)
+                return changed
+            if is_current:
                 self._stop(key)
                 delay_s = RETRY_S if call.message.n < 0 else 0.0  # other replicas may fail, too
                 client.loop.call_later(delay_s, self.restart_watch, call.message, reply)
             return None
 
-        watcher = Watcher(
-            store, watch.subscriptions, lambda _: client.post(reply.on_change, report)
-        )
+        def send(_: Watcher) -> None:
+            client.post(reply.on_change, report)
+
+        if watch.hashes is None or watch.subscriptions:
+            watcher = Watcher(store, watch.subscriptions, send, watch.names_after)
+        else:
+            watcher = _SelectiveWatcher(store, watch.hashes, send, watch.names_after, client)
         self._watchers[key] = watcher, call.message.n
         self._subscription_count += watcher.subscription_count
+        self._hash_count += len(watcher.hashes or ())
         watcher.start()
 
     def _stop(self, key: tuple[str, int]) -> None:
         if key in self._watchers:
             watcher, _ = self._watchers.pop(key)
             self._subscription_count -= watcher.subscription_count
+            self._hash_count -= len(watcher.hashes or ())
             watcher.stop()
 
     def restart_watch(self, message: m.Call, reply: Reply) -> None:
@@ -197,8 +229,11 @@ class Watcher:
         store: EmbeddedStore | RemoteStore,
         subscriptions: tuple[int, ...],
         send: Callable[[Watcher], None],
+        names_after: int | None = None,
     ) -> None:
         """`store` may be the replica of another node."""
+        self.hashes: Hashes | None = None
+        self._names_after = names_after
         self.subscription_count = len(subscriptions)
         self.store = store
         self._send = send
@@ -223,6 +258,7 @@ class Watcher:
 
     def start(self) -> None:
         """Begin watching, and send a first notice with the store's position."""
+        self.store.changes.join(self, self.hashes, uses_names=self._names_after is not None)
         for waiter in self._waiters:
             waiter.signal.add(waiter)
         self._send(self)
@@ -230,6 +266,9 @@ class Watcher:
     def stop(self) -> None:
         """Stop watching the store."""
         self._is_stopped = True
+        self.store.changes.leave(self)
+        for group in self._groups:
+            group.on_closed(self)
         for waiter in self._waiters:
             waiter.signal.discard(waiter)
 
@@ -276,7 +315,65 @@ class Watcher:
                 waiter.signal.add(waiter)
         subscriptions = tuple(w.subscription for w in woken if w.subscription is not None)
         encoded_error = None if end_error is None else encode_error(0, redact_error(end_error))
-        position = store.changes.head.position
+        position, names = store.changes.position, None
+        if self._names_after is not None:
+            names = store.changes.names.list_after(self._names_after)
+            self._names_after = position = max(position, names.position if names else 0)
         return m.Changed(
-            store.store_id, store.incarnation, position, subscriptions, encoded_error, is_reset
+            store.store_id,
+            store.incarnation,
+            position,
+            subscriptions,
+            encoded_error,
+            is_reset,
+            names,
         )
+
+
+class _SelectiveWatcher(Watcher):
+    """Reports the events that have one of these names at once, and other events after a delay."""
+
+    def __init__(
+        self,
+        store: EmbeddedStore | RemoteStore,
+        hashes: Hashes,
+        send: Callable[[Watcher], None],
+        names_after: int | None,
+        client: ClientState,
+    ) -> None:
+        super().__init__(store, (), send, names_after)
+        self.hashes, self._client = hashes, client
+        self._waiters = [_Waiter(self, store.changes.names.advanced)]
+        self._timer: asyncio.TimerHandle | None = None
+
+    def start(self) -> None:
+        super().start()  # its notice is built later, so it includes the events up to the next line
+        self.store.changes.names.add(self, self.hashes or frozenset())
+
+    def stop(self) -> None:
+        super().stop()
+        self.store.changes.names.discard(self)
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def wake(self) -> None:
+        """Send a notice now."""
+        super().on_signal(self._waiters[0])
+
+    def on_signal(self, waiter: _Waiter) -> None:
+        if not self._woken:
+            self._client.post(self._delay_notice)
+
+    def _delay_notice(self) -> None:
+        if self._timer is None and not self._is_stopped:
+            is_relayed = isinstance(self.store, RemoteStore)  # the notice has been delayed already
+            count = 0 if is_relayed else len(self.store.changes.names.waiting)
+            # Spread the notices, so that they do not occupy the loop all at once.
+            delay_s = min(DELAY_S * count, DELAY_MAX_S) * uniform(0.8, 1.0)
+            self._timer = self._client.loop.call_later(delay_s, self.wake)
+
+    def report(self, redact_error: Callable[[BaseException], PyesdbError]) -> m.Changed:
+        if self._timer is not None and self._woken:  # only then is the waiter registered again
+            self._timer.cancel()
+            self._timer = None
+        return super().report(redact_error)

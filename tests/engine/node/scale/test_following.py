@@ -61,7 +61,7 @@ def waiting(follower: Any, action: Any) -> list[Any]:
 
     reading = threading.Thread(target=read)
     reading.start()
-    while not follower._follow.store.changes.head.waiting and reading.is_alive():
+    while not follower._follow.store.changes.is_watched and reading.is_alive():
         time.sleep(0.001)
     action()
     reading.join(SOON_S)

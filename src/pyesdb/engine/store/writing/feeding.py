@@ -1,4 +1,4 @@
-"""The interface between a store's write path and the feeds of workers."""
+"""The interface between a store's write path and the feeds of workers and followers."""
 
 from typing import NamedTuple, Protocol
 
@@ -6,7 +6,8 @@ from pyesdb.engine.machine.claiming_new import NewestEvents, to_event_rows
 from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model.calls.feeds import EventRow, NewClaim
 from pyesdb.model.calls.outcomes import Done, Outcome
-from pyesdb.model.commands import Command, Entry
+from pyesdb.model.commands import AppendEvents, Command, Entry
+from pyesdb.model.name_hashes import NewNames, hash_appends
 
 
 class Feeds(Protocol):
@@ -54,3 +55,12 @@ def describe_entry(
     if needs_events and start < after and (rows := NewestEvents(tx).read(start)) is not None:
         after, events = start, to_event_rows(rows)
     return AppliedEntry(entry, outcomes, tx.meta["incarnation"], start, head, after, events)
+
+
+def list_new_names(tx: Tx, entry: Entry) -> NewNames:
+    """Return the names in the entry that was applied last, also those of its refused appends."""
+    commands = [command for command in entry.commands if isinstance(command, AppendEvents)]
+    parts = [part for command in commands for part in command.appends]
+    head, streams = tx.state.position, (tx.stream(part.stream) for part in reversed(parts))
+    last_ids = (stream.last_id for stream in streams if stream and stream.last_position == head)
+    return NewNames(tx.start_position, head, tuple(hash_appends(parts)), next(last_ids, b""))
