@@ -23,6 +23,7 @@ from pyesdb.cluster.peers import Peers, to_peer_token
 from pyesdb.cluster.placement import Placement
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node import staging
+from pyesdb.engine.node.cluster.replica_states import ReplicaStates
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.sqlite import backup
 from pyesdb.engine.store.leftovers import cleaned_count_path, local_cleaned_count
@@ -106,7 +107,7 @@ def test_a_damaged_download_becomes_no_replica(source: Source, target: Path) -> 
 
 def test_the_status_says_why_a_copy_fails(source: Source, monkeypatch: pytest.MonkeyPatch) -> None:
     node, key = node_of(source.db), ("shop", source.incarnation)
-    replica = Mock(failed_copies={}, replication=source.peers, being_replaced=[])
+    replica = Mock(replicas=ReplicaStates(), replication=source.peers)
     replica.replica_keys.find.return_value = None
     new_draft = staging.new_draft
     monkeypatch.setattr(staging, "new_draft", lambda _: new_draft(node))
@@ -117,7 +118,8 @@ def test_the_status_says_why_a_copy_fails(source: Source, monkeypatch: pytest.Mo
 
     def describe(*found: CopyState) -> str:
         store = compare_replicas(key, {"b": found[0]} if found else {}, "b", LOG, "")
-        return add_failures(store, {"b": replica}, {"b": list(found)}).copies[0].problem
+        state = Mock(failed_copies=replica.replicas.list_failures())
+        return add_failures(store, {"b": state}, {"b": list(found)}).copies[0].problem
 
     source.fill_disk(0.6)
     with pytest.raises(pyesdb.Unavailable):
@@ -136,16 +138,17 @@ def test_the_status_says_why_a_copy_fails(source: Source, monkeypatch: pytest.Mo
 
 
 def test_two_threads_that_need_a_replica_download_it_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    downloads, arrivals = list[None](), threading.Barrier(2)
-    node, record = Mock(download_locks={}), Mock(incarnation=7)
+    downloads, second_waits = list[None](), threading.Event()
+    node, record = Mock(replicas=ReplicaStates()), Mock(incarnation=7)
+    wait = node.replicas._changed.wait
 
-    def new_lock() -> threading.Lock:
-        arrivals.wait()
-        return threading.Lock()
+    def download(*_: object, **__: object) -> None:
+        assert second_waits.wait(60)
+        downloads.append(None)
 
-    monkeypatch.setattr(replica_files, "new_lock", new_lock)
+    monkeypatch.setattr(node.replicas._changed, "wait", lambda s: second_waits.set() or wait(s))
     monkeypatch.setattr(replica_files, "is_here", lambda *_: bool(downloads))
-    monkeypatch.setattr(replica_files, "_fetch_replica", lambda *_, **__: downloads.append(None))
+    monkeypatch.setattr(replica_files, "_fetch_replica", download)
     deadline = time.monotonic() + 60
     with ThreadPoolExecutor(2) as pool:
         list(pool.map(lambda _: replica_files._fetch_missing(node, record, deadline), range(2)))
@@ -156,10 +159,10 @@ def test_two_threads_that_need_a_replica_download_it_once(monkeypatch: pytest.Mo
 def test_a_thread_waits_for_the_download_of_another_only_until_its_deadline(
     first_entry: int,
 ) -> None:
-    lock = threading.Lock()
-    node = Mock(download_locks={7: lock}, periods=None)
+    node = Mock(replicas=ReplicaStates(), periods=None)
+    download = node.replicas.run_task("shop", 7, "download", 0.0)
     node.replication.first_entry.return_value = first_entry
     node.replication.fetch_last_entry.return_value = replica_files.REPLAY_MAX + 1
     record = Mock(store_id="shop", incarnation=7, recovered=0, draft="")
-    with lock, pytest.raises(pyesdb.StoreStarting, match="is being copied"):
+    with download, pytest.raises(pyesdb.StoreStarting, match="is being copied"):
         replica_files.create_replica(node, record, time.monotonic())

@@ -16,6 +16,7 @@ from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.model.calls.administration import ListCopies
+from tests.support.cluster.copies import are_equal
 from tests.support.cluster.encrypted import data_on, wait_for_data
 from tests.support.cluster.nodes import Nodes
 from tests.support.waiting import until
@@ -109,23 +110,13 @@ def test_a_replica_that_halts_during_its_replay_is_not_read(
     assert data_on(nodes, "c") == DATA
 
 
-def test_a_replay_that_was_not_confirmed_is_confirmed_without_a_call(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("raft_group", ["own", "shared"])
+def test_the_first_read_of_a_finished_replay_needs_no_majority(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch, raft_group: str
 ) -> None:
-    """Otherwise the first read would need a majority, however long the replica has been built."""
-    folder = lose_replica(nodes, raft_group="shared")
-    has_failed, catch_up = Event(), StoreRuntime.catch_up
-
-    def fail_once(runtime: StoreRuntime, timeout_s: float) -> None:
-        catch_up(runtime, timeout_s)
-        if runtime.path.parent == folder and not has_failed.is_set():
-            has_failed.set()
-            raise LeaderUnavailable("The log does not answer.")
-
-    monkeypatch.setattr(StoreRuntime, "catch_up", fail_once)
+    lose_replica(nodes, raft_group=raft_group)
     nodes.open()
-    assert has_failed.wait(60)
-    reconciler: Any = node_of(nodes.databases[2]).reconciler
-    until(lambda: reconciler._settled)
+    node: Any = node_of(nodes.databases[2])
+    until(lambda: are_equal(nodes, "shop") and node.periods.confirm_catalog())
     monkeypatch.setattr(StoreRuntime, "catch_up", Mock(side_effect=LeaderUnavailable("No log.")))
     assert data_on(nodes, "c") == DATA

@@ -12,7 +12,7 @@ from pyesdb.engine.log.contract import Batch, Deliver, LogStatus, State
 from pyesdb.engine.log.periods import FIRST, Period
 from pyesdb.engine.machine.state import MACHINE_VERSION
 from pyesdb.engine.node import registry
-from pyesdb.engine.node.cluster.replication import NewStream, OnCreated
+from pyesdb.engine.node.cluster.replication import LogEnd, NewStream, OnCreated
 from pyesdb.engine.node.directory import is_database
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.store.offline.commit import incarnation_of, last_entry
@@ -90,6 +90,9 @@ class Replicated:
 
     def last_entry(self, incarnation: int) -> int:
         return 0
+
+    def confirmed_end(self, incarnation: int) -> LogEnd | None:
+        return LogEnd(0, 0)  # the only node has applied every acknowledged entry
 
     def report_entries(self, on_entry: Any) -> None:
         pass

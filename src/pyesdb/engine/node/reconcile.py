@@ -175,6 +175,7 @@ def _create_store_file(node: Context, record: c.Record) -> bool:
             node.replication.create(store_id, record.incarnation)
         if not node.replication.keeps(record.incarnation):  # its hosts build it from the log
             return True
+        node.replicas.change(record.incarnation, "created")
     create_empty_file(node, record, key)
     return True
 

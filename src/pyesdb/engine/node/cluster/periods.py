@@ -60,7 +60,7 @@ class Periods:
         self.records.listeners.append(self._advance_logs)
         self.shared_waker = SharedStreamWaker(self.records, replication)
         self._mutex = new_lock()
-        self._has_caught_up = False
+        self._has_caught_up = self._is_catching_up = False
         self._position = 0
         """The position in the catalog up to which `_unrecorded` is complete."""
         self._unrecorded: set[int] = set()
@@ -107,6 +107,18 @@ class Periods:
         if not self._has_caught_up:
             self._system.catch_up(timeout_s)
             self._has_caught_up = True
+
+    def confirm_catalog(self) -> bool:
+        """Like `catch_up_once`, without blocking. Returns whether the catalog has caught up."""
+        if not (self._has_caught_up or self._is_catching_up):
+            self._is_catching_up = True
+            self.records.catch_up(self._on_caught_up)
+        return self._has_caught_up
+
+    def _on_caught_up(self, error: PyesdbError | None) -> None:
+        if error is None:
+            self._has_caught_up = True
+        self._is_catching_up = False
 
     def with_streams(self) -> dict[int, LogRecord]:
         """The records of the logs that may have streams, by incarnation. Others are not visited."""
