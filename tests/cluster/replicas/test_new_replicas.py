@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 from pathlib import Path
-from threading import Event
+from threading import Barrier, Event, current_thread
 from typing import Any
 from unittest.mock import Mock
 
@@ -13,6 +13,7 @@ import pytest
 from pyesdb import DiskFull, LeaderUnavailable, NewEvent, StoreStarting, Unavailable
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.replicas import files as replica_files
+from pyesdb.engine.node.replicas import reconciler
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.model.calls.administration import ListCopies
@@ -120,3 +121,34 @@ def test_the_first_read_of_a_finished_replay_needs_no_majority(
     until(lambda: are_equal(nodes, "shop") and node.periods.confirm_catalog())
     monkeypatch.setattr(StoreRuntime, "catch_up", Mock(side_effect=LeaderUnavailable("No log.")))
     assert data_on(nodes, "c") == DATA
+
+
+@pytest.mark.parametrize("has_room", [True, False])
+def test_missing_replicas_are_copied_together_and_failed_ones_alone(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch, *, has_room: bool
+) -> None:
+    names = ["one", "two", "three"]
+    nodes.raise_machine()
+    for name in names:
+        nodes.databases[0].create_store(name).append("s", NewEvent("E"))
+    until(lambda: all(are_equal(nodes, name) for name in names))
+    nodes.close()
+    for name in names:
+        shutil.rmtree(nodes.base / "c" / "stores" / name)
+    together, threads, real = Barrier(len(names)), list[str](), nodes.fetch
+
+    def fetch(store_id: str, incarnation: int, path: Path, **options: bool) -> None:
+        threads.append(current_thread().name)
+        if len(threads) <= len(names):
+            together.wait(60)
+            if not has_room:
+                raise DiskFull("The disk is full.")
+        real(store_id, incarnation, path, **options)
+
+    monkeypatch.setattr(nodes, "fetch", fetch)
+    monkeypatch.setattr(replica_files, "_can_replay", lambda *_: False)
+    monkeypatch.setattr(reconciler, "_RETRY_S", 0.05)
+    nodes.open()
+    until(lambda: all(are_equal(nodes, name) for name in names))
+    assert not together.broken
+    assert threads == ["pyesdb-copy"] * 3 + ([] if has_room else ["pyesdb-reconciler"] * 3)

@@ -104,7 +104,7 @@ def test_a_repeated_restore_is_answered_only_after_the_hosts_have_the_store(
 def test_a_copy_that_exists_on_only_one_node_is_not_reported_as_done(
     nodes: Nodes, slow: SlowCopies, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(replica_files, "_REPLICAS_S", 0.0)
+    monkeypatch.setattr(replica_files, "REPLICAS_S", 0.0)
     shop(nodes, 3)
     with pytest.raises(Unavailable, match="too few nodes have a replica"):
         slow.send_twice(a.CopyStore("shop", "new", None, None)).result(60)
