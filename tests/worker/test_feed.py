@@ -297,7 +297,7 @@ def test_a_handler_cannot_write_to_a_recreated_store_with_the_same_id(local: Har
 def test_events_claimed_in_a_lost_answer_are_delivered_before_their_lease_ends(
     local: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    answering = (merged_feed, "_join") if chosen.processes > 1 else (feeds.FeedClient, "pull")
+    answering = (merged_feed, "join") if chosen.processes > 1 else (feeds.FeedClient, "pull")
     answer, lost = getattr(*answering), list[Any]()
     with (
         serving(local.db, authenticate=lambda _: Identity("worker")) as server,

@@ -69,6 +69,7 @@ class Server:
             recovery=joined and joined.recovery,
             members=joined and joined.members,
             nodes=joined and joined.peers.addresses,
+            feeders=joined and joined.list_feeders,
             places=joined and joined.peers.list_addresses,
             processes=group and group.table,
         )

@@ -66,6 +66,14 @@ class Served:
             nodes=_Others(self, number),
         )
 
+    def divide_feeds(self, names: str = "") -> None:
+        """Let these nodes, or all, divide the feeds of new workers, as real nodes do."""
+        for name in names or self.nodes.names:
+            number = self.nodes.names.index(name)
+            others = [other for other in self.nodes.names if other != name]
+            feeders = {name: None, **dict(zip(others, _Others(self, number)(None), strict=True))}
+            reconfigure(self.servers[number].app, feeders=feeders.copy)
+
     def url(self, node: int, token: str = SECRET) -> str:
         return self.servers[node].url(token.replace(" ", "%20"))
 

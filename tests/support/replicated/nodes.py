@@ -79,6 +79,9 @@ class Replicated:
     def hosts_only_replica(self, incarnation: int) -> bool:
         return False
 
+    def ranks_first(self, incarnation: int, nodes: Any) -> bool:
+        return True
+
     def keeps(self, incarnation: int) -> bool:
         return True
 

@@ -53,6 +53,10 @@ class FeedRequest(msgspec.Struct, frozen=True):
     """A digest of the worker's consumers and projections. Equal workers share the stores."""
     types: Annotated[frozenset[_Name], Meta(max_length=TYPES_MAX)] | None
     """The event types that the worker's projections may select. None: all types."""
+    is_divisible: bool = False
+    """Whether several nodes may feed the worker. Each new feed then begins with all stores."""
+    nodes: Annotated[tuple[_Name, ...], Meta(max_length=1_000)] = ()
+    """Between nodes: the nodes that divide the feed. Each feeds the stores that rank it first."""
 
 
 class Credit(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -1,16 +1,17 @@
-"""Divides a worker's `Pull` among the processes of a server, and joins their answers.
+"""Divides a worker's `Pull` among several feeds, and joins their answers.
 
-Each process feeds its own stores, and process 0 also keeps the worker's reports. If one part fails,
-the whole request fails, and the worker opens a new feed as after a lost answer.
+The feeds are in the processes of a server, or on the nodes of a cluster (`home_feed`). Each feeds
+other stores, under the same consumer id, and the first one also keeps the worker's reports.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import partial
 from math import ceil
-from typing import TypeVar, cast
+from typing import Generic, TypeVar, cast
 
 from msgspec.structs import replace
 
@@ -29,10 +30,60 @@ from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 
 T = TypeVar("T")
+R = TypeVar("R")
 
 
-class MergedFeed:
-    """The feeds of one client in all processes. `connect` returns its connection to a process."""
+class MergedFeed(ABC, Generic[R]):
+    """Answers the requests of one client's workers from several feeds, on the event loop."""
+
+    def __init__(self, client: ClientState) -> None:
+        self._client = client
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._turn = asyncio.Lock()
+
+    def wake(self) -> None:
+        """Pass the notice of another feed on to the client; see `signals.Waiter`."""
+        self._client.feeds.on_sibling_notice()
+
+    def start(self, call: ClientCall, request: R) -> None:
+        """Answer a request."""
+        self._spawn(self._answer(call, request))
+
+    def _spawn(self, work: Coroutine[None, None, None]) -> None:
+        task = asyncio.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _answer(self, call: ClientCall, request: R) -> None:
+        """Answer one request at a time, and only while the client reads its answers."""
+        async with self._turn:
+            has_read = asyncio.Event()
+            if self._client.defer_if_slow(call.reply, partial(self._client.post, has_read.set)):
+                await has_read.wait()
+            try:
+                answer = await self._merge(call, request)
+                call.succeed(answer, self._client.shared.database.node.system)
+            except Exception as error:  # noqa: BLE001  (every call is answered)
+                call.fail(error)
+
+    @abstractmethod
+    async def _merge(self, call: ClientCall, request: R) -> object:
+        """Ask the feeds, and return their joined answer."""
+
+    async def _run_own(self, function: Callable[[], T]) -> T:
+        return await asyncio.shield(self._client.share.blocking.submit(function))
+
+    def close(self) -> None:
+        """Abandon the requests of a client that has disconnected."""
+        for task in self._tasks:
+            task.cancel()
+
+
+class ProcessFeed(MergedFeed[Pull | ChangedStores]):
+    """The feeds of one client in all processes. `connect` returns its connection to a process.
+
+    If one part fails, the whole request fails, and the worker opens a new feed.
+    """
 
     def __init__(
         self,
@@ -40,42 +91,16 @@ class MergedFeed:
         client: ClientState,
         connect: Callable[[ClientCall, int], Awaitable[RemoteConnection]],
     ) -> None:
-        self._siblings, self._client, self._connect = siblings, client, connect
-        self._tasks: set[asyncio.Task[None]] = set()
-        self._turn = asyncio.Lock()
+        super().__init__(client)
+        self._siblings, self._connect = siblings, connect
 
-    def wake(self) -> None:
-        """Pass the notice of another process on to the client; see `signals.Waiter`."""
-        self._client.feeds.on_sibling_notice()
-
-    def start(self, call: ClientCall, request: Pull | ChangedStores) -> None:
-        """On the event loop: answer a request."""
-        task = asyncio.create_task(self._answer(call, request))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-
-    async def _answer(self, call: ClientCall, request: Pull | ChangedStores) -> None:
-        """Answer one request at a time, and only while the client reads its answers."""
-        async with self._turn:
-            has_read = asyncio.Event()
-            if self._client.defer_if_slow(call.reply, partial(self._client.post, has_read.set)):
-                await has_read.wait()
-            await self._merge(call, request)
-
-    async def _merge(self, call: ClientCall, request: Pull | ChangedStores) -> None:
-        client = self._client
-        try:
-            if isinstance(request, Pull):
-                parts = _divide(request, self._siblings)
-                answer = _join(await self._ask_all(call, parts, client.feeds.pull))
-            else:
-                list_own = partial(visible.administer, client.shared, client.identity)
-                parts = [request] * self._siblings.count
-                reports = await self._ask_all(call, parts, partial(list_own, on_progress=None))
-                answer = _join_reports(reports)
-            call.succeed(answer, client.shared.database.node.system)
-        except Exception as error:  # noqa: BLE001  (every call is answered)
-            call.fail(error)
+    async def _merge(self, call: ClientCall, request: Pull | ChangedStores) -> object:
+        client, count = self._client, self._siblings.count
+        if isinstance(request, Pull):
+            parts = divide(request, count, self._siblings.find_owner)
+            return join(await self._ask_all(call, parts, client.feeds.pull))
+        list_own = partial(visible.administer, client.shared, client.identity, on_progress=None)
+        return _join_reports(await self._ask_all(call, [request] * count, list_own))
 
     async def _ask_all(
         self, call: ClientCall, parts: Sequence[Request[T]], run_own: Callable[..., object]
@@ -84,39 +109,39 @@ class MergedFeed:
 
         async def ask(number: int, part: Request[T]) -> object:
             if number == self._siblings.own:
-                own_answer = self._client.share.blocking.submit(partial(run_own, part))
-                return await asyncio.shield(own_answer)
+                return await self._run_own(partial(run_own, part))
             connection = await self._connect(call, number)
             connection.stores_changed.add(self)
-            outgoing = OutgoingCall("request", "", None, m.encode(part), max(0.001, call.left_s))
-            body = (await call_async(connection, outgoing)).body
-            return codec.decode_answer(part, body, Origin(SYSTEM, 0))
+            return await ask_remote(connection, part, call.left_s)
 
         tasks = [asyncio.create_task(ask(number, part)) for number, part in enumerate(parts)]
         await asyncio.gather(*tasks, return_exceptions=True)
         return cast("list[T]", [task.result() for task in tasks])
 
-    def close(self) -> None:
-        """Abandon the requests of a client that has disconnected."""
-        for task in self._tasks:
-            task.cancel()
+
+async def ask_remote(connection: RemoteConnection, request: Request[T], timeout_s: float) -> T:
+    """Send a request to another process or node."""
+    outgoing = OutgoingCall("request", "", None, m.encode(request), max(0.001, timeout_s))
+    body = (await call_async(connection, outgoing)).body
+    return codec.decode_answer(request, body, Origin(SYSTEM, 0))
 
 
-def _divide(request: Pull, siblings: Siblings) -> list[Pull]:
-    credits_ = [Credit(ceil(one.total / siblings.count), one.per_store) for one in request.credits]
+def divide(request: Pull, count: int, find_owner: Callable[[str], int]) -> list[Pull]:
+    """Return a request for each of `count` feeds. `find_owner` returns a store's feed."""
+    credits_ = [Credit(ceil(one.total / count), one.per_store) for one in request.credits]
     parts = [
         replace(request, credits=credits_, subscriptions=[], settlements=[], report=report)
-        for report in [request.report] + [None] * (siblings.count - 1)
+        for report in [request.report] + [None] * (count - 1)
     ]
     for subscription in request.subscriptions:
-        parts[siblings.find_owner(subscription.store_id)].subscriptions.append(subscription)
+        parts[find_owner(subscription.store_id)].subscriptions.append(subscription)
     for settlement in request.settlements:
-        parts[siblings.find_owner(settlement.store_id)].settlements.append(settlement)
+        parts[find_owner(settlement.store_id)].settlements.append(settlement)
     return parts
 
 
-def _join(answers: list[Pulled | None]) -> Pulled | None:
-    """Return None if any process has ended its feed. The worker's next feed replaces the others."""
+def join(answers: Sequence[Pulled | None]) -> Pulled | None:
+    """Return None if any feed has ended. The worker's next feed replaces the others."""
     parts = [part for part in answers if part is not None]
     if len(parts) < len(answers):
         return None

@@ -27,7 +27,7 @@ from pyesdb.server.calls.forwarding import (
     PeerTracker,
     to_remote_store,
 )
-from pyesdb.server.calls.merged_feed import MergedFeed
+from pyesdb.server.calls.merged_feed import ProcessFeed
 from pyesdb.server.calls.siblings import Siblings
 from pyesdb.wire import messages as m
 
@@ -44,7 +44,7 @@ class ProcessRouter:
         self._siblings, self._client, self._watch = siblings, client, watch
         identity = client.identity._replace(calls_per_second=None)  # this process applies the limit
         self.forwarder = Forwarder(PeerTracker(lambda _: ()), identity)
-        self._feed = MergedFeed(siblings, client, self._connect)
+        self._feed = ProcessFeed(siblings, client, self._connect)
         self._used_processes: set[int] = set()
 
     def try_forward(self, call: ClientCall) -> bool:

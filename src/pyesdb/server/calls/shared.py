@@ -73,6 +73,8 @@ class ServiceOptions(NamedTuple):
     members: MemberAdmin | None = None
     nodes: Callable[[int | None], Sequence[Address]] | None = None
     """Takes a store's incarnation, and returns the other nodes in the order to try them."""
+    feeders: Callable[[], Mapping[str, Address | None]] | None = None
+    """Returns the reachable nodes that accept stores, by name. This node has no address."""
     places: Callable[[int], Sequence[tuple[str, int]]] | None = None
     """Returns the host and port of each replica of a store's incarnation, home node first."""
     processes: ProcessTable | None = None
