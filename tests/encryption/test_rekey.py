@@ -21,6 +21,7 @@ from tests.support.crash.faults import queue_of
 from tests.support.encryption.fixtures import A, B, Open
 from tests.support.encryption.plaintext import SECRETS, fill, found_in
 from tests.support.encryption.reading import numbers
+from tests.support.summaries import close_stores, summarize
 
 pytestmark = pytest.mark.encryption
 
@@ -249,3 +250,19 @@ def test_a_crash_leaves_the_old_file_or_the_new_one(
         assert db.store("x").append("s", NewEvent("E")).version == 0
         assert not list((data_dir / "swap").iterdir())
         assert db.store("x").verify().ok
+
+
+def test_the_summary_of_an_encrypted_store_is_only_in_memory(
+    open_db: Open, keys: dict[str, Any], data_dir: Path
+) -> None:
+    with open_db() as db:
+        fill(store := db.create_store("plain"))
+        close_stores(db)
+        assert list(data_dir.rglob("plain/summary"))
+        keys["plain"] = B
+        assert encryption.rekey_store(db, "plain")
+        assert not list(data_dir.rglob("plain*/summary"))
+        position = store.append("s", NewEvent("E")).position
+        close_stores(db)
+        assert summarize(db, "plain")["plain"].position == position
+    assert not list(data_dir.rglob("plain*/summary"))

@@ -9,20 +9,20 @@ from typing import Any
 import pytest
 
 import pyesdb
-from pyesdb.engine.node import statistics
+from pyesdb.engine.node.summaries import cache
 from pyesdb.operations.activity import sample
 
 
 def reads(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """The stores whose figures are read from now on."""
     found: list[str] = []
-    read: Any = statistics._read
+    read: Any = cache.read_facts
 
-    def noted(reader: Any, store_id: str, status: Any) -> Any:
-        found.append(store_id)
-        return read(reader, store_id, status)
+    def noted(reader: Any, incarnation: int) -> Any:
+        found.append(Path(reader.connection.filename).parent.name)
+        return read(reader, incarnation)
 
-    monkeypatch.setattr(statistics, "_read", noted)
+    monkeypatch.setattr(cache, "read_facts", noted)
     return found
 
 

@@ -21,7 +21,8 @@ from pyesdb.worker import Worker
 from tests.support.cluster.placement import hosts
 from tests.support.cluster.served import Served, overview
 from tests.support.cluster.serving import Cluster
-from tests.support.waiting import equals, reaches
+from tests.support.summaries import summarize
+from tests.support.waiting import equals, reaches, until
 from tests.support.worker.deploys import check_replacing_a_consumer
 from tests.support.worker.harness import Harness
 
@@ -223,3 +224,33 @@ def test_skipped_events_are_recorded_and_accepted_through_different_nodes(served
             assert ["position 2." in (e.error or "") for e in other.behind("mails")] == [True]
             assert other.accept_loss("mails") == [store.id]
             rig.until(lambda: not new.status().losses)
+
+
+def test_a_node_without_a_replica_fetches_the_summary_from_its_peers(served: Served) -> None:
+    with pyesdb.open(served.url(0), timeout=60) as db:
+        store = store_elsewhere(served, db)
+        store.append("s", NewEvent("E"))
+        until(lambda: [s.position for s in summarize(db, store.id).values()] == [1])
+        assert summarize(db, store.id, only_own=True) == {}
+    with pyesdb.open(f"{served.url(0)}?consistency=linearizable", timeout=60) as db:
+        assert summarize(db, store.id) == {}
+
+
+def test_a_replica_that_lacks_an_entry_gives_no_summary(
+    served: Served, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with pyesdb.open(served.url(1), timeout=60) as db:
+        store = store_elsewhere(served, db)
+        store.append("s", NewEvent("E"))
+        number = "abcde".index(min(hosts(served.nodes, store.id)))
+    host, replication = served.nodes.databases[number], served.nodes.replications[number]
+    until(lambda: [s.position for s in summarize(host, store.id).values()] == [1])
+    last_entry = replication.last_entry
+    with monkeypatch.context() as patch:
+        patch.setattr(replication, "last_entry", lambda incarnation: last_entry(incarnation) + 1)
+        assert summarize(host, store.id) == {}
+    with pyesdb.open(served.url(number), timeout=60) as db:
+        until(lambda: summarize(db, store.id))
+        backend: Any = db._backend  # as if another node had answered a later append
+        backend.connection.record_entry(store.id, db.store(store.id).info().incarnation, 99)
+        assert summarize(db, store.id) == {}

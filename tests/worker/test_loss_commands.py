@@ -48,8 +48,8 @@ def report(monkeypatch: pytest.MonkeyPatch, **fields: Any) -> None:
     """Change the status of every store."""
     status = ProjectionPlan.status
 
-    async def changed(plan: Any, store: Any) -> Any:
-        return replace(await status(plan, store), **fields)
+    async def changed(plan: Any, *arguments: Any) -> Any:
+        return replace(await status(plan, *arguments), **fields)
 
     monkeypatch.setattr(ProjectionPlan, "status", changed)
 

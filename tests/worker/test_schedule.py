@@ -119,3 +119,22 @@ def test_a_timer_that_fires_during_a_turn_is_not_lost() -> None:
     assert schedule.take(1.0) is None
     schedule.end_turn(job, 0.99, 1.0)
     assert schedule.take(1.0) == [job]
+
+
+def test_a_changed_store_that_needs_several_turns_does_not_wait_for_the_scan() -> None:
+    schedule, order = started(*"abcdefgh"), ""
+    report(schedule, "h")
+    for _ in range(6):
+        schedule.end_turn(job := take(schedule), 0, 0)
+        order += job.tenant.store_id
+    assert order == "hhahbh"
+
+
+def test_held_stores_are_busy_and_a_changed_one_is_released_ahead_of_the_others() -> None:
+    schedule = Schedule([PLAN], 8, lambda _: 1, holds=True)
+    report(schedule, *"abcd", complete=True)
+    assert (schedule.take(0), schedule.status(0).busy, schedule.is_idle()) == (None, 4, False)
+    report(schedule, "b")
+    for tenant in schedule.list_held(9):
+        schedule.release(tenant, tenant.jobs, 0, is_changed=tenant.store_id == "d")
+    assert [take(schedule).tenant.store_id for _ in range(4)] == list("bdac")

@@ -1,7 +1,7 @@
 """Persistent subscriptions as users see them: settings, state, delivered and parked events."""
 
 from collections.abc import Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import partial
 from typing import Annotated, Any, Generic, Literal, TypedDict, TypeVar, cast
 
@@ -218,6 +218,17 @@ _CHECKS = {
     "order": partial(_check_choice, name="order", allowed=("stream", "none")),
     "on_poison": partial(_check_choice, name="on_poison", allowed=("park_stream", "park_event")),
 }
+
+
+def settings_of(kept: Kept) -> SubscriptionSettings:
+    """Convert stored rules to the public settings."""
+    return SubscriptionSettings(
+        max_retries=kept.max_retries,
+        ack_timeout=timedelta(microseconds=kept.ack_timeout).total_seconds(),
+        window=kept.window,
+        order=kept.order,
+        on_poison="park_stream" if kept.parks_streams else "park_event",
+    )
 
 
 def check_settings(settings: Mapping[str, Any]) -> dict[str, Any]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import time
 from collections.abc import Iterator
@@ -219,6 +220,8 @@ def test_a_sample_opens_only_changed_stores_and_closes_them(
     node = database._backend.node
     node.open_stores.close_idle(float("inf"))
     node.open_stores.expire()
+    for store_id in "a", "default":  # their summaries become stale
+        os.utime(node.layout.file(store_id), (1, 1))
     before = set(node.open_stores.all())
     served.sample(0)
     monkeypatch.setattr(module, "REFRESH_MAX", 0)

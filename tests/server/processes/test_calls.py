@@ -31,6 +31,7 @@ from pyesdb.server.calls.forwarding import CONNECT_S
 from pyesdb.server.calls.siblings import SILENT_S
 from pyesdb.worker import Worker
 from tests.support.server.process_group import ServerGroup, is_running, one_id_for_each, running
+from tests.support.summaries import summarize
 from tests.support.waiting import equals, until
 from tests.support.worker.harness import Harness, counting, probe
 from tests.support.worker.processes import wait_for
@@ -388,3 +389,11 @@ async def check_rate_limit(url: str, ids: list[str]) -> None:
 
         await asyncio.gather(*map(append, stores * 100))
         assert 13 <= accepted <= 10 * (1 + loop.time() - began)
+
+
+def test_a_page_of_summaries_covers_the_stores_of_all_processes(db: pyesdb.Database) -> None:
+    ids = create(db, "summary")
+    for store_id in ids:
+        db.store(store_id).append("s", NewEvent("E"))
+    positions = {store_id: summary.position for store_id, summary in summarize(db, *ids).items()}
+    assert positions == dict.fromkeys(ids, 1)

@@ -35,7 +35,8 @@ INTERNAL = {
     "StoreConfig": "origins",
     "FrozenClock": "ns",
     "Projection": "is_async resumes resuming resolved selector selection handler setup_hook "
-    "reset_hook class_names has_batches peers unattended check_auto_rebuild warned_tables",
+    "reset_hook class_names has_batches peers unattended check_auto_rebuild warned_tables "
+    "store_summary summarized",
     "Worker": "is_async resolved projection_plan plans",
 }
 """Members without an underscore that only other packages of PyESDB use."""

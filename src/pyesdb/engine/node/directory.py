@@ -69,6 +69,8 @@ REBUILD = (
 )
 """The advice in errors about a lost or damaged catalog."""
 MARKER = "pyesdb.json"
+SUMMARY = "summary"
+"""The file beside a store that caches its summary; see `summaries.files`."""
 UPGRADE_WAIT_S = 15.0
 """How long an open waits for a process that upgrades the directory."""
 RELEASE_WAIT_S = 0.5

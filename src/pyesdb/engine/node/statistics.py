@@ -1,7 +1,8 @@
 """Statistics of all stores, for monitoring.
 
 Invariants: sampling does not count as use, and leaves no store open that was closed. A store is
-read only when it has changed, so an idle store costs two calls of `stat`.
+read only when it has changed, so an idle store costs a few system calls. A closed store is opened
+only if it has no current summary (`summaries.cache`).
 """
 
 from __future__ import annotations
@@ -9,6 +10,8 @@ from __future__ import annotations
 import os
 import time
 from contextlib import suppress
+from functools import partial
+from pathlib import Path
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
@@ -17,21 +20,19 @@ from pyesdb.engine.node.catalog.catalog import Record
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.engine.node.lifecycle.listing import Visible, allow_all, status_of
 from pyesdb.engine.node.node import Node
+from pyesdb.engine.node.summaries.reading import StoreFacts, read_facts
+from pyesdb.engine.sqlite import cipher
 from pyesdb.engine.sqlite.files import content_stamp, read_identity
-from pyesdb.engine.store.reader import Reader, open_file
-from pyesdb.engine.store.reading import answers
-from pyesdb.engine.store.reading.browsing.deliveries import subscription_state
+from pyesdb.engine.store import damage
+from pyesdb.engine.store.reader import open_file
 from pyesdb.model.calls.administration import ListFigures
-from pyesdb.model.calls.monitoring import ListSamples, StoreSample, SubscriptionSample
-from pyesdb.model.durations import to_datetime
-from pyesdb.model.errors import PyesdbError
-from pyesdb.model.results import StoreFigures, StoreStatus, SubscriptionFigures
+from pyesdb.model.calls.monitoring import ListSamples, StoreSample
+from pyesdb.model.errors import PyesdbError, StoreStarting
+from pyesdb.model.results import StoreFigures, StoreStatus
 from pyesdb.platform.mutexes import new_lock
 
 BUDGET_S = 5.0
 """Each call reads changed stores for at most this long. Unread stores keep their old sample."""
-SUBSCRIPTIONS_MAX = 100
-"""The maximum number of subscriptions that are reported for one store."""
 
 Stamp = tuple[int, ...]
 """The size and modification time of a store's file and of its WAL."""
@@ -82,6 +83,7 @@ class StoreSampler:
             records = [r for r in node.catalog.records().values() if r.exists and _is_here(node, r)]
             for incarnation in set(self._cache).difference([r.incarnation for r in records]):
                 del self._cache[incarnation]
+                node.use_summaries().forget(incarnation)
             candidates = [
                 self._load_sample(node, record) for record in records if visible(record.store_id)
             ]
@@ -91,8 +93,8 @@ class StoreSampler:
             for cached in sorted(candidates, key=_read_priority):
                 started = time.monotonic()
                 may_read = started < deadline and (cached.read_at > 0 or first_reads_left_s > 0)
-                is_periodic = first_reads_s is not None
-                if is_periodic and _can_reuse_sample(node, cached, may_read=may_read):
+                keeps_status = first_reads_s is not None or _is_plain_and_readable(cached.path)
+                if keeps_status and _can_reuse_sample(node, cached, may_read=may_read):
                     samples.append(cached.sample)
                     continue
                 samples.append(self._refresh_sample(node, cached, may_read=may_read))
@@ -126,7 +128,7 @@ class StoreSampler:
         has_changed = stamp != cached.stamp or applied > cached.applied
         if has_changed and may_read and status is not StoreStatus.STARTING:
             try:
-                sample = _peek_sample(node, record, status)
+                sample = _find_sample(node, record, status) or _peek_sample(node, record)
                 cached = cached._replace(stamp=stamp, applied=applied, read_at=time.monotonic())
                 if status is StoreStatus.FAILED:  # reading has fetched a missing replica
                     status, reason = status_of(node, record)
@@ -154,6 +156,13 @@ def _read_priority(cached: _CachedSample) -> tuple[bool, float, int]:
     return bool(cached.sample.reason), cached.read_at, -max(cached.checked_stamp[1::2], default=0)
 
 
+def _is_plain_and_readable(path: str) -> bool:
+    """Whether an unchanged file needs no `status_of`, which costs many times as much."""
+    folder = path.removesuffix(os.path.basename(path))
+    has_note = os.access(folder + damage.NAME, os.F_OK)
+    return os.access(path, os.R_OK) and not (has_note or os.access(folder + cipher.CHECK, os.F_OK))
+
+
 def _can_reuse_sample(node: Node, cached: _CachedSample, *, may_read: bool) -> bool:
     if cached.sample.reason or content_stamp(cached.path) != cached.checked_stamp:
         return False
@@ -170,40 +179,29 @@ def _last_applied(node: Node, record: Record) -> int:
     return 0 if runtime is None else runtime.applier.newest_entry
 
 
-def _peek_sample(node: Node, record: Record, status: StoreStatus) -> StoreSample:
+def _find_sample(node: Node, record: Record, status: StoreStatus) -> StoreSample | None:
+    """Return a store's cached sample, unless it lacks the reason of a parked event."""
+    facts = None if status is StoreStatus.FAILED else node.use_summaries().find(record)
+    if facts is None:
+        return None
+    pairs = zip(facts.sample.figures.subscriptions, facts.sample.subscriptions, strict=True)
+    lacks_reason = any(counts.parked and not details.last_reason for counts, details in pairs)
+    return None if lacks_reason else facts.sample
+
+
+def _peek_sample(node: Node, record: Record) -> StoreSample:
     """Read a store. If this read has opened the store, close it again."""
-    path = node.layout.file(record.store_id)
+    path, summaries = node.layout.file(record.store_id), node.use_summaries()
     if node.replication and node.running(record.store_id) is None and path.exists():
         # Read the file directly: a runtime would follow the log. Only faulty replicas need one.
-        with suppress(PyesdbError), open_file(path) as reader:
-            if read_identity(reader.connection).get("incarnation") == record.incarnation:
-                return _read(reader, record.store_id, status)
+        with suppress(PyesdbError):
+            return summaries.read_and_save(path, partial(_read_replica, path, record)).sample
     with node.open_stores.visit(record.store_id):
-        runtime = node.runtime_in_any_state(record.store_id, 0.0)
-        return runtime.peek(lambda reader: _read(reader, record.store_id, status), is_brief=True)
+        return summaries.peek(node.runtime_in_any_state(record.store_id, 0.0)).sample
 
 
-def _read(reader: Reader, store_id: str, status: StoreStatus) -> StoreSample:
-    stats = answers.stats(reader)
-    with reader.transaction():
-        names = reader.all("subscriptions_after", "", SUBSCRIPTIONS_MAX)
-        states = [subscription_state(reader, name) for name, _ in names]
-        last = reader.all("created_at", stats.position)
-    subscriptions = [
-        SubscriptionFigures(
-            s.name, s.lag, s.in_flight, s.parked, s.consumers, s.deferred, s.next_deferred, since
-        )
-        for s, since in [(state.info, state.waiting_since) for state in states]
-    ]
-    counts = stats.events, stats.streams, stats.bytes, stats.position
-    return StoreSample(
-        incarnation=0,
-        figures=StoreFigures(store_id, status, *counts, 0, tuple(subscriptions)),
-        is_read=True,
-        last_event=to_datetime(last[0][1]) if last else None,
-        subscription_count=stats.subscriptions,
-        subscriptions=tuple(
-            SubscriptionSample(s.info.position, s.waiting_since, s.last_reason, s.blocked)
-            for s in states
-        ),
-    )
+def _read_replica(path: Path, record: Record) -> StoreFacts:
+    with open_file(path) as reader:
+        if read_identity(reader.connection).get("incarnation") != record.incarnation:
+            raise StoreStarting(f"{path} still belongs to an earlier store. Try again.")
+        return read_facts(reader, record.incarnation)

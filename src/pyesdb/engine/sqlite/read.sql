@@ -69,6 +69,13 @@ FROM event WHERE position > ? AND position < ? ORDER BY position DESC LIMIT ?;
 SELECT position, stream, version, type, id, created, time, content_type, data, metadata, tags
 FROM event WHERE position IN (?);
 
+-- name: last_ids
+SELECT position, id FROM event WHERE position IN (
+    SELECT max(position) FROM event
+    UNION ALL
+    SELECT (SELECT max(position) FROM event INDEXED BY event_by_type WHERE event.type = type.id)
+    FROM type WHERE id > (SELECT max(id) FROM type) - ?);
+
 -- name: id_at
 SELECT id FROM event WHERE position = ?;
 

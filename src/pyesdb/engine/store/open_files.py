@@ -41,6 +41,8 @@ class OpenFiles:
         lock: LockFile | None,
     ) -> None:
         self._queue, self._applier, self._readers, self._lock = queue, applier, readers, lock
+        self.summarize: Callable[[], None] = lambda: None
+        """Saves the store's summary, if the node keeps summaries. Only for the leader."""
         self._is_replica = not isinstance(queue, WriteQueue)
         self.names = NameCache()
         self.sizes = LARGE
@@ -138,23 +140,25 @@ class OpenFiles:
 
     def close(self) -> None:
         """Close the files until the next call, unless a read uses them. Only for the leader."""
+        self.summarize()
         if self._readers.close_if_idle():
             self.is_configured = self._must_close = False
-            is_small = self._is_replica or self.sizes is SMALL
-            if is_small and self._applier.is_open and not self._applier.file.is_wal_empty():
-                self._empty_wal()
+            if self._is_replica or self.sizes is SMALL:
+                self.empty_wal()
             self._applier.close()
             if self._lock is not None:
                 self._lock.close_if_unused()
             self._readers.peak_count = self._readers.open_count
             self.names = NameCache()
 
-    def _empty_wal(self) -> None:
+    def empty_wal(self) -> None:
         """Checkpoint the WAL before the close, which would hold the GIL during its syncs.
 
-        Only the leader of a replica or a small store does this. Other stores leave the checkpoint
-        to the close, which skips it if another process has the file open.
+        Only for the leader. A large store that needs no summary leaves the checkpoint to the close,
+        which skips it if another process has the file open.
         """
+        if not self._applier.is_open or self._applier.file.is_wal_empty():
+            return
         lock = self._lock or NoLockFile()
         try:
             with suppress(PyesdbError):  # the store must close even without a free descriptor
@@ -175,6 +179,13 @@ class OpenFiles:
     def _load_if_closed(self) -> None:
         if not self._applier.is_open:
             self._applier.load()
+
+    def read_as_leader(self, question: Callable[[Reader], T]) -> T:
+        """Read with any connection that is open and free. Raises WouldBlockError otherwise."""
+        with in_sqlite():
+            if (reader := self._applier.file.borrow_reader()) is not None:
+                return question(reader)
+        return self._readers.read_nowait(question, 1 << 20)
 
     def lend(self, question: Callable[[Reader], T]) -> list[T]:
         """See `Lend`. A replica lends nothing, because callers would delay the applying thread."""

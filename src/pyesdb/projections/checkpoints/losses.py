@@ -41,6 +41,8 @@ class Losses(msgspec.Struct, frozen=True, omit_defaults=True):
     """How many events up to `start` were gone when the build began, and are still to be passed."""
     refusal: str = ""
     """Why a worker has not rebuilt these outdated rows by itself. This is no loss."""
+    examined: str = ""
+    """The head at which the store still had the last handled event; see `examined_head`."""
 
     @property
     def kind(self) -> LossKind | None:

@@ -7,6 +7,7 @@ from enum import Enum, auto
 
 import pyesdb
 from pyesdb.projections.checkpoints.checkpoint import CheckpointRow, History, Release
+from pyesdb.projections.checkpoints.examined_head import HeadSummary, is_confirmed
 from pyesdb.projections.checkpoints.failures import FailureKind, is_worth_recording
 from pyesdb.projections.checkpoints.losses import NO_LOSSES, Losses
 from pyesdb.projections.transactions.origin import BatchReader, Origin, Window
@@ -28,6 +29,8 @@ class StoreChange:
     events: Sequence[pyesdb.RecordedEvent]
     open_store: Callable[[], pyesdb.Store | pyesdb.AsyncStore]
     """Returns the handle without I/O. Needed only for a backlog, or to check a checkpoint."""
+    summary: HeadSummary | None = None
+    """The store's summary, until the projection has caught up after a start or a reconnect."""
 
 
 @dataclass(slots=True)
@@ -168,7 +171,7 @@ class StoreTurn:
     def continue_from(self, row: CheckpointRow) -> None:
         """Choose the next step for a checkpoint that this release may continue."""
         self.continue_at(row.position)
-        if not row.handled.id:
+        if is_confirmed(row, self.change.summary):
             self.progress.is_verified = True
         elif not self.progress.is_verified and self.step is not Step.CHECK_HEAD:
             self.step = Step.CHECK_EVENT

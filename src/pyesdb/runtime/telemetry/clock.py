@@ -12,6 +12,11 @@ def now_us() -> int:
     return source() // 1000
 
 
+def system_time_ns() -> int:
+    """Return the time that the system gives to files. `set_source` does not affect it."""
+    return time.time_ns()
+
+
 def is_future(time_us: int) -> bool:
     """Whether a time is more than a minute ahead. Working clocks differ by less."""
     return time_us > source() // 1000 + 60_000_000

@@ -17,6 +17,7 @@ from pyesdb.model import limits
 from pyesdb.model.calls import administration as a
 from pyesdb.model.calls import processes as p
 from pyesdb.model.calls.monitoring import ListNodeWorkers, MeasureServer
+from pyesdb.model.calls.store_summaries import StoreSummary
 from pyesdb.model.error_text import advice, to_message
 from pyesdb.model.errors import StoreNotFound, StoreRemoved
 from pyesdb.model.names import SYSTEM
@@ -109,6 +110,7 @@ class SharedState:
         self.meter = CallMeter(self._stores, options.certificate, options.backups)
         overview = options.overview
         others = overview or siblings
+        database.node.use_summaries()
         self.sampler = Sampler(database, self.meter, others and others.collect_samples)
         space = TransferSpace(
             database.node.layout.base, options.max_transfer_bytes, options.keep_free_bytes
@@ -273,6 +275,14 @@ class SharedState:
             return self.siblings.collect_statistics(read_own, visible)
         local, overview = self.database.statistics(visible), self.options.overview
         return local if overview is None else overview.collect_statistics(local, visible)
+
+    def summarize(self, store_ids: tuple[str, ...]) -> dict[str, StoreSummary]:
+        """Return the summaries of stores, also from the other processes or nodes."""
+        summaries = self.database.administer(a.SummarizeStores(store_ids))
+        if others := self.options.overview or self.siblings:
+            missing = [store_id for store_id in store_ids if store_id not in summaries]
+            summaries |= others.collect_summaries(missing)
+        return summaries
 
     def workers(self, identity: Identity, store_ids: tuple[str, ...] | None = None) -> WorkerView:
         """Return the worker reports of all nodes for these stores. None means all stores."""

@@ -25,8 +25,9 @@ from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.projection_holds import list_holds
 from pyesdb.engine.store.reading import progress
 from pyesdb.model.calls import processes as p
-from pyesdb.model.calls.administration import ListFigures, ListHolds, Request
+from pyesdb.model.calls.administration import ListFigures, ListHolds, Request, SummarizeStores
 from pyesdb.model.calls.monitoring import ListSamples, StoreSample
+from pyesdb.model.calls.store_summaries import StoreSummary
 from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.model.events import Origin
 from pyesdb.model.names import SYSTEM
@@ -178,6 +179,13 @@ class Siblings:
         requests = self._to_all(ListSamples(first_reads_s))
         answers = self._begin(requests, statistics.BUDGET_S + ANSWER_S)()
         return [sample for samples in answers.values() for sample in samples]
+
+    def collect_summaries(self, store_ids: list[str]) -> dict[str, StoreSummary]:
+        """Ask the other processes for the summaries of the stores that they own."""
+        groups = self._group_by_owner(store_ids).items()
+        requests = {number: SummarizeStores(tuple(ids), only_own=True) for number, ids in groups}
+        answers = self._begin(requests)()
+        return {id_: summary for answer in answers.values() for id_, summary in answer.items()}
 
     def collect_holds(self, request: ListHolds) -> list[tuple[str, int]]:
         """See `context.Siblings`."""

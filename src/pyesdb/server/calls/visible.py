@@ -42,6 +42,8 @@ def administer(
     """Answer a request, limited to the stores that the client may see."""
     if isinstance(request, a.ListFigures) and not identity.is_peer:
         return shared.statistics(identity.may_see)
+    if isinstance(request, a.SummarizeStores) and not request.only_own:
+        return shared.summarize(tuple(filter(identity.may_see, request.store_ids)))
     if isinstance(request, (m.ListStoreRows, m.SumUpStores, m.ListSubscriptionRows)):
         hide_paths = partial(shared.paths.answer, identity=identity)
         return MonitoringQueries(

@@ -16,7 +16,6 @@ from collections.abc import Callable, Iterable
 from typing import Literal
 
 from pyesdb.embedded.database import EmbeddedDatabase
-from pyesdb.engine.node.catalog.catalog import Template
 from pyesdb.model.calls.monitoring import Period, StoreSample
 from pyesdb.model.calls.processes import CallStatistics
 from pyesdb.model.errors import DatabaseClosed, Ended, Forked
@@ -74,6 +73,8 @@ class Sampler:
         """The total change of each series over all stores. A store's first read does not count."""
         self._stores: dict[int, SampledStore] = {}
         """The sampled stores, by incarnation."""
+        self._incarnations: dict[str, int] = {}
+        """The keys of `_stores`, by store id."""
         self._catalog_position = -1
         self._last_request_at = -WATCHED_S
         self._wakeup = threading.Event()
@@ -139,26 +140,29 @@ class Sampler:
 
     def _follow_catalog(self) -> None:
         catalog = self.database.node.catalog
-        position = catalog.count()[1]
-        if position == self._catalog_position:
-            return
-        templates: dict[str | None, Template | None] = {None: None}
-        stores: dict[int, SampledStore] = {}
-        for record in catalog.records().values():
+        records, position = catalog.changed_after(self._catalog_position)
+        names = {record.template for record in records if record.template}
+        templates = {name: catalog.template(name) for name in names}
+        # Remove all changed stores first, because a recovery may have given a store another id.
+        previous = {
+            incarnation: self._stores.pop(incarnation)
+            for record in records
+            if (incarnation := self._incarnations.pop(record.store_id, -1)) in self._stores
+        }
+        for record in records:
             if not record.exists:
                 continue
-            if record.template not in templates:
-                templates[record.template] = catalog.template(record.template or "")
-            template = templates[record.template]
-            store = self._stores.pop(record.incarnation, None) or SampledStore(record, template)
+            template = templates.get(record.template or "")
+            store = previous.pop(record.incarnation, None) or SampledStore(record, template)
             if store.record is not record or store.template is not template:
                 store.set_record(record, template)
-            stores[record.incarnation] = store
-        for removed in self._stores.values():
+            self._stores[record.incarnation] = store
+            self._incarnations[record.store_id] = record.incarnation
+        for removed in previous.values():
             if removed.recorded is not None:
                 self._changes["events"] -= removed.recorded.events
                 self._changes["file_bytes"] -= removed.recorded.file_bytes
-        self._stores, self._catalog_position = stores, position
+        self._catalog_position = position
 
     # -- the thread
 

@@ -10,7 +10,7 @@ from pyesdb.model.names import check_store_id
 from pyesdb.runtime.concurrency.blocking import result_of
 from pyesdb.runtime.telemetry.log import Summary
 from pyesdb.runtime.telemetry.log import worker_logger as logger
-from pyesdb.worker.all_stores.lag import find_plan, list_states, measure
+from pyesdb.worker.all_stores.lag import LagMeter, find_plan, list_states
 from pyesdb.worker.all_stores.walk import OnProgress, StoreWalk, combine_errors
 from pyesdb.worker.consumers.skips import read_skips
 from pyesdb.worker.declaration import ConsumerPlan, Declaration
@@ -35,10 +35,10 @@ async def accept_losses(
                 f"This worker does not serve store {store_id!r}, which lacks its prefix or its "
                 "tags. Nothing was accepted."
             )
-    accepted: list[str] = []
+    meter, accepted = LagMeter(database, plan, states), list[str]()
 
     async def accept(store: EitherStore) -> None:
-        entry = await measure(store, plan, is_frozen=states[store.id] == "frozen")
+        entry = await meter.measure(store)
         if entry is None or entry.loss is None:
             return
         if entry.loss not in ACCEPTABLE:

@@ -1,5 +1,7 @@
 """Measures the lag of a consumer or a projection in all stores, without running it."""
 
+from bisect import bisect_left
+from contextlib import suppress
 from datetime import datetime
 
 from pyesdb.api.empty_selections import FAR, explain_far_start, warn_of_no_stores
@@ -8,6 +10,7 @@ from pyesdb.api.sync.store import Store
 from pyesdb.model.calls import queries as q
 from pyesdb.model.calls.administration import ChangedStores
 from pyesdb.model.calls.browsing import PositionsAt
+from pyesdb.model.calls.store_summaries import PAGE_STORES, StoreSummary
 from pyesdb.model.checks import check_progress
 from pyesdb.model.durations import to_us
 from pyesdb.model.errors import HistoryChanged, RequestError, SubscriptionAlreadyExists
@@ -21,17 +24,41 @@ from pyesdb.worker.consumers.deploys import find_subscription, inspect_subscript
 from pyesdb.worker.consumers.skips import describe_skip, find_first_skipped, read_skips
 from pyesdb.worker.declaration import ConsumerPlan, Declaration, Plan, ProjectionPlan
 from pyesdb.worker.status import StoreLag
+from pyesdb.worker.summaries import fetch_summaries, find_as_declared, to_head_summary
+
+
+class LagMeter:
+    """Measures one plan in stores that come in the order of their ids, using their summaries."""
+
+    def __init__(self, database: EitherDatabase, plan: Plan, states: dict[str, str]) -> None:
+        self._backend = get_watched_backend(database)
+        self._plan = plan
+        self._states = states
+        self._store_ids = sorted(states)
+        self._page: dict[str, StoreSummary | None] = {}
+
+    async def measure(self, store: EitherStore) -> StoreLag | None:
+        """Like the function `measure`, which gets the store's summary if there is one."""
+        if store.id not in self._page:
+            start = bisect_left(self._store_ids, store.id)
+            self._page = dict.fromkeys(self._store_ids[start : start + PAGE_STORES])
+            self._page |= await fetch_summaries(self._backend, self._page)
+        is_frozen = self._states[store.id] == "frozen"
+        if summary := self._page[store.id]:
+            with suppress(HistoryChanged):  # the store may have been restored since its summary
+                return await measure(store, self._plan, summary, is_frozen=is_frozen)
+        return await measure(store, self._plan, is_frozen=is_frozen)
 
 
 async def total_lag(declaration: Declaration, name: object, database: EitherDatabase) -> int:
     """See `Worker.lag`."""
     declaration = declaration.resolved(database)
     plan, states = find_plan(declaration, name), await list_states(declaration, database)
-    total = 0
+    meter, total = LagMeter(database, plan, states), 0
 
     async def add(store: EitherStore) -> None:
         nonlocal total
-        entry = await measure(store, plan, is_frozen=False)
+        entry = await meter.measure(store)
         total += (entry.lag or 0) if entry else 0
 
     running = [store_id for store_id, state in states.items() if state == "running"]
@@ -48,10 +75,10 @@ async def list_behind(
     check_progress(on_progress)
     declaration = declaration.resolved(database)
     plan, states = find_plan(declaration, name), await list_states(declaration, database)
-    entries: list[StoreLag] = []
+    meter, entries = LagMeter(database, plan, states), list[StoreLag]()
 
     async def add(store: EitherStore) -> None:
-        if entry := await measure(store, plan, is_frozen=states[store.id] == "frozen"):
+        if entry := await meter.measure(store):
             entries.append(entry)
 
     errors = await StoreWalk(declaration, database, plan).run(
@@ -113,11 +140,17 @@ async def list_states(declaration: Declaration, database: EitherDatabase) -> dic
     return states
 
 
-async def measure(store: EitherStore, plan: Plan, *, is_frozen: bool) -> StoreLag | None:
+async def measure(
+    store: EitherStore, plan: Plan, summary: StoreSummary | None = None, *, is_frozen: bool
+) -> StoreLag | None:
     """Return None if a store is up to date. A frozen store has no lag, but may need a rebuild."""
     if isinstance(plan, ProjectionPlan):
-        status = await plan.status(store)
+        status = await plan.status(store, summary and to_head_summary(summary))
         return to_store_lag(status, plan.projection.version, is_frozen=is_frozen)
+    subscription = summary and find_as_declared(plan, summary)
+    if subscription and not subscription.parked:
+        lag = 0 if is_frozen else subscription.pending
+        return StoreLag(store.id, plan.name, lag) if lag else None
     return await _measure_consumer(store, plan, is_frozen=is_frozen)
 
 

@@ -51,6 +51,11 @@ class Skip(NamedTuple):
     first: int | None
 
 
+def is_skip_record(name: str) -> bool:
+    """Whether the subscription with this name is a record."""
+    return name.startswith(_PREFIX)
+
+
 @asynccontextmanager
 async def recording_skips(
     plan: ConsumerPlan, store: EitherStore, info: SubscriptionInfo
@@ -114,7 +119,7 @@ async def list_records(store: EitherStore, name: str) -> list[SubscriptionInfo]:
     return [
         info
         for info in infos
-        if info.name.startswith(_PREFIX)
+        if is_skip_record(info.name)
         if row and info.custom.get("subscription") == row.number % GENERATION
     ]
 

@@ -15,6 +15,7 @@ from pyesdb.model.losses import LossKind
 from pyesdb.model.subscriptions import DeliveredEvent
 from pyesdb.projections import HandlerFailed, ProjectionSuperseded
 from pyesdb.projections.checkpoints.checkpoint import History
+from pyesdb.projections.checkpoints.examined_head import HeadSummary
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.worker.declaration import ConsumerPlan, Defer, ProjectionPlan
 from pyesdb.worker.jobs.batching import BatchHistory
@@ -68,6 +69,8 @@ class _BaseJob:
     is_running: bool = False
     has_new_work: bool = False
     """Whether new work arrived during the current turn."""
+    is_scanning: bool = False
+    """Whether only a report of all stores has queued the job, and no change of its store."""
     must_poll: bool = True
     """Whether the next turn must query the store, because the feed did not deliver a change."""
     due: float = inf
@@ -167,6 +170,8 @@ class ProjectionJob(_BaseJob):
     """Identifies the read model of the last turn in the reports."""
     history: History | None = None
     """The tenant's `history` in the last turn."""
+    summary: HeadSummary | None = None
+    """The store's summary, from the scan until the job has caught up or the store is reported."""
     was_refused: bool = False
     """Whether the last turn raised HistoryChanged. Only a second one is a failure, because another
     worker may have moved the checkpoint to a restored store that this one has not seen yet."""

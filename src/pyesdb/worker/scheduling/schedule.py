@@ -4,7 +4,8 @@ The schedule is thread-safe, performs no I/O, and gets the time (monotonic) from
 
 Invariants:
 - A job has at most one turn at a time. Detached calls and lanes do not count as turns.
-- After a store is reported as changed, each of its jobs begins another turn, and polls.
+- After a store is reported as changed, each of its jobs begins another turn, and polls. After a
+  report of all stores, a summary may replace that poll (`worker.scan`).
 - A job that has failed gets no turn before its pause has ended.
 """
 
@@ -12,7 +13,7 @@ import heapq
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Hashable, Iterable
 from datetime import timedelta
-from itertools import count
+from itertools import count, islice
 from math import inf
 from typing import NamedTuple
 
@@ -31,7 +32,7 @@ TURN_JOBS_MAX = 100
 OPEN_MAX, OPEN_S = 32, 2.0
 """At most this many stores that the worker has opened stay open, for at most this long."""
 BACKLOG_EVERY = 4
-"""At least one in this many turns goes to the backlog."""
+"""At least one in this many turns goes to the backlog or the scan."""
 AWAY_MAX = 1000
 """The worker keeps the last acks of this many frozen or removed stores, in case they return."""
 
@@ -55,14 +56,20 @@ def count_threads(plans: Collection[Plan], concurrency: int) -> int:
 
 
 class Schedule:
-    """The jobs of all tenants, in two queues and a timer.
+    """The jobs of all tenants, in three queues and a timer.
 
-    Stores that have just changed go first. The backlog holds the jobs that have used up their turn,
-    and all jobs after a start or a reconnect. `max_turns(model)` limits a read model's turns.
+    Stores that have just changed go first. The backlog holds their jobs that have used up a turn.
+    It alternates with the scan, which holds the other jobs after a start or a reconnect. With
+    `holds`, those jobs wait for `release`. `max_turns(model)` limits a read model's turns.
     """
 
     def __init__(
-        self, plans: Iterable[Plan], threads: int, max_turns: Callable[[Hashable], int]
+        self,
+        plans: Iterable[Plan],
+        threads: int,
+        max_turns: Callable[[Hashable], int],
+        *,
+        holds: bool = False,
     ) -> None:
         self._plans = list(plans)
         self.threads = threads
@@ -79,6 +86,12 @@ class Schedule:
         self._shares = ThreadShares(groups, threads, max_turns)
         self._fresh = FairQueue[Job](list(groups), self._shares)
         self._backlog = FairQueue[Job](list(groups), self._shares)
+        self._scan = FairQueue[Job](list(groups), self._shares)
+        self._slow_queues = [self._backlog, self._scan]
+        """The queue that has had a turn least recently comes first."""
+        self._holds = holds
+        self._held: dict[Tenant, None] = {}
+        """The tenants that wait for their summaries, the most recently changed last."""
         self._detached: dict[ActiveTurn, float] = {}
         """When the turn of each detached call or lane began."""
         self._running: dict[Job, float] = {}
@@ -130,10 +143,31 @@ class Schedule:
             tenant.history = tenant.store = None
             for consumer in tenant.consumers:
                 consumer.row = None
+        for projection in tenant.projections:
+            projection.summary = None
+        self._held.pop(tenant, None)
+        if is_held := complete and self._holds:
+            self._held[tenant] = None
         for job in tenant.jobs:
             job.must_poll, job.is_paused = True, job.is_paused and not (complete or is_new)
-            queue = self._backlog if complete else self._fresh
-            self._add_work(job, now, queue, first=is_new and not complete)
+            if is_held:
+                job.lags_since = min(job.lags_since, now)
+                self._scan.discard(job)
+            else:
+                queue = self._scan if complete else self._fresh
+                self._add_work(job, now, queue, first=is_new and not complete)
+
+    def list_held(self, limit: int) -> list[Tenant]:
+        """Return the most recently changed tenants that wait for `release`."""
+        with self._mutex:
+            return list(islice(reversed(self._held), limit))[::-1]
+
+    def release(self, tenant: Tenant, jobs: Iterable[Job], now: float, *, is_changed: bool) -> None:
+        """Queue those jobs of a held tenant that need a turn."""
+        with self._mutex:
+            del self._held[tenant]
+            for job in jobs:
+                self._add_work(job, now, self._backlog if is_changed else self._scan)
 
     def _create_tenant(self, reported: WatchedStore) -> Tenant:
         tenant = Tenant(reported.store_id, reported.incarnation)
@@ -149,6 +183,7 @@ class Schedule:
         """Drop a tenant. Each job gets a last turn, in which it releases what it holds."""
         tenant = self._tenants.pop(store_id)
         tenant.is_removed = True
+        self._held.pop(tenant, None)
         if any(job.claims for job in tenant.consumers):
             self._unavailable[store_id] = tenant
             if len(self._unavailable) > AWAY_MAX:
@@ -170,6 +205,7 @@ class Schedule:
         job.lags_since = min(job.lags_since, now)
         if job.is_running:
             job.has_new_work = True
+            job.is_scanning &= queue is self._scan
         elif not job.is_paused:
             self._queue(job, queue, first=first)
 
@@ -184,9 +220,13 @@ class Schedule:
                     self._set_timer(job)
 
     def _queue(self, job: Job, queue: FairQueue[Job], *, first: bool = False) -> None:
-        if job not in self._fresh and job not in queue:
-            self._backlog.discard(job)
-            queue.add(job, job.plan.name, job.model, first=first)
+        """Add a job to a queue, unless it waits in that queue or in a more urgent one."""
+        if job in self._fresh or job in queue or (queue is self._scan and job in self._backlog):
+            return
+        self._backlog.discard(job)
+        self._scan.discard(job)
+        job.is_scanning = queue is self._scan
+        queue.add(job, job.plan.name, job.model, first=first)
 
     # -- turns
 
@@ -201,10 +241,12 @@ class Schedule:
                     self._queue(job, self._fresh)
             if len(self._closable) > OPEN_MAX or self._next_close_time() <= now:
                 return _close(self._closable.popitem(last=False)[0])
-            queues = self._fresh, self._backlog
+            fresh, slow = [self._fresh], self._slow_queues
             self._turn_count += 1
-            for queue in queues if self._turn_count % BACKLOG_EVERY else reversed(queues):
+            for queue in fresh + slow if self._turn_count % BACKLOG_EVERY else slow + fresh:
                 if jobs := queue.pop(TURN_JOBS_MAX):
+                    if queue is slow[0]:
+                        slow.reverse()
                     self._first_jobs[jobs[0]] = jobs[0].model
                     self._shares.add(jobs[0].plan.name, 1, jobs[0].model)
                     for job in jobs:
@@ -213,6 +255,16 @@ class Schedule:
                         self._closable.pop(job.tenant, None)
                     return jobs
             return None
+
+    def begin_turn(self, job: Job, now: float) -> bool:
+        """Begin a turn that needs no thread. Return False unless the job is idle."""
+        with self._mutex:
+            is_queued = job in self._fresh or job in self._backlog or job in self._scan
+            if is_queued or job.is_running or job.is_paused:
+                return False
+            job.is_running, job.has_new_work, self._running[job] = True, False, now
+            self._closable.pop(job.tenant, None)
+            return True
 
     def end_turn(
         self, job: Job, now: float, due: float, *, paused: bool = False, blocked: bool = False
@@ -229,12 +281,12 @@ class Schedule:
             if due > now and not (paused or blocked):
                 job.lags_since = start if job.has_new_work else inf
             if due <= now:
-                self._queue(job, self._backlog)
+                self._queue(job, self._scan if job.is_scanning else self._backlog)
             elif job.has_new_work and (job.tenant.is_removed or not paused):
                 self._queue(job, self._fresh)
             due = due if paused else min(due, job.requested_due)
             has_timer, job.due, job.requested_due = due == job.due > now, due, inf
-            if due < inf and not has_timer and job not in self._backlog:
+            if due < inf and not has_timer and job not in self._backlog and job not in self._scan:
                 self._set_timer(job)
             if job.tenant.is_open and not _is_in_use(job.tenant):
                 self._closable[job.tenant] = now
@@ -302,7 +354,8 @@ class Schedule:
     def next_time(self) -> float:
         """The time at which `take` will next return work, unless a store changes earlier."""
         with self._mutex:
-            if self._fresh.next_key() or self._backlog.next_key() or len(self._closable) > OPEN_MAX:
+            has_turn = self._fresh.next_key() or self._backlog.next_key() or self._scan.next_key()
+            if has_turn or len(self._closable) > OPEN_MAX:
                 return 0.0
             return min(self._timers[0][0] if self._timers else inf, self._next_close_time())
 
@@ -311,7 +364,8 @@ class Schedule:
         with self._mutex:
             waiting = (due == job.due for due, _, job in self._timers)
             is_working = self._running or self._detached
-            return not (self._fresh or self._backlog or is_working or any(waiting))
+            is_queued = self._fresh or self._backlog or self._scan or self._held
+            return not (is_queued or is_working or any(waiting))
 
     # -- after the last turn
 
@@ -356,7 +410,8 @@ class Schedule:
         with self._mutex:
             jobs = [job for tenant in self._tenants.values() for job in tenant.jobs]
             stores, running = len(self._tenants), self._list_active_turns()
-            busy = {job.tenant for job in (*self._fresh, *self._backlog, *dict(running))}
+            queued = *self._fresh, *self._backlog, *self._scan
+            busy = {job.tenant for job in (*queued, *dict(running))}.union(self._held)
         turns = tuple(
             Turn(job.tenant.store_id, job.plan.name, timedelta(seconds=max(0, now - start)))
             for job, start in running

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from datetime import timedelta
 
 from pyesdb.engine.machine.subscriptions import IN_FLIGHT, RETIRED, decode_clauses, decode_rules
 from pyesdb.engine.store.reader import Reader
@@ -17,10 +16,9 @@ from pyesdb.model.selectors import Selector
 from pyesdb.model.subscriptions import (
     RETRIES_COUNTED,
     RETRIES_LISTED,
-    Kept,
     Retry,
     SubscriptionInfo,
-    SubscriptionSettings,
+    settings_of,
 )
 
 
@@ -98,17 +96,6 @@ def _iter_retries(reader: Reader, number: int, positions: Sequence[int]) -> Iter
                 in_flight=in_flight,
                 due=None if in_flight or not due else to_datetime(due),
             )
-
-
-def settings_of(kept: Kept) -> SubscriptionSettings:
-    """Convert stored rules to the public settings."""
-    return SubscriptionSettings(
-        max_retries=kept.max_retries,
-        ack_timeout=timedelta(microseconds=kept.ack_timeout).total_seconds(),
-        window=kept.window,
-        order=kept.order,
-        on_poison="park_stream" if kept.parks_streams else "park_event",
-    )
 
 
 def subscription(reader: Reader, name: str) -> SubscriptionInfo:

@@ -1,0 +1,1 @@
+"""The summary of each store, which workers and monitoring read without opening the store."""

@@ -1,0 +1,85 @@
+"""The scan: after a report of all stores, their summaries decide which jobs must visit a store.
+
+The feed's loop fetches one page between two pulls, so new events do not wait for the whole scan.
+
+Invariant: a summary is used only if it was read after the last change that the worker has received
+for its store. The feed delivers every later change.
+"""
+
+import time
+
+from pyesdb.api.backend import WatchedDatabase
+from pyesdb.model.calls import queries as q
+from pyesdb.model.calls.store_summaries import PAGE_STORES, StoreSummary
+from pyesdb.model.errors import PyesdbError
+from pyesdb.runtime.telemetry.log import worker_logger as logger
+from pyesdb.worker.consumers.polling import Poller
+from pyesdb.worker.consumers.turns import WAIT_MAX_S
+from pyesdb.worker.jobs.state import ConsumerJob, Job, Tenant
+from pyesdb.worker.scheduling.schedule import Schedule
+from pyesdb.worker.summaries import fetch_summaries, find_as_declared, to_head_summary
+
+
+class StoreScan:
+    """Starts the jobs of the tenants that the schedule holds back after a complete report."""
+
+    def __init__(self, backend: WatchedDatabase, schedule: Schedule, poller: Poller) -> None:
+        self._backend = backend
+        self._schedule = schedule
+        self._poller = poller
+
+    async def run_page(self) -> None:
+        """Compare the next page of stores. The feed must not be read meanwhile."""
+        tenants = self._schedule.list_held(PAGE_STORES)
+        try:
+            self._backend.check_writable()
+            with q.allow_stale_reads():  # the feed reports the entries that the node lacks
+                summaries = await fetch_summaries(self._backend, [t.store_id for t in tenants])
+        except PyesdbError as error:  # if it lasts, the visits and the feed report it
+            if not self._backend.is_connected:
+                raise
+            logger.debug("The worker visits stores whose summaries it cannot fetch: %s", error)
+            summaries = {}
+        now = time.monotonic()
+        for tenant in tenants:
+            summary = summaries.get(tenant.store_id)
+            if summary is not None and _covers_report(summary, tenant):
+                is_changed = _has_new_events(tenant, summary)
+                jobs = self._apply(tenant, summary, now)
+            else:  # after a crash, the stores that were in use have no summary
+                jobs, is_changed = tenant.jobs, bool(summaries)
+            self._schedule.release(tenant, jobs, now, is_changed=is_changed)
+
+    def _apply(self, tenant: Tenant, summary: StoreSummary, now: float) -> list[Job]:
+        """Return the jobs that still need a turn. A projection's turn reads its checkpoint."""
+        head = to_head_summary(summary)
+        tenant.progress = tenant.report_count, q.Reached(summary.entry, summary.position)
+        tenant.history = head.history
+        for projection in tenant.projections:
+            projection.summary = head
+        consumers = [job for job in tenant.consumers if not self._skip_poll(job, summary, now)]
+        return [*consumers, *tenant.projections]
+
+    def _skip_poll(self, job: ConsumerJob, summary: StoreSummary, now: float) -> bool:
+        """Leave a job as a poll without events would. Return False if the job must poll."""
+        subscription = find_as_declared(job.plan, summary)
+        if subscription is None or subscription.pending or not self._schedule.begin_turn(job, now):
+            return False
+        is_skipped, due = self._poller.resume_without_poll(job, subscription), job.due
+        if subscription.due is not None:
+            due = min(due, now + min(WAIT_MAX_S, (subscription.due - summary.clock) / 1_000_000))
+        job.is_scanning = not is_skipped  # a deadline that has passed must not wait for the scan
+        self._schedule.end_turn(job, now, due, blocked=not is_skipped)
+        return is_skipped
+
+
+def _covers_report(summary: StoreSummary, tenant: Tenant) -> bool:
+    return summary.incarnation == tenant.incarnation and summary.entry >= tenant.entry
+
+
+def _has_new_events(tenant: Tenant, summary: StoreSummary) -> bool:
+    """Whether a consumer lags, or a projection whose checkpoint the worker knows."""
+    subscriptions = [(summary.subscriptions or {}).get(job.plan.name) for job in tenant.consumers]
+    return any(subscription and subscription.pending for subscription in subscriptions) or any(
+        job.checkpoint not in (None, summary.position) for job in tenant.projections
+    )
