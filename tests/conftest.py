@@ -89,8 +89,12 @@ def pytest_configure() -> None:
         os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", str(MEMORY))
 
 
-def pytest_unconfigure() -> None:
-    """End the log servers that tests of clusters share."""
+@pytest.hookimpl(trylast=True)  # after the session's fixtures
+def pytest_sessionfinish() -> None:
+    """End the log servers that tests of clusters share.
+
+    A later hook may never run, because pytest-xdist kills a finished worker that is slow to exit.
+    """
     if nodes := sys.modules.get("tests.support.cluster.nodes"):
         nodes.at_the_end.close()
 
