@@ -41,6 +41,7 @@ def test_the_other_nodes_continue_the_continuous_backup_for_a_killed_node(
         purged.delete_stream("s")
         until(lambda: purged.scavenge().erased)
         assert b"needle" not in journal_content(tmp_path)
+        assert operations.erase_backups(db, "purged")
         for store in stores:
             store.append("s", NewEvent("E", b"before"))
         between = datetime.now(UTC)

@@ -2,11 +2,13 @@
 
 import shutil
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryFile
 from time import monotonic
-from typing import NamedTuple
+from typing import IO, NamedTuple
 
+from pyesdb.engine.machine.state import State
 from pyesdb.engine.node import staging
 from pyesdb.engine.node.backups.backup import CATCH_UP_S, write_backup
 from pyesdb.engine.node.node import Node
@@ -51,6 +53,33 @@ class WrittenBase(NamedTuple):
     work_s: float
 
 
+class BaseProgress:
+    """The progress of a base through its three stages: backup, compression and upload."""
+
+    def __init__(self) -> None:
+        self._fraction = 0.0
+        self._upload: tuple[IO[bytes], int] | None = None
+
+    def advance(self, stage: int, done: int, total: int) -> None:
+        """Record the progress within a stage, which counts from 0."""
+        self._fraction = (stage + done / max(1, total)) / 3
+
+    def watch_upload(self, file: IO[bytes]) -> None:
+        """Follow the position in a file, because the cloud library reports no progress."""
+        size = file.tell()
+        file.seek(0)
+        self._upload = file, size
+
+    def measure(self) -> float:
+        """Return the finished fraction. Any thread may call this."""
+        if self._upload is not None:
+            file, size = self._upload
+            with suppress(ValueError):  # the upload has ended, and the file is closed
+                if (position := file.tell()) < size:  # the library first seeks to the end
+                    self.advance(2, position, size)
+        return self._fraction
+
+
 def is_due(span: Span, now: int, window_us: int) -> bool:
     """Whether a span's entries have outgrown its newest base, or that base is too old."""
     base = span.bases[-1]
@@ -67,12 +96,18 @@ def is_delayed(history: History, now: int) -> bool:
 
 
 def write_base(
-    node: Node, bucket: Bucket, order: BaseOrder, session: str, check_running: Callable[[], None]
+    node: Node,
+    bucket: Bucket,
+    order: BaseOrder,
+    session: str,
+    check_running: Callable[[], None],
+    meter: BaseProgress | None = None,
 ) -> WrittenBase:
     """Upload a base backup. It takes effect once a pack records the returned change."""
     began, record, key = monotonic(), order.store.record, order.store.read_key()
+    meter = meter or BaseProgress()
     with staging.new_draft(node) as draft, map_errors(draft.folder):
-        now, store_time = _back_up(node, order, draft.file, check_running)
+        now, store_time = _back_up(node, order, draft.file, check_running, meter)
         time = max(now, store_time, order.after + 1)
         size = draft.file.stat().st_size
         manifest = backup_format.read_manifest(draft.file)
@@ -80,7 +115,7 @@ def write_base(
             raise StoreRemoved(f"Store {record.store_id!r} was replaced during its backup.")
         span = order.span or objects.span_id(order.erasure, time, session)
         name = objects.base_name(record.incarnation, span, manifest.seq, time)
-        _upload(bucket, name, draft.file, check_running)
+        _upload(bucket, name, draft.file, check_running, meter)
     chain = bytes.fromhex(manifest.chain)
     written = now if is_future(time) else 0
     base = Base(name, Point(manifest.seq, chain, time), size, written, manifest.key)
@@ -93,15 +128,16 @@ def write_base(
 
 
 def _back_up(
-    node: Node, order: BaseOrder, path: Path, check_running: Callable[[], None]
+    node: Node, order: BaseOrder, path: Path, check_running: Callable[[], None], meter: BaseProgress
 ) -> tuple[int, int]:
     """Write a backup. Return the system time and the store's clock just after the snapshot."""
-    store_id, times = order.store.record.store_id, list[tuple[int, int]]()
+    store_id, times = order.store.record.store_id, list[tuple[int, State]]()
 
-    def on_progress(_: int, __: int) -> None:
+    def on_progress(done: int, total: int) -> None:
         check_running()
+        meter.advance(0, done, total)
         if not times:
-            times.append((now_us(), runtime.peek(progress.state).clock))
+            times.append((now_us(), runtime.peek(progress.state)))
 
     with node.open_stores.visit(store_id, keep_if_used=False):
         runtime = node.runtime(store_id)
@@ -111,14 +147,22 @@ def _back_up(
         if not order.span:  # a stale replica must not start the newest span
             runtime.catch_up(CATCH_UP_S)
         write_backup(node, store_id, path, on_progress, sync=False)
-    return times[0]
+        now, state = times[0]
+        if backup_format.read_manifest(path).seq > state.seq:  # a compact copy may be later
+            now, state = now_us(), runtime.peek(progress.state)
+    return now, state.clock
 
 
-def _upload(bucket: Bucket, name: str, path: Path, check_running: Callable[[], None]) -> None:
+def _upload(
+    bucket: Bucket, name: str, path: Path, check_running: Callable[[], None], meter: BaseProgress
+) -> None:
+    size = path.stat().st_size
     with TemporaryFile(dir=path.parent) as compressed:
         with path.open("rb") as source:
             while chunk := source.read(CHUNK_BYTES):
                 check_running()
                 compressed.write(objects.to_frame(chunk))
+                meter.advance(1, source.tell(), size)
         remove_file(path)
+        meter.watch_upload(compressed)
         bucket.upload(name, compressed)

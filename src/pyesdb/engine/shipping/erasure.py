@@ -7,6 +7,7 @@ can restore the erased data.
 import os
 import shlex
 import time
+from collections.abc import Collection
 from contextlib import closing, suppress
 from math import inf
 from pathlib import Path
@@ -21,6 +22,7 @@ from pyesdb.engine.shipping.bucket import open_bucket
 from pyesdb.engine.shipping.history import PURGED, Change
 from pyesdb.engine.shipping.probe import probe
 from pyesdb.engine.shipping.replay import SCRATCH_PREFIX
+from pyesdb.engine.shipping.report import FOLD
 from pyesdb.engine.shipping.requests import list_erasures, list_windows
 from pyesdb.engine.shipping.shipper import Shipper
 from pyesdb.engine.shipping.view import BucketView
@@ -36,6 +38,8 @@ from pyesdb.runtime.telemetry.log import log_done
 
 ERASURE_WAIT_S = 45.0
 """How long a request waits for an erasure, which takes up to three rounds in a cluster."""
+STALLED_S = 600.0
+"""An upload has stalled after this time without progress. A slow link needs minutes for a part."""
 _POLL_S = 0.5
 _ERASED = "Erased the past of store %s from %s"
 _ERASER = "_eraser"
@@ -75,13 +79,16 @@ def _record_erasure(node: Node, store_id: str, incarnations: list[int]) -> None:
     )
 
 
-def finish_erasure(context: RequestContext, store_id: str) -> bool:
-    """Wait briefly for the erasures of an id. Returns whether no bucket has the erased data."""
+def finish_erasure(context: RequestContext, store_id: str, limit_s: float | None = None) -> bool:
+    """Wait for the erasures of an id. Returns whether no bucket has the erased data.
+
+    With `limit_s`, it waits up to that long while an upload advances. Otherwise it waits briefly.
+    """
     began, node = time.monotonic(), context.node
     remove_leftovers(SCRATCH_PREFIX)  # a killed test of the backup may have left the store
     if erasures := control.bucket_url(node) and list_erasures(node, store_id):
         try:
-            if control.may_be_copy(node) or not _wait_for_erasures(context, erasures):
+            if control.may_be_copy(node) or not _wait_for_erasures(context, erasures, limit_s):
                 return False
         except PyesdbError as error:
             logger.warning("The bucket may still have erased data of store %s: %s", store_id, error)
@@ -92,8 +99,38 @@ def finish_erasure(context: RequestContext, store_id: str) -> bool:
     return is_erased
 
 
-def _wait_for_erasures(context: RequestContext, erasures: dict[int, int]) -> bool:
+class _UploadWatch:
+    """Follows the bases and the fold that an erasure waits for, on all nodes."""
+
+    def __init__(self, node: Node, incarnations: Collection[int]) -> None:
+        self._node, self._incarnations = node, incarnations
+        self._furthest: dict[int, float] = {}
+        """A failed upload starts again, so only progress past this point counts."""
+        self._advanced_at = -inf
+        self.percent = 0
+
+    def is_advancing(self) -> bool:
+        """Whether an upload is running, and has recently advanced."""
+        others = self._node.erasure.collect_uploads() if self._node.erasure else []
+        running = [
+            (key, fraction)
+            for uploads in (control.measure_uploads(self._node), *others)
+            for key, fraction in uploads.items()
+            if key == FOLD or key in self._incarnations
+        ]
+        for key, fraction in running:
+            if fraction > self._furthest.get(key, -inf):
+                self._furthest[key], self._advanced_at = fraction, time.monotonic()
+            if key != FOLD:
+                self.percent = int(100 * fraction)
+        return bool(running) and time.monotonic() - self._advanced_at < STALLED_S
+
+
+def _wait_for_erasures(
+    context: RequestContext, erasures: dict[int, int], limit_s: float | None
+) -> bool:
     node, deadline = context.node, time.monotonic() + ERASURE_WAIT_S
+    end, uploads = time.monotonic() + (limit_s or inf), _UploadWatch(node, erasures)
     folder = control.current_folder(node)
     view = BucketView(open_bucket(folder.url, folder.database))
     if journals.has_shipper(node):
@@ -103,10 +140,13 @@ def _wait_for_erasures(context: RequestContext, erasures: dict[int, int]) -> boo
             shipper.ship()
         deadline = -inf
     while not folding.has_erased(view.refresh(), erasures):
-        if time.monotonic() >= deadline:
+        now = time.monotonic()
+        if limit_s and uploads.is_advancing():
+            deadline = now + ERASURE_WAIT_S
+        if now >= min(deadline, end):
             return False
         if context.on_progress is not None:
-            context.on_progress(0, 1)  # raises an error if the server stops
+            context.on_progress(uploads.percent, 100)  # raises an error if the server stops
         time.sleep(_POLL_S)
     return True
 

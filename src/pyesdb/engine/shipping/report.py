@@ -13,6 +13,8 @@ from pyesdb.platform.files import replace_file
 from pyesdb.platform.processes import get_boot_id
 
 FILE_NAME = ".pyesdb.backup"
+FOLD = -1
+"""The key of a running fold among the uploads. No store has this incarnation."""
 _INTERVALS_MAX = 9
 
 
@@ -46,6 +48,8 @@ class Report(msgspec.Struct, frozen=True):
     confirmation: Confirmation = Confirmation()
     folder: str = ""
     """The folder's name after a take-back. A rebuilt catalog recovers this name and `url`."""
+    uploads: dict[int, float] = {}
+    """See `MeasureUploads`."""
 
     @property
     def usual_interval(self) -> int:
