@@ -161,3 +161,12 @@ def test_another_node_confirms_the_last_entry_of_a_store_only_after_a_barrier(
         outage = AsyncMock(side_effect=pyesdb.LeaderUnavailable("no majority"))
         with patch.object(type(replica), "catch_up_async", outage):
             assert peers.confirm("shop", replica.incarnation, LONGEST_S) is None
+
+
+def test_a_long_load_on_a_lagging_node_stores_no_deleted_state(served: Served) -> None:
+    store = served.nodes.databases[2].store("shop")
+    store.append("s", [NewEvent("E", 100) for _ in range(5)])
+    with lagging(node_of(served.nodes.databases[0]).runtime("shop")):
+        store.delete_stream("s")
+        store.append("s", NewEvent("E", 1))
+        assert handle_sync(served.url(0), "s", lambda _: None, snapshot_every=2).state == 1

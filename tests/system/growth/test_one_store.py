@@ -201,6 +201,7 @@ QUERIES = [
     query(q.StreamNames("", "order-0050", 5, False)),
     query(q.TrackedPosition("source")),
     query(q.CommandOutcome(bytes(16))),
+    query(q.Snapshots(None, "ledger", "st"), "the newest of each source"),
     query(q.Snapshots(None, None), "all", grows="returns every snapshot"),
     query(q.SnapshotAt("state", "ledger", 50), "a version"),
     query(q.SnapshotAt("state", "ledger", None), "the newest"),
