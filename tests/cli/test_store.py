@@ -152,7 +152,11 @@ def test_scavenge_reports_remaining_data_and_the_remedy(
     traces = shell("store", "scavenge", "default")
     assert "1 event removed" in traces.out
     assert "Scavenge again with a rewrite (`--rewrite`)" in traces.err
-    assert shell("store", "scavenge", "default", "--rewrite").err == ""
+    assert "pyesdb store scavenge default --rewrite" in shell("doctor").out
+    rewritten = shell("store", "scavenge", "default", "--rewrite")
+    assert rewritten.err == ""
+    assert "writes for about 1 second, and needs up to 10 MB" in rewritten.lines[0]
+    assert "--rewrite" not in shell("doctor").out
     assert shell("store", "scavenge", "default", "--json").documents[0]["erased"] is True
 
 

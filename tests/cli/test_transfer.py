@@ -156,9 +156,11 @@ def test_a_terminal_shows_a_progress_bar(
             bar.at(0, 0)
             bar.at(50, 100)
             bar.at(100, 100)
+            bar.wait("finishing")
         captured = capsys.readouterr()
         assert captured.out == ""
         assert ("importing" in captured.err) is not as_json
+        assert ("finishing" in captured.err) is not as_json
         if not with_rich and not as_json:
             assert "] 100 %" in captured.err
             assert captured.err.endswith(" \r")

@@ -29,7 +29,7 @@ def test_stats_work_for_one_store_and_for_all(filled: Shell) -> None:
     assert row.pop("bytes") > 0
     assert row == {
         "store": "acme", "events": 2, "streams": 1, "position": 2, "snapshots": 0,
-        "subscriptions": 0,
+        "needs_rewrite": False, "subscriptions": 0,
     }  # fmt: skip
     rows = filled("store", "stats", "--json").documents
     assert [(row["store"], row["events"]) for row in rows] == [("acme", 2), ("default", 0)]

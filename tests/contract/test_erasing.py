@@ -148,13 +148,16 @@ def test_a_large_file_is_rewritten_on_request(
     monkeypatch.setattr(scavenging, "REWRITE_BYTES", 1000)
     fill(shop)
     shop.delete_stream(f"customer-{MARKER}")
+    assert not shop.stats().needs_rewrite
     assert not is_clean(shop.scavenge())
     db.backup_store("shop", tmp_path / "after.backup")
+    assert shop.stats().needs_rewrite
     db.copy_store("shop", "copy")
     assert found(tmp_path / "after.backup", data_dir / "stores" / "copy") == {}
     assert db.restore_backup(tmp_path / "after.backup", as_="again").verify().ok
     assert is_clean(shop.scavenge(rewrite=True))
     assert found(data_dir) == {}
+    assert not shop.stats().needs_rewrite
     assert is_clean(shop.scavenge())  # it knows that nothing was removed since
 
 

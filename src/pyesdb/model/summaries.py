@@ -5,7 +5,18 @@ from collections.abc import Iterator
 from pyesdb.model.results import RecoveryResult, RedactionResult
 from pyesdb.model.wording import plural, printable
 
+REWRITE_BYTES_PER_S = 64 << 20
+"""The usual speed of a rewrite on a small server."""
 _PREVIEW_BYTES = 2000
+
+
+def describe_rewrite(file_bytes: int) -> str:
+    """Estimate what the rewrite of a file costs. It writes a copy, and then the WAL."""
+    pause_s, megabytes = 1 + file_bytes // REWRITE_BYTES_PER_S, 10 * (1 + 2 * file_bytes // 10**7)
+    return (
+        f"A rewrite stops the store's writes for about {plural(pause_s, 'second')}, and needs up "
+        f"to {megabytes:,} MB of free disk space."
+    )
 
 
 def describe_recovery(result: RecoveryResult) -> str:

@@ -249,6 +249,11 @@ def _check_store(db: pyesdb.Database, info: pyesdb.StoreInfo) -> Iterator[Findin
             return
         if has_failed:  # the damage is in a part of the file that this check did not read
             yield _report_open_failure(store_id, to_message(info.reason))
+        if stats.needs_rewrite:
+            yield Finding(
+                "stores", "hint", f"{store_id}: removed data waits for a rewrite of its file",
+                f"run `pyesdb store scavenge {store_id} --rewrite`, which pauses its writes",
+            )  # fmt: skip
         for setting, counter in _LIMITS.items():
             limit, value = getattr(info.config, setting), getattr(stats, counter)
             if limit is not None and value >= limit * LIMIT_HINT_FRACTION:

@@ -115,6 +115,18 @@ def test_a_store_can_be_scavenged_and_verified(
     assert f"{store.id} is intact The check read 1 event " in result
 
 
+def test_a_store_shows_its_pending_rewrite_until_it_is_done(
+    admin: Browser, store: pyesdb.Store, base: str
+) -> None:
+    store.delete_stream("order-1")
+    store.scavenge(rewrite=False)
+    assert f"scavenge {store.id} --rewrite" in admin.get(base).one("#pending-rewrite").text
+    assert "Rewrite" in admin.get(f"/?q={store.id}").one(f"#store-{store.id}").text
+    assert "stops the store's writes for about" in admin.get(f"{base}/scavenge").one("main").text
+    admin.act(f"{base}/scavenge", rewrite="on")
+    assert admin.get(base).one("#pending-rewrite").text == ""
+
+
 def test_a_reader_has_no_controls_and_is_refused(
     reader: Browser, db: pyesdb.Database, store: pyesdb.Store, base: str
 ) -> None:

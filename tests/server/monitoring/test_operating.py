@@ -92,6 +92,20 @@ def test_metrics_name_the_stores_of_their_reader_only(db: pyesdb.Database) -> No
     assert "pyesdb_connections" not in own
 
 
+def test_a_pending_rewrite_keeps_its_series_until_it_is_done(
+    db: pyesdb.Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store, application = db.create_store("last"), app(db, lambda _: EVERYBODY)
+    store.append("s", pyesdb.NewEvent("E"))
+    store.delete_stream("s")
+    store.scavenge(rewrite=False)
+    with monkeypatch.context() as patch:
+        patch.setattr(series_limits, "STORES_MAX", 1)
+        assert read(application)["pyesdb_store_needs_rewrite", "last"] == 1
+    store.scavenge(rewrite=True)
+    assert read(application)["pyesdb_store_needs_rewrite", "last"] == 0
+
+
 def test_the_number_of_series_is_bounded(
     db: pyesdb.Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -1,13 +1,16 @@
 """Shows the progress of long calls as a bar on stderr, but only on a terminal."""
 
 import sys
+import threading
 from collections.abc import Generator
 from contextlib import contextmanager
+from itertools import count
 from typing import TYPE_CHECKING
 
 import click
 
 from pyesdb.cli.options.settings import current
+from pyesdb.runtime.concurrency.threads import spawn_thread
 
 if TYPE_CHECKING:
     from rich.progress import Progress
@@ -21,18 +24,35 @@ class _PlainBar:
 
     def __init__(self, label: str) -> None:
         self._label = label
-        self._shown_percent = -1
+        self._line = ""
+        self._ended = threading.Event()
+        self._clock: threading.Thread | None = None
+
+    def _show(self, line: str) -> None:
+        if line != self._line:
+            click.echo(f"\r{line:<{len(self._line)}}", err=True, nl=False)
+            self._line = line
 
     def at(self, done: int, total: int) -> None:
         percent = min(100, 100 * done // total) if total else 0
-        if percent != self._shown_percent:
-            self._shown_percent = percent
-            full = "#" * (_WIDTH * percent // 100)
-            click.echo(f"\r{self._label} [{full:<{_WIDTH}}] {percent:>3} %", err=True, nl=False)
+        full = "#" * (_WIDTH * percent // 100)
+        self._show(f"{self._label} [{full:<{_WIDTH}}] {percent:>3} %")
+
+    def wait(self, label: str) -> None:
+        def count_seconds() -> None:
+            for seconds in count():
+                self._show(f"{label}: {seconds} s")
+                if self._ended.wait(1):
+                    return
+
+        self._clock = self._clock or spawn_thread("pyesdb-progress", count_seconds)
 
     def end(self) -> None:
-        if self._shown_percent >= 0:
-            click.echo(f"\r{'':<{len(self._label) + _WIDTH + 9}}\r", err=True, nl=False)
+        self._ended.set()
+        if self._clock is not None:
+            self._clock.join()
+        if self._line:
+            click.echo(f"\r{'':<{len(self._line)}}\r", err=True, nl=False)
 
 
 class _RichBar:
@@ -46,12 +66,19 @@ class _RichBar:
     def at(self, done: int, total: int) -> None:
         self._bar.update(self._task, completed=done, total=total or None)
 
+    def wait(self, label: str) -> None:
+        self._bar.remove_task(self._task)
+        self._task = self._bar.add_task(label, total=None)
+
     def end(self) -> None:
         self._bar.stop()
 
 
 class _NoBar:
     def at(self, done: int, total: int) -> None:
+        pass
+
+    def wait(self, label: str) -> None:
         pass
 
     def end(self) -> None:
@@ -74,7 +101,10 @@ def _create_bar(label: str) -> Bar:
 
 @contextmanager
 def progress(label: str) -> Generator[Bar]:
-    """Show a bar. Pass its `at(done, total)` as `on_progress=`. A total of 0 means unknown."""
+    """Show a bar. Pass its `at(done, total)` as `on_progress=`. A total of 0 means unknown.
+
+    `wait(label)` begins a last step that has no counts.
+    """
     bar = _create_bar(label)
     try:
         yield bar

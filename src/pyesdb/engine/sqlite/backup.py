@@ -8,16 +8,21 @@ Invariants: a copy has pages of one snapshot only, and no later commits; each pa
 """
 
 import os
+import threading
 from collections.abc import Callable, Generator
 from contextlib import closing
 from pathlib import Path
 
+import apsw
+
 from pyesdb.engine.sqlite import cipher, files
 from pyesdb.engine.sqlite.errors import FAILURES, map_errors, system_errno, translate
+from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.engine.sqlite.statements import Row, statement
-from pyesdb.model.errors import Corrupt, PyesdbError, Unavailable
+from pyesdb.model.errors import Corrupt, Forked, PyesdbError, Unavailable
 from pyesdb.model.keys import Key
 from pyesdb.platform.files import CREATE_NEW, remove_file, rename
+from pyesdb.runtime.concurrency.threads import run_on_thread
 
 OnProgress = Callable[[int, int], None]
 """Called with (bytes done, bytes total)."""
@@ -28,6 +33,8 @@ Steps = Generator[tuple[int, int]]
 STEP_PAGES = 256
 """Pages between two calls of a progress function: 1 MiB."""
 
+_PAGE_BYTES, _HEADER_BYTES = 4096, 100
+_POLL_S = 0.05
 _DENSE = "-dense"
 _SUFFIXES = ("", "-journal", "-wal", "-shm", _DENSE)
 
@@ -69,16 +76,40 @@ class FileSnapshot:
         except PyesdbError:
             raise
         except FAILURES as error:
-            translated = translate(error, target, errno)
-            if isinstance(translated, Corrupt):  # the damage is in the source
-                translated = translate(error, self.path)
-            raise translated from error
+            raise self._translate(error, target, errno) from error
 
     def _copy(self, target: files.FileConnection) -> Steps:
         page_size = self.connection.pragma("page_size")
         with closing(target.copy_from(self.connection, STEP_PAGES)) as steps:
             for done, total in steps:
                 yield done * page_size, total * page_size
+
+    def copy_compactly(self, target: Path) -> Steps:
+        """Like `copy`, but without free pages and other traces of removed data.
+
+        VACUUM cannot run in a transaction, so the copy may have later commits. Afterwards, this
+        object therefore reads the copy.
+        """
+        source = self.connection
+        with map_errors(self.path):
+            total = (source.pragma("page_count") - source.pragma("freelist_count")) * _PAGE_BYTES
+            source.execute("ROLLBACK; PRAGMA query_only=0").fetchall()
+        try:
+            yield from _vacuum_in_steps(source, target, total, encrypted=self.key is not None)
+        except PyesdbError:
+            raise
+        except FAILURES as error:
+            raise self._translate(error, target, system_errno(source)) from error
+        with map_errors(target):
+            source.close()
+            self.connection = files.open_keyed(target, self.key, read_only=False)
+            self.identity = files.read_identity(self.connection)
+        yield total, total
+
+    def _translate(self, error: BaseException, target: Path, errno: int) -> PyesdbError:
+        """Blame the source for damage, and the target for any other error."""
+        translated = translate(error, target, errno)
+        return translate(error, self.path) if isinstance(translated, Corrupt) else translated
 
     def check(self) -> None:
         """Raise Unavailable if the pages that were read may be inconsistent. A retry succeeds."""
@@ -132,23 +163,95 @@ def erase_removed_data(path: Path, key: Key | None) -> None:
 
 
 def compact(connection: files.FileConnection, path: Path, *, encrypted: bool) -> None:
-    """Rewrite a staging file without its free pages and their content; closes `connection`.
-
-    VACUUM writes pages before the header that enables checksums, so a second copy adds the
-    checksums. An encrypted file has no checksums and keeps its key.
-    """
+    """Rewrite a staging file without its free pages and their content; closes `connection`."""
     vacuumed = Path(f"{path}{_DENSE}")
     os.close(os.open(vacuumed, CREATE_NEW, 0o600))
-    connection.vacuum_into(vacuumed)
+    _vacuum(connection, vacuumed, lambda: None, encrypted=encrypted)
     connection.close()
     for suffix in _SUFFIXES[:-1]:
         remove_file(f"{path}{suffix}", missing_ok=True)
+    rename(vacuumed, path)
+
+
+def _vacuum_in_steps(
+    source: files.FileConnection, target: Path, total: int, *, encrypted: bool
+) -> Steps:
+    """Run `_vacuum` on another thread, because a progress function must not run inside SQLite."""
+    done, cancelled, pid = threading.Event(), threading.Event(), os.getpid()
+    errors: list[BaseException] = []
+
+    def check() -> None:
+        if cancelled.is_set():
+            raise Unavailable("The copy was cancelled.")
+
+    def run() -> None:
+        try:
+            _vacuum(source, target, check, encrypted=encrypted)
+        except BaseException as error:  # noqa: BLE001  (the calling thread raises it)
+            errors.append(error)
+        done.set()
+
+    os.close(os.open(target, CREATE_NEW, 0o600))
+    run_on_thread(run)
+    try:
+        while not done.wait(_POLL_S):
+            if os.getpid() != pid:
+                raise Forked("This process was forked during a copy, which its parent continues.")
+            if size := files.size_with_wal(target):
+                yield min(size, total), total
+    finally:
+        if os.getpid() == pid:
+            cancelled.set()
+            done.wait()
+    if errors:
+        raise errors.pop()
+
+
+def _vacuum(
+    source: files.FileConnection, target: Path, check: Callable[[], None], *, encrypted: bool
+) -> None:
+    """Write a compact copy into an empty file. An encrypted file has no checksums, but its key."""
     if encrypted:
-        rename(vacuumed, path)
+        source.vacuum_into(target.absolute(), check=check)
         return
-    with closing(files.open_raw(vacuumed)) as source, closing(_create_target(path, None)) as target:
-        run_steps(target.copy_from(source, STEP_PAGES), None)
-    delete_copy(vacuumed)
+    _enable_checksums(source, target)
+    source.vacuum_into(target.absolute(), check=check)
+    if _lacks_checksums(target):  # another version of SQLite may behave differently
+        rename(target, unchecked := Path(f"{target}{_DENSE}"))
+        with (
+            closing(files.open_raw(unchecked)) as raw,
+            closing(_create_target(target, None)) as new,
+        ):
+            run_steps(new.copy_from(raw, STEP_PAGES), lambda _, __: check())
+        delete_copy(unchecked)
+
+
+def _enable_checksums(source: files.FileConnection, target: Path) -> None:
+    """Make the next VACUUM INTO write checksums from its first page on.
+
+    The checksum VFS starts when it sees a file's header, but VACUUM writes the header last, and
+    accepts only an empty file. So when VACUUM has opened the file, the VFS reads a header from it.
+    """
+    with in_sqlite():
+        header = source.read("main", 0, 0, _HEADER_BYTES)[1]
+
+    def on_action(action: int, _: object, __: object, schema: str | None, ___: object) -> int:
+        if action == apsw.SQLITE_CREATE_TABLE and schema and not target.stat().st_size:
+            with target.open("r+b", buffering=0) as file:
+                file.write(header)
+                source.read(schema, 0, 0, _HEADER_BYTES)
+                file.truncate(0)
+        return apsw.SQLITE_OK
+
+    source.authorizer = on_action
+
+
+def _lacks_checksums(path: Path) -> bool:
+    """Whether a page with content has zeros in the place of its checksum."""
+    missing = bytes(files.CHECKSUM_BYTES)
+    with path.open("rb", buffering=STEP_PAGES * _PAGE_BYTES) as file:
+        pages = iter(lambda: file.read(_PAGE_BYTES), b"")
+        return any(page.endswith(missing) and any(page) for page in pages)
 
 
 def delete_copy(path: Path) -> None:

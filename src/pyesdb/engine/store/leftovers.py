@@ -10,6 +10,7 @@ from pathlib import Path
 
 from pyesdb.engine.machine.forgetting import CLEAN, FORGOTTEN, mentions_deleted_stream, quotes_text
 from pyesdb.engine.machine.scavenge import NeededEvents
+from pyesdb.engine.machine.state import State
 from pyesdb.engine.machine.stored_appends import to_record
 from pyesdb.engine.store.reader import Reader
 from pyesdb.model.commands import Forget, with_digest
@@ -23,6 +24,9 @@ _STREAMS = 1000
 Key = tuple[bytes, bytes]
 Ids = tuple[int, int, int]
 """The ids of a stream, a type and a tag."""
+_CACHED_MAX = 20_000
+_rewrite_needs: dict[tuple[object, ...], bool] = {}
+"""The results of `needs_rewrite`, by a store and its counters. They outlive its connections."""
 
 
 def plan_name_erasure(reader: Reader, after: Ids) -> tuple[Forget | None, Ids]:
@@ -83,6 +87,24 @@ def removal_state(reader: Reader) -> tuple[int, bool]:
         meta = dict(reader.all("meta"))
         count = reader.all("reclaimed")[0][0] + meta.get(FORGOTTEN, 0)
     return count, count == meta.get(CLEAN, 0)
+
+
+def needs_rewrite(reader: Reader, state: State) -> bool:
+    """Whether removed data waits for a rewrite. Call it in the transaction that has read `state`.
+
+    The removal count takes a walk through all streams, so it is read only after a change.
+    """
+    meta = dict(reader.all("meta"))
+    scavenged, forgotten = state.position - state.events, meta.get(FORGOTTEN, 0)
+    if not (scavenged or forgotten):
+        return False
+    cleaned = meta.get(CLEAN, 0)
+    key = reader.connection.filename, meta.get("incarnation"), scavenged, forgotten, cleaned
+    if (is_needed := _rewrite_needs.get(key)) is None:
+        if len(_rewrite_needs) >= _CACHED_MAX:
+            _rewrite_needs.clear()
+        is_needed = _rewrite_needs[key] = reader.all("reclaimed")[0][0] + forgotten != cleaned
+    return is_needed
 
 
 def last_hidden_position(reader: Reader) -> int:

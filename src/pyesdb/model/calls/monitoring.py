@@ -78,6 +78,7 @@ class StoreRow(msgspec.Struct, frozen=True):
     attention: list[Attention]
     rates: Curve | None
     """Events per minute, if the request has a period."""
+    needs_rewrite: bool = False
 
 
 class StoreList(msgspec.Struct, frozen=True):

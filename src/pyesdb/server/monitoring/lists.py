@@ -141,6 +141,7 @@ class MonitoringQueries:
             streams=figures.streams,
             bytes=figures.bytes,
             file_bytes=figures.file_bytes,
+            needs_rewrite=figures.needs_rewrite,
             position=figures.position,
             last_event=sample.last_event,
             rate=store.rate,

@@ -56,6 +56,10 @@ _GAUGES: dict[str, tuple[str, Callable[[StoreFigures], float]]] = {
     "streams": ("Streams.", lambda f: f.streams),
     "event_bytes": ("Bytes of the events, which max_bytes limits.", lambda f: f.bytes),
     "file_bytes": ("Bytes of the files.", lambda f: f.file_bytes),
+    "needs_rewrite": (
+        "1: removed data waits for `pyesdb store scavenge --rewrite`.",
+        lambda f: f.needs_rewrite,
+    ),
     "failed": ("1: the store cannot be used.", lambda f: f.status == StoreStatus.FAILED),
 }
 """The gauges of each store."""

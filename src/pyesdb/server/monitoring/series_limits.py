@@ -31,6 +31,7 @@ def choose_stores(
     """Choose the stores with a problem, then the `used` ones, then the others by id."""
     problems: list[Callable[[StoreFigures], float]] = [
         lambda store: store.status is StoreStatus.FAILED,
+        lambda store: store.needs_rewrite,
     ]
     if backups is not None:
         problems.append(lambda store: now - backups.get(store.store_id, 0.0) - _USUAL_BACKUP_AGE_S)

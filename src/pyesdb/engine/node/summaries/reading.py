@@ -6,6 +6,7 @@ from math import inf
 
 import msgspec
 
+from pyesdb.engine.store import leftovers
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading import progress
 from pyesdb.engine.store.reading.browsing.deliveries import subscription_state
@@ -34,7 +35,7 @@ class StoreFacts(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 def read_facts(reader: Reader, incarnation: int) -> StoreFacts:
-    """Read the facts of a store. The cost does not depend on its events or streams."""
+    """Read the facts of a store. Only the first read after a removal visits all its streams."""
     with reader.transaction():
         state = progress.state(reader)
         rows = reader.all("subscriptions_after", "", EXAMINED_MAX)
@@ -45,6 +46,7 @@ def read_facts(reader: Reader, incarnation: int) -> StoreFacts:
             subscriptions = {s.info.name: _summarize_subscription(reader, s.info) for s in states}
         last = reader.all("created_at", state.position)
         last_ids = dict(reader.all("last_ids", TYPES_MAX))
+        needs_rewrite = leftovers.needs_rewrite(reader, state)
     # Alerts need the subscriptions with parked events, and then those that have waited longest.
     states.sort(
         key=lambda s: (not s.info.parked, s.waiting_since.timestamp() if s.waiting_since else inf)
@@ -63,7 +65,9 @@ def read_facts(reader: Reader, incarnation: int) -> StoreFacts:
     counts = state.events, state.streams, state.bytes, state.position
     sample = StoreSample(
         incarnation=incarnation,
-        figures=StoreFigures("", StoreStatus.RUNNING, *counts, 0, tuple(map(_to_figures, states))),
+        figures=StoreFigures(
+            "", StoreStatus.RUNNING, *counts, 0, tuple(map(_to_figures, states)), needs_rewrite
+        ),
         is_read=True,
         last_event=to_datetime(last[0][1]) if last else None,
         subscription_count=count,

@@ -16,9 +16,11 @@ from msgspec.structs import astuple, replace
 
 from pyesdb.engine.machine import Tx
 from pyesdb.engine.sqlite import files
+from pyesdb.engine.sqlite.backup import OnProgress
 from pyesdb.engine.sqlite.cipher import Keys
 from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.engine.store.reader import Reader
+from pyesdb.engine.store.reading.progress import head
 from pyesdb.engine.store.reading.read import AllRead, OneConnection
 from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.model.calls import queries as q
@@ -49,6 +51,7 @@ def copy_selected(
     until: int | None,
     target: Path,
     keys: Keys | None = None,
+    on_progress: OnProgress | None = None,
 ) -> None:
     """Write the visible events that match the selector, up to a position, into a new file.
 
@@ -58,12 +61,17 @@ def copy_selected(
     with closing(_CopyBuilder(target, keys)) as builder:
         read = AllRead(source, q.ReadAll(select=selector, until=until, system=True))
         first_versions: dict[str, int] = {}
+        end = head(source.reader) if until is None else min(until, head(source.reader))
         page = read.open()
         while page:
             new_streams = list({event.stream for event in page} - first_versions.keys())
             first_versions.update(source.reader.find("first_visible", new_streams))
             builder.add([event for event in page if event.version >= first_versions[event.stream]])
+            if on_progress is not None:
+                on_progress(page[-1].position, end)
             page = read.next_page()
+        if on_progress is not None:
+            on_progress(end, end)
         builder.copy_stream_metadata(source.reader)
         builder.commit()
     _forget_commands(target, keys)

@@ -13,6 +13,7 @@ from pyesdb.engine.machine.erased import MARK
 from pyesdb.engine.machine.state import ACTIVE, REVISIONS_SINCE
 from pyesdb.engine.sqlite.late_imports import importing
 from pyesdb.engine.sqlite.statements import Row
+from pyesdb.engine.store import leftovers
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.plan import TOP
 from pyesdb.engine.store.reading.poll import events_at, poll
@@ -220,6 +221,7 @@ def stats(reader: Reader) -> StoreStats:
     with reader.transaction():
         counters = state(reader)
         snapshots_, subscriptions_ = reader.all("row_counts")[0]
+        needs_rewrite = leftovers.needs_rewrite(reader, counters)
     return StoreStats(
         events=counters.events,
         streams=counters.streams,
@@ -227,6 +229,7 @@ def stats(reader: Reader) -> StoreStats:
         position=counters.position,
         snapshots=snapshots_,
         subscriptions=subscriptions_,
+        needs_rewrite=needs_rewrite,
     )
 
 

@@ -12,6 +12,7 @@ from pyesdb.model.calls import administration as a
 from pyesdb.model.calls import monitoring as m
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.results import StoreInfo
+from pyesdb.model.summaries import describe_rewrite
 from pyesdb.model.wording import plural
 from pyesdb.server.console import filter_line, formats, setting_fields
 from pyesdb.server.console.forms import check_started_here
@@ -138,13 +139,15 @@ async def copy_store(visit: Visit) -> ActionForm:
 
     async def submit(form: Form) -> ActionResult:
         target = form.required("id").strip()
-        await visit.db.copy_store(
-            visit.store_id,
-            target,
-            select=filter_line.selector(filter_line.parse(form.text("q"))),
-            as_of=form.position_or_time("as_of"),
-            frozen=bool(form.text("frozen")),
-        )
+        with report_progress(visit) as report:
+            await visit.db.copy_store(
+                visit.store_id,
+                target,
+                select=filter_line.selector(filter_line.parse(form.text("q"))),
+                as_of=form.position_or_time("as_of"),
+                frozen=bool(form.text("frozen")),
+                on_progress=report,
+            )
         address = visit.url("/stores/{store}", store=target)
         return ActionResult(f"Copied {visit.store_id} to {target}.", address)
 
@@ -190,6 +193,9 @@ async def scavenge_store(visit: Visit) -> ActionForm:
         return ActionResult(message, _settings_url(visit), audit=entry, warnings=result.warnings)
 
     hint = "It leaves no trace of the removed events. A small file is always rewritten."
+    listing = await attempt(visit.handle.administer(m.ListStoreRows(store_id=visit.store_id)))
+    if isinstance(listing, m.StoreList) and listing.stores:
+        hint += f" {describe_rewrite(listing.stores[0].file_bytes)}"
     return ActionForm(
         f"Scavenge {visit.store_id}?",
         "This permanently removes the events that a deletion, a truncation or a retention limit "
