@@ -69,6 +69,9 @@ FROM event WHERE position > ? AND position < ? ORDER BY position DESC LIMIT ?;
 SELECT position, stream, version, type, id, created, time, content_type, data, metadata, tags
 FROM event WHERE position IN (?);
 
+-- name: any_delivery
+SELECT 1 FROM delivery WHERE subscription = ? LIMIT 1;
+
 -- name: last_ids
 SELECT position, id FROM event WHERE position IN (
     SELECT max(position) FROM event

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from math import inf
+from typing import NamedTuple
 
 import msgspec
 
@@ -11,12 +12,11 @@ from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading import progress
 from pyesdb.engine.store.reading.browsing.deliveries import subscription_state
 from pyesdb.engine.store.reading.subscriptions import to_consume
-from pyesdb.model.calls.browsing import SubscriptionState
 from pyesdb.model.calls.monitoring import StoreSample, SubscriptionSample
 from pyesdb.model.calls.store_summaries import StoreSummary, SubscriptionSummary, digest_selector
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.results import StoreFigures, StoreStatus, SubscriptionFigures
-from pyesdb.model.subscriptions import GENERATION, SubscriptionInfo
+from pyesdb.model.subscriptions import GENERATION
 
 SUBSCRIPTIONS_MAX, EXAMINED_MAX = 100, 1_000
 """The maximum number of a store's subscriptions that are reported, and that are examined."""
@@ -34,24 +34,26 @@ class StoreFacts(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Lacks the store's id, its status and the size of its files, which the sampler adds."""
 
 
+class _Subscription(NamedTuple):
+    summary: SubscriptionSummary
+    figures: SubscriptionFigures
+    sample: SubscriptionSample
+
+
 def read_facts(reader: Reader, incarnation: int) -> StoreFacts:
     """Read the facts of a store. Only the first read after a removal visits all its streams."""
     with reader.transaction():
         state = progress.state(reader)
         rows = reader.all("subscriptions_after", "", EXAMINED_MAX)
         count = len(rows) if len(rows) < EXAMINED_MAX else reader.all("row_counts")[0][1]
-        states = [subscription_state(reader, name) for name, _ in rows]
-        subscriptions = None
-        if count <= SUBSCRIPTIONS_MAX:
-            subscriptions = {s.info.name: _summarize_subscription(reader, s.info) for s in states}
+        subscriptions = [_read_subscription(reader, name, state.position) for name, _ in rows]
         last = reader.all("created_at", state.position)
         last_ids = dict(reader.all("last_ids", TYPES_MAX))
         needs_rewrite = leftovers.needs_rewrite(reader, state)
-    # Alerts need the subscriptions with parked events, and then those that have waited longest.
-    states.sort(
-        key=lambda s: (not s.info.parked, s.waiting_since.timestamp() if s.waiting_since else inf)
-    )
-    states = sorted(states[:SUBSCRIPTIONS_MAX], key=lambda s: s.info.name)
+    subscriptions = sorted(subscriptions, key=_rank_for_alerts)[:SUBSCRIPTIONS_MAX]
+    subscriptions.sort(key=lambda subscription: subscription.figures.name)
+    by_name = {subscription.figures.name: subscription.summary for subscription in subscriptions}
+    subscription_figures = tuple(subscription.figures for subscription in subscriptions)
     summary = StoreSummary(
         incarnation=incarnation,
         entry=state.seq,
@@ -60,41 +62,47 @@ def read_facts(reader: Reader, incarnation: int) -> StoreFacts:
         removed=state.position - state.events,
         last_ids=last_ids,
         last_created=last[0][1] if last else 0,
-        subscriptions=subscriptions,
+        subscriptions=by_name if len(by_name) == count else None,
     )
     counts = state.events, state.streams, state.bytes, state.position
     sample = StoreSample(
         incarnation=incarnation,
         figures=StoreFigures(
-            "", StoreStatus.RUNNING, *counts, 0, tuple(map(_to_figures, states)), needs_rewrite
+            "", StoreStatus.RUNNING, *counts, 0, subscription_figures, needs_rewrite
         ),
         is_read=True,
         last_event=to_datetime(last[0][1]) if last else None,
         subscription_count=count,
-        subscriptions=tuple(
-            SubscriptionSample(s.info.position, s.waiting_since, s.last_reason, s.blocked)
-            for s in states
-        ),
+        subscriptions=tuple(subscription.sample for subscription in subscriptions),
     )
     return StoreFacts(state.chain, summary, sample)
 
 
-def _summarize_subscription(reader: Reader, info: SubscriptionInfo) -> SubscriptionSummary:
-    row = to_consume(reader, info.name)
-    row_id = row.number % GENERATION
+def _read_subscription(reader: Reader, name: str, head: int) -> _Subscription:
+    row = to_consume(reader, name)
+    row_id, definition = (
+        row.number % GENERATION,
+        (row.number, digest_selector(row.select), row.kept),
+    )
+    # Most closing stores have no work. Compiling the other statements would double their cost.
+    if row.cursor >= head and not reader.all("any_delivery", row_id):
+        return _Subscription(
+            SubscriptionSummary(*definition, row.cursor, pending=0, parked=0, due=None),
+            SubscriptionFigures(name, lag=0, in_flight=0, parked=0, consumers=0),
+            SubscriptionSample(row.cursor, waiting_since=None, last_reason=""),
+        )
+    state = subscription_state(reader, name)
     times = *reader.all("next_times", row_id, -1)[0], *reader.all("next_deferred", row_id)[0]
-    return SubscriptionSummary(
-        number=row.number,
-        selector_digest=digest_selector(row.select),
-        kept=row.kept,
-        cursor=row.cursor,
-        pending=info.lag + info.in_flight,
-        parked=info.parked,
-        due=min([moment for moment in times if moment is not None], default=None),
+    info, due = state.info, min([moment for moment in times if moment is not None], default=None)
+    counts = info.lag, info.in_flight, info.parked, info.consumers, info.deferred
+    return _Subscription(
+        SubscriptionSummary(*definition, row.cursor, info.lag + info.in_flight, info.parked, due),
+        SubscriptionFigures(name, *counts, info.next_deferred, state.waiting_since),
+        SubscriptionSample(row.cursor, state.waiting_since, state.last_reason, state.blocked),
     )
 
 
-def _to_figures(state: SubscriptionState) -> SubscriptionFigures:
-    info = state.info
-    counts = info.lag, info.in_flight, info.parked, info.consumers, info.deferred
-    return SubscriptionFigures(info.name, *counts, info.next_deferred, state.waiting_since)
+def _rank_for_alerts(subscription: _Subscription) -> tuple[bool, float]:
+    """Sort subscriptions with parked events first, and then by how long their events wait."""
+    since = subscription.sample.waiting_since
+    return not subscription.figures.parked, since.timestamp() if since else inf
