@@ -8,6 +8,7 @@ from typing import Any
 
 from pyesdb.model.calls.queries import Reached
 from pyesdb.model.results import StoreReport, WatchedStore
+from pyesdb.worker.declaration import ProjectionPlan
 from pyesdb.worker.jobs.state import Job
 from pyesdb.worker.scheduling.schedule import BACKLOG_EVERY, OPEN_MAX, OPEN_S, Closing, Schedule
 
@@ -138,3 +139,13 @@ def test_held_stores_are_busy_and_a_changed_one_is_released_ahead_of_the_others(
     for tenant in schedule.list_held(9):
         schedule.release(tenant, tenant.jobs, 0, is_changed=tenant.store_id == "d")
     assert [take(schedule).tenant.store_id for _ in range(4)] == list("bdac")
+
+
+def test_a_scan_that_has_waited_for_a_lock_stays_behind_the_changed_stores() -> None:
+    schedule = Schedule([ProjectionPlan("counts", PLAN, str, "model")], 8, lambda _: 1)
+    report(schedule, *"abcd", complete=True)
+    for _ in "abcd":
+        schedule.end_turn(take(schedule), 0, 1.0, blocked=True)
+    assert take(schedule, 1.0).tenant.store_id == "a"
+    report(schedule, "d")
+    assert take(schedule, 1.0).tenant.store_id == "d"

@@ -238,7 +238,8 @@ class Schedule:
                 if due == job.due and job.is_running:  # its turn may end with the same `due`
                     job.has_new_work = True
                 elif due == job.due:
-                    self._queue(job, self._fresh)
+                    is_retry = job.is_scanning and isinstance(job, ProjectionJob)
+                    self._queue(job, self._scan if is_retry else self._fresh)
             if len(self._closable) > OPEN_MAX or self._next_close_time() <= now:
                 return _close(self._closable.popitem(last=False)[0])
             fresh, slow = [self._fresh], self._slow_queues
@@ -280,6 +281,8 @@ class Schedule:
                 self._shares.add(job.plan.name, -1, self._first_jobs.pop(job))
             if due > now and not (paused or blocked):
                 job.lags_since = start if job.has_new_work else inf
+            # A locked read model must not move the whole scan ahead of the changed stores.
+            job.is_scanning &= due <= now or blocked
             if due <= now:
                 self._queue(job, self._scan if job.is_scanning else self._backlog)
             elif job.has_new_work and (job.tenant.is_removed or not paused):
