@@ -11,6 +11,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
+from pyesdb.engine.node.upkeep.commit_detector import CommitDetector
 from pyesdb.projections import Projection
 from pyesdb.worker import Defer, scan
 from pyesdb.worker.all_stores import lag
@@ -35,6 +36,8 @@ def visited(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     monkeypatch.setattr(TenantStores, "open", record)
     monkeypatch.setattr(scan, "PAGE_STORES", 2)
     monkeypatch.setattr(lag, "PAGE_STORES", 2)
+    # A watch that has just started also reports the files that this process has just written.
+    monkeypatch.setattr(CommitDetector, "iter_changed", lambda *_: iter(()))
     return store_ids
 
 
