@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import pytest
 
 from pyesdb.engine.log.clock import LogClock
-from pyesdb.engine.machine import tidy
+from pyesdb.engine.machine import deferred_counts, tidy
 from pyesdb.engine.machine.subscriptions import DEFERRED, OVERDUE, WAKE_ROWS
+from pyesdb.engine.store.offline.fork import truncate_events
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.poll import poll
 from pyesdb.engine.store.reading.read import OneConnection
@@ -96,3 +98,38 @@ def test_an_older_file_gets_the_deferral_index_with_the_machine_version(lab: Lab
     assert claim(lab, 0)[3] == []
     deferring(lab, 0)
     assert claim(lab, 0)[3] == []
+
+
+@pytest.mark.usefixtures("unrecorded")
+@pytest.mark.parametrize("seed", range(2))
+def test_the_recorded_count_equals_the_number_of_deferred_rows(
+    lab: Lab, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    monkeypatch.setattr(deferred_counts, "FEW", 2)
+    random, recorded = Random(seed), 0
+    actions = ["defer"] * 12 + ["retry", "retry", "park"]
+    deferring(lab, 5)
+    assert "deferred 1" not in lab.meta()
+    lab.do(c.RaiseMachine, 6)
+    for number in range(1, 61):
+        lab.append(f"s{random.randrange(4)}", 3)
+        [(cursor,)], head = lab.rows("SELECT cursor FROM subscription"), lab.tx.state.position
+        claim(lab, cursor, *range(cursor + 1, head + 1))
+        nacks = [
+            c.Nack(position, random.choice(actions), "", lab.now + random.randrange(40) * SECOND)
+            for (position,) in lab.rows("SELECT position FROM delivery WHERE state = 1")
+            if random.random() < 0.7
+        ]
+        lab.do(c.Settle, 1, 0, A, (random.randint(1, head),), tuple(nacks))
+        if number % 7 == 0:
+            lab.do(c.DeleteStream, f"s{random.randrange(4)}", ANY)
+        if number == 30:
+            lab.close()
+            truncate_events(lab.path, head - 20)
+        if number == 60:
+            lab.do(c.RemoveSubscription, "sub")
+        assert lab.tx.all("subscription_deferred", 1) == [(states(lab).get(DEFERRED, 0),)], number
+        if "deferred 1" in lab.meta():
+            recorded += 1
+            assert lab.tx.all("queued_beside_deferred", 1) == lab.tx.all("subscription_queued", 1)
+    assert recorded > 40

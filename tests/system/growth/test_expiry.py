@@ -70,7 +70,7 @@ shops = at_two_sizes(shop_with_streams, 50)
 databases = at_two_sizes(idle_stores, 4)
 ROWS = [
     Row("nothing has expired", Shop.check),
-    Row("one event has expired", Shop.check, prepare=Shop.wait_a_day, covers=(Expire, "age")),
+    Row("one event has expired", Shop.check, prepare=Shop.wait_a_day, covers=(Expire, "task age")),
 ]
 pytestmark = pytest.mark.slow
 

@@ -72,10 +72,10 @@ def test_a_change_that_cannot_be_applied_is_an_error(
         ("StreamState", "EXISTS =", "A_COPY =", '\n    A_COPY = "exists"\n'),
         ("StreamState.EXISTS", '"exists"', '"is there"', '\n    EXISTS = "is there"\n'),
         (
-            "StreamWalk.args",
-            "first = ",
-            "del self\n    first = ",
-            "\n        del self\n        first",
+            "StreamIndex.bind",
+            "ranges = ",
+            "del self\n    ranges = ",
+            "\n        del self\n        ranges",
         ),
     ],
 )

@@ -7,6 +7,7 @@ Invariants: a deferred event blocks no other event. The work of a command does n
 number of deferred events.
 """
 
+from pyesdb.engine.machine.deferred_counts import change_deferred_count
 from pyesdb.engine.machine.hiding import record_cancelled_deadline
 from pyesdb.engine.machine.state import ACTIVE, ERASING_PAST_DEFERRED_SINCE
 from pyesdb.engine.machine.subscriptions import WAKE_ROWS, Subscription
@@ -17,8 +18,11 @@ REASON = "deferred"
 """The `last_reason` of a deferred event, until one of its attempts fails."""
 
 
-def defer(subscription: Subscription, position: int, stream: int, until: int) -> None:
-    """Defer an event in flight without counting its attempt. Drop a deleted event instead."""
+def defer(subscription: Subscription, position: int, stream: int, until: int) -> bool:
+    """Defer an event in flight without counting its attempt. Drop a deleted event instead.
+
+    Returns whether the event was deferred. The caller must then call `change_deferred_count`.
+    """
     tx = subscription.tx
     tx.flush()  # this entry may have deleted the stream
     if tx.all("stream_state", stream)[0][0] == ACTIVE and not _precedes_revival(
@@ -26,9 +30,10 @@ def defer(subscription: Subscription, position: int, stream: int, until: int) ->
     ):
         until = max(tx.now, min(until, LAST_US))  # statistics show it as a datetime, and as lag
         tx.run("defer_delivery", until, REASON, subscription.id, position)
-    else:
-        tx.find("drop_owed", [position], subscription.id)
-        record_cancelled_deadline(tx, stream)
+        return True
+    tx.find("drop_owed", [position], subscription.id)
+    record_cancelled_deadline(tx, stream)
+    return False
 
 
 def _precedes_revival(tx: Tx, stream: int, position: int) -> bool:
@@ -46,3 +51,4 @@ def queue_due_events(subscription: Subscription) -> None:
         subscription.set_heads(stream for _, stream in rows)
     else:
         tx.find("set_due", positions, subscription.id)
+    change_deferred_count(tx, subscription.id, -len(rows))

@@ -18,6 +18,7 @@ from itertools import pairwise
 
 from msgspec.structs import replace
 
+from pyesdb.engine.machine.deferred_counts import change_deferred_count
 from pyesdb.engine.machine.deferring import defer, queue_due_events
 from pyesdb.engine.machine.refusals import over_limit, refuse
 from pyesdb.engine.machine.state import REDACTED_AT
@@ -94,6 +95,7 @@ class Deliveries:
         if settled_count < len(acks):
             self.settle_late(consumer, [p for p in acks if p not in acked_positions])
         streams: list[int] = []
+        deferred_count = 0
         for nack in sorted(nacks, key=lambda nack: -nack.position):  # no nack affects the next
             delivery = self.in_flight.get(nack.position)
             if delivery is None or delivery[1] != consumer:
@@ -101,7 +103,11 @@ class Deliveries:
             del self.in_flight[nack.position]
             settled_count += 1
             streams.append(delivery[0])
-            self._nack(nack, delivery)
+            if nack.action == "defer" and delivery[2] != DONE:
+                deferred_count += defer(self.subscription, nack.position, delivery[0], nack.due)
+            else:
+                self._nack(nack, delivery)
+        change_deferred_count(self.tx, self.subscription.id, deferred_count)
         self.set_heads(streams)
         if acknowledged:
             self.subscription.on_acknowledged(acknowledged)
@@ -134,9 +140,6 @@ class Deliveries:
         stream, _, attempt = delivery
         if nack.action == "skip" or attempt == DONE:
             self.tx.find("drop_owed", [nack.position], self.subscription.id)
-            return
-        if nack.action == "defer":
-            defer(self.subscription, nack.position, stream, nack.due)
             return
         if nack.reason and self._is_redacted(nack.position):
             nack = replace(nack, reason="redacted")  # the handler may have seen unredacted values

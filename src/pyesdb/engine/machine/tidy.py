@@ -21,8 +21,16 @@ from typing import Any
 import msgspec
 
 from pyesdb.engine.machine.append import payload_rows
+from pyesdb.engine.machine.deferred_counts import change_deferred_count, drop_deferred_count
 from pyesdb.engine.machine.state import MachineSettings
-from pyesdb.engine.machine.subscriptions import DUE, OVERDUE, WAITING, Subscription, find_by_number
+from pyesdb.engine.machine.subscriptions import (
+    DEFERRED,
+    DUE,
+    OVERDUE,
+    WAITING,
+    Subscription,
+    find_by_number,
+)
 from pyesdb.engine.machine.transaction import TIDY, Tx
 from pyesdb.model.calls.outcomes import Done, Refused
 from pyesdb.model.formats.encoding import is_json
@@ -151,6 +159,7 @@ def _index_events(tx: Tx, path: str, task: IndexWork, budget: int) -> int:
 def drop_deliveries(tx: Tx, number: int) -> None:
     """Start to delete a subscription's deliveries. In-flight deliveries are deleted at once."""
     tx.run("drop_in_flight", number)
+    drop_deferred_count(tx, number)
     if f"{_ORDER}{number}" in tx.meta:
         tx.drop_meta(f"{_ORDER}{number}")
     tx.set_meta(f"{_DROP}{number}", 1)
@@ -199,8 +208,10 @@ def _drop_deliveries_step(tx: Tx, key: str, budget: int) -> int:
 def _drop_deferred_step(tx: Tx, key: str, budget: int) -> int:
     stream = int(key.removeprefix(_DEFERRED))
     rows = tx.all("deferred_of_stream", stream, budget)
-    for number in sorted({number for number, _ in rows}):
-        tx.find("drop_owed", [position for owner, position in rows if owner == number], number)
+    for number in sorted({row[0] for row in rows}):
+        states = {position: state for owner, position, state in rows if owner == number}
+        tx.find("drop_owed", list(states), number)
+        change_deferred_count(tx, number, -list(states.values()).count(DEFERRED))
         subscription = find_by_number(tx, number)
         # later events may have waited for an overdue event
         if isinstance(subscription, Subscription):

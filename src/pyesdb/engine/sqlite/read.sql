@@ -269,8 +269,9 @@ SELECT iif((SELECT value FROM meta WHERE key = 'machine') < 3, NULL,
     (SELECT min(due) FROM delivery WHERE subscription = ? AND state >= 4 AND state = 5));
 
 -- name: subscription_deferred
-SELECT count(*) FROM delivery WHERE subscription = ?1 AND state >= 4 AND state = 5
-    AND NOT EXISTS (SELECT 1 FROM meta WHERE key = 'tidy deliveries ' || ?1);
+SELECT coalesce((SELECT value FROM meta WHERE key = 'deferred ' || ?1), (
+    SELECT count(*) FROM delivery WHERE subscription = ?1 AND state >= 4 AND state = 5
+        AND NOT EXISTS (SELECT 1 FROM meta WHERE key = 'tidy deliveries ' || ?1)));
 
 -- name: delivery_reason
 SELECT reason FROM delivery WHERE subscription = ? AND position = ?;
@@ -289,6 +290,17 @@ WHERE subscription = ? AND state = 1;
 SELECT count(*) FROM delivery INDEXED BY delivery_behind
 WHERE subscription = ?1 AND state <> 1 AND state IN (0, 3, 4)
     AND NOT EXISTS (SELECT 1 FROM meta WHERE key = 'tidy deliveries ' || ?1);
+
+-- name: queued_beside_deferred
+-- Like subscription_queued, which passes every deferred event. A waiting event follows a due, parked
+-- or overdue event of its stream, except while the queues are reordered. Then there is no row.
+SELECT (SELECT count(*) FROM delivery INDEXED BY delivery_behind
+    WHERE subscription = ?1 AND state <> 1 AND state IN (0, 3, 4) AND stream IN (
+        SELECT stream FROM delivery INDEXED BY delivery_due WHERE subscription = ?1 AND state = 0
+        UNION ALL SELECT stream FROM delivery INDEXED BY delivery_parked WHERE subscription = ?1 AND state = 2
+        UNION ALL SELECT stream FROM delivery INDEXED BY delivery_deferred
+        WHERE subscription = ?1 AND state >= 4 AND state = 4))
+WHERE NOT EXISTS (SELECT 1 FROM meta WHERE key = 'tidy order ' || ?1);
 
 -- name: retried_positions
 -- A retry has a delay, so it is among the queued events that are due last. A consumer need not give

@@ -14,6 +14,7 @@ Invariants:
 from pathlib import Path
 
 from pyesdb.engine.machine import Tx
+from pyesdb.engine.machine.deferred_counts import drop_deferred_count
 from pyesdb.engine.machine.expiry import DUE_EXPIRY_SINCE, restart_expiry
 from pyesdb.engine.machine.removed_types import RECORDS_REMOVED_TYPES_SINCE
 from pyesdb.engine.machine.state import (
@@ -89,10 +90,16 @@ def _truncate_after(tx: Tx, position: int) -> None:
             tx.set_meta(key, position)
     for name in ("cut_types", "cut_tags", "cut_tracking"):
         tx.run(name)
+    _truncate_subscriptions(tx, position)
+    _set_state(tx, position, size, removed_streams)
+
+
+def _truncate_subscriptions(tx: Tx, position: int) -> None:
     tx.run("cut_cursors", position)
     tx.run("cut_deliveries", position)
     tx.run("cut_overdue")
-    _set_state(tx, position, size, removed_streams)
+    for subscription, *_ in tx.all("subscriptions"):
+        drop_deferred_count(tx, subscription)
 
 
 def _hash_split_append(tx: Tx, position: int) -> tuple[int, bytes | None]:

@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
+from pyesdb.engine.machine.indexes import FEW
 from pyesdb.engine.machine.subscriptions import IN_FLIGHT, RETIRED, decode_clauses, decode_rules
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.progress import head
@@ -56,10 +57,11 @@ def describe(reader: Reader, name: str, row: q.SubscriptionRow) -> SubscriptionI
     number, select, rules, cursor = row
     in_flight, consumers, due = reader.all("subscription_holders", number)[0]
     parked = reader.all("subscription_parked", number)[0][0]
-    queued = reader.all("subscription_queued", number)[0][0]
+    deferred = reader.all("subscription_deferred", number)[0][0]
+    rows = reader.all("queued_beside_deferred", number) if deferred > FEW else []
+    queued = (rows or reader.all("subscription_queued", number))[0][0]
     if parked and rules.parks_streams:  # later events of the stream wait for the parked event
         queued -= reader.all("subscription_barred", number)[0][0]
-    deferred = reader.all("subscription_deferred", number)[0][0]
     until = reader.all("next_deferred", number)[0][0] if deferred else None
     rows = reader.all("retried_positions", number, RETRIES_COUNTED) if in_flight or queued else []
     positions = sorted(position for (position,) in rows)
