@@ -1,0 +1,1 @@
+"""A tenant with millions of events: `python -m benchmarks.large_store --help`."""
