@@ -75,10 +75,10 @@ def filled(tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch) -> Iterat
     random = Random(seed)
     monkeypatch.setattr(plan, "_STREAMS_MAX", 3)
     if seed % 2:
-        for module in (indexes, plan, append_conditions):
-            monkeypatch.setattr(module, "FEW", 3)
+        monkeypatch.setattr(indexes, "FEW", 3)
+        monkeypatch.setattr(append_conditions, "_NARROW", 3)
         monkeypatch.setattr(append_conditions, "_PAGE", 8)
-        monkeypatch.setattr(plan, "_SHORT_ROWS_MAX", 6)
+        monkeypatch.setattr(plan, "_SHORT", 6)
         monkeypatch.setattr(read, "SPAN", 70)
         monkeypatch.setattr(read, "_SKIPPED_ROWS_MAX", 2)
     with closing(Lab(tmp_path / "store.db")) as lab:

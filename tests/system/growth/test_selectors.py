@@ -73,7 +73,7 @@ def store_with_rare_events(folder: Path, size: int) -> Iterator[Store]:
         yield store
 
 
-stores = at_two_sizes(store_with_rare_events, 1000)
+stores = at_two_sizes(store_with_rare_events, 2200)  # smaller stores take simpler paths
 
 
 def read(selector: Selector, store: Store) -> None:

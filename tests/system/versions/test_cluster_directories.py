@@ -418,7 +418,7 @@ def test_replicas_agree_on_expiry_and_conditions_beside_a_released_node(cluster:
     def expire_and_conflict(store_id: str) -> None:
         with pyesdb.open(cluster.url("a"), timeout=60) as db:
             store = db.create_store(store_id, max_age=1)
-            store.append("own", [NewEvent("Common" if n % 50 else "Rare") for n in range(200)])
+            store.append("own", [NewEvent("Common" if n % 50 else "Rare") for n in range(400)])
             store.append_many([pyesdb.Append(f"s{n}", NewEvent("E")) for n in range(1100)])
             store.set_stream_metadata("own", max_age=2)
             rare = pyesdb.select.stream("own") & pyesdb.select.event_type("Rare")
@@ -438,4 +438,4 @@ def test_replicas_agree_on_expiry_and_conditions_beside_a_released_node(cluster:
     cluster.run("today", "c")
     cluster.wait_for("upgrade")
     expire_and_conflict("upgraded")
-    assert matches == [151, 1]  # the stream is walked backwards, and the type forwards
+    assert matches == [351, 1]  # the stream is walked backwards, and the type forwards

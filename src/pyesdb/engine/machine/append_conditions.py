@@ -9,7 +9,6 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from pyesdb.engine.machine.indexes import (
-    FEW,
     Index,
     Span,
     StreamIndex,
@@ -43,8 +42,9 @@ class _ClauseIds(NamedTuple):
 class _ScanBudget:
     def __init__(self, rows: int) -> None:
         self.scan_rows = self.count_rows = rows
+        self.page_rows = min(_PAGE, rows + 1)
         self.choice_rows = 4 * rows
-        """Limits the counts of `choose_smallest`. A counted row is cheaper than an examined one."""
+        """Limits the counts that version 6 adds. A counted row is cheaper than an examined one."""
 
     def spend(self, rows: int) -> bool:
         self.scan_rows -= rows
@@ -102,22 +102,17 @@ def _find_match(tx: Tx, clause: Clause, after: int, budget: _ScanBudget) -> int 
         return None  # no event has any of these names
     ids = _ClauseIds([tx.tags[tag] for tag in clause.tags], types, streams)
     has_choice = len(ids.tags) + bool(types) + bool(streams) > 1
-    if (
-        has_choice
-        and tx.meta["machine"] >= SMALLEST_INDEX_SINCE
-        and _may_be_long(tx, clause, after)
-    ):
+    if not has_choice or tx.meta["machine"] < SMALLEST_INDEX_SINCE:
+        return _find_by_kind(tx, clause, ids, after, budget)
+    # Usually a tag or stream has few new events, and walking them is cheaper than choosing.
+    trial = _ScanBudget(_NARROW)
+    trial.count_rows = budget.choice_rows
+    match = _find_by_kind(tx, clause, ids, after, trial)
+    budget.choice_rows = trial.count_rows
+    if trial.scan_rows < 0:
         return _find_by_size(tx, clause, ids, after, budget)
-    return _find_by_kind(tx, clause, ids, after, budget)
-
-
-def _may_be_long(tx: Tx, clause: Clause, after: int) -> bool:
-    """Whether `_find_by_kind` may examine more than a few rows. Uses only the cache."""
-    if tx.state.position - after <= FEW:
-        return False
-    if clause.tags:
-        return True
-    return sum([s.last + 1 for s in map(tx.stream, clause.streams or ()) if s]) > FEW
+    budget.spend(_NARROW - trial.scan_rows)
+    return match
 
 
 def _find_by_size(
@@ -194,13 +189,13 @@ def _find_by_tags(
     rarest, other_tags = counts[0][1], [tag for _, tag in counts[1:]]
     last = after
     while True:
-        page = tx.all("tag_positions", rarest, last, _PAGE)
+        page = tx.all("tag_positions", rarest, last, budget.page_rows)
         if not budget.spend(len(page)):
             return None
         for (position,) in page:
             if _matches(tx, position, other_tags, types, streams):
                 return position
-        if len(page) < _PAGE:
+        if len(page) < budget.page_rows:
             return None
         last = page[-1][0]
 
@@ -231,18 +226,18 @@ def _find_by_streams(
     """Walk the events of the streams backwards, down to position `after`."""
     for name in clause.streams or ():
         stream = tx.stream(name)
-        if stream is None:
+        if stream is None or 0 < stream.last_position <= after:
             continue
-        first = find_version_after(tx.all, stream.id, after) if stream.last > FEW else 0
+        first = find_version_after(tx.all, stream.id, after) if stream.last > _PAGE else 0
         before = stream.last + 1
         while True:
-            page = tx.all("stream_positions", stream.id, first, before, after, _PAGE)
+            page = tx.all("stream_positions", stream.id, first, before, after, budget.page_rows)
             if not budget.spend(len(page)):
                 return None
             for _, position, type_ in page:
                 if position > after and (types is None or type_ in types):
                     return position
-            if len(page) < _PAGE or page[-1][1] <= after:
+            if len(page) < budget.page_rows or page[-1][1] <= after:
                 break
             before = page[-1][0]
     return None

@@ -7,7 +7,7 @@ checks them on the fetched rows.
 
 from __future__ import annotations
 
-from json import dumps
+from msgspec.json import encode
 
 from pyesdb.engine.machine.indexes import (
     FEW,
@@ -33,8 +33,8 @@ PARAMETERS_MAX = 30_000
 
 _STREAMS_MAX = 64
 """At most this many streams are walked individually. More streams form a `_StreamGroup`."""
-_SHORT_PAGES, _SHORT_ROWS_MAX = 16, 1024
-"""An index is short if it has fewer rows than this many pages, and than this maximum."""
+_SHORT = 256
+"""An index or a span of about this many rows is walked without a search for a better index."""
 TOP = chr(0x10FFFF) * 129  # sorts after any suffix: a name has at most 128 such characters
 
 
@@ -96,9 +96,16 @@ class _ClausePlan:
         self.is_sparse = len(indexes) > 1 or isinstance(self._walked, _StreamGroup)
         """Whether a walk may examine many rows without a match."""
 
+    def settle(self, span: Span, limit: int) -> None:
+        """If an index has fewer than `limit` rows in the span, keep it for the rest of the read."""
+        for index in self.candidates:
+            if span.width < limit or index.count(span, limit) < limit:
+                self._walked, self.is_sparse = index, False
+                return
+
     def choose(self, span: Span, limit: int) -> int:
         """Choose the index for a span, and return its number of rows there, up to `limit`."""
-        if span.width <= FEW:
+        if span.width <= _SHORT:
             return min(span.width, limit)
         self._walked, rows = choose_smallest(self.candidates, span, limit)
         return rows
@@ -110,9 +117,13 @@ class _ClausePlan:
 
     def count_parts(self) -> tuple[int, int]:
         """Return upper bounds for the numbers of walks and parameters."""
-        sizes = [len(index.keys) for index in self.candidates]
-        total = sum([len(index.keys) + 1 for index in self._indexes])
-        return max(sizes), max([size * (total - size + 3) for size in sizes])
+        keys = parameters = walks = 0
+        for index in self._indexes:
+            keys += len(index.keys) + 1
+        for index in self.candidates:
+            size = len(index.keys)
+            walks, parameters = max(walks, size), max(parameters, size * (keys - size + 3))
+        return walks, parameters
 
     def build_walks(self, span: Span, ending: str, args: list[SqlValue]) -> list[str]:
         """Return a statement for each key of the chosen index, and add its parameters to `args`."""
@@ -175,7 +186,7 @@ class SelectorPlan:
                 return
             groups = [_PrefixGroup((prefix, prefix + TOP)) for _, prefix in ranges if prefix]
         if streams and len(streams) > _STREAMS_MAX:
-            groups.append(_ListedGroup((dumps(streams),)))
+            groups.append(_ListedGroup((encode(streams).decode(),)))
         elif streams:
             indexes.append(StreamIndex(streams))
         if types:
@@ -206,15 +217,14 @@ class SelectorPlan:
         sparse: list[_ClausePlan] = []
         for clause in self.clauses:
             if clause.is_sparse:
-                short = min(FEW + limit * _SHORT_PAGES, _SHORT_ROWS_MAX, rows_max)
-                clause.is_sparse = clause.choose(span, short) == short
+                clause.settle(span, min(_SHORT, max(FEW, 4 * limit), rows_max))
                 if clause.is_sparse:
                     sparse.append(clause)
         if not sparse:
             return self._walk(reader, span, limit, backwards=backwards), None
         # Counting long indexes to their ends would cost more than a page, so the spans grow.
         positions: list[int] = []
-        width = max(FEW, 2 * limit)
+        width = max(_SHORT, 2 * limit)
         while rows_max > 0:
             span = _begin_span(reader, low, high, width, backwards=backwards)
             rows = max([clause.choose(span, rows_max) for clause in sparse])
@@ -263,20 +273,22 @@ class _SelectorIds:
     """The ids of all names in a selector."""
 
     def __init__(self, reader: Reader, selector: Selector) -> None:
-        clauses = selector.clauses
-        names_by_kind = [
-            sorted({name for c in clauses for name in c.streams or ()}),
-            sorted({name for c in clauses for name in c.types or ()}),
-            sorted({name for c in clauses for name in c.tags}),
-        ]
+        streams: list[str] = []
+        types: list[str] = []
+        tags: list[str] = []
+        self.all_types: list[Row] = []
+        for clause in selector.clauses:
+            streams += clause.streams or ()
+            types += clause.types or ()
+            tags += clause.tags
+            if clause.type_patterns and not self.all_types:
+                self.all_types = reader.all("type_names")
         ids_by_kind: tuple[dict[str, int], ...] = ({}, {}, {})
-        if any(names_by_kind):
-            for kind, id_, name in reader.all("name_ids", *map(dumps, names_by_kind)):
+        if streams or types or tags:
+            arrays = [encode(names).decode() for names in (streams, types, tags)]
+            for kind, id_, name in reader.all("name_ids", *arrays):
                 ids_by_kind[kind][name] = id_
         self.streams, self.types, self.tags = ids_by_kind
-        self.all_types: list[Row] = []
-        if any(c.type_patterns for c in clauses):
-            self.all_types = reader.all("type_names")
 
     def find_stream_ids(self, clause: Clause) -> list[int] | None:
         """The ids of a clause's streams; None for any stream."""

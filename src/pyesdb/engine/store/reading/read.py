@@ -117,7 +117,7 @@ _ROWS, _COLUMNS = Fetcher(fetch_page, fetch_at), Fetcher(JoinedPage, join_at)
 _FIRST_PAGE_ROWS, _PAGE_ROWS_MAX = 64, 1024
 _JOINED_ROWS_MAX, _JOINED_BYTES = 4096, 1 << 20
 """The row limit and the target size of a columnar page."""
-_SKIPPED_ROWS_MAX = 256
+_SKIPPED_ROWS_MAX = 1024
 """A read of an earlier state skips this many later events faster than it finds its last version."""
 SPAN = 200_000
 """One query examines at most this many rows of a walk if matches may be sparse. A query cannot be
