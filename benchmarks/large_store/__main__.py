@@ -128,7 +128,7 @@ def run_checks(folder: Path, checks: int) -> float:
         for _ in range(checks):
             times.append(shop.measure_cpu_ms(node.runtime("default").expiry.check, 1))
             clock.move(seconds=INTERVAL.total_seconds())
-        db.update_store("default", max_age=None)
+        db.update_store("default", max_age=None)  # pyright: ignore[reportArgumentType]
         if (hidden := node.runtime("default").peek(hidden_events)) != checks * EXPIRING:
             raise RuntimeError(f"{checks} checks have hidden {hidden} events.")
         operations.ship(db, url)
