@@ -121,6 +121,8 @@ def test_an_interrupted_first_append_leaves_the_store_consistent(
 
 
 @pytest.mark.slow
+# an interrupt can come between the creation of a coroutine and its start
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 @pytest.mark.parametrize("operation", ["create", "remove", "purge"])
 def test_an_interrupted_create_or_remove_can_be_repeated(
     data_dir: Path, helper: Any, operation: str

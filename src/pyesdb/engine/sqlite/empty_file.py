@@ -32,7 +32,7 @@ def write_empty_file(path: Path, identity: Mapping[str, int | str | bytes]) -> N
         content[_VERSIONS] = _WAL_VERSIONS
         size = int.from_bytes(content[_PAGE_SIZE])
         for start in range(0, len(content), size):
-            page = content[start : start + size]
+            page = bytes(content[start : start + size])
             if page != template[start : start + size]:
                 content[start : start + size] = _with_checksum(page)
         files.write_new(path, bytes(content))
@@ -53,7 +53,7 @@ def _add_identity(
     return content
 
 
-def _with_checksum(page: bytearray) -> bytearray:
+def _with_checksum(page: bytes) -> bytes:
     """Return a page with the checksum that SQLite's checksum VFS expects in its last bytes."""
     body = page[: -files.CHECKSUM_BYTES]
     first = second = 0
