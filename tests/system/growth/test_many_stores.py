@@ -12,6 +12,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.engine.machine import transaction
+from pyesdb.engine.node import statistics
 from pyesdb.engine.node.upkeep import budget, open_stores
 from pyesdb.engine.node.watching import store_watch
 from pyesdb.model.calls import administration as a
@@ -73,6 +74,7 @@ class Tenants:
 def tenants(folder: Path, size: int) -> Iterator[Tenants]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(store_watch, "CHECK_S", 3600)  # the rows do the work of its thread
+        patch.setattr(statistics, "BUDGET_S", 3600)
         # Work may grow up to these limits, so they must be below the smaller size.
         patch.setattr(transaction, "RUN", 1)
         patch.setattr(budget, "LARGE_MAX", 0)
@@ -110,6 +112,10 @@ def task(name: str, **options: Any) -> Row:
     return Row(f"task {name}", lambda t: t.run_task(name), covers=(f"task {name}",), **options)
 
 
+def sample(t: Tenants) -> None:
+    t.server.sampler.sample(first_reads_s=3600)
+
+
 def own(t: Tenants) -> tuple[str]:
     return (t.id,)
 
@@ -122,8 +128,11 @@ ROWS = [
     task("resize", prepare=Tenants.append),
     task("idle"),
     task("refresh", prepare=Tenants.create_another),
+    task("age", prepare=Tenants.append),
     task("trash"),
     task("store cache"),
+    Row("an idle sample's queries", sample, ignores=("lines",)),
+    Row("an idle sample", sample, grows="checks each store's files, within a share of a core"),
     Row("an idle feed", lambda t: (t.node.feeds.check(0.0), t.pull())),
     Row("an append and its feed", lambda t: (t.append(), t.pull())),
     Row("an append to a closed store", Tenants.append, prepare=lambda t: let_rest(t.store)),
