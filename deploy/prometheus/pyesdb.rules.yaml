@@ -15,6 +15,11 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Process {{ $labels.process }} of {{ $labels.instance }} does not answer. Restart the server."
+      - alert: ClientsRejected
+        expr: increase(pyesdb_rejections_total{reason!="rate"}[5m]) > 10
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not serve all clients ({{ $labels.reason }}). Check its load."
       - alert: NodesUnheard
         expr: pyesdb_nodes_unheard > 0
         for: 1m

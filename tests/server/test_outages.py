@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import closing
 from http.client import HTTPConnection
-from threading import Thread
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -15,12 +13,9 @@ import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.client import blocking, failover, reconnecting
 from pyesdb.model.members import NodeHealth
-from pyesdb.server import health, running
-from pyesdb.server.app import app
-from pyesdb.server.listening import listen
+from pyesdb.server import health
 from tests.support.kurrent import raw
-from tests.support.kurrent.server import official
-from tests.support.programs import library
+from tests.support.kurrent.in_process import kurrent
 from tests.support.server.api import messages
 from tests.support.server.http import http_client
 from tests.support.server.proxy import through_proxy
@@ -28,6 +23,7 @@ from tests.support.server.reading import SOON_S
 from tests.support.server.tools import Serving, serving
 from tests.support.waiting import until
 
+__all__ = ["kurrent"]
 CUT_OFF, STALLED = NodeHealth(unreachable=2, is_cut_off=True), NodeHealth(is_disk_stalled=True)
 COPYING = NodeHealth(lacks_replicas=True)
 STILL_READY = NodeHealth(
@@ -47,24 +43,6 @@ def _short_grace(monkeypatch: pytest.MonkeyPatch) -> None:
 def server(database: Any) -> Iterator[Serving]:
     with serving(database, open_to_all=True) as server:
         yield server
-
-
-@pytest.fixture
-def kurrent(database: Any) -> Iterator[Any]:
-    """A server with KurrentDB's protocol, as `RawClient` needs it."""
-    official()
-    application, listener = app(database, open_to_all=True), listen("127.0.0.1", 0)
-    service = library("pyesdb.server.kurrent.service").KurrentService(application.handles)
-    config = running.build_uvicorn_config(application, listener)
-    server = running._Uvicorn(config, application, lambda: None, None, service)
-    thread = Thread(target=server.run, args=[[listener]], daemon=True)
-    thread.start()
-    yield SimpleNamespace(
-        app=application, port=listener.getsockname()[1], certificate=None, token=""
-    )
-    server.should_exit = True
-    thread.join()
-    application.close()
 
 
 def test_readiness_reflects_the_node_health_unless_local_is_requested(server: Serving) -> None:

@@ -34,6 +34,8 @@ class Listener(socket.socket):
         super().__init__(family, socket.SOCK_STREAM, socket.IPPROTO_TCP, descriptor)
         self.hand_over: Callable[[socket.socket], bool] = lambda _: False
         """Returns True if another process of this server has taken a new connection."""
+        self.on_refused: Callable[[], None] = lambda: None
+        """Called for each connection that is closed because there are too many."""
         self.is_internal = False
         """True if only this server's processes can connect. They need neither TLS nor a limit."""
         self._unauthenticated: dict[int, tuple[socket.socket, float]] = {}
@@ -55,6 +57,7 @@ class Listener(socket.socket):
             self._connections = [other for other in self._connections if other.fileno() >= 0]
             if len(self._connections) >= SELECTABLE_MAX:  # one more would crash the event loop
                 connection.close()
+                self.on_refused()
                 raise BlockingIOError
             self._connections.append(connection)
         now = time.monotonic()
@@ -66,6 +69,8 @@ class Listener(socket.socket):
                 has_room = len(self._unauthenticated) <= self.unauthenticated_max
                 if has_room and now < since + UNAUTHENTICATED_S:
                     break
+                if not has_room:
+                    self.on_refused()
                 with contextlib.suppress(OSError):  # the connection has just closed
                     oldest.shutdown(socket.SHUT_RDWR)
             del self._unauthenticated[descriptor]

@@ -89,6 +89,7 @@ class ProcessGroup:
         """In process 0, after the end of `running`: set if a child has failed."""
         self.secret, epoch, self._pids = new_secret(), os.urandom(8), [os.getpid()]
         self._is_stopping = False
+        self._missed_beats: dict[int, int] = {}
         self._hung: dict[int, float] = {}
         """For how many seconds each child that was killed had been silent."""
         self._lock_descriptor: int | None = None
@@ -106,7 +107,7 @@ class ProcessGroup:
         host, token = (("127.0.0.1", 0),), Secret(self.secret)
         address = Address(host, token, None, False, None, spread=False, between_nodes=True)  # noqa: FBT003
         addresses = [address._replace(open_socket=to.open_socket) for to in self._for_siblings]
-        self.table = ProcessTable(self.own, addresses, self._pids, epoch)
+        self.table = ProcessTable(self.own, addresses, self._pids, epoch, self._missed_beats)
 
     def _fork(self) -> None:
         parents_end, childs_end = socket.socketpair()
@@ -147,7 +148,7 @@ class ProcessGroup:
 
     def _receive(self, number: int, control: socket.socket) -> bytes:
         """Return a child's next message, or b"" if it has ended. Kill a child that hangs."""
-        missed = 0
+        self._missed_beats[number] = missed = 0
         while missed < (HUNG_BEATS_AT_STOP if self._is_stopping else HUNG_BEATS):
             try:
                 if (message := control.recv(1)) != _CLOSING:
@@ -155,6 +156,7 @@ class ProcessGroup:
                 control.settimeout(None)  # closing thousands of stores may take long
             except TimeoutError:
                 missed += 1
+                self._missed_beats[number] = missed
         self._hung[number] = missed * BEAT_S
         kill(self._pids[number])
         return b""

@@ -39,6 +39,7 @@ from tests.support.worker.processes import wait_for
 pytestmark = pytest.mark.slow
 
 JSON, SILENT = "application/json", "process 2: it does not answer\n"
+HUNG = "<b>Process 2</b> of the server does not answer"
 
 
 @pytest.fixture(scope="module")
@@ -306,6 +307,7 @@ def test_a_silent_process_is_named_and_the_others_continue(
         store.append("s", NewEvent("E"))
     before = server.read_metrics()
     with server.paused(2):
+        until(lambda: HUNG in probe(server.port, "/")[1])
         ready = partial(probe, server.port, "/health/ready")
         wait_for(lambda: equals(ready(), (503, SILENT)), lambda: f"Readiness is {ready()}.", 60)
         until(lambda: equals(server.read_metrics()["pyesdb_process_up", "1"], 1))
@@ -321,6 +323,7 @@ def test_a_silent_process_is_named_and_the_others_continue(
             forwarded.store(ids[2]).version("s")
     until(lambda: equals(probe(server.port, "/health/ready")[0], 200))
     until(lambda: equals(server.read_metrics()["pyesdb_process_up", "2"], 1))
+    until(lambda: HUNG not in probe(server.port, "/")[1])
 
 
 @pytest.mark.long

@@ -73,6 +73,7 @@ def test_the_prometheus_configuration_and_its_rules_are_valid(tmp_path: Path) ->
 ALERTS = {
     "ServerDown": ({"up": "1"}, {"up": "0"}),
     "ProcessSilent": ({"pyesdb_process_up": "1"}, {"pyesdb_process_up": "0"}),
+    "ClientsRejected": ({"pyesdb_rejections_total": "500+1"}, {"pyesdb_rejections_total": "0+5"}),
     "NodesUnheard": ({"pyesdb_nodes_unheard": "0"}, {"pyesdb_nodes_unheard": "1"}),
     "CertificateExpires": (
         {"pyesdb_certificate_expiry_timestamp_seconds": f"{31 * 86400}"},

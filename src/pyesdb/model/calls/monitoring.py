@@ -32,13 +32,15 @@ class Attention(msgspec.Struct, frozen=True):
 
     - "failed": a store cannot be used; `detail` says why.
     - "nodes": this node cannot reach `value` other nodes; a wrong clock or a full disk adds one.
+    - "process": the server's process with the number `value` does not answer.
+    - "rejected": `value` calls or connections were not served lately; `detail` is the reason.
     - "disk": only `value` of the disk's `limit` bytes are free.
     - "parked": a subscription has `value` parked events; `detail` is the last reason.
     - "limit": a store uses `value` of `limit`; `detail` names the setting.
     - "behind": a subscription lags by `value` seconds; its position last moved at `since`.
     """
 
-    kind: Literal["failed", "nodes", "disk", "parked", "limit", "behind"]
+    kind: Literal["failed", "nodes", "process", "rejected", "disk", "parked", "limit", "behind"]
     store_id: str = ""
     subscription: str = ""
     value: int = 0

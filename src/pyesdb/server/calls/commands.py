@@ -61,6 +61,8 @@ class ClientCommands:
         An append with `created` needs another right, so it is always checked.
         """
         checked_store: EmbeddedStore | None = None
+        overload = self._client.share.overload
+        is_overloaded = overload.is_active or overload.backlogs
         for call in calls:
             message = call.message
             try:
@@ -69,6 +71,8 @@ class ClientCommands:
                     continue
                 command = codec.decode_command(call.message.body)
                 is_append = type(command) is AppendEvents and not command.created
+                if is_append and is_overloaded:  # never an ack, whose loss would cause more work
+                    call.drop_if_late()
                 if (
                     is_append
                     and checked_store is not None
@@ -85,7 +89,10 @@ class ClientCommands:
                 call.fail(error)
 
     def _admit_large(self, call: ClientCall) -> None:
-        call.run_on_loop(self._route, _check_command(call, codec.decode_command(call.message.body)))
+        command = codec.decode_command(call.message.body)
+        if command.__class__ is AppendEvents:
+            call.drop_if_late()
+        call.run_on_loop(self._route, _check_command(call, command))
 
     def _route(self, call: ClientCall, command: Command) -> EmbeddedStore | None:
         """Pass an admitted command to its store. Returns the store if the command was queued."""
@@ -139,6 +146,8 @@ class ClientCommands:
         client, queue = self._client, store.runtime.queue
         if call.message.trace:
             command = store.attach_trace(command, call.message.trace_context)
+        if call.accepted_at and not call.place:
+            call.place = client.share.overload.on_append_queued(call.message.store)
         call.pending = queued = _QueuedCommand(call, store, command, self._on_settled)
         remaining_s = min(call.message.left_ms / 1000, limits.TIMEOUT_MAX_S)
         client.deadlines.add(call, client.loop.time() + remaining_s)

@@ -25,6 +25,8 @@ from pyesdb.runtime.concurrency.shrinking_pool import run_into_future
 from pyesdb.runtime.concurrency.threads import spawn_thread
 from pyesdb.runtime.telemetry.log import server_logger as logger
 from pyesdb.server.access.rights import Identity
+from pyesdb.server.calls.overload import OverloadDetector
+from pyesdb.server.monitoring.rejections import RejectionCounter
 
 THREADS = 8
 """The size of the thread pool, for all tokens."""
@@ -42,6 +44,8 @@ BLOCKING_PER_TOKEN = THREADS // 2
 """The limit on a token's threads for calls that may wait for a new store or another process."""
 JOBS_PER_TOKEN = 4
 """The limit on a token's concurrent jobs and long requests."""
+URGENT_IN_A_ROW = 8
+"""Other work starts after this much urgent work, so that it cannot starve."""
 
 SMALL_BYTES = 16 << 10
 """The largest call or answer that counts as small."""
@@ -77,12 +81,19 @@ class _WorkQueue:
         self._mutex = threading.Lock()
         self._running = 0
         self._waiting: deque[Work] = deque()
+        self._urgent: deque[Work] = deque()
+        self._urgent_streak = 0
 
-    def put(self, work: Work) -> None:
+    @property
+    def has_waiting(self) -> bool:
+        """True if work is queued."""
+        return bool(self._waiting or self._urgent)
+
+    def put(self, work: Work, *, is_urgent: bool = False) -> None:
         """From any thread: start work now, or queue it if the limit is reached."""
         with self._mutex:
             if self._running >= self._max_running():
-                self._waiting.append(work)
+                (self._urgent if is_urgent else self._waiting).append(work)
                 return
             self._running += 1
         try:
@@ -121,10 +132,13 @@ class _WorkQueue:
                 next_work = self._start_next()
 
     def _start_next(self) -> Work | None:
-        """Start the oldest queued work. If no thread can be started, return the work instead."""
+        """Start the next queued work. If no thread can be started, return the work instead."""
         with self._mutex:
-            can_continue = self._waiting and self._running <= self._max_running()
-            next_work = self._waiting.popleft() if can_continue else None
+            is_urgent = self._urgent and self._urgent_streak < URGENT_IN_A_ROW
+            self._urgent_streak = self._urgent_streak + 1 if is_urgent else 0
+            queue = self._urgent if is_urgent else self._waiting or self._urgent
+            can_continue = queue and self._running <= self._max_running()
+            next_work = queue.popleft() if can_continue else None
             if next_work is None:
                 self._running -= 1
                 return None
@@ -171,8 +185,10 @@ class Share:
         pool: Executor,
         recent: RecentTokens,
         start_sql: Callable[[Work], object] | None = None,
+        overload: OverloadDetector | None = None,
     ) -> None:
         self._recent = recent
+        self.overload = overload or OverloadDetector(RejectionCounter(), "")
         self.queries = _WorkQueue(self._max_concurrent_queries, pool.submit)
         self.opening_queries = _WorkQueue(
             lambda: max(1, self._max_concurrent_queries() - 1), pool.submit
@@ -189,7 +205,7 @@ class Share:
         """Bytes of the token's calls in flight."""
         self.small_calls = 0
         """The number of the token's small calls in flight."""
-        self._calls_in_flight = self._serial_calls = 0
+        self.calls_in_flight = self._serial_calls = 0
         """The number of calls in flight, and the number of consecutive non-overlapping calls."""
         self._store_id: str | None = None
         self._consecutive_writes = 0
@@ -226,8 +242,8 @@ class Share:
         now, total = time.monotonic(), sum(sizes)
         self._recent.record_call(self, now)
         self.add_cost(now, len(sizes) * CALL_S + total * BYTE_S)
-        self._calls_in_flight += len(sizes)
-        self._serial_calls = self._serial_calls + 1 if self._calls_in_flight == 1 else 0
+        self.calls_in_flight += len(sizes)
+        self._serial_calls = self._serial_calls + 1 if self.calls_in_flight == 1 else 0
         is_same = written is not None and written == self._store_id
         self._store_id = written
         self._consecutive_writes = self._consecutive_writes + len(sizes) if is_same else 0
@@ -238,7 +254,7 @@ class Share:
     def on_call_ended(self, size: int, answer_bytes: int = 0) -> None:
         """Account for the end of a call of `size` bytes."""
         self._cost += answer_bytes * ANSWER_BYTE_S
-        self._calls_in_flight -= 1
+        self.calls_in_flight -= 1
         self.bytes_in_flight -= size
         if size <= SMALL_BYTES:
             self.small_calls -= 1
@@ -313,6 +329,7 @@ class Share:
         allowance = min(rate, self._rate_allowance + (now - self._allowance_updated_at) * rate)
         self._rate_allowance, self._allowance_updated_at = allowance, now
         if allowance < 1 - rate:
+            self.overload.count("rate")
             raise RateLimited(
                 f"This token may make {rate:,} calls per second. Try again after retry_after "
                 "seconds, or ask an administrator for a higher limit.",
@@ -334,15 +351,21 @@ class TokenShares:
         self._by_name: dict[str, Share] = {}
         self._connections = 0
         self.connections_max = connections_max
+        self.rejections = RejectionCounter()
 
     def join(self, identity: Identity) -> Share:
         """Count a new connection; raises Unavailable if there are too many."""
-        # The periodic requests of another process must not make a token share its threads.
-        recent = RecentTokens() if identity.is_peer and self.processes > 1 else self._recent
-        share = self._by_name.setdefault(identity.name, Share(self._pool, recent, self._sql.put))
+        if (share := self._by_name.get(identity.name)) is None:
+            # The periodic requests of another process must not make a token share its threads.
+            recent = RecentTokens() if identity.is_peer and self.processes > 1 else self._recent
+            overload = OverloadDetector(self.rejections, identity.name)
+            share = Share(self._pool, recent, self._sql.put, overload)
+            self._by_name[identity.name] = share
         if self._connections >= self.connections_max:
+            share.overload.count("connections")
             raise Unavailable("The server has reached its connection limit: try again later.")
         if share.connections >= max(1, self.connections_max // 2):
+            share.overload.count("connections")
             raise Unavailable(
                 f"The clients of {identity.name!r} have {share.connections:,} connections, half of "
                 "the server's limit: close unused connections, and share one database object "

@@ -108,6 +108,7 @@ class SharedState:
         self._pruned_version = -1
         """`OpenStores.version` at the last pruning; -1 if a store was cached since then."""
         self.meter = CallMeter(self._stores, options.certificate, options.backups)
+        self.meter.rejections = self.shares.rejections
         overview = options.overview
         others = overview or siblings
         database.node.use_summaries()
@@ -121,6 +122,7 @@ class SharedState:
             self.sampler.close()  # process 0 asks for the samples
         elif siblings is not None:
             self.meter.describe_siblings = siblings.describe
+            self.meter.get_last_siblings = siblings.get_last_states
             self.health.check_siblings = siblings.find_problem
         self.is_closed = False
         """True once long-running work must be aborted."""

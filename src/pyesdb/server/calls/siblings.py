@@ -60,6 +60,8 @@ class ProcessTable(NamedTuple):
     """Complete only in process 0."""
     epoch: bytes
     """See `StoreWatch.epoch`."""
+    missed_beats: Mapping[int, int] = {}
+    """In process 0: for how many seconds the event loop of each child has been silent."""
 
 
 class Siblings:
@@ -157,6 +159,14 @@ class Siblings:
         self._states |= answers
         self._silent = silent = set(self._others) - answers.keys()
         return [replace(state, is_silent=n in silent) for n, state in self._states.items()]
+
+    def get_last_states(self) -> list[p.ProcessState]:
+        """Like `describe`, but return the last answers without blocking."""
+        missed = self.table.missed_beats
+        return [
+            replace(state, is_silent=n in self._silent or missed.get(n, 0) >= ANSWER_S)
+            for n, state in self._states.items()
+        ]
 
     def find_problem(self) -> str:
         """Return why another process is not ready, or ""."""

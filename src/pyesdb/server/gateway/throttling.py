@@ -6,11 +6,13 @@ import asyncio
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextvars import ContextVar
+from functools import partial
 from typing import TypeVar
 
 from pyesdb.model import limits
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.calls.quotas import PAUSE_S, Share, TokenShares
+from pyesdb.server.gateway.admission import Admission
 
 _CHECK_S = 0.02
 REQUEST_S, BYTE_S = 5e-4, 1e-7
@@ -32,6 +34,9 @@ class Traffic:
         self.unsent_bytes = 0
         """The size in bytes of the responses that are being sent."""
         self._start_lock, self._step_lock = asyncio.Lock(), asyncio.Lock()
+        # Reads and appends have their own lock, so that an ack does not wait for a flood of them.
+        start = partial(self._start_in_turn, asyncio.Lock())
+        self.admission = Admission(self.share.overload, shares.processes, start)
 
     def join(self) -> None:
         """Count a connection. Raises Unavailable if there are too many."""
@@ -43,8 +48,11 @@ class Traffic:
 
     async def start(self) -> None:
         """Wait to start a request. One request starts per turn of the loop, so turns stay short."""
-        await self._start_lock.acquire()
-        asyncio.get_running_loop().call_soon(self._start_lock.release)
+        await self._start_in_turn(self._start_lock)
+
+    async def _start_in_turn(self, lock: asyncio.Lock) -> None:
+        await lock.acquire()
+        asyncio.get_running_loop().call_soon(lock.release)
         self.share.add_cost(time.monotonic(), REQUEST_S)
         await self.yield_if_expensive()
 

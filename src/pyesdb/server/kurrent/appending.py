@@ -13,6 +13,7 @@ from pyesdb.model.formats.encoding import JSON
 from pyesdb.model.kurrent_events import new_event
 from pyesdb.model.refusals import over_limit
 from pyesdb.model.states import StreamState
+from pyesdb.server.gateway.admission import Ticket
 from pyesdb.server.kurrent import messages as m
 from pyesdb.server.kurrent.metadata import METADATA_PREFIX, write_metadata
 from pyesdb.server.kurrent.repeats import store_parts
@@ -117,6 +118,7 @@ class _Batch:
         self.stream = first.target.stream.name
         timeout_s, loop = _parse_timeout(first.target), asyncio.get_running_loop()
         self._deadline = None if timeout_s is None else loop.time() + timeout_s
+        self._timeout_s = timeout_s
         self._proposed = ProposedEvents(request)
         self._events: list[NewEvent] = []
         self._error: Exception | None = None
@@ -131,6 +133,20 @@ class _Batch:
         except e.PyesdbError as error:
             self._error = self._error or error.with_traceback(None)
             self._proposed.release()
+
+    async def admit(self, *, is_first: bool) -> None:
+        """Begin to measure the batch. An overload may delay or refuse the first batch of a call.
+
+        Many clients make one call for each append. Later batches are not queued, because they must
+        keep their order. `BATCHES_IN_FLIGHT_MAX` slows their sender down instead.
+        """
+        call = self._request.call
+        self.ticket = call.create_ticket(self._timeout_s or call.timeout_s)
+        if is_first:
+            try:
+                await self.ticket.wait(self._request.store_id, writes=True)
+            except e.Unavailable as error:
+                self._error = error.with_traceback(None)
 
     async def prepare(self) -> None:
         """Decode the events and resolve the store up front, so that batches are sent in order."""
@@ -157,7 +173,9 @@ class _Batch:
             if self._error is not None:
                 raise self._error
             response.success.CopyFrom(await self._store_before_deadline())
+            self.ticket.end(None)
         except Exception as error:  # noqa: BLE001  (the response has the error)
+            self.ticket.end(error)
             if not request.handle.is_open:  # the call's status reports the reason
                 return
             response.error.CopyFrom(_to_batch_status(error, target.stream))
@@ -192,8 +210,11 @@ async def batch_append(request: GrpcRequest) -> None:
     open_batches: dict[bytes, _Batch] = {}
     in_flight: set[asyncio.Task[None]] = set()
     blockers: dict[str, asyncio.Task[None]] = {}  # the next batch of a stream waits for this task
+    is_first = True
 
-    def on_done(stream: str, task: asyncio.Task[None]) -> None:
+    def on_done(stream: str, ticket: Ticket, task: asyncio.Task[None]) -> None:
+        if task.cancelled():
+            ticket.end(asyncio.CancelledError())
         in_flight.discard(task)
         if blockers.get(stream) is task:
             del blockers[stream]
@@ -202,10 +223,16 @@ async def batch_append(request: GrpcRequest) -> None:
 
     try:
         while (batch := await _receive_batch(request, open_batches)) is not None:
-            await batch.prepare()
+            try:
+                await batch.admit(is_first=is_first)
+                await batch.prepare()
+            except BaseException as error:
+                batch.ticket.end(error)
+                raise
+            is_first = False
             earlier = blockers.get(batch.stream)
             in_flight.add(task := asyncio.create_task(batch.answer(earlier)))
-            task.add_done_callback(partial(on_done, batch.stream))
+            task.add_done_callback(partial(on_done, batch.stream, batch.ticket))
             if earlier is not None or batch.can_be_overtaken:
                 blockers[batch.stream] = task
             if len(in_flight) >= BATCHES_IN_FLIGHT_MAX:

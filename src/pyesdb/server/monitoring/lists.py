@@ -26,7 +26,7 @@ from pyesdb.server.monitoring.sampler import STORE_SERIES, Sampler, now
 
 ATTENTION_MAX = 20
 """The maximum number of problems in the totals or in a row."""
-_WORST_FIRST = ("failed", "nodes", "disk", "parked", "limit", "behind")
+_WORST_FIRST = ("process", "failed", "nodes", "disk", "rejected", "parked", "limit", "behind")
 _STATUS_ORDER = (StoreStatus.FAILED, StoreStatus.STARTING, StoreStatus.FROZEN, StoreStatus.RUNNING)
 
 _STORE_SORT_VALUES: dict[m.StoreOrder, Callable[[SampledStore], float]] = {
@@ -201,6 +201,14 @@ class MonitoringQueries:
             problems.append(m.Attention("disk", value=disk.free, limit=disk.total))
         if unreachable := self._sampler.meter.unreachable:
             problems.append(m.Attention("nodes", value=unreachable))
+        rejections = self._sampler.meter.rejections.count_recent()
+        for process in self._sampler.meter.get_last_siblings():
+            rejections.update(process.recent_rejections)
+            if process.is_silent:
+                problems.append(m.Attention("process", value=process.number))
+        del rejections["rate"]  # the operator has chosen that limit
+        for reason, count in rejections.items():
+            problems.append(m.Attention("rejected", value=count, detail=reason))
         return disk.free, problems
 
     def _build_curves(self, stores: list[SampledStore], period: m.Period) -> m.TotalCurves:

@@ -35,6 +35,7 @@ from pyesdb.model.results import CertificateState, ClientFigures, StoreFigures, 
 from pyesdb.model.token_expiry import next_to_expire
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.server.monitoring import series_limits
+from pyesdb.server.monitoring.rejections import RejectionCounter
 from pyesdb.server.monitoring.spans import tracer
 from pyesdb.wire.messages import package_version
 
@@ -102,6 +103,9 @@ class CallMeter:
         """Errors by code, including commands that a store refused."""
         self.describe_siblings: Callable[[], list[ProcessState]] = list
         """Returns the states of the server's other processes. May block for seconds."""
+        self.get_last_siblings: Callable[[], list[ProcessState]] = list
+        """Returns the last known states of the other processes, without blocking."""
+        self.rejections = RejectionCounter()
         self.siblings: list[ProcessState] = []
         """In a result of `combine`: the processes whose counts were added."""
 
@@ -157,6 +161,8 @@ class CallMeter:
             latency=self.latency.copy(),
             stores=self.stores.copy(),
             errors=dict(self.errors),
+            rejections=dict(self.rejections.totals),
+            recent_rejections=dict(self.rejections.count_recent()),
             open_stores=budget.used.stores,
             memory_budget=budget.memory,
             memory_used=budget.used.memory,
@@ -268,6 +274,7 @@ class MetricsCollector:
         if self.processes:
             yield from _collect_open_stores(self.processes)
             yield from _collect_processes(self.processes)
+            yield _build_rejections(self.processes)
         if self.census is not None:
             yield from _collect_raft_groups(stores, self.census)
         if (expiry := self.token_expiry) is not None:
@@ -407,6 +414,14 @@ def _collect_open_stores(processes: Sequence[ProcessState]) -> Iterator[Metric]:
         counts.update(process.evictions)
     evictions = _to_series(counts.items())
     yield _build_metric("pyesdb_evictions", text, ["limit"], evictions, is_counter=True)
+
+
+def _build_rejections(processes: Sequence[ProcessState]) -> Metric:
+    text, counts = "Calls and connections that were refused, or that timed out.", Counter[str]()
+    for process in processes:
+        counts.update(process.rejections)
+    series = _to_series(counts.items())
+    return _build_metric("pyesdb_rejections", text, ["reason"], series, is_counter=True)
 
 
 def _collect_processes(processes: Sequence[ProcessState]) -> Iterator[Metric]:

@@ -1,0 +1,116 @@
+"""Detects that a token sends more calls than the server can answer in time, in any protocol.
+
+Invariants:
+- An overload begins only after calls have missed their deadlines. A long queue is not enough, so a
+  burst that fits into its timeouts is never refused.
+- A refusal does not prolong an overload.
+- A token with at most `MODEST_CALLS` calls in flight is never refused, however slow the server is.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass
+from statistics import median
+from time import monotonic
+
+from pyesdb.server.monitoring.rejections import Reason, RejectionCounter
+
+MODEST_CALLS = 16
+MISSES, OVERLOAD_S = 4, 10.0
+"""A token is overloaded while this many of its calls have missed their deadlines in this time."""
+MISS_GAP_S = 0.25
+"""Closer misses count as one, because a pause or a client's crash ends many calls at once."""
+PATIENCE_MIN_S = 0.5
+"""A caller that leaves sooner, and before its deadline, has not left because the server is slow."""
+DELIVERY_S = 0.05
+"""The time that a call and its answer are assumed to spend in the network and in the client."""
+READ_FACTOR, READ_MAX_S = 8, 1.0
+"""A read is assumed to take this many times as long as a first page, but at most this long."""
+APPEND_FACTOR, APPEND_FACTOR_AFTER = 2.0, 1.25
+"""The safety factors of an append's estimate, during an overload and after it. The server cannot
+see how long a call has waited in a socket."""
+WEIGHT = 0.1
+"""The weight of the newest call in a moving average."""
+
+
+def is_missed(waited_s: float, timeout_s: float | None, *, has_left: bool) -> bool:
+    """True if a call has outlasted its timeout, or the patience of a caller that has left."""
+    if has_left:
+        return waited_s >= min(PATIENCE_MIN_S, (timeout_s or float("inf")) - DELIVERY_S)
+    return timeout_s is not None and waited_s > timeout_s
+
+
+@dataclass
+class _AppendBacklog:
+    """A token's appends that were queued for one store since an overload began."""
+
+    length: int = 0
+    mean_length: float = 1.0
+    mean_wait_s: float = 0.0
+    """Moving averages: the length that the answered appends had found, and their waiting time."""
+
+
+class OverloadDetector:
+    """Keeps the waiting times of one token's calls. Only the event loop records them."""
+
+    def __init__(self, rejections: RejectionCounter, token: str) -> None:
+        self._rejections, self._token = rejections, token
+        self._misses: deque[tuple[float, float]] = deque(maxlen=MISSES)
+        """When each of the last missed calls ended, and how long it had waited."""
+        self._ends_at = 0.0
+        self._query_s = 0.0
+        self.backlogs: dict[str, _AppendBacklog] = {}
+        """By store. A backlog is limited until it is empty, or it would grow again at once."""
+        self.patience_s = PATIENCE_MIN_S
+        """How long the missed calls had waited. It stands in for a timeout that is not sent."""
+
+    @property
+    def is_active(self) -> bool:
+        """True if the token is overloaded."""
+        return monotonic() < self._ends_at
+
+    def count(self, reason: Reason) -> None:
+        """Count a call or connection of this token that was not served."""
+        self._rejections.add(reason, self._token)
+
+    def record_miss(self, waited_s: float, in_flight: int) -> None:
+        """Record a call that missed its deadline while the token had `in_flight` calls."""
+        now = monotonic()
+        if in_flight <= MODEST_CALLS or (self._misses and now < self._misses[-1][0] + MISS_GAP_S):
+            return
+        self._misses.append((now, waited_s))
+        if len(self._misses) == MISSES:
+            self._ends_at = self._misses[0][0] + OVERLOAD_S
+            self.patience_s = max(PATIENCE_MIN_S, median(waited for _, waited in self._misses))
+
+    def estimate_query(self) -> float:
+        """Return the seconds until a query that starts now has been of use to its caller."""
+        return DELIVERY_S + min(READ_FACTOR * self._query_s, READ_MAX_S)
+
+    def on_query_ended(self, work_s: float) -> None:
+        """Record how long a query took after it had left the queue."""
+        self._query_s += WEIGHT * (min(work_s, READ_MAX_S) - self._query_s)
+
+    def estimate_append(self, store_id: str) -> float:
+        """Return the seconds until an append that is queued now is answered."""
+        if (backlog := self.backlogs.get(store_id)) is None:
+            return DELIVERY_S
+        wait_s = backlog.mean_wait_s * backlog.length / backlog.mean_length
+        return DELIVERY_S + (APPEND_FACTOR if self.is_active else APPEND_FACTOR_AFTER) * wait_s
+
+    def on_append_queued(self, store_id: str) -> int:
+        """Count an append, and return its place in the store's backlog."""
+        backlog = self.backlogs.setdefault(store_id, _AppendBacklog())
+        backlog.length += 1
+        return backlog.length
+
+    def on_append_ended(self, store_id: str, place: int, waited_s: float) -> None:
+        """Record how long an append has waited in the place that `on_append_queued` returned."""
+        if (backlog := self.backlogs.get(store_id)) is None:  # a peer has changed its identity
+            return
+        backlog.length -= 1
+        backlog.mean_length += WEIGHT * (place - backlog.mean_length)
+        backlog.mean_wait_s += WEIGHT * (waited_s - backlog.mean_wait_s)
+        if not backlog.length:
+            del self.backlogs[store_id]

@@ -1,0 +1,172 @@
+"""Queues the HTTP requests and gRPC calls of an overloaded token, and refuses the surplus.
+
+A request makes several calls. If all requests ran at once, each would expire half done. So only a
+few run, and the others wait before their first call.
+
+Invariants:
+- A refused request has made no call, so it has stored nothing.
+- Without an overload, no request is queued.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict, defaultdict
+from collections.abc import Awaitable, Callable
+from math import inf
+from time import monotonic
+from typing import Self
+
+from pyesdb.model.errors import OutcomeUnknown, Unavailable
+from pyesdb.server.calls.overload import MODEST_CALLS, OverloadDetector, is_missed
+from pyesdb.wire.processes import find_owner
+
+WAIT_SHARE, RUN_SHARE = 0.5, 0.2
+"""The shares of its timeout that a request may spend in the queue, and should spend running."""
+WAIT_MAX_S = 15.0
+"""How long a request without a timeout can be queued. It is the default of the setting."""
+RUNNING_MIN, RUNNING_MAX = 4, 256
+"""The range of a queue's limit on running requests. Appends need many, to share their commits."""
+LATE_STORES_MAX = 10_000
+
+
+class Admission:
+    """The requests of one token. `start` waits until the event loop has time for a request."""
+
+    def __init__(
+        self, overload: OverloadDetector, processes: int, start: Callable[[], Awaitable[None]]
+    ) -> None:
+        self.overload, self._processes, self.start = overload, processes, start
+        self.in_flight = self.queued = 0
+        """How many requests that may be refused have not ended, and how many of them are queued."""
+        self.late_stores: set[tuple[str, bool]] = set()
+        """The stores whose last read (False) or write (True) has started, but ended too late."""
+        self._queues: dict[object, _RequestQueue] = defaultdict(lambda: _RequestQueue(self))
+
+    def choose_queue(self, store_id: str, *, writes: bool) -> _RequestQueue:
+        """Return a request's queue. A stalled disk, process or store must not block the others."""
+        is_late = (store_id, writes) in self.late_stores
+        return self._queues[writes, find_owner(store_id, self._processes), is_late]
+
+
+class Ticket:
+    """Measures one request, from its arrival until `end` or the end of a `with` block."""
+
+    def __init__(self, admission: Admission, timeout_s: float | None) -> None:
+        self._admission, self._timeout_s = admission, timeout_s
+        self.arrived_at = monotonic()
+        self.queued_s = 0.0
+        self.may_leave = False
+        """True if the caller may leave early for its own reasons, as during a long read."""
+        self._target: tuple[str, bool] | None = None
+        self._queue: _RequestQueue | None = None
+        self._has_started = self._has_ended = self._is_refused = False
+
+    @property
+    def patience_s(self) -> float:
+        """How long the caller probably waits for the answer."""
+        return self._timeout_s or self._admission.overload.patience_s
+
+    async def wait(self, store_id: str, *, writes: bool) -> None:
+        """Wait until the request may start. Raises Unavailable if it belongs to the surplus."""
+        admission, self._target = self._admission, (store_id, writes)
+        admission.in_flight += 1
+        if admission.queued or admission.overload.is_active:
+            self._queue = admission.choose_queue(store_id, writes=writes)
+            if not await self._queue.wait(self, self._timeout_s or WAIT_MAX_S):
+                self._is_refused = True
+                raise Unavailable(
+                    "The server is overloaded: this token sends more requests than it can answer "
+                    "in time. Nothing was stored. Try again later, and send fewer at once.",
+                    retry_after=1.0,
+                )
+            self.queued_s = monotonic() - self.arrived_at
+        await admission.start()
+        self._has_started = True
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
+        self.end(error)
+
+    def end(self, error: BaseException | None) -> None:
+        """Record the request's outcome, and let the next request start. Idempotent."""
+        if self._has_ended:
+            return
+        self._has_ended = True
+        admission, waited_s = self._admission, monotonic() - self.arrived_at
+        is_satisfied = self.may_leave and waited_s < WAIT_SHARE * (self._timeout_s or inf)
+        has_left = isinstance(error, asyncio.CancelledError) and not is_satisfied
+        is_late = isinstance(error, (TimeoutError, OutcomeUnknown)) or is_missed(
+            waited_s, self._timeout_s, has_left=has_left
+        )
+        if is_late or self._is_refused:
+            admission.overload.count("overload" if self._is_refused else "timeout")
+        if self._target is None:
+            return
+        if is_late:
+            admission.overload.record_miss(waited_s, admission.in_flight)
+        if error is None:
+            admission.late_stores.discard(self._target)
+        elif is_late and self._has_started and len(admission.late_stores) < LATE_STORES_MAX:
+            admission.late_stores.add(self._target)
+        admission.in_flight -= 1
+        if self._queue is not None:
+            self._queue.release(self)
+
+
+class _RequestQueue:
+    """Starts requests in their order, as many at once as can finish quickly."""
+
+    def __init__(self, admission: Admission) -> None:
+        self._admission = admission
+        self._waiting: OrderedDict[Ticket, asyncio.Future[bool]] = OrderedDict()
+        self._running: dict[Ticket, tuple[float, asyncio.TimerHandle]] = {}
+        self._running_max: float = RUNNING_MIN
+
+    async def wait(self, ticket: Ticket, timeout_s: float) -> bool:
+        """Return True once the request may start, or False if it is refused."""
+        self._waiting[ticket] = decision = asyncio.get_running_loop().create_future()
+        self._admission.queued += 1
+        try:
+            self._advance()
+            async with asyncio.timeout(timeout_s):
+                return await decision
+        except TimeoutError:
+            return False
+        finally:
+            self._admission.queued -= 1
+            self._waiting.pop(ticket, None)
+
+    def release(self, ticket: Ticket) -> None:
+        """Stop counting a request as running, and adapt the limit to the time that it took."""
+        if entry := self._running.pop(ticket, None):
+            started_at, timer = entry
+            timer.cancel()
+            if monotonic() - started_at > RUN_SHARE * ticket.patience_s:
+                self._running_max = max(RUNNING_MIN, self._running_max - 0.5)
+            elif self._waiting:
+                self._running_max = min(RUNNING_MAX, self._running_max + 0.25)
+        self._advance()
+
+    def _advance(self) -> None:
+        """Refuse the requests that have waited too long, and start the next ones."""
+        now, is_overloaded = monotonic(), self._admission.overload.is_active
+        is_modest = self._admission.in_flight <= MODEST_CALLS
+        while self._waiting:
+            ticket, decision = next(iter(self._waiting.items()))
+            wait_max_s = WAIT_SHARE * ticket.patience_s
+            if decision.cancelled():
+                pass
+            elif is_overloaded and not is_modest and now > ticket.arrived_at + wait_max_s:
+                decision.set_result(False)
+            elif is_modest or len(self._running) < self._running_max:
+                # A request that waits for a slow client must not keep its place.
+                place_s = min(wait_max_s, WAIT_SHARE * self._admission.overload.patience_s)
+                timer = decision.get_loop().call_later(place_s, self.release, ticket)
+                self._running[ticket] = now, timer
+                decision.set_result(True)
+            else:
+                return
+            del self._waiting[ticket]
