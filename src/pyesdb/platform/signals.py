@@ -33,6 +33,24 @@ def handle_signals(
         yield
 
 
+class DeferredSignal:
+    """A handler that only records its signal, for the handler that replaces it later."""
+
+    has_arrived = False
+
+    def __call__(self, _number: int, _frame: FrameType | None) -> None:
+        """Record the signal."""
+        self.has_arrived = True
+
+
+@contextmanager
+def defer_hangups() -> Generator[None]:
+    """Handle SIGHUP with a `DeferredSignal` during a block. Forked processes inherit that."""
+    is_main = threading.current_thread() is threading.main_thread()
+    with handle_signals(DeferredSignal(), *(HANGUP if is_main else ())):
+        yield
+
+
 @contextmanager
 def unwind_on_terminate() -> Generator[None]:
     """Make `TERMINATE` raise SystemExit during a block, so that the block cleans up."""

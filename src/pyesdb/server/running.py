@@ -10,6 +10,7 @@ import socket
 import sys
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from queue import Empty, SimpleQueue
 from types import FrameType
 from typing import TYPE_CHECKING, cast
@@ -17,7 +18,7 @@ from typing import TYPE_CHECKING, cast
 import uvicorn
 
 from pyesdb.engine.sqlite.descriptor_locks import rule_out_other_code
-from pyesdb.platform.signals import HANGUP, TERMINATE
+from pyesdb.platform.signals import HANGUP, TERMINATE, DeferredSignal
 from pyesdb.server.app import App
 from pyesdb.server.calls.shared import ServiceOptions
 from pyesdb.server.gateway.connection import KEEP_ALIVE_S, ServerLoop
@@ -41,6 +42,8 @@ GC_THRESHOLD = 10_000
 full collection every few seconds, which examines the objects of all stores."""
 WARN_EVERY_S = 86_400.0
 """How often warnings about the certificate are repeated."""
+CLOSE_CHECK_S = 0.05
+"""How often a stopping server checks for TLS connections that only wait for their client."""
 SIGNAL_CHECK_S = 1.0
 """How often the main thread wakes, in case the system has delivered a signal to another thread."""
 
@@ -78,6 +81,8 @@ class Server:
         listener.unauthenticated_max = max(
             1, min(listener.unauthenticated_max, options.connections_max // 4)
         )
+        rejections = self._application.service.shared.shares.rejections
+        listener.on_refused = partial(rejections.add, "connections")
         self._kurrent: KurrentService | None = None
         if kurrent:
             from pyesdb.server.kurrent import service
@@ -148,6 +153,8 @@ class _Uvicorn(uvicorn.Server):
         with ThreadPoolExecutor(1, thread_name_prefix="pyesdb-serve") as thread:
             previous = {sig: signal.signal(sig, handler) for sig, handler in handlers.items()}
             try:
+                if any(isinstance(h, DeferredSignal) and h.has_arrived for h in previous.values()):
+                    self._reload()  # the files may have changed after the start had read them
                 server_future = thread.submit(self.run, listeners)
                 server_future.add_done_callback(lambda _: self._main_queue.put(None))
                 self._work_until_stopped()
@@ -197,7 +204,11 @@ class _Uvicorn(uvicorn.Server):
         if self._kurrent is not None:
             cast(ServerLoop, asyncio.get_running_loop()).first_protocol = None
             await self._kurrent.close()
-        await super().shutdown(sockets)
+        closing = asyncio.create_task(super().shutdown(sockets))
+        while not closing.done():
+            await asyncio.wait([closing], timeout=CLOSE_CHECK_S)
+            cast(ServerLoop, asyncio.get_running_loop()).end_closed_tls_connections()
+        closing.result()
         self._main_queue.put(None)  # a stalled commit may remain: the next signal ends the process
 
     def _warn(self, certificate: Certificate) -> None:

@@ -7,6 +7,7 @@ therefore depends on no class of uvicorn.
 from __future__ import annotations
 
 import asyncio
+import socket
 import time
 import weakref
 from contextlib import suppress
@@ -50,6 +51,22 @@ class ServerLoop(StandbyLoop):
     first_protocol: Callable[[HttpConnection, asyncio.Protocol], asyncio.Protocol] | None = None
     """If set, receives a new connection and uvicorn's protocol, and returns the protocol to use."""
 
+    def __init__(self) -> None:
+        super().__init__()
+        self.tls_sockets = weakref.WeakKeyDictionary[asyncio.Transport, socket.socket]()
+
+    def end_closed_tls_connections(self) -> None:
+        """Stop waiting for the clients of closed TLS connections that have nothing left to send.
+
+        asyncio waits for a client to confirm the end of TLS, but an idle client does not read. This
+        simulates the client's EOF. Unlike `abort`, that still sends the bytes below the TLS layer.
+        """
+        for transport, connection in list(self.tls_sockets.items()):
+            if transport.is_closing() and not _count_unsent(transport):
+                del self.tls_sockets[transport]
+                with suppress(OSError):  # the connection has ended
+                    connection.shutdown(socket.SHUT_RD)
+
     async def create_server(  # pyright: ignore[reportIncompatibleMethodOverride]
         self, protocol_factory: Callable[[], asyncio.Protocol], *, sock: Listener, **options: Any
     ) -> asyncio.Server:
@@ -65,6 +82,12 @@ class ServerLoop(StandbyLoop):
         if sock.is_internal:
             options["ssl"] = None
         return await super().create_server(create_protocol, sock=sock, **options)
+
+
+def _count_unsent(transport: asyncio.Transport) -> int:
+    with suppress(AttributeError):  # a TLS transport raises this after its second `close`
+        return transport.get_write_buffer_size()
+    return 0
 
 
 class HttpConnection(asyncio.BufferedProtocol):
@@ -100,6 +123,9 @@ class HttpConnection(asyncio.BufferedProtocol):
         self.protocol.connection_made(transport)
         self._transport = cast("asyncio.Transport", transport)
         self._abort_after(HEAD_S)
+        if transport.get_extra_info("ssl_object") is not None:
+            loop = cast("ServerLoop", asyncio.get_running_loop())
+            loop.tls_sockets[self._transport] = transport.get_extra_info("socket")
 
     def continue_with(self, protocol: asyncio.Protocol, received: bytes) -> None:
         """Replace the protocol, and give the new protocol the bytes that have arrived so far."""
