@@ -1,0 +1,272 @@
+"""How much useful work a server does at three times its capacity, beside the latest release.
+
+    .venv/bin/python -m benchmarks.overload [--seconds N] [--timeout N] [--only-current] [LOAD ...]
+
+Sixteen patient callers measure the capacity. Then calls arrive at three times that rate, whatever
+the server answers, and each gives up after its timeout. The figure is the answers in time for each
+second of the server's CPU, as a share of the patient callers' figure. Exits with 1 if the working
+tree's share is below one half, or if the load was not reached. Linux only.
+"""
+
+import argparse
+import asyncio
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import time
+from collections import Counter
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from itertools import cycle
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+import pyesdb
+from benchmarks.measuring.processes import processor
+from benchmarks.measuring.releases import CURRENT, LATEST, extract
+from pyesdb.api import appending
+from pyesdb.client.calls import call_async
+from pyesdb.model.calls.queries import ContinueRead, ReadStream
+from pyesdb.model.ids import uuid7_bytes
+from pyesdb.platform.resources import raise_descriptor_limit
+from pyesdb.wire import codec
+
+REQUIRED, FACTOR, CALLERS = 0.5, 3, 16
+PATIENT_S = 60.0
+PAGE_EVENTS = 300
+LOADS = (
+    "http-read",
+    "http-append-100",
+    "http-append-1",
+    "native-read",
+    "native-append-100",
+    "kurrent-read",
+)
+"""A protocol, and a read of one page or an append of so many events."""
+
+Call = Callable[[float], Awaitable[str]]
+"""Makes one call with a timeout. Returns "ok", or the name of a failure."""
+
+
+class Result(NamedTuple):
+    """The figures of one load on one server."""
+
+    capacity: float
+    factor: float
+    """The rate of calls that was reached, as a multiple of the capacity."""
+    share: float
+    outcomes: dict[str, int]
+
+
+def build_events(count: int) -> list[pyesdb.NewEvent]:
+    """Return small events."""
+    return [pyesdb.NewEvent("Booked", {"cents": n}) for n in range(count)]
+
+
+@contextmanager
+def serve(source: Path) -> Generator[tuple[int, int]]:
+    """Run a server with one stream to read. Yields its port and its pid."""
+    with tempfile.TemporaryDirectory() as folder:
+        options = "--port", "0", "--data", folder, "--insecure", "--kurrent", "--log-level", "error"
+        with subprocess.Popen(
+            [sys.executable, "-m", "pyesdb.cli", "serve", "--json", *options],
+            stdout=subprocess.PIPE,
+            env={**os.environ, "PYTHONPATH": str(source)},
+        ) as server:
+            try:
+                assert server.stdout is not None
+                url = json.loads(server.stdout.readline())["url"]
+                with pyesdb.open(url) as db:
+                    db.store().append("page", build_events(PAGE_EVENTS))
+                yield int(url.rpartition(":")[2]), server.pid
+            finally:
+                server.kill()
+
+
+@asynccontextmanager
+async def call_http(port: int, events: int = 0) -> AsyncGenerator[Call]:
+    """A client with an unlimited pool of connections. A library would be slower than the server."""
+    batch = {"events": [{"type": "Booked", "data": {"cents": n}} for n in range(events)]}
+    body = json.dumps(batch) if events else ""
+    method, query = (
+        ("POST", "stream=new") if events else ("GET", f"stream=page&limit={PAGE_EVENTS}")
+    )
+    idle: list[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = []
+
+    async def call(timeout_s: float) -> str:
+        reader, writer = idle.pop() if idle else await asyncio.open_connection("127.0.0.1", port)
+        try:
+            writer.write(
+                f"{method} /api/v1/stores/default/stream/events?{query}&timeout={timeout_s} "
+                "HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Type: application/json\r\n"
+                f"Content-Length: {len(body)}\r\n\r\n{body}".encode()
+            )
+            head = (await reader.readuntil(b"\r\n\r\n")).decode().lower()
+            await reader.readexactly(int(head.partition("content-length:")[2].split()[0]))
+        except BaseException:
+            writer.close()
+            raise
+        if "connection: close" in head:
+            writer.close()
+        else:
+            idle.append((reader, writer))
+        status = head.split()[1]
+        return "ok" if status.startswith("2") else status
+
+    yield call
+    for _, writer in idle:
+        writer.close()
+
+
+@asynccontextmanager
+async def call_native(port: int, events: int = 0) -> AsyncGenerator[Call]:
+    """Eight Python clients that neither build nor decode events, so they outrun the server."""
+    first_page = ReadStream("page")
+    parts = [pyesdb.Append("new", build_events(events or 1))]
+    async with AsyncExitStack() as stack:
+        openings = [pyesdb.open_async(f"pyesdb://127.0.0.1:{port}") for _ in range(8)]
+        stores: list[Any] = [(await stack.enter_async_context(db)).store() for db in openings]
+        turns = cycle([await store._store() for store in stores])
+        command = appending.append_many(stores[0]._place, parts, None, None, None)
+
+        async def append(timeout_s: float) -> str:
+            await next(turns).submit(replace(command, id=uuid7_bytes()), timeout_s)
+            return "ok"
+
+        async def read(timeout_s: float) -> str:
+            backend, query = next(turns), first_page
+            while True:
+                page = await call_async(backend.connection, backend._query_call(query, timeout_s))
+                if (state := codec.decode_read_state(page.body)) is None:
+                    return "ok"
+                query = ContinueRead(first_page, state, columns=True)
+
+        yield append if events else read
+
+
+@asynccontextmanager
+async def call_kurrent(port: int) -> AsyncGenerator[Call]:
+    """A gRPC client that reads a stream. It finds the status without decoding the events."""
+    from h2 import events
+    from h2.connection import H2Connection
+
+    from pyesdb.server.kurrent import messages
+    from pyesdb.server.kurrent.call import frame_message
+
+    options = {"stream": {"stream": {"name": "page"}}, "count": PAGE_EVENTS}
+    body = frame_message(messages.ReadRequest(options=options).SerializeToString())
+    headers = {
+        ":method": "POST", ":scheme": "http", ":authority": "127.0.0.1",
+        ":path": "/event_store.client.streams.Streams/Read", "content-type": "application/grpc",
+    }  # fmt: skip
+    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+    h2, statuses = H2Connection(), dict[Any, asyncio.Future[str]]()
+    h2.initiate_connection()
+    h2.increment_flow_control_window(1 << 30)
+
+    async def receive() -> None:
+        while data := await reader.read(1 << 20):
+            for event in h2.receive_data(data):
+                if isinstance(event, (events.ResponseReceived, events.TrailersReceived)):
+                    status = dict[Any, Any](event.headers).get(b"grpc-status")
+                    if status and not (future := statuses.pop(event.stream_id)).done():
+                        future.set_result("ok" if status == b"0" else f"status {int(status)}")
+
+    async def call(timeout_s: float) -> str:
+        stream = h2.get_next_available_stream_id()
+        h2.send_headers(stream, [*headers.items(), ("grpc-timeout", f"{timeout_s:.0f}S")])
+        h2.send_data(stream, body, end_stream=True)
+        writer.write(h2.data_to_send())
+        statuses[stream] = status = asyncio.get_running_loop().create_future()
+        return await status
+
+    receiving = asyncio.create_task(receive())
+    yield call
+    receiving.cancel()
+    writer.close()
+
+
+async def measure(call: Call, pid: int, seconds: float, patience_s: int) -> Result:
+    """Measure the capacity, then the overload after it has settled for three timeouts."""
+    outcomes = Counter[str]()
+
+    async def count(timeout_s: float) -> None:
+        try:
+            async with asyncio.timeout(timeout_s):
+                outcome = await call(timeout_s)
+        except Exception as error:  # noqa: BLE001  (the outcome names the error)
+            outcome = type(error).__name__
+        outcomes[outcome] += 1
+
+    async def repeat(end: float) -> None:
+        while time.monotonic() < end:
+            await count(PATIENT_S)
+
+    async def offer(tasks: asyncio.TaskGroup, rate: float, duration_s: float) -> float:
+        began, calls = time.monotonic(), 0
+        while (elapsed_s := time.monotonic() - began) < duration_s:
+            # A client that has fallen behind must still have time to read its answers.
+            for _ in range(int(min(elapsed_s * rate - calls, 1 + rate / 10))):
+                tasks.create_task(count(patience_s))
+                calls += 1
+            await asyncio.sleep(0.005)
+        return calls / elapsed_s
+
+    assert await call(PATIENT_S) == "ok"
+    began, cpu_s = time.monotonic(), processor(pid)
+    await asyncio.gather(*(repeat(began + seconds / 3) for _ in range(CALLERS)))
+    capacity = outcomes["ok"] / (time.monotonic() - began)
+    usual = outcomes["ok"] / (processor(pid) - cpu_s)
+    async with asyncio.TaskGroup() as tasks:
+        await offer(tasks, FACTOR * capacity, 3 * patience_s)
+        outcomes.clear()
+        cpu_s = processor(pid)
+        rate = await offer(tasks, FACTOR * capacity, seconds)
+        share = outcomes["ok"] / (processor(pid) - cpu_s) / usual
+        return Result(capacity, rate / capacity, share, dict(outcomes))
+
+
+async def run_load(load: str, port: int, pid: int, seconds: float, timeout_s: int) -> Result:
+    """Measure one of `LOADS`."""
+    protocol, _, *events = load.split("-")
+    connect: Any = {"http": call_http, "native": call_native, "kurrent": call_kurrent}[protocol]
+    async with connect(port, *map(int, events)) as call:
+        return await measure(call, pid, seconds, timeout_s)
+
+
+def main() -> int:
+    """Print a line for each load and server. Returns the exit code."""
+    parser = argparse.ArgumentParser(description="Overload a server.")
+    parser.add_argument("loads", nargs="*", default=LOADS, help=", ".join(LOADS))
+    parser.add_argument("--seconds", type=float, default=24)
+    parser.add_argument("--timeout", type=int, default=2)
+    parser.add_argument("--only-current", action="store_true")
+    options, is_met = parser.parse_args(), True
+    if unknown := set(options.loads) - set(LOADS):
+        parser.error(f"Unknown loads: {', '.join(sorted(unknown))}")
+    raise_descriptor_limit()
+    with tempfile.TemporaryDirectory() as folder:
+        sources = {} if options.only_current else {LATEST: extract(LATEST, Path(folder))}
+        for load in options.loads:
+            for name, source in (sources | {"current": CURRENT}).items():
+                with serve(source) as (port, pid):
+                    result = asyncio.run(
+                        run_load(load, port, pid, options.seconds, options.timeout)
+                    )
+                print(
+                    f"{load:<16} {name:<9} {result.share:4.0%} at {result.factor:.1f} times "
+                    f"{result.capacity:,.0f} calls/s  {result.outcomes}",
+                    flush=True,
+                )
+                if source == CURRENT:
+                    is_met &= result.share >= REQUIRED and result.factor > 0.9 * FACTOR
+    print(f"{'met' if is_met else 'SHORT'}: required are {REQUIRED:.0%} at {FACTOR} times")
+    return 0 if is_met else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
