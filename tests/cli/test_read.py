@@ -99,7 +99,7 @@ def test_a_missing_stream_is_an_error(filled: Shell) -> None:
         (("a", "--all"), "STREAM, or --all"),
         (("a", "--tag", "low"), "--tag is for --all only"),
         (("a", "--type", "Odd"), "--type is for --all only"),
-        (("a", "--after", "0"), "--after is for --all only"),
+        (("a", "--after", "0"), "--after with a position is for --all only"),
         (("--all", "--from", "0"), "--from is for one stream only"),
         (("a", "--from", "-1"), "--from"),
         (("a", "--limit", "many"), "--limit"),
@@ -121,3 +121,11 @@ def test_streams_are_listed_by_prefix_and_in_pages(filled: Shell) -> None:
     assert filled("streams", "--json").documents == [
         {"stream": "a"}, {"stream": "b"}, {"stream": "c-1"},
     ]  # fmt: skip
+
+
+def test_read_and_tail_start_after_a_time(filled: Shell) -> None:
+    times = [event["created"] for event in filled("read", "--all", "--json").documents]
+    assert numbers(filled, "a", "--after", times[0]) == [3, 5]
+    assert numbers(filled, "--all", "--after", times[1], "--as-of", times[3]) == [3, 4]
+    (event,) = filled("tail", "--after", times[1], "--limit", "1", "--json").documents
+    assert event["position"] == 3

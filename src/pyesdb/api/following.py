@@ -8,6 +8,7 @@ Invariants:
 
 import time
 from collections.abc import Callable, Sequence
+from datetime import datetime
 from typing import Protocol
 
 from msgspec import UNSET, UnsetType
@@ -17,6 +18,7 @@ from pyesdb.api.backend import AsyncStoreBackend, RunningStore, StoreBackend
 from pyesdb.api.empty_selections import warn_of_far_start
 from pyesdb.api.removal_count import RemovalCount
 from pyesdb.api.server_outage import OutageLogger
+from pyesdb.api.start_times import find_follower_start
 from pyesdb.model.calls import queries as q
 from pyesdb.model.errors import HistoryChanged
 from pyesdb.model.events import RecordedEvent
@@ -28,8 +30,6 @@ from pyesdb.runtime.concurrency.blocking import Answer, result_of
 from pyesdb.runtime.concurrency.signals import Waiter
 
 _FIRST_PAGE = 64
-_QUERY_TIMEOUT_MIN_S = 1.0
-"""The minimum time that a call with a timeout waits for an unreachable server."""
 
 
 async def find_start(
@@ -41,6 +41,8 @@ async def find_start(
     """
     if isinstance(after, Cursor) and after.incarnation != store.incarnation:
         raise requests.other_history_error(after, await result_of(info()))
+    if isinstance(after, datetime):
+        after = await find_follower_start(store, after)
     start = requests.resolve_start(after)
     head = await result_of(store.ask(q.Head()))
     if isinstance(after, Cursor) and after.position > head:
@@ -145,7 +147,7 @@ class FollowState:
         """Return the timeout for one query to a server, given the deadline `end` (monotonic)."""
         if end is None:
             return None
-        return min(self.store.timeout_s, max(_QUERY_TIMEOUT_MIN_S, end - time.monotonic()))
+        return min(self.store.timeout_s, max(requests.QUERY_TIMEOUT_MIN_S, end - time.monotonic()))
 
     def next_query(self) -> tuple[q.Examine, int]:
         """Return the query for the next range of positions, and the failure count for `put`.

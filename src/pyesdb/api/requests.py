@@ -17,7 +17,7 @@ from pyesdb.model.calls import queries as q
 from pyesdb.model.calls.administration import RecoverStream, Redaction
 from pyesdb.model.calls.outcomes import Done, Outcome
 from pyesdb.model.checks import check_bool, check_int, check_one_of, check_optional_int
-from pyesdb.model.durations import seconds, to_datetime, to_us
+from pyesdb.model.durations import seconds, timeout_s, to_datetime, to_us
 from pyesdb.model.error_text import AN_INT
 from pyesdb.model.errors import (
     DeadlineExceeded,
@@ -235,7 +235,11 @@ def read_all(
     system: object,
     hidden: object = True,
 ) -> q.ReadAll:
-    """Build the query for `read_all`."""
+    """Build the query for `read_all`. `start_times` applies a time in `after`."""
+    if isinstance(after, datetime):
+        after = 0
+    elif isinstance(after, (date, str)):
+        raise RequestError(f"after must be a position or a datetime, not {after!r:.60}.")
     until_position, until_time = _split_as_of(as_of)
     return q.ReadAll(
         check_int(after, "after"),
@@ -293,14 +297,23 @@ def resolve_start(after: object) -> int | None:
         return None
     if isinstance(after, str):
         raise RequestError(
-            f'after must be a position, a Cursor or "end", not {after!r:.60}; convert the text of '
-            "a cursor with Cursor.parse(text)."
+            f'after must be a position, a datetime, a Cursor or "end", not {after!r:.60}; convert '
+            "the text of a cursor with Cursor.parse(text)."
         )
     return check_int(after, "after")
 
 
 CHECK_S = 0.005
 """How often a read checks whether the store has reached the position that it waits for."""
+
+
+QUERY_TIMEOUT_MIN_S = 1.0
+"""The least time for a query that is only one step of a call with a timeout."""
+
+
+def to_step_timeout(timeout: object) -> float | None:
+    """Return the timeout for such a query. None stands for the store's setting."""
+    return None if timeout is None else max(QUERY_TIMEOUT_MIN_S, timeout_s(timeout))
 
 
 def check_consistency(consistency: object, at_least: object) -> None:
@@ -352,13 +365,18 @@ def position_at(after: datetime) -> PositionsAt:
     """Build the query that converts a subscription's start time into a position."""
     from pyesdb.model.calls.browsing import PositionsAt  # few programs need this large module
 
+    return PositionsAt((check_past_time(after, "The subscription is unchanged. "),))
+
+
+def check_past_time(after: datetime, consequence: str = "") -> int:
+    """Return a start time in microseconds. Raises RequestError if it is in the future."""
     moment_us = to_us(after, "after")
     if moment_us > now_us() + _CLOCK_SKEW_US:
         raise RequestError(
-            f"The time {after.isoformat()} is in the future, so it has no position yet. The "
-            'subscription is unchanged. Start after an earlier time, or after "end".'
+            f"The time {after.isoformat()} is in the future, so it has no position yet. "
+            f'{consequence}Start after an earlier time, or after "end".'
         )
-    return PositionsAt((moment_us,))
+    return moment_us
 
 
 def _parse_start_position(after: object) -> int:

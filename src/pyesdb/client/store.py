@@ -104,10 +104,12 @@ class RemoteStore:
         body, follows = codec.encode_query(query), type(query) in _FOLLOWING
         return self._call("query", body, limit, applied=applied, follows=follows)
 
-    def read_ahead(self, read: q.ReadStream | q.ReadAll) -> ReadAhead:
+    def read_ahead(self, read: q.ReadStream | q.ReadAll, timeout_s: float | None) -> ReadAhead:
         """Create the prefetcher for a long read."""
         next_page = partial(q.ContinueRead, read, columns=True)
-        return ReadAhead(self.connection, lambda state: self._query_call(next_page(state), None))
+        return ReadAhead(
+            self.connection, lambda state: self._query_call(next_page(state), timeout_s)
+        )
 
     def _call_job(self, job: Job[T]) -> OutgoingCall:
         if job.CHANGES:
@@ -204,9 +206,9 @@ class SyncRemoteStore(RemoteStore):
         if latest := self._barrier_call(timeout_s):
             self._record_applied(call(self.connection, latest).applied)
 
-    def read(self, query: q.ReadStream | q.ReadAll) -> PagedRead:
+    def read(self, query: q.ReadStream | q.ReadAll, timeout_s: float | None = None) -> PagedRead:
         """Create a read that has not started yet."""
-        return PagedRead(self, query)
+        return PagedRead(self, query, timeout_s)
 
     def run(self, job: Job[T], on_progress: OnProgress | None) -> T:
         """Run a job on the server. If `on_progress` raises an error, the job is cancelled."""
@@ -220,7 +222,8 @@ R = TypeVar("R", SyncRemoteStore, "AsyncRemoteStore")
 class _ReadPosition(Generic[R]):
     """A read's position. Each page is a separate query, so a read survives a lost connection."""
 
-    def __init__(self, store: R, query: q.ReadStream | q.ReadAll) -> None:
+    def __init__(self, store: R, query: q.ReadStream | q.ReadAll, timeout_s: float | None) -> None:
+        self._timeout_s = timeout_s
         self._store = store
         self._query = query
         self._page: q.Page | None = None
@@ -247,7 +250,7 @@ class _ReadPosition(Generic[R]):
         self._page, self.is_done = page, page.following is None
         self._page_count += 1
         if self._page_count == AFTER_PAGES:
-            self._read_ahead = self._store.read_ahead(self._query)
+            self._read_ahead = self._store.read_ahead(self._query, self._timeout_s)
         return page.events
 
 
@@ -256,14 +259,16 @@ class PagedRead(_ReadPosition[SyncRemoteStore]):
 
     def open(self) -> list[RecordedEvent]:
         """Determine the read's end. Return the first page, empty only if the read is done."""
-        events = self._accept_page(self._store.ask(self._next_query()))
+        events = self._accept_page(self._store.ask(self._next_query(), self._timeout_s))
         return events if events or self.is_done else self.next_page()
 
     def next_page(self) -> list[RecordedEvent]:
         """Return the next page, or an empty list if the read is over."""
         events: list[RecordedEvent] = []
         while not events and not self.is_done:
-            events = self._accept_page(self._store.ask(self._next_query(), ahead=self._read_ahead))
+            events = self._accept_page(
+                self._store.ask(self._next_query(), self._timeout_s, ahead=self._read_ahead)
+            )
         return events
 
 
@@ -272,11 +277,13 @@ class AsyncPagedRead(_ReadPosition["AsyncRemoteStore"]):
 
     async def begin(self) -> list[RecordedEvent]:
         """Determine where the read ends, and return the first page."""
-        return self._accept_page(await self._store.ask(self._next_query()))
+        return self._accept_page(await self._store.ask(self._next_query(), self._timeout_s))
 
     async def next_piece(self) -> list[RecordedEvent]:
         """Return the next page, which may be empty."""
-        return self._accept_page(await self._store.ask(self._next_query(), ahead=self._read_ahead))
+        return self._accept_page(
+            await self._store.ask(self._next_query(), self._timeout_s, ahead=self._read_ahead)
+        )
 
 
 class AsyncRemoteStore(RemoteStore):
@@ -299,9 +306,11 @@ class AsyncRemoteStore(RemoteStore):
         if latest := self._barrier_call(timeout_s):
             self._record_applied((await call_async(self.connection, latest)).applied)
 
-    def read(self, query: q.ReadStream | q.ReadAll) -> AsyncPagedRead:
+    def read(
+        self, query: q.ReadStream | q.ReadAll, timeout_s: float | None = None
+    ) -> AsyncPagedRead:
         """Create a read that has not started yet."""
-        return AsyncPagedRead(self, query)
+        return AsyncPagedRead(self, query, timeout_s)
 
     async def run(self, job: Job[T], on_progress: OnProgress | None) -> T:
         """Run a job on the server. Cancelling stops the job."""

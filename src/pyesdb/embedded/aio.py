@@ -100,7 +100,7 @@ class AsyncEmbeddedStore(LocalStore):
         """Wait until reads see everything that was committed before this call."""
         return self._database.run_in_pool(lambda: self._store.catch_up(timeout_s))
 
-    def read(self, query: ReadStream | ReadAll) -> PooledRead:
+    def read(self, query: ReadStream | ReadAll, timeout_s: float | None = None) -> PooledRead:
         """Create a read without starting it."""
         return PooledRead(self._database, self._store.read(query))
 

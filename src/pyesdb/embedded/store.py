@@ -169,7 +169,9 @@ class EmbeddedStore(LocalStore):
         """Wait until reads see everything that was committed before this call."""
         self.runtime.catch_up(timeout_s)
 
-    def read(self, query: ReadStream | ReadAll) -> StreamRead | AllRead:
+    def read(
+        self, query: ReadStream | ReadAll, timeout_s: float | None = None
+    ) -> StreamRead | AllRead:
         """Create a read without starting it."""
         if query.__class__ is ReadStream:  # skips `create_read`, which would slow down short reads
             return StreamRead(self._source, query)  # pyright: ignore[reportArgumentType]

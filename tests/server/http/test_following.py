@@ -12,7 +12,7 @@ import pytest
 
 from pyesdb import NewEvent, operations
 from pyesdb.server.http.routes import following
-from tests.support.server.api import Api, Shop, api, messages, ok, problem, shop
+from tests.support.server.api import Api, Shop, api, messages, ok, positions, problem, shop
 from tests.support.server.http import http_client, http_server
 from tests.support.server.serve_command import served
 from tests.support.waiting import until
@@ -134,3 +134,17 @@ def test_appends_and_a_follower_survive_a_killed_server(tmp_path: Path) -> None:
     assert [result["position"] for result in results] == [*range(1, count + 1)]
     assert all(result["duplicate"] for result in results[: len(acknowledged)])
     assert [each["data"]["type"] for each in received] == [f"E{n}" for n in range(count)]
+
+
+def test_reads_and_followers_start_after_a_time(shop: Shop) -> None:
+    for _ in range(5):
+        shop.store.append("s", NewEvent("E"))
+    times = [event.created.isoformat() for event in shop.store.read("s")]
+    for path, stream in ("/events", {}), ("/stream/events", {"stream": "s"}):
+        period = {"after": times[0], "as_of": times[3], "limit": 2, **stream}
+        assert positions(*shop.pages(path, **period)) == [2, 3, 4]
+        assert positions(*shop.pages(path, **period, backwards=True)) == [4, 3, 2]
+        problem(shop.send("GET", path, after="2026-01-31T12:00:00", **stream), 400)
+    with shop.follow(after=times[2]) as response:
+        assert [each["data"]["position"] for each in existing(messages(response))] == [4, 5]
+    problem(shop.send("GET", "/follow", after="2999-01-01T00:00:00Z"), 400)

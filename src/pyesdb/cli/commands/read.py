@@ -36,7 +36,12 @@ def _check_options(
 @click.argument("name", metavar="[STREAM]", required=False, shell_complete=complete_stream_names)
 @click.option("--all", "everything", is_flag=True, help="All events of the store, by position.")
 @selection_options
-@click.option("--after", type=NUMBER, metavar="N", help="With --all: only positions above N.")
+@click.option(
+    "--after",
+    type=AsOf(),
+    metavar="WHEN",
+    help="Only events after a time. With --all: or a position.",
+)
 @click.option("--before", type=NUMBER, metavar="N", help="With --all: only positions below N.")
 @click.option(
     "--from", "first", type=NUMBER, metavar="N", help="With STREAM: start at this version."
@@ -54,7 +59,7 @@ def _check_options(
 def read(
     name: str | None,
     everything: bool,
-    after: int | None,
+    after: int | datetime | None,
     before: int | None,
     first: int | None,
     last: int | None,
@@ -69,7 +74,12 @@ def read(
     """
     selector = build_selector()
     stream_options: Options = {"--from": first, "--to": last}
-    all_options: Options = {**read_filter_options(), "--after": after, "--before": before}
+    after_time, position = (after, None) if isinstance(after, datetime) else (None, after)
+    all_options: Options = {
+        **read_filter_options(),
+        "--after with a position": position,
+        "--before": before,
+    }
     all_options["--no-hidden"] = no_hidden or None
     _check_options(name, everything, stream_options, all_options)
     common: Options = {"limit": limit, "backwards": backwards, "as_of": as_of}
@@ -83,7 +93,9 @@ def read(
                 after=after or 0, before=before, select=selector, hidden=not no_hidden, **common
             )
         else:
-            events = store.read(name, from_version=first, to_version=last, **common)
+            events = store.read(
+                name, from_version=first, to_version=last, after=after_time, **common
+            )
         show.print_events(events)
         if limit is None:  # with a limit, this search could take much longer than the read
             bounds: Options = {"after": after or 0, "before": before, "as_of": as_of}

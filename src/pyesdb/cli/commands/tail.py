@@ -2,6 +2,7 @@
 
 import sys
 from contextlib import suppress
+from datetime import datetime
 from itertools import chain, islice
 
 import click
@@ -11,7 +12,7 @@ from pyesdb import select
 from pyesdb.cli.options.completion import complete_stream_names
 from pyesdb.cli.options.selection import build_selector, selection_options
 from pyesdb.cli.options.settings import common_options, current, database
-from pyesdb.cli.options.values import NUMBER
+from pyesdb.cli.options.values import NUMBER, AsOf
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import Event
 
@@ -30,10 +31,12 @@ LINES_DEFAULT = 10
     default=None,
     help=f"Start with the last N stored events. [default: {LINES_DEFAULT}]",
 )
-@click.option("--after", type=NUMBER, metavar="N", help="Start after position N.")
+@click.option("--after", type=AsOf(), metavar="WHEN", help="Start after a position or a past time.")
 @click.option("--limit", type=click.IntRange(min=1), metavar="N", help="End after N events.")
 @common_options
-def tail(name: str | None, lines: int | None, after: int | None, limit: int | None) -> None:
+def tail(
+    name: str | None, lines: int | None, after: int | datetime | None, limit: int | None
+) -> None:
     """Print the newest events, then each new one.
 
     It follows the store, or a STREAM. It ends with Ctrl-C, after --limit events, or when the store

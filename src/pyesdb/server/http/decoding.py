@@ -2,9 +2,10 @@
 
 import re
 from collections.abc import Iterable, Iterator
+from datetime import datetime
 from difflib import get_close_matches
 from functools import cache
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar, cast
 from urllib.parse import parse_qsl
 
 import msgspec
@@ -15,7 +16,9 @@ from pyesdb.model import limits
 from pyesdb.model.errors import LimitExceeded, RequestError
 from pyesdb.model.formats.encoding import is_deeper_than
 from pyesdb.model.formats.json_text import explain_malformed
+from pyesdb.model.versions import Cursor
 from pyesdb.server.gateway.throttling import in_steps
+from pyesdb.server.http.events import Time
 from pyesdb.server.http.fields import NULL
 
 T = TypeVar("T")
@@ -160,6 +163,13 @@ def decode_header(value: bytes) -> str:
 def decode_segment(hint: object, name: str, text: str) -> object:
     """Decode a parameter in the path. Raises RequestError."""
     return _build_parameter(hint).convert([text], f"{name} in the path")
+
+
+def decode_start(text: str) -> Cursor | datetime:
+    """Decode the parameter `after` as a cursor or a time. Raises RequestError."""
+    if text.startswith("c"):
+        return Cursor.parse(text)
+    return cast(datetime, _build_parameter(Time).convert([text], "parameter 'after'"))
 
 
 # -- bodies

@@ -358,7 +358,9 @@ def test_idle_followers_are_not_woken_and_hold_nothing(
 ) -> None:
     fills = []
     ask = EmbeddedStore.ask
-    monkeypatch.setattr(EmbeddedStore, "ask", lambda s, query: (fills.append(s), ask(s, query))[1])
+    monkeypatch.setattr(
+        EmbeddedStore, "ask", lambda s, query, *_: (fills.append(s), ask(s, query))[1]
+    )
     query_store, turn = poller.StorePoller.query, threading.Lock()
 
     def query_in_turn(*args: Any) -> None:

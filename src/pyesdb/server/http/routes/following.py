@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import AsyncGenerator
+from datetime import datetime
 from typing import Annotated, Literal
 
 import msgspec
@@ -14,6 +15,7 @@ from pyesdb.model.events import RecordedEvent
 from pyesdb.model.versions import Cursor
 from pyesdb.server.gateway.fetching import CATCHING_UP_S, fetch_batch
 from pyesdb.server.gateway.streamed import StreamedResponse
+from pyesdb.server.http.decoding import decode_start
 from pyesdb.server.http.events import (
     CloudEvent,
     Event,
@@ -23,7 +25,9 @@ from pyesdb.server.http.events import (
     to_one_line,
 )
 from pyesdb.server.http.fields import (
+    CURSOR_PATTERN,
     EVENT_STREAM,
+    TIME_PATTERN,
     WARNINGS_HEADER,
     CursorText,
     Hidden,
@@ -47,8 +51,8 @@ class FollowQuery(Reading):
     """The query of a follower."""
 
     after: Annotated[
-        Number | Annotated[str, msgspec.Meta(pattern=r"^(end|c1\.[0-9]{1,19}\.[0-9]{1,18})$")],
-        doc("Begin after this position or cursor. `end`: send only new events."),
+        Number | Annotated[str, msgspec.Meta(pattern=f"^(end|{CURSOR_PATTERN}|{TIME_PATTERN})$")],
+        doc("Begin after this position, cursor or past time. `end`: send only new events."),
     ] = 0
     hidden: Hidden = True
     format: Format = "json"
@@ -86,11 +90,11 @@ async def follow(request: Request, query: FollowQuery, headers: FollowHeaders) -
     also sends it when it is cut off from its cluster, or when its disk has stalled.
     """
     start = headers.last or query.after
-    after: int | Cursor | Literal["end"]
+    after: int | datetime | Cursor | Literal["end"]
     if isinstance(start, int):
         after = start
     else:
-        after = "end" if start == "end" else Cursor.parse(start)
+        after = "end" if start == "end" else decode_start(start)
     store = await request.handle.backend(request.store_id)
     if query.consistency == "linearizable":  # a follower's own queries are not linearizable
         async with request.handle.health.cancel_on_outage():
