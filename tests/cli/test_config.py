@@ -13,7 +13,8 @@ from pyesdb.cli.options.settings import flag
 from pyesdb.config import serve_table
 from pyesdb.config.load import OTHER_VARIABLES, load, to_variable
 from pyesdb.config.settings import BY_NAME, SETTINGS
-from pyesdb.config.text import format_duration, parse_duration, render_sample
+from pyesdb.config.text import format_duration, render_sample
+from pyesdb.model.durations import parse_duration
 from tests.support.cli.fixtures import Shell, run_here
 from tests.support.config.samples import ANYWHERE, stored, toml, word
 

@@ -17,7 +17,8 @@ from pyesdb.config.load import (
     to_variable,
 )
 from pyesdb.config.settings import SETTINGS
-from pyesdb.config.text import KINDS, list_choices, parse_duration
+from pyesdb.config.text import KINDS, list_choices
+from pyesdb.model.durations import parse_duration
 from tests.support.config.samples import NAMES, stored, toml, word
 
 

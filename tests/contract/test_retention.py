@@ -133,7 +133,7 @@ def test_a_clock_set_back_expires_nothing_and_created_does_not_decrease(
         {"max_count": "5"},
         {"max_age": 0},
         {"max_age": -1},
-        {"max_age": "1h"},
+        {"max_age": "1 month"},
         {"max_age": float("nan")},
         {"max_age": float("inf")},
         {"max_age": True},

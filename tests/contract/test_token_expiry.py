@@ -107,7 +107,7 @@ def test_an_expired_token_keeps_its_name_and_is_rotated_only_with_a_new_expiry(
 
 BAD: list[Any] = [
     0, -1, timedelta(0), timedelta(days=-1), timedelta.max, float("nan"), float("inf"), 10**400,
-    1_900_000_000, True, "", "90d", b"never", [], LATER.date(), LATER.replace(tzinfo=None),
+    1_900_000_000, True, "", "90", b"never", [], LATER.date(), LATER.replace(tzinfo=None),
     datetime(2013, 1, 31, tzinfo=UTC), datetime.min.replace(tzinfo=UTC),
     datetime.max.replace(tzinfo=timezone(timedelta(hours=-7))),
 ]  # fmt: skip

@@ -195,7 +195,7 @@ def test_a_handler_with_a_timeout_reuses_its_thread_and_propagates_errors(local:
         worker.run_until_idle()
     assert threads == [threads[0]] * 3
     threads[0].join()
-    for timeout in 0, -1, "1s", float("nan"):
+    for timeout in 0, -1, "soon", float("nan"):
         with pytest.raises(pyesdb.RequestError, match="timeout"):
             worker.consumer("other", select.everything, timeout=timeout)
 

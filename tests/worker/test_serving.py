@@ -363,7 +363,7 @@ def test_a_delay_counts_from_the_creation_of_each_event(rig: Harness) -> None:
             clock.move(hours=hours)
             result_of(worker.run_until_idle(rig.target))
             assert rig.handled == [("t-1", 1), ("t-1", 2)][:count]
-    for wrong in 0, -1, "1d":
+    for wrong in 0, -1, "soon":
         with pytest.raises(pyesdb.RequestError, match="delay"):
             worker.consumer("other", E, delay=wrong)
 

@@ -14,7 +14,14 @@ from typing import Literal, get_args, get_origin, get_type_hints
 
 from pyesdb.config.settings import SETTINGS, Setting
 from pyesdb.model.config import ServerSettings
-from pyesdb.model.durations import Duration, to_datetime
+from pyesdb.model.durations import (
+    NUMBER,
+    PLAIN_NUMBER,
+    SettingDuration,
+    explain_ambiguous_unit,
+    parse_duration,
+    to_datetime,
+)
 from pyesdb.model.error_text import AN_INT
 from pyesdb.model.errors import InvalidConfig, RequestError
 from pyesdb.model.formats.timestamps import parse_timestamp
@@ -24,23 +31,6 @@ from pyesdb.runtime.telemetry.clock import now_us
 
 Kind = Literal["duration", "size", "int", "bool", "list", "text"]
 
-_UNITS = {
-    "ms": 0.001,
-    "s": 1, "sec": 1, "second": 1, "seconds": 1,
-    "m": 60, "min": 60, "minute": 60, "minutes": 60,
-    "h": 3600, "hour": 3600, "hours": 3600,
-    "d": 86400, "day": 86400, "days": 86400,
-    "w": 604800, "week": 604800, "weeks": 604800,
-}  # fmt: skip
-_NUMBER = r"[0-9]{1,12}(?:\.[0-9]{1,9})?"
-_PLAIN = compile_lazily(_NUMBER)
-_PARTS = compile_lazily(rf"(?:{_NUMBER} ?[a-z]+ ?)+")
-_PART = compile_lazily(rf"({_NUMBER}) ?([a-z]+)")
-_ISO = compile_lazily(
-    rf"P(?=.)(?:({_NUMBER})W)?(?:({_NUMBER})D)?"
-    rf"(?:T(?=.)(?:({_NUMBER})H)?(?:({_NUMBER})M)?(?:({_NUMBER})S)?)?"
-)
-_ISO_SECONDS = (604800, 86400, 3600, 60, 1)
 _INT = compile_lazily(r"[+-]?[0-9]{1,20}")
 _SAMPLE_HEAD = """\
 # Settings for pyesdb.open(config="pyesdb.toml"), or the file that PYESDB_CONFIG names.
@@ -58,35 +48,6 @@ _EXAMPLES_BY_KIND = {
 }
 _EXAMPLES = {"backup_to": '"/srv/backups"', "replicas": "3"}
 _PRINTED_UNITS = ((86400, "d"), (3600, "h"), (60, "min"), (1, "s"))
-
-
-def parse_duration(text: str, name: str) -> float:
-    """Parse "90", "30d", "1h 30min" or ISO 8601 ("PT15M") into seconds. Raises InvalidConfig.
-
-    Months and years are not allowed, because their length varies.
-    """
-    value = text.strip()
-    if _PLAIN.fullmatch(value):
-        return float(value)
-    if (match := _ISO.fullmatch(value)) is not None:
-        return sum(float(n) * s for n, s in zip(match.groups(), _ISO_SECONDS, strict=True) if n)
-    parts: list[tuple[str, str]] = _PART.findall(value) if _PARTS.fullmatch(value) else []
-    if not parts or any(unit not in _UNITS for _, unit in parts):
-        is_calendar = any(unit.startswith(("mo", "y")) for _, unit in parts)
-        advice = " Months and years vary in length, so write days: 365d." if is_calendar else ""
-        raise InvalidConfig(
-            f'{name} must be a duration like "90" (seconds), "15min", "30d", "1h 30min" or '
-            f'"PT15M", not {text!r:.60}.{advice}'
-        )
-    return sum(float(number) * _UNITS[unit] for number, unit in parts)
-
-
-def explain_ambiguous_unit(lifetime: str) -> str:
-    """Explain why a lifetime such as "12m" is refused. Return "" for any other text."""
-    match = re.fullmatch(rf"({_NUMBER}) ?m", lifetime.strip())
-    if match is None:
-        return ""
-    return f"{match[0]} could mean minutes or months. Write {match[1]}min, or days: 90d."
 
 
 def parse_time(text: str, zone: tzinfo = UTC) -> datetime:
@@ -114,7 +75,7 @@ def parse_time(text: str, zone: tzinfo = UTC) -> datetime:
 def _parse_age(text: str) -> timedelta:
     if problem := explain_ambiguous_unit(text):
         raise ValueError(problem)
-    if not _PLAIN.fullmatch(text):
+    if not PLAIN_NUMBER.fullmatch(text):
         with suppress(InvalidConfig):
             return timedelta(seconds=parse_duration(text, "it"))
     raise ValueError("Write a number and a unit from seconds to weeks: 10min ago, 2h ago, 30d ago.")
@@ -125,7 +86,7 @@ def parse_expiry(text: str, zone: tzinfo) -> Expiry:
     value = text.strip()
     if value.lower() == "never":
         return "never"
-    if _PLAIN.fullmatch(value):
+    if PLAIN_NUMBER.fullmatch(value):
         raise RequestError(f"The expiry {value} has no unit. Write 90d for days, or 12h for hours.")
     if problem := explain_ambiguous_unit(value):
         raise RequestError(f"The expiry {problem}")
@@ -145,7 +106,7 @@ _BYTES = {
     "kb": 10**3, "mb": 10**6, "gb": 10**9, "tb": 10**12,
     "kib": 2**10, "mib": 2**20, "gib": 2**30, "tib": 2**40,
 }  # fmt: skip
-_SIZE = compile_lazily(rf"({_NUMBER}) ?([a-z]*)")
+_SIZE = compile_lazily(rf"({NUMBER}) ?([a-z]*)")
 
 
 def parse_size(text: str, name: str) -> int:
@@ -168,7 +129,7 @@ def decode_file(data: bytes, errors: str = "strict") -> str:
 
 
 def _infer_kind(name: str, hint: object) -> Kind:
-    if hint == Duration:
+    if hint == SettingDuration:
         return "duration"
     if hint is bool:
         return "bool"

@@ -1,8 +1,10 @@
 """Defines `Decider`, and the result types of `Store.handle` and `Store.state`."""
 
+import dis
 import inspect
 from collections.abc import Callable
-from functools import partial
+from functools import lru_cache, partial
+from types import CodeType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 import msgspec
@@ -98,6 +100,23 @@ def is_first_warning(decider: Decider[S]) -> bool:
 def needs_all_events(decider: Decider[S]) -> bool:
     """Return the argument `complete`. An old pickle or a subclass may lack it."""
     return getattr(decider, "__complete__", False)
+
+
+def expects_classes(decider: Decider[S]) -> bool:
+    """True if `evolve` tells events apart by their class, and reads nothing of a RecordedEvent."""
+    function: Any = decider.evolve
+    while isinstance(function, partial):
+        function = cast("partial[object]", function).func
+    code = getattr(inspect.unwrap(function), "__code__", None)
+    return isinstance(code, CodeType) and _checks_only_classes(code)
+
+
+@lru_cache(maxsize=256)
+def _checks_only_classes(code: CodeType) -> bool:
+    if not {"type", "json", "decode", "RecordedEvent"}.isdisjoint(code.co_names):
+        return False
+    operations = {instruction.opname for instruction in dis.get_instructions(code)}
+    return "isinstance" in code.co_names or "MATCH_CLASS" in operations
 
 
 def take_unreported_types(decider: Decider[S], types: set[str]) -> set[str]:

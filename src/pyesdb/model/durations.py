@@ -1,20 +1,86 @@
-"""Converts users' durations (seconds or a timedelta) and times (aware datetimes)."""
+"""Converts users' durations (seconds, a timedelta or text) and times (aware datetimes)."""
 
+import re
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING
 
 from pyesdb.model import limits
 from pyesdb.model.error_text import advice, named
 from pyesdb.model.errors import InvalidConfig, RequestError
+from pyesdb.model.patterns import compile_lazily
 
-Duration = float | timedelta
+Duration = float | timedelta | str
+if TYPE_CHECKING:
+    SettingDuration = Duration
+else:  # msgspec decodes settings, and cannot tell text from a timedelta. Checked ones have no text.
+    SettingDuration = float | timedelta
 SECONDS_MAX = 10**10
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-_DURATION = named("duration", "seconds or a timedelta")
+_DURATION = named("duration", 'seconds, a timedelta or text like "30d"')
 _US = timedelta(microseconds=1)
 _YEAR_S = 366 * 86_400
 _LONGEST_S = 1e9
 _FIRST_US = (datetime(1, 1, 1, tzinfo=UTC) - _EPOCH) // _US
 LAST_US = (datetime(9999, 12, 31, 23, 59, 59, 999_999, tzinfo=UTC) - _EPOCH) // _US
+_UNITS = {
+    "ms": 0.001,
+    "s": 1, "sec": 1, "second": 1, "seconds": 1,
+    "m": 60, "min": 60, "minute": 60, "minutes": 60,
+    "h": 3600, "hour": 3600, "hours": 3600,
+    "d": 86400, "day": 86400, "days": 86400,
+    "w": 604800, "week": 604800, "weeks": 604800,
+}  # fmt: skip
+NUMBER = r"[0-9]{1,12}(?:\.[0-9]{1,9})?"
+PLAIN_NUMBER = compile_lazily(NUMBER)
+_PARTS = compile_lazily(rf"(?:{NUMBER} ?[a-z]+ ?)+")
+_PART = compile_lazily(rf"({NUMBER}) ?([a-z]+)")
+_ISO = compile_lazily(
+    rf"P(?=.)(?:({NUMBER})W)?(?:({NUMBER})D)?"
+    rf"(?:T(?=.)(?:({NUMBER})H)?(?:({NUMBER})M)?(?:({NUMBER})S)?)?"
+)
+_ISO_SECONDS = (604800, 86400, 3600, 60, 1)
+
+
+def parse_duration(text: str, name: str) -> float:
+    """Parse "90", "30d", "1h 30min" or ISO 8601 ("PT15M") into seconds. Raises InvalidConfig.
+
+    Months and years are not allowed, because their length varies.
+    """
+    value = text.strip()
+    if PLAIN_NUMBER.fullmatch(value):
+        return float(value)
+    if (match := _ISO.fullmatch(value)) is not None:
+        return sum(float(n) * s for n, s in zip(match.groups(), _ISO_SECONDS, strict=True) if n)
+    parts: list[tuple[str, str]] = _PART.findall(value) if _PARTS.fullmatch(value) else []
+    if not parts or any(unit not in _UNITS for _, unit in parts):
+        is_calendar = any(unit.startswith(("mo", "y")) for _, unit in parts)
+        advice = " Months and years vary in length, so write days: 365d." if is_calendar else ""
+        raise InvalidConfig(
+            f'{name} must be a duration like "90" (seconds), "15min", "30d", "1h 30min" or '
+            f'"PT15M", not {text!r:.60}.{advice}'
+        )
+    return sum(float(number) * _UNITS[unit] for number, unit in parts)
+
+
+def explain_ambiguous_unit(lifetime: str) -> str:
+    """Explain why a lifetime such as "12m" is refused. Return "" for any other text."""
+    match = re.fullmatch(rf"({NUMBER}) ?m", lifetime.strip())
+    if match is None:
+        return ""
+    return f"{match[0]} could mean minutes or months. Write {match[1]}min, or days: 90d."
+
+
+def to_number(value: object, what: str) -> object:
+    """Convert a timedelta, or text with a unit, to seconds. Return any other value unchanged."""
+    if isinstance(value, timedelta):
+        return value.total_seconds()
+    if isinstance(value, str) and not PLAIN_NUMBER.fullmatch(value.strip()):
+        if problem := explain_ambiguous_unit(value):
+            raise InvalidConfig(f"{what}: {problem}")
+        with suppress(InvalidConfig):  # the caller's error lists all forms that it takes
+            return parse_duration(value, what)
+    return value
 
 
 def to_us(moment: object, what: str = "time") -> int:
@@ -56,8 +122,7 @@ def to_datetime(us: int) -> datetime:
 
 def seconds(value: object, what: str) -> float:
     """Convert a positive duration to seconds. Raises InvalidConfig."""
-    if isinstance(value, timedelta):
-        value = value.total_seconds()
+    value = to_number(value, what)
     if isinstance(value, bool) or not isinstance(value, (int, float)):
         raise InvalidConfig(f"{what} must be " + _DURATION + f", not {value!r:.60}.")
     if not 0 < value < SECONDS_MAX:
@@ -81,7 +146,7 @@ def delay_us(value: object) -> int:
     """Convert a retry delay (at most a year) to microseconds. None and 0 mean no delay."""
     if value is None:
         return 0
-    delay = value.total_seconds() if isinstance(value, timedelta) else value
+    delay = to_number(value, "delay")
     if isinstance(delay, bool) or not isinstance(delay, (int, float)):
         raise RequestError("delay must be " + _DURATION + f", not {value!r:.60}.")
     if not 0 <= delay <= _YEAR_S:
@@ -98,7 +163,7 @@ def wait_s(value: object) -> float | None:
         return None
     if type(value) is int and value == 0:  # a projection passes this for each event of a backlog
         return 0.0
-    timeout = value.total_seconds() if isinstance(value, timedelta) else value
+    timeout = to_number(value, "timeout")
     if isinstance(timeout, bool) or not isinstance(timeout, (int, float)) or not timeout >= 0:
         raise RequestError(
             f"timeout must be seconds (0: do not wait) or a timedelta, not {value!r:.60}."

@@ -1,9 +1,11 @@
 """Validates the names of streams, types, tags and stores."""
 
+import logging
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from typing import Any, cast
+from uuid import UUID
 
 from pyesdb.model import limits
 from pyesdb.model.error_text import A_STR, advice
@@ -94,12 +96,26 @@ def _check_tag(name: str) -> str:
     return str.__str__(name)
 
 
+@lru_cache(maxsize=1)
+def _warn_of_mapping() -> None:
+    logging.getLogger("pyesdb").warning(
+        "tags is a mapping, so only its keys become tags, and its values are lost. Write "
+        'tags=["customer:42"] instead of tags={"customer": 42}. This is logged once.'
+    )
+
+
 def check_tags(tags: object) -> tuple[str, ...]:
     """Check tags, and return them in order without duplicates; raises InvalidEvent."""
     if isinstance(tags, (str, bytes)):
         raise InvalidEvent(
             f"tags must be an iterable of strings, not a single string: use tags=[{tags!r:.60}]"
         )
+    if (
+        type(tags) not in (list, tuple)
+        and isinstance(tags, Mapping)
+        and any(cast("Mapping[str, object]", tags).values())
+    ):
+        _warn_of_mapping()
     try:
         unique = tuple(dict.fromkeys(cast("Iterable[Any]", tags)))
     except TypeError:
@@ -122,11 +138,17 @@ def check_label(name: object, what: str) -> str:
 def check_store_id(store_id: object) -> str:
     """Check a store id. Raises InvalidStoreId, which suggests the nearest valid id."""
     if not isinstance(store_id, str):
-        raise InvalidStoreId(f"A store id must be a str, not {type(store_id).__name__}.")
+        hint = f" Add a prefix: 'tenant-{store_id}'." if isinstance(store_id, UUID) else ""
+        raise InvalidStoreId(f"A store id must be a str, not {type(store_id).__name__}.{hint}")
     if store_id.startswith("$"):
         raise InvalidStoreId(f"Store ids that start with $ are reserved: {store_id!r:.80}")
     if _STORE_ID.match(store_id) and store_id not in _DEVICES:
         return str.__str__(store_id)
+    if re.fullmatch(r"(?:[0-9a-fA-F]-?){32}", store_id):
+        raise InvalidStoreId(
+            f"Store id {store_id!r} is a UUID, but an id must be in lower case and begin with a "
+            f"letter. Give all your UUIDs a prefix: 'tenant-{store_id.lower()}'."
+        )
     raise InvalidStoreId(
         f"Store id {store_id!r:.80} must match [a-z][a-z0-9_-]{{0,62}} and must not be a device "
         f"name; the nearest valid id is {suggest_store_id(store_id)!r}."

@@ -9,7 +9,7 @@ import msgspec
 from msgspec.structs import astuple
 
 from pyesdb.model import limits
-from pyesdb.model.durations import Duration, seconds
+from pyesdb.model.durations import SettingDuration, seconds
 from pyesdb.model.error_text import AN_INT
 from pyesdb.model.errors import InvalidConfig, RequestError
 from pyesdb.model.events import RecordedEvent
@@ -31,7 +31,7 @@ class SubscriptionSettings(TypedDict, total=False):
 
     max_retries: int
     """The number of deliveries after the first one, before `on_poison` applies (10)."""
-    ack_timeout: Duration
+    ack_timeout: SettingDuration
     """How long a consumer may keep an event after its delivery (30 s)."""
     window: int
     """The maximum number of events in flight, over all consumers (512)."""

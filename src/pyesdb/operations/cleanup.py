@@ -13,7 +13,7 @@ from typing import Literal
 import pyesdb
 from pyesdb.engine.node.catalog.actor import attach_reason
 from pyesdb.model.calls.queries import LastChange
-from pyesdb.model.durations import to_datetime, to_us
+from pyesdb.model.durations import seconds, to_datetime, to_us
 from pyesdb.runtime.telemetry.clock import now_us
 
 
@@ -33,8 +33,8 @@ class CleanUp:
     """
 
     action: Literal["remove", "freeze"]
-    idle_for: timedelta | None = None
-    older_than: timedelta | None = None
+    idle_for: timedelta | str | None = None
+    older_than: timedelta | str | None = None
     prefix: str | None = None
     tags: tuple[str, ...] = ()
     keep: frozenset[str] = field(default_factory=frozenset[str])
@@ -44,11 +44,14 @@ class CleanUp:
             raise pyesdb.InvalidConfig(
                 f'action must be "remove" or "freeze", not {self.action!r:.60}.'
             )
+        for name in "idle_for", "older_than":
+            if isinstance(text := getattr(self, name), str):
+                object.__setattr__(self, name, timedelta(seconds=seconds(text, name)))
         ages = [age for age in (self.idle_for, self.older_than) if age is not None]
         if not ages:
             raise pyesdb.InvalidConfig("A policy needs idle_for or older_than to select stores.")
         for age in ages:
-            if not isinstance(age, timedelta) or age <= timedelta(0):  # pyright: ignore[reportUnnecessaryIsInstance]
+            if not isinstance(age, timedelta) or age <= timedelta(0):
                 raise pyesdb.InvalidConfig(f"An age must be a positive timedelta, not {age!r:.60}.")
 
     def __str__(self) -> str:
@@ -118,7 +121,7 @@ def clean_up(
     for info in db.list_stores(prefix=policy.prefix, tags=policy.tags or None).values():
         if info.store_id in policy.keep or (info.store_id == default and policy.action == "remove"):
             continue
-        if policy.older_than is not None and moment - info.created < policy.older_than:
+        if isinstance(policy.older_than, timedelta) and moment - info.created < policy.older_than:
             continue
         if policy.action == "freeze" and info.status == pyesdb.StoreStatus.FROZEN:
             continue
@@ -133,7 +136,7 @@ def _clean_up_store(
 ) -> Cleaned | None:
     written = info.created
     try:
-        if policy.idle_for is not None:
+        if isinstance(policy.idle_for, timedelta):
             written = read_write_time(db, info)
             if moment - written < policy.idle_for:
                 return None

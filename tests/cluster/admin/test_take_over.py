@@ -396,3 +396,19 @@ def test_an_encrypted_catalog_is_not_taken_over(data_dir: Path) -> None:
     pyesdb.open(data_dir, config=config).close()
     with pytest.raises(pyesdb.InvalidTarget, match=r"catalog of .* is encrypted.*store restore"):
         TakeOver(data_dir, config)
+
+
+def test_a_take_over_accepts_a_relative_path_through_a_link(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def stop_before_the_network(*_: object) -> None:
+        raise InterruptedError
+
+    fill(tmp_path / "a")
+    monkeypatch.chdir(tmp_path)
+    Path("link").symlink_to("a")
+    monkeypatch.setattr(join, "Placement", stop_before_the_network)
+    own = cluster_of("shop", "a", three(), SECRET)
+    own.take_over = True
+    with pytest.raises(InterruptedError), join.join(own, "link"):
+        pass

@@ -52,6 +52,16 @@ def test_a_cookie_is_valid_only_with_its_signing_key_and_its_name() -> None:
     assert signing_key(None) != signing_key(None)
 
 
+def test_a_login_link_is_renewed_only_after_it_has_become_invalid() -> None:
+    lines: list[str] = []
+    link = login_link.LoginLink(lines.append)
+    code = link.issue("/").partition("=")[2]
+    assert (link.renew(), lines, link.redeem(code)) == (True, [], True)
+    assert (link.renew(), link.renew(), len(lines)) == (True, True, 1)
+    assert link.redeem(lines[0].partition("=")[2])
+    assert not login_link.LoginLink().renew()
+
+
 def test_a_login_link_works_once_and_expires(monkeypatch: pytest.MonkeyPatch) -> None:
     link = login_link.LoginLink()
     assert not link.redeem("")

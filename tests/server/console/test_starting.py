@@ -88,6 +88,7 @@ def test_a_link_logs_in_once(data: Path, words: tuple[str, ...]) -> None:
             assert user.act("/stores/default/append", type="T").all(".flash")
         with browser(link.port) as second:
             assert "has been used" in second.get(str(link)).errors[0]
+            assert "has printed a new link" in second.get(str(link)).errors[0]
 
 
 def test_a_server_prints_no_link_into_a_pipe(data: Path) -> None:

@@ -326,3 +326,9 @@ def test_a_delete_with_a_repeated_idempotency_key_runs_only_once(shop: Shop) -> 
     assert ok(shop.send("DELETE", "/stream", None, key, stream="s"))["state"] == "active"
     assert ok(shop.send("DELETE", "/stream", stream="s", tombstone=True))["state"] == "tombstoned"
     problem(shop.append("s", "E"), 410, "stream_tombstoned")
+
+
+def test_the_error_for_an_unknown_field_lists_the_fields_of_its_object(shop: Shop) -> None:
+    for body, known in ({"event": []}, "expected"), ({"events": [{"payload": 1}]}, "metadata"):
+        response = shop.send("POST", "/stream/events", body, stream="s")
+        assert known in problem(response, 400)["detail"].partition("Known are: ")[2]

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
-from pyesdb.api.sync.events import Events
+from pyesdb.api.sync.events import Events, describe_read
 from pyesdb.model.docstrings import documented_like
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.results import Snapshot
@@ -30,6 +30,10 @@ class AsyncEvents(AsyncIterator[RecordedEvent]):
         self._next_index = 0
         self._is_closed = False
         self._pending_fetch: asyncio.Future[list[RecordedEvent]] | None = None
+
+    def __repr__(self) -> str:
+        state = "before the first page" if self._read is None else describe_read(self._read)
+        return f"<AsyncEvents {state}: use async for, or await to_list()>"
 
     async def _start(self) -> None:
         if self._read is None and not self._is_closed:

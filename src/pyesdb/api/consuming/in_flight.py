@@ -345,7 +345,8 @@ class InFlight:
             )
         if event._lease.consumer != self.lease.consumer:  # pyright: ignore[reportPrivateUsage]
             raise RequestError(
-                f"{event!r} was delivered by another consumer: ack or nack it on that consumer."
+                f"The event at position {event.position} was delivered by another consumer: ack or "
+                "nack it on that consumer."
             )
         return event
 

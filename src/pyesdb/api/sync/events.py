@@ -5,7 +5,7 @@ from itertools import chain
 from types import TracebackType
 from typing import Self
 
-from pyesdb.api.backend import Read
+from pyesdb.api.backend import Read, ReadPosition
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.results import Snapshot
 from pyesdb.model.states import StreamVersion
@@ -16,6 +16,13 @@ def _pages(read: Read, page: list[RecordedEvent], _owner: object) -> Iterator[li
     while page:
         yield page
         page = read.next_page()
+
+
+def describe_read(read: ReadPosition) -> str:
+    """Describe a read for its `repr`, without consuming an event."""
+    if isinstance(read.version, int):
+        return f"of a stream at version {read.version}"
+    return f"up to position {read.head}"
 
 
 class Events(Iterator[RecordedEvent]):
@@ -31,6 +38,9 @@ class Events(Iterator[RecordedEvent]):
         self._events = (
             iter(page) if read.is_done else chain.from_iterable(_pages(read, page, owner))
         )
+
+    def __repr__(self) -> str:
+        return f"<Events {describe_read(self._read)}: iterate, or call to_list()>"
 
     @property
     def version(self) -> StreamVersion:

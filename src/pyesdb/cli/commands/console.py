@@ -78,7 +78,7 @@ def serve_console(
             local = stack.enter_context(local_token(_HOST, port))
         except (OSError, RuntimeError):  # the link works without the token's file
             local = new_secret()
-        link = LoginLink()
+        link = LoginLink(None if current().json else click.echo)
         options = ServiceOptions(
             {"local": local, "names": ()}, title=title, login_link=link, read_only=read_only
         )

@@ -8,12 +8,13 @@ import click
 from pyesdb.api.operation_warnings import explain_position
 from pyesdb.cli.failures import warn, warn_of_near_misses
 from pyesdb.cli.options.completion import complete_stream_names
+from pyesdb.cli.options.default_store import store_to_read
 from pyesdb.cli.options.selection import (
     build_selector,
     read_filter_options,
     selection_options,
 )
-from pyesdb.cli.options.settings import common_options, current, database
+from pyesdb.cli.options.settings import common_options, database
 from pyesdb.cli.options.values import NUMBER, AsOf
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Document, Event
@@ -83,9 +84,8 @@ def read(
     all_options["--no-hidden"] = no_hidden or None
     _check_options(name, everything, stream_options, all_options)
     common: Options = {"limit": limit, "backwards": backwards, "as_of": as_of}
-    settings = current()
     with database(read_only=True) as db:
-        store = db.store(settings.store)
+        store = store_to_read(db)
         if isinstance(as_of, int):
             warn(*explain_position(as_of, store.stats().position))
         if name is None:
@@ -116,8 +116,7 @@ class StreamName(Document):
 @common_options
 def streams(prefix: str | None, after: str | None, limit: int | None, system: bool) -> None:
     """Print the names of the streams of a store."""
-    settings = current()
     with database(read_only=True) as db:
-        store = db.store(settings.store)
+        store = store_to_read(db)
         for name in store.streams(prefix=prefix, after=after, limit=limit, system=system):
             show.print_result(name, StreamName(stream=name))

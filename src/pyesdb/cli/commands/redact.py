@@ -9,6 +9,7 @@ import msgspec
 
 import pyesdb
 from pyesdb.cli.failures import print_warnings
+from pyesdb.cli.options.default_store import store_to_read
 from pyesdb.cli.options.selection import build_selector, selection_options
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.output import show
@@ -82,7 +83,7 @@ def redact(
         raise click.UsageError("Specify --reason for the audit, such as a ticket number.")
     data, metadata = _parse_pairs(data_pairs), _parse_pairs(metadata_pairs)
     with database() as db:
-        store = db.store(current().store)
+        store = store_to_read(db)
         run = partial(
             store.redact,
             positions or selector or pyesdb.select.everything,

@@ -6,6 +6,7 @@ from typing import Literal
 import click
 
 from pyesdb.cli.options.completion import complete_stream_names
+from pyesdb.cli.options.default_store import store_to_read
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import NUMBER, json_text, split_object
 from pyesdb.cli.output import show
@@ -51,7 +52,7 @@ def record(source: str, stream: str, version: int, payload: str, metadata: str) 
 def show_one(source: str, stream: str, version: int | None) -> None:
     """Print the snapshot of a SOURCE and STREAM."""
     with database(read_only=True) as db:
-        stored = db.store(current().store).read_snapshot(source, stream, version)
+        stored = store_to_read(db).read_snapshot(source, stream, version)
     document = show.to_snapshot_document(stored)
     show.print_list([document], ("field", "value"), show.fields_of(document).items())
 
@@ -63,7 +64,7 @@ def show_one(source: str, stream: str, version: int | None) -> None:
 def list_snapshots(source: str | None, stream: str | None) -> None:
     """List the snapshots of a store."""
     with database(read_only=True) as db:
-        snapshots = db.store(current().store).list_snapshots(source, stream)
+        snapshots = store_to_read(db).list_snapshots(source, stream)
     show.print_list(
         map(show.to_snapshot_document, snapshots),
         ("source", "stream", "version", "created", "bytes"),

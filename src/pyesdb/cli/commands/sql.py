@@ -14,6 +14,7 @@ import pyesdb
 from pyesdb.api.sql import add_store_column, build_query, check_complete, report_failure
 from pyesdb.cli import exits
 from pyesdb.cli.failures import FailureReporter, warn
+from pyesdb.cli.options.default_store import store_to_read
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import DURATION, to_utf8
 from pyesdb.cli.output import show, text
@@ -94,7 +95,7 @@ def sql(
     with closing(_Printer(as_csv=as_csv)) as printer, database(read_only=True) as db:
 
         def run(store_id: str | None) -> pyesdb.SqlResult:
-            store = db.store(store_id)
+            store = store_to_read(db) if store_id is None else db.store(store_id)
             return store.sql(query.sql, query.parameters, max_rows=max_rows, cpu_time=cpu_time)
 
         if prefix or tags:

@@ -8,12 +8,13 @@ import pyesdb
 from pyesdb.cli.commands.append import EXPECTED, Expected
 from pyesdb.cli.failures import warn
 from pyesdb.cli.options.completion import complete_stream_names
+from pyesdb.cli.options.default_store import store_to_read
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import parse_json, split_object
 from pyesdb.cli.output import show
 from pyesdb.cli.output import text as formats
 from pyesdb.cli.output.documents import Document
-from pyesdb.config import text
+from pyesdb.model.durations import parse_duration
 from pyesdb.model.results import stored_metadata
 from pyesdb.model.summaries import describe_recovery
 from pyesdb.model.views import view_of
@@ -45,7 +46,7 @@ def _print_info(info: pyesdb.StreamInfo) -> None:
 def info(name: str) -> None:
     """Print everything about STREAM except its events."""
     with database(read_only=True) as db:
-        _print_info(db.store(current().store).stream_info(name))
+        _print_info(store_to_read(db).stream_info(name))
 
 
 @stream.command(cls=show.JsonCommand, prints=StreamInfo)
@@ -132,9 +133,7 @@ def metadata(
     """Set the retention of STREAM. Options not given stay unchanged; none clears a value."""
     changes: dict[str, Any] = {}
     if max_age is not None:
-        changes["max_age"] = (
-            None if max_age == "none" else text.parse_duration(max_age, "--max-age")
-        )
+        changes["max_age"] = None if max_age == "none" else parse_duration(max_age, "--max-age")
     if max_count is not None:
         changes["max_count"] = None if max_count == "none" else parse_json(max_count, "--max-count")
     if custom is not None:

@@ -15,6 +15,7 @@ from pyesdb import select
 from pyesdb.cli.commands.store.selection import StoreSelection
 from pyesdb.cli.commands.sub_push import push
 from pyesdb.cli.options.completion import complete_subscription_names, one_of
+from pyesdb.cli.options.default_store import store_to_read
 from pyesdb.cli.options.selection import build_selector, selection_options
 from pyesdb.cli.options.settings import F, combine_options, common_options, current, database
 from pyesdb.cli.options.values import DURATION, Start, split_object
@@ -151,7 +152,7 @@ def update(name: str, **settings: Any) -> None:
 def list_subscriptions() -> None:
     """List the subscriptions of a store."""
     with database(read_only=True) as db:
-        infos = db.store(current().store).subscriptions()
+        infos = store_to_read(db).subscriptions()
     show.print_documents(
         map(Subscription.of, infos),
         "subscription", "position", "lag", "in_flight", "parked", "consumers", "deferred",
@@ -165,7 +166,7 @@ def list_subscriptions() -> None:
 def status(name: str) -> None:
     """Print a subscription's settings, position and current retries."""
     with database(read_only=True) as db:
-        info = db.store(current().store).subscription_info(name)
+        info = store_to_read(db).subscription_info(name)
     document = Subscription.of(info)
     rows = show.fields_of(document)
     settings, _ = rows.pop("settings"), rows.pop("retries")
@@ -190,7 +191,7 @@ def _due(retry: pyesdb.Retry) -> str:
 def watch(name: str, every: float, limit: int | None) -> None:
     """Print a line whenever a subscription has changed, until Ctrl-C."""
     with database(read_only=True) as db:
-        store, previous = db.store(current().store), None
+        store, previous = store_to_read(db), None
         with suppress(KeyboardInterrupt):  # Ctrl-C is the normal way to stop
             for number in itertools.count() if limit is None else range(limit):
                 if number:
@@ -289,7 +290,7 @@ class Parked(Document):
 def parked(name: str, after: int, limit: int | None) -> None:
     """Print the parked events of a subscription, with reasons."""
     with database(read_only=True) as db:
-        entries = db.store(current().store).parked(name, after=after, limit=limit)
+        entries = store_to_read(db).parked(name, after=after, limit=limit)
         documents = (
             Parked.of(
                 entry.event, attempts=entry.attempts, reason=entry.reason, parked=entry.parked

@@ -10,6 +10,7 @@ import click
 import pyesdb
 from pyesdb import select
 from pyesdb.cli.options.completion import complete_stream_names
+from pyesdb.cli.options.default_store import store_to_read
 from pyesdb.cli.options.selection import build_selector, selection_options
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import NUMBER, AsOf
@@ -50,7 +51,7 @@ def tail(
         selector = select.stream(name) if selector is None else select.stream(name) & selector
     settings = current()
     with database(read_only=True) as db:
-        store = db.store(settings.store)
+        store = store_to_read(db)
         stored, start = [], after
         if start is None:
             count = LINES_DEFAULT if lines is None else lines

@@ -96,10 +96,10 @@ async def _read_token_digest(visit: Visit) -> bytes | None:
         return None
     link = visit.options.login_link
     if link is None or not link.redeem(visit.text("code")):
-        raise Unauthenticated(
-            "This link has been used, or is older than five minutes. Log in with a token, or "
-            "restart the server for a new link."
-        )
+        remedy = "Log in with a token."
+        if link is not None and link.renew():
+            remedy = "The server has printed a new link. Open that one, or log in with a token."
+        raise Unauthenticated(f"This link has been used, or is older than five minutes. {remedy}")
     return digest_of(visit.options.access.get("local", ""))
 
 

@@ -313,6 +313,16 @@ def _drop_nulls(shape: _JsonShape | None, text: msgspec.Raw) -> object:
     return text
 
 
+def _list_known_fields(shape: _JsonShape | None, message: str) -> str:
+    """For msgspec's message about an unknown field, list the fields of the object that it names."""
+    if not message.startswith("Object contains unknown field"):
+        return ""
+    _, separator, location = message.rpartition("` - at `$")
+    for name in re.findall(r"\.(\w+)|\[", location[:_MESSAGE_MAX] if separator else ""):
+        shape = shape and ((shape.fields or {}).get(name) if name else shape.item)
+    return f" Known are: {', '.join(shape.fields)}." if shape and shape.fields else ""
+
+
 def decode_body(kind: type[T], body: bytes, *, is_patch: bool = False) -> T:
     """Decode a JSON body. Raises RequestError.
 
@@ -335,7 +345,8 @@ def decode_body(kind: type[T], body: bytes, *, is_patch: bool = False) -> T:
         if not _is_too_deep(body):
             return decoded
     except msgspec.ValidationError as error:
-        raise RequestError(f"The body is invalid: {_explain_error(error)}.") from None
+        hint = _list_known_fields(shape, str(error))
+        raise RequestError(f"The body is invalid: {_explain_error(error)}.{hint}") from None
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         cause = explain_malformed(body, error)
         raise RequestError(f"The body is not JSON in UTF-8: {cause}.") from None

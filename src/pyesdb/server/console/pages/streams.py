@@ -5,9 +5,9 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from pyesdb.config.text import parse_duration
 from pyesdb.model.calls import administration as a
 from pyesdb.model.calls import browsing as b
+from pyesdb.model.durations import parse_duration
 from pyesdb.model.states import StreamState
 from pyesdb.model.summaries import describe_recovery
 from pyesdb.model.wording import plural

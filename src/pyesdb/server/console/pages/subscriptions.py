@@ -9,9 +9,9 @@ from typing import Any, Literal, get_args
 
 from msgspec.structs import replace
 
-from pyesdb.config import text
 from pyesdb.model.calls import browsing as b
 from pyesdb.model.calls import monitoring as m
+from pyesdb.model.durations import parse_duration
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.formats.encoding import encode, key_to_scalar
 from pyesdb.model.selectors import Clause, select
@@ -194,7 +194,7 @@ def _parse_settings(form: Form) -> Any:
     values = {
         "max_retries": form.number("max_retries"),
         "window": form.number("window"),
-        "ack_timeout": text.parse_duration(timeout, "The ack timeout") if timeout else None,
+        "ack_timeout": parse_duration(timeout, "The ack timeout") if timeout else None,
         "order": form.text("order") or None,
         "on_poison": form.text("on_poison") or None,
     }
