@@ -11,9 +11,9 @@ from __future__ import annotations
 
 from contextlib import suppress
 from contextvars import Context
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
-from pyesdb.client.link import Link, OutgoingCall
+from pyesdb.client.link import History, Link, OutgoingCall
 from pyesdb.model.errors import PyesdbError, RequestError
 from pyesdb.model.name_hashes import Hashes
 from pyesdb.platform.mutexes import new_rlock
@@ -22,8 +22,10 @@ from pyesdb.wire import messages as m
 
 if TYPE_CHECKING:
     from asyncio import TimerHandle
+    from collections.abc import Callable
 
-    from pyesdb.client.connection import RemoteConnection, StoreHistory
+    from pyesdb.client.routing import HomeLinks
+    from pyesdb.runtime.concurrency.changes import StoreSignals
 
 WATCH_S = 120.0
 """The timeout of a watch call."""
@@ -31,6 +33,24 @@ REVIEW_S, IDLE_REVIEW_S = 1.0, 15.0
 """When a watch is reviewed: after its call or a notice, and otherwise."""
 RETRY_S = 1.0
 """How often waiters poll while the server keeps refusing their watch."""
+
+
+class _Connection(Protocol):
+    link: Link
+    homes: HomeLinks
+
+    def call(
+        self, sent: OutgoingCall, done: Callable[[bytes, int, PyesdbError | None], None]
+    ) -> object: ...
+
+
+class _History(History, Protocol):
+    store_id: str
+    incarnation: int
+    changes: StoreSignals
+    end_error: PyesdbError | None
+
+    def subscriptions(self) -> tuple[int, ...]: ...
 
 
 class Interest(NamedTuple):
@@ -52,7 +72,7 @@ class Interest(NamedTuple):
 class RemoteWatch:
     """The watch on one history of a store. Only `widen` may be called outside the event loop."""
 
-    def __init__(self, connection: RemoteConnection, history: StoreHistory) -> None:
+    def __init__(self, connection: _Connection, history: _History) -> None:
         self._connection, self._history = connection, history
         self._mutex = new_rlock()
         self.interest: Interest | None = None

@@ -27,7 +27,8 @@ class StoreSignals:
         """Notified of new events."""
         self.names = RecentNames(on_wait, is_remote=is_remote)
         """Notifies a follower with a selector only of the new events that it can match."""
-        self.head.names = None if is_remote else self.names
+        if not is_remote:  # a client often learns a position before the server's notice names it
+            self.head.on_advance = self.names.on_head
         self._plain_followers: set[int] = set()
         """The `id` of each follower that waits for `head`."""
         self._revision = 0
