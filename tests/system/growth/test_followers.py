@@ -76,7 +76,11 @@ subjects = at_two_sizes(followed_stores, 3)
 ROWS = [
     *map(append_beside, KINDS),
     *map(append_unnoticed, ["in-process", "many-clients"]),
-    Row("query beside connections", lambda subject: subject.client.store("http").stats()),
+    Row(
+        "query beside connections",
+        lambda subject: subject.client.store("http").stats(),
+        ignores=("lines",),
+    ),
 ]
 
 

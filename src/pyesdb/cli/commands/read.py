@@ -6,9 +6,9 @@ from typing import Any
 import click
 
 from pyesdb.api.operation_warnings import explain_position
+from pyesdb.cli.default_store import store_to_read
 from pyesdb.cli.failures import warn, warn_of_near_misses
 from pyesdb.cli.options.completion import complete_stream_names
-from pyesdb.cli.options.default_store import store_to_read
 from pyesdb.cli.options.selection import (
     build_selector,
     read_filter_options,

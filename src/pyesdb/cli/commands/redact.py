@@ -8,8 +8,8 @@ import click
 import msgspec
 
 import pyesdb
+from pyesdb.cli.default_store import store_to_read
 from pyesdb.cli.failures import print_warnings
-from pyesdb.cli.options.default_store import store_to_read
 from pyesdb.cli.options.selection import build_selector, selection_options
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.output import show

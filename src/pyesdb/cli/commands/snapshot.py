@@ -5,8 +5,8 @@ from typing import Literal
 
 import click
 
+from pyesdb.cli.default_store import store_to_read
 from pyesdb.cli.options.completion import complete_stream_names
-from pyesdb.cli.options.default_store import store_to_read
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import NUMBER, json_text, split_object
 from pyesdb.cli.output import show

@@ -13,8 +13,8 @@ from msgspec import UNSET, UnsetType
 import pyesdb
 from pyesdb.api.sql import add_store_column, build_query, check_complete, report_failure
 from pyesdb.cli import exits
+from pyesdb.cli.default_store import store_to_read
 from pyesdb.cli.failures import FailureReporter, warn
-from pyesdb.cli.options.default_store import store_to_read
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import DURATION, to_utf8
 from pyesdb.cli.output import show, text

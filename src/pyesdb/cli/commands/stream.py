@@ -6,9 +6,9 @@ import click
 
 import pyesdb
 from pyesdb.cli.commands.append import EXPECTED, Expected
+from pyesdb.cli.default_store import store_to_read
 from pyesdb.cli.failures import warn
 from pyesdb.cli.options.completion import complete_stream_names
-from pyesdb.cli.options.default_store import store_to_read
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import parse_json, split_object
 from pyesdb.cli.output import show

@@ -14,8 +14,8 @@ import pyesdb
 from pyesdb import select
 from pyesdb.cli.commands.store.selection import StoreSelection
 from pyesdb.cli.commands.sub_push import push
+from pyesdb.cli.default_store import store_to_read
 from pyesdb.cli.options.completion import complete_subscription_names, one_of
-from pyesdb.cli.options.default_store import store_to_read
 from pyesdb.cli.options.selection import build_selector, selection_options
 from pyesdb.cli.options.settings import F, combine_options, common_options, current, database
 from pyesdb.cli.options.values import DURATION, Start, split_object

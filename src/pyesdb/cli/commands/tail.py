@@ -9,8 +9,8 @@ import click
 
 import pyesdb
 from pyesdb import select
+from pyesdb.cli.default_store import store_to_read
 from pyesdb.cli.options.completion import complete_stream_names
-from pyesdb.cli.options.default_store import store_to_read
 from pyesdb.cli.options.selection import build_selector, selection_options
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import NUMBER, AsOf

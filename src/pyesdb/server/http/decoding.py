@@ -19,7 +19,7 @@ from pyesdb.model.formats.json_text import explain_malformed
 from pyesdb.model.versions import Cursor
 from pyesdb.server.gateway.throttling import in_steps
 from pyesdb.server.http.events import Time
-from pyesdb.server.http.fields import NULL
+from pyesdb.server.http.fields import CURSOR_PATTERN, NULL
 
 T = TypeVar("T")
 _PARAMETERS_MAX = 1000
@@ -167,8 +167,12 @@ def decode_segment(hint: object, name: str, text: str) -> object:
 
 def decode_start(text: str) -> Cursor | datetime:
     """Decode the parameter `after` as a cursor or a time. Raises RequestError."""
-    if text.startswith("c"):
+    if re.fullmatch(CURSOR_PATTERN, text):
         return Cursor.parse(text)
+    if not text[:4].isdigit():
+        raise RequestError(
+            f"The parameter 'after' is invalid: {text[:80]!r} is not a position, cursor or time."
+        )
     return cast(datetime, _build_parameter(Time).convert([text], "parameter 'after'"))
 
 

@@ -42,8 +42,8 @@ Label = Annotated[str, _constrain_name(limits.SOURCE_BYTES_MAX)]
 KEY_BYTES_MAX = 255
 Key = Annotated[str, Meta(min_length=1, max_length=KEY_BYTES_MAX)]
 CURSOR_PATTERN = r"c1\.[0-9]{1,19}\.[0-9]{1,18}"
-TIME_PATTERN = "[0-9]{4}-[0-9]{2}-[0-9]{2}.*"
 CursorText = Annotated[str, Meta(pattern=f"^{CURSOR_PATTERN}$")]
+TIME_TEXT = {"type": "string", "format": "date-time"}
 TokenText = Annotated[str, Meta(pattern=r"^t1\.[0-9]{1,19}\.[0-9]{1,18}$")]
 Expected = Number | Literal["any", "no_stream", "exists"]
 

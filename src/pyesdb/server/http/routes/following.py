@@ -27,7 +27,7 @@ from pyesdb.server.http.events import (
 from pyesdb.server.http.fields import (
     CURSOR_PATTERN,
     EVENT_STREAM,
-    TIME_PATTERN,
+    TIME_TEXT,
     WARNINGS_HEADER,
     CursorText,
     Hidden,
@@ -35,6 +35,7 @@ from pyesdb.server.http.fields import (
     Reading,
     Strict,
     doc,
+    rule,
 )
 from pyesdb.server.http.problems import Problem, to_problem
 from pyesdb.server.http.request import Request
@@ -42,6 +43,7 @@ from pyesdb.server.http.routing import STORE, Routes
 from pyesdb.server.http.selectors import add_filter_fields, parse_filter
 
 routes = Routes("Reading")
+_END_OR_CURSOR = {"type": "string", "pattern": f"^(end|{CURSOR_PATTERN})$"}
 PROGRESS_S = 15.0
 """The time between two `progress` messages. They keep proxies from closing the connection."""
 
@@ -51,7 +53,7 @@ class FollowQuery(Reading):
     """The query of a follower."""
 
     after: Annotated[
-        Number | Annotated[str, msgspec.Meta(pattern=f"^(end|{CURSOR_PATTERN}|{TIME_PATTERN})$")],
+        Number | Annotated[str, rule(anyOf=[_END_OR_CURSOR, TIME_TEXT])],
         doc("Begin after this position, cursor or past time. `end`: send only new events."),
     ] = 0
     hidden: Hidden = True
