@@ -91,12 +91,14 @@ async def follow(request: Request, query: FollowQuery, headers: FollowHeaders) -
     message `problem` ends the stream; if it is `retryable`, reconnect with `Last-Event-ID`. A node
     also sends it when it is cut off from its cluster, or when its disk has stalled.
     """
-    start = headers.last or query.after
+    start = query.after
     after: int | datetime | Cursor | Literal["end"]
     if isinstance(start, int):
         after = start
     else:
         after = "end" if start == "end" else decode_start(start)
+    if headers.last:
+        after = Cursor.parse(headers.last)
     store = await request.handle.backend(request.store_id)
     if query.consistency == "linearizable":  # a follower's own queries are not linearizable
         async with request.handle.health.cancel_on_outage():
