@@ -209,7 +209,9 @@ def test_a_waiting_consumer_wakes_a_store_when_a_lease_expires(upgraded: Nodes) 
 
 
 @pytest.mark.parametrize("is_read", [True, False])
-def test_the_events_of_a_sleeping_store_expire(upgraded: Nodes, is_read: bool) -> None:
+def test_the_events_of_a_sleeping_store_expire(
+    upgraded: Nodes, is_read: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     fill(upgraded, 1)
     put_to_sleep(upgraded)
     upgraded.databases[0].update_store("shop", max_age=0.001)
@@ -218,8 +220,8 @@ def test_the_events_of_a_sleeping_store_expire(upgraded: Nodes, is_read: bool) -
     _, second, third = upgraded.databases
     assert record(upgraded, "shop").last is not None
     if is_read:
-        assert len(data(second)) == 1
-        node_of(second).periodic_tasks.run("age")
+        monkeypatch.setattr("pyesdb.engine.store.expiry.READ_WAIT_S", 60)
+        assert list(second.store("shop").read("s")) == []
     else:
         schedule = ScavengeSchedule(second, 86400)
         schedule._round -= 1

@@ -122,3 +122,19 @@ def test_imported_events_expire_by_their_own_time(folder: Path, clock: Any) -> N
             clock.move(seconds=seconds)
             node_of(db).periodic_tasks.run("age")
             assert count_events(store) == count
+
+
+def test_the_periodic_task_checks_only_stores_where_something_may_have_expired(
+    folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with pyesdb.open(folder, durability="os") as db:
+        check, checked = expiry.Expiry.check, []
+        monkeypatch.setattr(
+            expiry.Expiry, "check", lambda self: (checked.append(self), check(self))
+        )
+        for store in (db.store(), db.store("shop")):
+            store.append("s", NewEvent("E"))
+        for _ in range(4):
+            node_of(db).periodic_tasks.run("age")
+        # the second check finds the time of the next expiry
+        assert checked == [runtime_of(db.store("shop")).expiry] * 2
