@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gzip
 import json
+import shlex
 import sys
 from pathlib import Path
 from typing import Any
@@ -17,7 +18,7 @@ from pyesdb.cli.commands import export_import as words
 from pyesdb.cli.options.settings import Settings
 from pyesdb.cli.output import progress
 from pyesdb.transfer import exporting
-from tests.support.cli.fixtures import Shell
+from tests.support.cli.fixtures import Shell, run_here
 
 
 @pytest.fixture
@@ -128,10 +129,11 @@ def test_an_unsorted_dump_needs_a_new_store_but_a_damaged_one_does_not(
 ) -> None:
     file, start = tmp_path / "dump.csv", "seq_id,stream_id,type,data\n7,a,T,{}\n"
     file.write_text(f"{start}3,a,T,{{}}\n", "utf-8")
-    unsorted = shell("import", str(file), "--create", "--json", code=2).error
+    assert "Nothing was stored" in shell("import", str(file), "--create", code=2).err
+    unsorted = shell("import", "-", "--json", stdin=file.read_bytes(), code=2).error
     assert (unsorted["code"], unsorted["stored"]) == ("invalid_export", 1)
     assert unsorted["message"].endswith(
-        "sort them by seq_id; 1 event before it was stored now: import the corrected file into a "
+        "ORDER BY seq_id; 1 event before it was stored now: import the corrected file into a "
         "new store, because this store keeps the wrong order."
     )
     assert unsorted["next"] == "sort the file, then import it into a new store"
@@ -173,3 +175,38 @@ def test_there_is_no_progress_bar_without_a_terminal(filled: Shell, tmp_path: Pa
 
 def test_the_command_line_offers_every_export_format() -> None:
     assert words.FORMATS == exporting.FORMATS
+
+
+TABLE = """tenant_id,aggregate_id,event_type,doc,created_at,it's $(x)
+17,a,T,{},2021-03-04 12:00:00,1
+18,a,T,{},2021-03-04 12:00:00,1
+"""
+
+
+def test_a_first_attempt_prints_the_command_that_works(shell: Shell, tmp_path: Path) -> None:
+    (file := tmp_path / "my events.csv").write_text(TABLE, "utf-8")
+    attempt = "import", str(file), "--create", "--store", "shop"
+    command = shell(*attempt, code=2).err.partition("Check and run: ")[2]
+    assert "--column data=doc" in shell(*attempt, "--json", code=2).error["command"]
+    answer = run_here(*shlex.split(command)[1:])
+    assert answer.out == "2 events stored in 2 stores (source table)\n"
+    assert "2 old events as created today" in answer.err
+    kept = run_here(*shlex.split(command)[1:], "--prefix", "kept-", "--keep-created", "--json")
+    assert [store["store_id"] for store in kept.documents[0]["stores"]] == ["kept-17", "kept-18"]
+    assert "today" not in kept.err
+    assert "delay" in kept.err
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "- --prefix t-",
+        "- --store-by t --keep-versions",
+        "- --store-by t --store shop",
+        "- --column stream",
+        "kurrentdb://127.0.0.1:1 --keep-created",
+    ],
+)
+def test_an_option_that_cannot_apply_is_refused(filled: Shell, words: str) -> None:
+    option = words.rpartition(" --")[2].split()[0]
+    assert f"--{option}" in filled("import", *words.split(), code=2).err

@@ -59,6 +59,7 @@ class Options:
     seed: str = _option("", "repeat the random choices of the run that printed this seed")
     minutes: float = _option(10.0, "how long the tests marked `stress` run (10)", type=float)
     stores: int = _option(3000, "how many stores the stress test of a fleet has (3000)", type=int)
+    rows: int = _option(3000, "how many events the tests move out of PostgreSQL (3000)", type=int)
     shrink: bool = _option(
         False, "let hypothesis shorten a failing example, which takes minutes", action="store_true"
     )

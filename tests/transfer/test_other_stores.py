@@ -244,6 +244,10 @@ BAD = {
         "data is text but not JSON",
     ),
     "nothing says binary": (changed("KurrentDB over HTTP", eventNumber=1, data="abcd"), "not JSON"),
+    "hex or base64": (changed("Axon", global_index=8, payload="7B2261223A31307D"), "hexadecimal"),
+    "hex of SQL Server": (changed("Axon", global_index=8, payload="0x7B207D"), "hexadecimal"),
+    "two tenants": (changed("Marten", seq_id=8, version=2, tenant_id="b"), "import_tenants"),
+    "a falling version": (changed("Marten", seq_id=8, version=0), r"ORDER BY max\(seq_id\)"),
     "no stream": (changed("Marten", seq_id=8, stream_id=None), "stream_id"),
 }
 
@@ -262,3 +266,14 @@ def test_a_row_that_would_be_misread_is_refused_with_its_line(
 def test_rows_of_an_unknown_format_are_refused_with_their_field_names(store: pyesdb.Store) -> None:
     with pytest.raises(InvalidExport, match=r"Axon, KurrentDB, .+'kind', 'when'"):
         import_events(store, io.BytesIO(b'{"when": 1, "kind": 2}'))
+
+
+def test_base64_that_cannot_be_hexadecimal_is_decoded(store: pyesdb.Store) -> None:
+    assert one(store, table(ROWS["Axon"][0] | {"payload": PACKED})).json() == DATA
+
+
+def test_valid_csv_is_not_blamed_for_its_backslashes(store: pyesdb.Store) -> None:
+    row = ROWS["Marten"][0] | {"data": {"said": '"yes"'}, "timestamp": "soon"}
+    with pytest.raises(InvalidExport, match="not a time") as raised:
+        one(store, table(row))
+    assert "backslash" not in str(raised.value)

@@ -127,3 +127,42 @@ def test_an_acceptance_lasts_even_if_it_has_stored_nothing(archive: Archive) -> 
 def test_the_header_of_an_ordinary_store_has_no_new_field(archive: Archive) -> None:
     export_events(archive.db.store("acme"), file := BytesIO())
     assert b"continues" not in file.getvalue()
+
+
+@pytest.mark.parametrize("first", [{}, {"after": 2}])
+def test_a_restored_target_gets_only_the_later_events(
+    archive: Archive, first: dict[str, Any]
+) -> None:
+    archive.write("ab")
+    archive.back_up()
+    archive.restore(as_="moved")
+    archive.store = archive.db.store("moved")
+    archive.write("c")
+    archive.transfer(**first)
+    archive.write("d")
+    assert [archive.transfer().events for _ in range(2)] == [1, 0]
+    assert archive.letters == "abcd"
+
+
+@pytest.mark.parametrize(("is_deleted", "expected"), [(False, "abc"), (True, "ababc")])
+def test_a_transfer_back_repeats_the_shared_events_only_if_they_are_hidden(
+    archive: Archive, is_deleted: bool, expected: str
+) -> None:
+    archive.write("ab")
+    archive.back_up()
+    archive.restore(as_="moved")
+    archive.write("c", "moved")
+    archive.store = archive.db.store("acme")
+    if is_deleted:
+        archive.store.delete_stream("s")
+    archive.transfer("moved")
+    assert archive.letters == expected
+
+
+def test_a_selection_brings_a_deleted_stream_back_into_a_restored_target(archive: Archive) -> None:
+    archive.write("ab")
+    archive.back_up()
+    archive.restore(as_="moved")
+    archive.store = archive.db.store("moved")
+    archive.store.delete_stream("s")
+    assert archive.transfer(select=select.stream("s")).events == 2

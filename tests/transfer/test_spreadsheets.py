@@ -80,7 +80,7 @@ def test_a_position_that_may_not_be_an_integer_is_refused(
     ],
 )
 def test_time_formats_of_spreadsheets_are_parsed(text: str) -> None:
-    assert parse_time(text, "time", utc=True) == NOON
+    assert parse_time(text, "time", zone=UTC) == NOON
 
 
 def test_a_date_with_dots_begins_with_the_day() -> None:

@@ -68,9 +68,11 @@ class Append:
             if stream is None or not self.events or expected is not StreamState.ANY:
                 raise RequestError("first_version needs a stream and events, and excludes expected")
             expected = _version_before(first_version)
-        object_classes = {cls for cls in set(map(type, self.events)) if kind_of(cls)}
+        object_classes = set(filter(kind_of, set(map(type, self.events)) - {NewEvent}))
         # the other events are checked now, independently of the types
-        plain_events = [event for event in self.events if type(event) not in object_classes]
+        plain_events = self.events
+        if object_classes:
+            plain_events = [event for event in self.events if type(event) not in object_classes]
         part = build_part(stream, plain_events, expected)
         self._part = None if object_classes else part
         self.stream = stream

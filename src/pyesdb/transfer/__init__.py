@@ -15,12 +15,14 @@ from pyesdb.transfer.exporting import export_events
 from pyesdb.transfer.importing import import_events
 from pyesdb.transfer.kurrent.importing import import_kurrentdb
 from pyesdb.transfer.kurrent.positions import position_from_kurrentdb
-from pyesdb.transfer.results import ExportResult, ImportedGroup, ImportResult
+from pyesdb.transfer.results import ExportResult, ImportedGroup, ImportedStore, ImportResult
+from pyesdb.transfer.tenants import import_tenants
 
 __all__ = [
     "ExportResult",
     "ImportResult",
     "ImportedGroup",
+    "ImportedStore",
     "InvalidExport",
     "SourceConflict",
     "SourceUnavailable",
@@ -30,5 +32,6 @@ __all__ = [
     "export_events",
     "import_events",
     "import_kurrentdb",
+    "import_tenants",
     "position_from_kurrentdb",
 ]

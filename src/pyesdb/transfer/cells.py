@@ -5,9 +5,11 @@ Invariant: a value with an uncertain meaning is an error, never a guess.
 
 import csv
 import re
+import warnings
 from base64 import b64decode
 from collections.abc import Callable
-from datetime import UTC, datetime, timedelta
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta, tzinfo
 from functools import cache, lru_cache
 from typing import NamedTuple
 from uuid import UUID
@@ -34,28 +36,48 @@ _OTHER_CLOCKS = {".NET ticks": 62_135_596_800, "a FILETIME of Windows": 11_644_4
 _DIGITS_OF_A_DATE = re.compile(
     r"(?:19|20)\d\d(?:0[1-9]|1[0-2])(?:0[1-9]|[12]\d|3[01])(?:[01]\d|2[0-3])[0-5]\d"
 )
+_HEX = re.compile(r"(?:0[xX])?(?:[0-9A-F]++|[0-9a-f]++)")
+_LOCAL_TIME = re.compile(r"\d{4}-\d\d-\d\d[T ](?:[01]\d|2[0-3]):\d\d:\d\d(?:\.\d+)?", re.ASCII)
+TENANT_FIELDS = "tenant_id", "tenant"
 _EMPTY = (b'""', b"{}", b"[]", b"false", b'"f"', b'"false"', b'"False"')
 
 
 NewId = Callable[[], UUID]
 """Generates an id for an event that has none."""
-OldPosition = tuple[str, int | None, str | None]
-"""A position in the old store: the field's name, its value, and its stream unless it is global."""
+
+
+class Numbers(NamedTuple):
+    """An event's version and global position in its old store."""
+
+    version: int | None = None
+    position: int | None = None
+    fields: tuple[str, str, str] = ("stream", "version", "position")
+    """The format's names for the stream and for these numbers."""
+    are_unique: bool = False
+    """Whether the old store is known never to give two events the same numbers."""
 
 
 class Row(NamedTuple):
-    """An event read from a file.
-
-    `old_position` is its position in the old store: the field's name, its value, and the stream if
-    the value counts only within that stream. The events must be sorted by `old_position`.
-    """
+    """An event read from a file."""
 
     stream: str | None
     event: pyesdb.NewEvent
     own_id: bool
-    old_position: tuple[str, int, str | None] | None = None
+    numbers: Numbers = Numbers()
+    recorded: datetime | None = None
+    """When the old store has recorded the event, according to the field `time_field`."""
+    time_field: str = "time"
+    lacks_time: bool = False
+    """Whether the file has no `time` for the event, which then gets the file's `created`."""
+    created_problem: str = ""
+    """Why the file's `created` cannot be read."""
+    tenant: str | None = None
     omitted: tuple[str, ...] = ()
     """The fields whose values the event lacks."""
+
+
+Read = Callable[[bytes, NewId], Row]
+"""Converts a JSON object to an event, generating an id if it has none."""
 
 
 def column_key(name: str) -> str:
@@ -121,6 +143,15 @@ class Cells:
             return int(match[1])
         raise pyesdb.InvalidEvent(f"{names[0]} must be an integer, not {value!r:.60}.")
 
+    def number_or_none(self, name: str) -> int | None:
+        """Parse an integer that only checks the order. Any other value causes a warning."""
+        try:
+            return self.number(name)
+        except pyesdb.InvalidEvent:
+            text = f"The field {name!r} is not always an integer, so it cannot confirm the order."
+            warnings.warn(text, UserWarning, stacklevel=1)
+            return None
+
     def uuid(self, *names: str) -> UUID | None:
         """Parse a UUID field."""
         value = self.text(*names)
@@ -132,7 +163,7 @@ class Cells:
     def moment(self, *names: str, utc: bool = False) -> datetime | None:
         """Parse a time field. A time without a zone is an error unless `utc` is set."""
         value = self.value(*names)
-        return None if value is None else parse_time(value, names[0], utc=utc)
+        return None if value is None else parse_time(value, names[0], zone=UTC if utc else None)
 
     def raw(self, *names: str) -> bytes:
         """Return the JSON of the first of these fields that exists, or b"". It counts as read."""
@@ -167,6 +198,11 @@ class Cells:
         if value.startswith("\\x"):
             data = _decode_hex(value, names[0])
         elif not is_json_text(data) and not value.lstrip().startswith("<"):
+            if len(value) % 2 == 0 and _HEX.fullmatch(value):
+                raise pyesdb.InvalidEvent(
+                    f"{names[0]} is not JSON, and may be hexadecimal or base64: {value!r:.60}; "
+                    "export it as text, or in hexadecimal with \\x before the digits."
+                )
             data = decode_base64(value, names[0])
         if is_json_text(data):
             return data, JSON
@@ -179,7 +215,7 @@ def build_row(
     type_: str,
     content: tuple[bytes, str | None],
     metadata: JsonDict,
-    position: OldPosition,
+    numbers: Numbers,
     event_id: UUID | None = None,
     time: datetime | None = None,
 ) -> Row:
@@ -193,14 +229,12 @@ def build_row(
         id=event_id or cells.new_id(),
         time=time,
     )
-    name, number, scope = position
-    old_position = None if number is None else (name, number, scope)
-    return Row(stream, event, event_id is not None, old_position)
+    return Row(stream, event, event_id is not None, numbers, time)
 
 
 def json_text(text: str, name: str) -> bytes:
-    """Return the JSON that a text column contains."""
-    data = text.encode()
+    """Return the JSON that a text column contains, or a column of PostgreSQL's type bytea."""
+    data = _decode_hex(text, name) if text.startswith("\\x") else text.encode()
     if not is_json_text(data):
         advice = "text is stored unchanged if content_type is a text type, like text/plain"
         if text.lstrip()[:2] in ("{'", "['"):
@@ -240,17 +274,19 @@ def parse_tags(value: object) -> list[str]:
     raise pyesdb.InvalidEvent(f'tags must be a JSON array, as ["order:17"], not {value!r:.60}.')
 
 
-def parse_time(value: object, name: str, *, utc: bool = False) -> datetime:
+def parse_time(value: object, name: str, *, zone: tzinfo | None = None) -> datetime:
     """Parse ISO 8601, a date with an unambiguous order of day and month, or a Unix time.
 
     Between 1973 and 2100, the size of a number determines its unit. A time without a zone is an
-    error unless `utc` is set. Raises InvalidEvent.
+    error unless `zone` is set. Raises InvalidEvent.
     """
+    if isinstance(value, str) and not _NUMBER.fullmatch(text := value.strip()):
+        return _parse_time_text(text, name, zone)
     if is_object(value) and value.keys() == {"seconds", "nanos"}:  # an Instant, written by Gson
         seconds, nanos = value["seconds"], value["nanos"]
         if type(seconds) is type(nanos) is int and 0 <= seconds < _YEAR_2100 and 0 <= nanos < 10**9:
             return _parse_unix_time(seconds * 10**9 + nanos, 10**9)
-    if isinstance(value, str) and _NUMBER.fullmatch(value.strip()):
+    if isinstance(value, str):
         value = float(value) if "." in value else int(value)
     if isinstance(value, int | float) and not isinstance(value, bool):
         if other := _find_other_reading(value):
@@ -261,11 +297,17 @@ def parse_time(value: object, name: str, *, utc: bool = False) -> datetime:
             if _YEAR_1973 * per_second <= value < _YEAR_2100 * per_second:
                 return _parse_unix_time(value, per_second)
         raise pyesdb.InvalidEvent(f"{name} is a number of unknown unit: {value}; use ISO 8601.")
-    if not isinstance(value, str):
-        raise pyesdb.InvalidEvent(f"{name} must be a time, not {value!r:.60}.")
-    text = value.strip()
+    raise pyesdb.InvalidEvent(f"{name} must be a time, not {value!r:.60}.")
+
+
+def _parse_time_text(text: str, name: str, zone: tzinfo | None) -> datetime:
+    if zone is not None and _LOCAL_TIME.fullmatch(text):  # a fast path for the usual format
+        with suppress(ValueError):
+            time = datetime.fromisoformat(text).replace(tzinfo=zone)
+            if time.utcoffset() == time.replace(fold=1).utcoffset():
+                return time
     try:
-        time = parse_timestamp(text, UTC if utc else None)
+        time = parse_timestamp(text, zone)
     except ValueError as error:
         raise pyesdb.InvalidEvent(f"{name} is not a time: {text!r:.60}. {error}") from None
     if time.tzinfo is None:

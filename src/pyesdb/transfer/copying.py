@@ -1,11 +1,15 @@
 """`copy_events` copies events directly from one store to another."""
 
+import warnings
 from collections.abc import Callable
+from hashlib import blake2b
 
 import pyesdb
 from pyesdb.transfer import engine
+from pyesdb.transfer.errors import SourceConflict
 from pyesdb.transfer.results import ImportResult
 from pyesdb.transfer.sources import StoreEvents
+from pyesdb.transfer.transforming import Transform
 
 
 def copy_events(
@@ -16,7 +20,9 @@ def copy_events(
     after: int = 0,
     before: int | None = None,
     source_id: str | None = None,
+    transform: Transform | None = None,
     keep_versions: bool = False,
+    keep_created: bool = False,
     batch: int = engine.BATCH,
     on_progress: Callable[[int, int], None] | None = None,
 ) -> ImportResult:
@@ -24,7 +30,11 @@ def copy_events(
 
     Hidden events (truncated, expired, or in a deleted stream) are left out. A later deletion in
     `source` is not carried over to `target`. Ids, types, data, metadata, tags, content types and
-    times are kept; versions, positions and `created` are new.
+    times are kept; versions, positions and `created` are new. Subscriptions are not copied, and the
+    first copy from a store that has some warns of that.
+
+    If `target` was restored or copied from `source`, a copy without `select`, `after` and
+    `transform` starts after the events that both share.
 
     A repeated call resumes after the stored events. A copy has the same tracking name as an import
     of an export with the same selection, so each can resume the other. The call also raises the
@@ -37,7 +47,13 @@ def copy_events(
         after: Only the events past this position.
         before: Only the events before this position.
         source_id: The name under which `target` tracks its progress; see `import_events`.
+        transform: Called with each event. It returns the event to keep it, None to drop it, a
+            `NewEvent` to replace it, a pair (stream, event) to move it, or a list of these.
+            A `NewEvent` without a time gets the original's time. Without an id, it gets the
+            original's id if it is the only result, and otherwise an id that is derived from it.
+            After an interruption, the function is called again for the events that were not stored.
         keep_versions: The events keep their versions; see `import_events`.
+        keep_created: The events keep their `created`; see `import_events`.
         batch: The maximum number of events in one transaction.
         on_progress: Called with (position, head) of `source`.
 
@@ -51,9 +67,50 @@ def copy_events(
     source_info, target_info = source.info(), target.info()
     if _identify_store(source_info) == _identify_store(target_info):
         raise pyesdb.RequestError(f"Store {source_info.store_id!r} cannot be copied into itself.")
-    reader = StoreEvents(source, select and source.resolve(select), after, before)
+    if transform is not None and not callable(transform):
+        raise pyesdb.RequestError(f"transform must be a function, not {transform!r:.60}.")
+    reader = StoreEvents(source, select and source.resolve(select), after, before, transform)
     target = target.plain()
-    return engine.run(target, reader, source_id, batch, on_progress, keep_versions=keep_versions)
+    if not (after or target.tracked(source_id or reader.names[0])):
+        _warn_of_subscriptions(source)
+    if transform is not None and source_id is not None:
+        _bind_source_id(target, source_id, reader.names[0])
+    return engine.run(
+        target,
+        reader,
+        source_id,
+        batch,
+        on_progress,
+        keep_versions=keep_versions,
+        keep_created=keep_created,
+        is_transformed=transform is not None,
+    )
+
+
+def _warn_of_subscriptions(source: pyesdb.Store) -> None:
+    if names := [subscription.name for subscription in source.subscriptions()]:
+        warnings.warn(
+            f"The subscriptions of store {source.id!r} ({', '.join(map(repr, names)):.200}) stay "
+            "behind. Consumers of the target handle the copied events again, with other effect "
+            "ids. To move a store, freeze it, back it up, and restore the backup.",
+            UserWarning,
+            stacklevel=3,
+        )
+
+
+def _bind_source_id(target: pyesdb.Store, source_id: str, origin: str) -> None:
+    """Record which source a name stands for, because transformed events cannot prove that."""
+    mark = f"copy-origin:{blake2b(f'{origin} {source_id}'.encode(), digest_size=16).hexdigest()}"
+    if target.tracked(mark):
+        return
+    if position := target.tracked(source_id):
+        raise SourceConflict(
+            f"The source name {source_id!r} was used for another store or selection, or without a "
+            "transform. Nothing was stored. Give this copy its own source name.",
+            source=source_id,
+            position=position,
+        )
+    target.append(None, [], tracking=(mark, 1))
 
 
 def _identify_store(store: pyesdb.StoreInfo) -> object:

@@ -6,20 +6,30 @@ failed batch, so the stored events are always a prefix. Grouping never changes t
 """
 
 from collections.abc import Callable, Iterator
+from datetime import timedelta
 from itertools import groupby
 from operator import attrgetter
 
 import pyesdb
 from pyesdb.runtime.telemetry.tracing import untraced
 from pyesdb.transfer import export_format
+from pyesdb.transfer.created import CreatedTimes, read_clock
 from pyesdb.transfer.errors import InvalidExport, SourceConflict
 from pyesdb.transfer.results import ImportResult
 from pyesdb.transfer.sources import EventSource, SkippedEvent, SourceEvent
-from pyesdb.transfer.tracking import Tracking
+from pyesdb.transfer.tracking import Tracking, find_inherited
 
 BATCH = 2_000
 """Maximum events per append. A batch takes tens of milliseconds, so other writers wait briefly."""
 BATCH_BYTES = 1 << 20
+_DELAYS_WARNING = (
+    "The events keep their `created`, so a consumer with a delay handles the old ones at once. "
+    "Let it start after a time to skip them."
+)
+_SUBSCRIBED_WARNING = (
+    "The target already has subscriptions. They receive these events, even if they were created to "
+    "start after a later time. To skip the events, reset the subscriptions before a worker runs."
+)
 
 
 class ImportBatch:
@@ -29,8 +39,16 @@ class ImportBatch:
     refuses the next batch.
     """
 
-    def __init__(self, events_max: int, bytes_max: int, *, keep_versions: bool = False) -> None:
+    def __init__(
+        self,
+        events_max: int,
+        bytes_max: int,
+        *,
+        keep_versions: bool = False,
+        keep_created: bool = False,
+    ) -> None:
         self._keep_versions = keep_versions
+        self._keep_created = keep_created
         self._events_max = events_max
         self._bytes_max = bytes_max
         self._events: list[SourceEvent] = []
@@ -44,17 +62,22 @@ class ImportBatch:
         """True if an event can be added without breaking the order or a limit."""
         return not self.count or (
             self._next_versions.get(event.stream, event.version) == event.version
-            and self.count < self._events_max
+            and self.count + len(event.others) < self._events_max
             and self._bytes + event.size <= self._bytes_max
         )
 
     def add(self, event: SourceEvent) -> None:
-        """Add an event."""
+        """Add an event. All events of one position share a batch, so that a run can resume."""
+        if self._keep_versions and event.others:
+            raise pyesdb.RequestError(
+                f"The transform returns several events for position {event.position}, so they "
+                "cannot keep their version. Copy without keep_versions."
+            )
         if self._keep_versions and event.stream and event.version is not None:
             self._next_versions[event.stream] = event.version + 1
         self._events.append(event)
         self._bytes += event.size
-        self.count += 1
+        self.count += 1 + len(event.others)
         self.position = event.position
 
     def split(self) -> list["ImportBatch"]:
@@ -72,7 +95,12 @@ class ImportBatch:
 
     def new_empty(self) -> "ImportBatch":
         """Return an empty batch with the same limits."""
-        return ImportBatch(self._events_max, self._bytes_max, keep_versions=self._keep_versions)
+        return ImportBatch(
+            self._events_max,
+            self._bytes_max,
+            keep_versions=self._keep_versions,
+            keep_created=self._keep_created,
+        )
 
     @property
     def first_stream(self) -> str:
@@ -82,12 +110,20 @@ class ImportBatch:
     def appends(self) -> list[pyesdb.Append]:
         """Return the batch as appends for `append_many`."""
         appends: list[pyesdb.Append] = []
-        for stream, group in groupby(self._events, attrgetter("stream")):
+        key = attrgetter("stream", "created") if self._keep_created else attrgetter("stream")
+        for _, group in groupby(self._flatten(), key):
             part = list(group)
+            stream, events = part[0].stream, [item.event for item in part]
             first = part[0].version if stream in self._next_versions else None
-            events = [item.event for item in part]
-            appends.append(pyesdb.Append(stream, events, first_version=first))
+            created = part[0].created if self._keep_created else None
+            appends.append(pyesdb.Append(stream, events, first_version=first, created=created))
         return appends
+
+    def _flatten(self) -> Iterator[SourceEvent]:
+        for item in self._events:
+            yield item
+            for stream, event in item.others:
+                yield item._replace(stream=stream, event=event)
 
 
 class BatchWriter:
@@ -150,6 +186,38 @@ class BatchWriter:
             )
 
 
+class _Dating:
+    """Gives the events of a run their `created`, or counts the old events that lose it."""
+
+    def __init__(self, store: pyesdb.Store, *, keep_created: bool) -> None:
+        self._store, self._keep_created = store, keep_created
+        newest = store.read_all(backwards=True, limit=1).first() if keep_created else None
+        self.times = CreatedTimes(newest.created if newest else None)
+        self._yesterday = read_clock() - timedelta(days=1)
+        self.redated = 0
+
+    def apply(self, event: SourceEvent) -> SourceEvent:
+        if not self._keep_created:
+            self.redated += event.created is not None and event.created < self._yesterday
+            return event
+        if (created := self.times.assign(event.created)) is None:
+            raise pyesdb.RequestError(
+                f"An event of {event.created} cannot keep its `created`, because store "
+                f"{self._store.id!r} has an event of {self.times.last}, and `created` never "
+                "decreases. Move the older events first, into a new store."
+            )
+        return event if created == event.created else event._replace(created=created)
+
+    def list_warnings(self) -> tuple[str, ...]:
+        if not self._keep_created:
+            return ()
+        return (
+            (_DELAYS_WARNING, _SUBSCRIBED_WARNING)
+            if self._store.subscriptions()
+            else (_DELAYS_WARNING,)
+        )
+
+
 def check_batch_size(batch: int) -> None:
     """Raise RequestError for an invalid argument `batch`."""
     if type(batch) is not int or batch < 1:
@@ -164,15 +232,22 @@ def run(
     on_progress: Callable[[int, int], None] | None,
     *,
     keep_versions: bool = False,
+    keep_created: bool = False,
+    is_transformed: bool = False,
 ) -> ImportResult:
     """Store all events of a source that are not stored yet."""
     limits = store.info().config
     events_max = min(batch_events, limits.max_append_events)
     bytes_max = min(BATCH_BYTES, limits.max_append_bytes)
     names, continues = (reader.names, reader.continues) if source is None else ((source,), ())
-    tracking = Tracking(store, names, continues, reader.after)
+    is_whole = not (reader.after or is_transformed)
+    inherited = find_inherited(store, reader.names[0], reader.continues) if is_whole else 0
+    tracking = Tracking(store, names, continues, reader.after, inherited)
     writer = BatchWriter(store, tracking)
-    batch = ImportBatch(events_max, bytes_max, keep_versions=keep_versions)
+    dating = _Dating(store, keep_created=keep_created)
+    batch = ImportBatch(
+        events_max, bytes_max, keep_versions=keep_versions, keep_created=keep_created
+    )
     events = reader.events(writer.recorded, writer.source)
     try:
         for event in _verify_resume_point(store, writer.source, reader, events):
@@ -181,7 +256,7 @@ def run(
                 batch = batch.new_empty()
                 if on_progress is not None:
                     on_progress(*reader.progress())
-            batch.add(event)
+            batch.add(dating.apply(event))
     except InvalidExport as error:
         if batch.count:
             writer.store(batch)
@@ -190,12 +265,22 @@ def run(
         raise
     if batch.count:
         writer.store(batch)
+    if is_transformed and (position := reader.progress()[0]) > writer.recorded:
+        store.append(None, [], tracking=(tracking.name_at(position), position))  # dropped events
+        writer.recorded = position
     tracking.record_own_name(writer.recorded)
     reader.on_stored(writer.recorded)
     if on_progress is not None:
         on_progress(*reader.progress())
     return ImportResult(
-        writer.source, writer.events, reader.skipped, writer.duplicates, writer.recorded
+        writer.source,
+        writer.events,
+        reader.skipped,
+        writer.duplicates,
+        writer.recorded,
+        warnings=dating.list_warnings() if writer.events else (),
+        adjusted=dating.times.adjusted,
+        redated=min(dating.redated, writer.events),
     )
 
 

@@ -1,7 +1,9 @@
 """Errors that only transfers raise. A transfer can also raise any append or read error."""
 
+from typing import Any
+
 import pyesdb
-from pyesdb.model.error_text import named, to_message
+from pyesdb.model.error_text import advice, named, to_message
 
 
 class InvalidExport(pyesdb.Fault, pyesdb.RequestError):
@@ -11,6 +13,17 @@ class InvalidExport(pyesdb.Fault, pyesdb.RequestError):
     line: int
     stored: int = 0
     source: str = ""
+    options: dict[str, Any] | None = None
+    """The arguments that the call probably lacks, if the file is a table with other columns."""
+
+    def suggest(self, obstacles: list[str], options: dict[str, Any]) -> None:
+        """Add a table's obstacles to this error, and the arguments that would remove them."""
+        self.options = options
+        listed = " ".join(f"({number}) {text}" for number, text in enumerate(obstacles, 1))
+        call = "Call import_tenants(), and add" if "store_by" in options else "Add"
+        arguments = ", ".join(f"{name}={value!r}" for name, value in options.items())
+        text = f"{str(self).rstrip('.')}. Nothing was stored. {listed}"
+        self.args = (text + advice(f" {call} {arguments}.", "add_options"),)
 
     def after_storing(self, stored: int, source: str) -> None:
         """Record in this error how many events the import had already stored."""
@@ -21,6 +34,8 @@ class InvalidExport(pyesdb.Fault, pyesdb.RequestError):
             remedy = named("sort_events", " into a new store")
             remedy += ", because this store keeps the wrong order"
         text = f"{str(self).rstrip('.')}; {before} stored now: import the corrected file"
+        if to_message(self).get("store_by"):
+            text, remedy = to_message(self), f" {before} stored now, so remove this store"
         self.args = (text + remedy + ".",)
 
 

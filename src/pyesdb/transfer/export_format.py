@@ -4,6 +4,8 @@ It is lossless: data that is JSON is written unchanged, byte by byte, and other 
 Invariant: an import restores the same bytes.
 """
 
+# pyright: reportPrivateUsage=false
+
 from datetime import datetime
 from functools import lru_cache
 from hashlib import blake2b
@@ -139,7 +141,7 @@ def event_to_line(event: pyesdb.RecordedEvent) -> Line:
 
 
 def _get_metadata(event: pyesdb.RecordedEvent) -> JsonDict:
-    stored = event._metadata  # pyright: ignore[reportPrivateUsage]
+    stored = event._metadata
     return decode_metadata(stored) if stored else {}
 
 
@@ -176,7 +178,7 @@ def line_to_event(line: Line, id_: UUID, *, recorded: bool = False) -> pyesdb.Ne
         raise pyesdb.InvalidEvent("An event has data or data_base64, not both.")
     else:
         data = line.data_base64
-    create_event = pyesdb.NewEvent._as_stored if recorded else pyesdb.NewEvent  # pyright: ignore[reportPrivateUsage]
+    create_event = pyesdb.NewEvent._as_stored if recorded else pyesdb.NewEvent
     return create_event(
         line.type,
         data,
@@ -199,7 +201,7 @@ def is_json(content_type: str) -> bool:
 
 def copy_of(event: pyesdb.RecordedEvent) -> pyesdb.NewEvent:
     """Copy an event for appending, with its id, data, metadata, tags and time."""
-    return pyesdb.NewEvent._as_stored(  # pyright: ignore[reportPrivateUsage]
+    return pyesdb.NewEvent._as_stored(
         event.type,
         event.data,
         metadata=_get_metadata(event) or None,
@@ -208,6 +210,18 @@ def copy_of(event: pyesdb.RecordedEvent) -> pyesdb.NewEvent:
         time=event.time,
         content_type=event.content_type,
     )
+
+
+def with_defaults(event: pyesdb.NewEvent, id_: UUID, time: datetime) -> pyesdb.NewEvent:
+    """Copy an event. It gets this id and this time, unless it was given its own."""
+    has_id, record = isinstance(event._reuse, UUID), event._record
+    start = pyesdb.NewEvent(event.type, id=event.id if has_id else id_, time=event.time or time)
+    return start._with_record((*start._record[:3], *record[3:]))
+
+
+def size_of(event: pyesdb.NewEvent) -> int:
+    """Return the most bytes that an event adds to an append."""
+    return len(msgspec.msgpack.encode(event._record)) + 1
 
 
 @lru_cache(maxsize=65536)

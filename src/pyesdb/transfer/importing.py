@@ -1,13 +1,18 @@
 """`import_events` imports events from a file into a store."""
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Mapping
+from contextlib import closing
+from datetime import tzinfo
 from os import PathLike
 
 import pyesdb
 from pyesdb.transfer import engine, export_format
 from pyesdb.transfer.csv_and_json import HeaderlessFile, detect_format
+from pyesdb.transfer.errors import InvalidExport
 from pyesdb.transfer.files import PathOrFile
+from pyesdb.transfer.layout import Layout
+from pyesdb.transfer.order import OrderCheck
 from pyesdb.transfer.reading import LineReader
 from pyesdb.transfer.repeats import DeduplicatedFile, SealMismatch, conflict, refuse_changed_start
 from pyesdb.transfer.results import ImportResult
@@ -21,15 +26,20 @@ def import_events(
     source_id: str | None = None,
     allow_partial: bool = False,
     encoding: str | None = None,
+    columns: Mapping[str, str] | None = None,
+    ignore_columns: Collection[str] = (),
+    time_zone: str | tzinfo | None = None,
     keep_versions: bool = False,
+    keep_created: bool = False,
     batch: int = engine.BATCH,
     on_progress: Callable[[int, int], None] | None = None,
 ) -> ImportResult:
     """Import a file's events in order. Repeating the import never stores an event twice.
 
     Ids, types, data, metadata, tags, content types and times are kept; versions, positions and
-    `created` are new. A path to an export is compared with its digest before anything is stored.
-    The call also raises the errors of `Store.append_many`.
+    `created` are new by default. Before anything is stored, a path is checked: an export against
+    its digest, and another file for the order of its versions. The call also raises the errors of
+    `Store.append_many`.
 
     Args:
         store: The store to import into.
@@ -40,7 +50,16 @@ def import_events(
             export's name (store, history, selection), else a name derived from the first event.
         allow_partial: Accept a truncated export.
         encoding: For text that is not Unicode, such as "cp1252".
+        columns: Maps fields of an event to the file's columns, as in {"stream": "aggregate_id"}.
+            The fields are stream, type, data, data_base64, metadata, tags, content_type, id, time,
+            created, version and position.
+        ignore_columns: The columns to leave out.
+        time_zone: The zone of the times that have none, such as "UTC" or "Europe/Berlin".
         keep_versions: The events of an export keep their versions, also in truncated streams.
+        keep_created: Take `created` from the file's `created`, or else from its time, so that reads
+            as of a time, `max_age` and consumers see the events' real age. A time is moved by up to
+            five minutes if it would decrease or be in the future. A larger difference is refused.
+            This needs the right `manage`.
         batch: The maximum number of events in one transaction.
         on_progress: Called with (bytes done, bytes total). The total is 0 if it is unknown.
 
@@ -55,22 +74,37 @@ def import_events(
     """
     engine.check_batch_size(batch)
     store = store.plain()
+    layout, is_checked = Layout(columns, ignore_columns, time_zone), False
     if isinstance(source, (str, PathLike)) and os.path.isfile(source):
-        _check_file(source, encoding, store if source_id is None else None)
+        _check_file(source, encoding, layout, keep_created=keep_created)
+        is_checked = True
+        if source_id is None:
+            with LineReader(source, encoding) as lines:
+                if isinstance(events := open_events(lines, layout), HeaderlessFile):
+                    refuse_changed_start(store, events)
     rewind = _make_rewinder(source)
     for thorough in (False, True):
-        with LineReader(source, encoding) as lines:
-            events = _detect_format(lines, allow_partial=allow_partial)
+        order = OrderCheck(layout, keep_created=keep_created)
+        with LineReader(source, encoding) as lines, closing(order):
+            events = open_events(lines, layout, allow_partial=allow_partial)
             if keep_versions and not isinstance(events, ExportFile):
                 raise pyesdb.RequestError(
                     "Versions can be kept only for an export of pyesdb. Nothing was stored. Import "
                     "this file without that option."
                 )
             if isinstance(events, HeaderlessFile):
-                events = DeduplicatedFile(store, events, thorough=thorough)
+                events = DeduplicatedFile(
+                    store, events, None if is_checked else order, thorough=thorough
+                )
             try:
                 return engine.run(
-                    store, events, source_id, batch, on_progress, keep_versions=keep_versions
+                    store,
+                    events,
+                    source_id,
+                    batch,
+                    on_progress,
+                    keep_versions=keep_versions,
+                    keep_created=keep_created,
                 )
             except SealMismatch:
                 if rewind is None:
@@ -94,32 +128,41 @@ def _make_rewinder(source: PathOrFile) -> Callable[[], object] | None:
     return None if start is None else lambda: source.seek(start)
 
 
-def check_format(path: str | PathLike[str], encoding: str | None = None) -> None:
+def check_format(path: str | PathLike[str], encoding: str | None, layout: Layout) -> None:
     """Raise InvalidExport or TruncatedExport if a file does not begin like a file of events."""
     with LineReader(path, encoding) as lines:
-        _detect_format(lines, allow_partial=True)
+        open_events(lines, layout)
 
 
 def _check_file(
-    path: str | PathLike[str], encoding: str | None, store: pyesdb.Store | None
+    path: str | PathLike[str], encoding: str | None, layout: Layout, *, keep_created: bool
 ) -> None:
-    """Refuse an export that was modified. This check takes 5 % of the import time.
-
-    With a `store`, also refuse a file that differs from an imported file only at its start.
-    """
+    """Refuse an export that was modified, or another file whose events are out of order."""
     with LineReader(path, encoding) as lines:
-        events = _detect_format(lines, allow_partial=True)
+        events = open_events(lines, layout)
         if isinstance(events, ExportFile):
             events.check()
-        elif store is not None:
-            refuse_changed_start(store, events)
+            return
+        try:
+            with closing(OrderCheck(layout, keep_created=keep_created)) as order:
+                events.check_all(order)
+        except InvalidExport as error:
+            error.add_note("Nothing was stored.")
+            raise
 
 
-def _detect_format(lines: LineReader, *, allow_partial: bool) -> ExportFile | HeaderlessFile:
+def open_events(
+    lines: LineReader, layout: Layout, *, allow_partial: bool = True
+) -> ExportFile | HeaderlessFile:
     """Detect a file's format from its first bytes."""
     if lines.begins_with(b"["):
-        return HeaderlessFile(lines, detect_format(lines, b""))
+        return HeaderlessFile(lines, detect_format(lines, b"", layout), layout)
     first = next((line for line in lines if not line.isspace()), b"")
-    if first.startswith(export_format.HEADER_KEY):
-        return ExportFile(lines, first, allow_partial=allow_partial)
-    return HeaderlessFile(lines, detect_format(lines, first) if first else None)
+    if not first.startswith(export_format.HEADER_KEY):
+        return HeaderlessFile(lines, detect_format(lines, first, layout) if first else None, layout)
+    if not layout.is_default:
+        raise pyesdb.RequestError(
+            "An export of pyesdb has one store, and fixed fields. Nothing was stored. Import it "
+            "without the options for tenants, columns and time zones."
+        )
+    return ExportFile(lines, first, allow_partial=allow_partial)

@@ -12,7 +12,7 @@ import re
 import pyesdb
 from pyesdb.model.formats.encoding import JSON, OCTETS, Json, JsonDict, is_array, is_object
 from pyesdb.model.kurrent_events import DECLARED_JSON, stored_metadata
-from pyesdb.transfer.cells import Cells, Row, build_row, decode_base64
+from pyesdb.transfer.cells import Cells, Numbers, Row, build_row, decode_base64
 from pyesdb.transfer.export_format import decode_metadata, is_json_text
 
 _DATA = "data", "event_data"
@@ -53,7 +53,7 @@ def read_kurrent(cells: Cells) -> Row:
         type_,
         payload.read_data(),
         payload.read_metadata(),
-        ("event_number", version, stream) if commit is None else ("commit_position", commit, None),
+        Numbers(version, commit, ("stream", "event_number", "commit_position"), are_unique=True),
         event_id=cells.uuid("event_id", "id"),
         time=cells.moment("created", "created_date", "recorded_at", "updated", "timestamp"),
     )

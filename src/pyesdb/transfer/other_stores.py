@@ -11,19 +11,27 @@ from uuid import UUID
 
 import pyesdb
 from pyesdb.model.formats.encoding import JsonDict
-from pyesdb.transfer.cells import Cells, NewId, OldPosition, Row, build_row, normalise_name
+from pyesdb.transfer.cells import (
+    TENANT_FIELDS,
+    Cells,
+    NewId,
+    Numbers,
+    Row,
+    build_row,
+    normalise_name,
+)
 from pyesdb.transfer.export_format import decode_metadata
 from pyesdb.transfer.kurrent_dumps import DERIVED_FIELDS, read_kurrent
 
 
-def _read_old_position(
-    cells: Cells, position_field: str, version_field: str, stream: str
-) -> OldPosition:
-    """Return the event's global position in the old store, or else its stream version."""
-    number = cells.number(position_field)
-    if number is not None:
-        return position_field, number, None
-    return version_field, cells.number(version_field), stream
+def _read_numbers(
+    cells: Cells, stream_field: str, version_field: str, position_field: str
+) -> Numbers:
+    position = cells.number(position_field)
+    version = (cells.number if position is None else cells.number_or_none)(version_field)
+    return Numbers(
+        version, position, (stream_field, version_field, position_field), are_unique=True
+    )
 
 
 def _read_message_db(cells: Cells) -> Row:
@@ -34,7 +42,7 @@ def _read_message_db(cells: Cells) -> Row:
         cells.require_text("type"),
         (cells.json("data") or b"{}", "application/json"),
         cells.mapping("metadata"),
-        _read_old_position(cells, "global_position", "position", stream),
+        _read_numbers(cells, "stream_name", "position", "global_position"),
         event_id=cells.uuid("id"),
         time=cells.moment("time", utc=True),  # the column has no zone, and is UTC by definition
     )
@@ -53,7 +61,7 @@ def _read_marten(cells: Cells) -> Row:
         cells.require_text("type"),
         (cells.json("data") or b"{}", "application/json"),
         metadata,
-        _read_old_position(cells, "seq_id", "version", stream),
+        _read_numbers(cells, "stream_id", "version", "seq_id"),
         event_id=cells.uuid("id"),
         time=cells.moment("timestamp"),
     )
@@ -82,7 +90,7 @@ def _read_axon(cells: Cells) -> Row:
         cells.require_text("payload_type"),
         cells.content("payload"),
         metadata,
-        _read_old_position(cells, "global_index", "sequence_number", stream),
+        _read_numbers(cells, "aggregate_identifier", "sequence_number", "global_index"),
         event_id=cells.uuid("event_identifier"),
         time=cells.moment("time_stamp"),
     )
@@ -102,7 +110,7 @@ def _read_eventsourcing(cells: Cells) -> Row:
         cells.require_text("topic"),
         cells.content("state"),
         {"originator_version": version},
-        _read_old_position(cells, "notification_id", "originator_version", stream),
+        _read_numbers(cells, "originator_id", "originator_version", "notification_id"),
     )
 
 
@@ -115,22 +123,34 @@ class ForeignFormat(NamedTuple):
     read: Callable[[Cells], Row]
     derived: str = ""
     """Other fields that may be left out without a warning."""
+    time_field: str = "time"
 
     def row(self, raw: bytes, new_id: NewId) -> Row:
         """Convert a JSON object in this format to an event."""
         cells = Cells(raw, new_id)
         row = self.read(cells)
-        return row._replace(omitted=cells.list_unread(f"{self.fields} {self.derived}"))
+        omitted = cells.list_unread(f"{self.fields} {self.derived}")
+        tenant = cells.value(*TENANT_FIELDS)
+        return row._replace(
+            omitted=omitted,
+            tenant=None if tenant is None else str(tenant),
+            time_field=self.time_field,
+        )
 
 
 FOREIGN_FORMATS = (
     ForeignFormat(
         "eventsourcing", "originator_id originator_version topic state", _read_eventsourcing
     ),
-    ForeignFormat("Axon", "aggregate_identifier sequence_number payload_type payload", _read_axon),
-    ForeignFormat("Marten", "seq_id stream_id type data", _read_marten, "version"),
+    ForeignFormat(
+        "Axon",
+        "aggregate_identifier sequence_number payload_type payload",
+        _read_axon,
+        time_field="time_stamp",
+    ),
+    ForeignFormat("Marten", "seq_id stream_id type data", _read_marten, time_field="timestamp"),
     *(
-        ForeignFormat("KurrentDB", fields, read_kurrent, DERIVED_FIELDS)
+        ForeignFormat("KurrentDB", fields, read_kurrent, DERIVED_FIELDS, "created")
         for fields in (
             "stream_id event_type event_number data",  # Go, HTTP
             "event_stream_id event_type event_number data",  # .NET

@@ -29,6 +29,15 @@ class ImportedGroup(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     reason: str
 
 
+class ImportedStore(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The store of a `tenant`, with the `events` that this run stored, and those it `skipped`."""
+
+    store_id: str
+    tenant: str
+    events: int
+    skipped: int
+
+
 class ImportResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """The result of an import or copy.
 
@@ -37,9 +46,14 @@ class ImportResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit
     streams, with the same ids. `position` is the cursor that the target records for `source`: a
     position of the source store, or a line number.
 
+    With `keep_created`, `adjusted` counts the events whose `created` had to be moved slightly.
+    Without it, `redated` counts the events that are over a day old, but got a new `created`.
+    `warnings` says what else needs attention. `import_tenants` lists its `stores`, and its
+    `position` is the number of rows.
+
     Only an import from KurrentDB sets the other fields: how many `hidden` events the import has
-    left out, the source's persistent subscriptions (`groups`), `warnings` about what else was not
-    copied, and how many streams were `differing` from the source at the end.
+    left out, the source's persistent subscriptions (`groups`), and how many streams were
+    `differing` from the source at the end.
     """
 
     source: str
@@ -51,3 +65,6 @@ class ImportResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit
     groups: tuple[ImportedGroup, ...] = ()
     warnings: tuple[str, ...] = ()
     differing: int = 0
+    adjusted: int = 0
+    redated: int = 0
+    stores: tuple[ImportedStore, ...] = ()

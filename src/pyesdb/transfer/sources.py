@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import suppress
+from datetime import datetime
 from functools import lru_cache
 from hashlib import blake2b
 from typing import Any, NamedTuple, Protocol
@@ -13,6 +14,7 @@ import pyesdb
 from pyesdb.transfer import export_format
 from pyesdb.transfer.errors import InvalidExport, TruncatedExport
 from pyesdb.transfer.reading import LineReader
+from pyesdb.transfer.transforming import Transform, apply_transform
 
 _NEWER_EXPORT = "it was written by a newer version of pyesdb: upgrade pyesdb"
 _CACHED_STREAMS_MAX = 65_536
@@ -27,6 +29,10 @@ class SourceEvent(NamedTuple):
     size: int
     version: int | None = None
     """The event's version in the source store."""
+    created: datetime | None = None
+    """When the source has recorded the event."""
+    others: tuple[tuple[str | None, pyesdb.NewEvent], ...] = ()
+    """Further events that a transform has made of this position. `size` includes them."""
 
 
 class SkippedEvent(NamedTuple):
@@ -116,7 +122,7 @@ class ExportFile:
                 event = export_format.line_to_event(line, line.id, recorded=True)
             except pyesdb.RequestError as error:
                 raise self.lines.invalid(str(error)) from error
-            yield SourceEvent(last, stream, event, len(raw), line.version)
+            yield SourceEvent(last, stream, event, len(raw), line.version, line.created)
 
     def _read_lines(self) -> Iterator[bytes]:
         """Yield the event lines, then check their count and digest against the trailer."""
@@ -175,9 +181,15 @@ class StoreEvents:
     """Reads events from another store, using that store's positions."""
 
     def __init__(
-        self, store: pyesdb.Store, select: pyesdb.Selector | None, after: int, before: int | None
+        self,
+        store: pyesdb.Store,
+        select: pyesdb.Selector | None,
+        after: int,
+        before: int | None,
+        transform: Transform | None = None,
     ) -> None:
         self._store = store
+        self._transform = transform
         self._select = select
         self._before = before
         self._last_position = self._head = 0
@@ -189,15 +201,22 @@ class StoreEvents:
 
     def events(self, resume_at: int, source: str) -> Iterator[SourceEvent]:
         """Yield the events after a position, up to the current head."""
-        if resume_at:
+        if resume_at and self._transform is None:  # a transform may have dropped that event
             self._find_last_stored(resume_at)
         events = VisibleEvents(self._store, self._select, max(resume_at, self.after), self._before)
         self._head = events.head
         for event in events:
             self._last_position = event.position
-            copy = export_format.copy_of(event)
-            stream = export_format.to_target_stream(event.stream)
-            yield SourceEvent(event.position, stream, copy, _estimate_size(event), event.version)
+            if self._transform is None:
+                outputs = [
+                    (export_format.to_target_stream(event.stream), export_format.copy_of(event))
+                ]
+            else:
+                outputs = apply_transform(self._transform, event)
+            if outputs:
+                size = sum([export_format.size_of(output) for _, output in outputs])
+                origin = event.version, event.created
+                yield SourceEvent(event.position, *outputs[0], size, *origin, tuple(outputs[1:]))
 
     def _find_last_stored(self, resume_at: int) -> None:
         """Find the last event that an earlier run stored. An event visible now was visible then."""
@@ -266,11 +285,3 @@ def _read_visible(
         return events.head, iter(events)
     events, describe = store.read_all(**options), lru_cache(_CACHED_STREAMS_MAX)(store.stream_info)
     return events.head, (e for e in events if e.version >= describe(e.stream).first_version)
-
-
-def _estimate_size(event: pyesdb.RecordedEvent) -> int:
-    names = len(event.type) + sum(map(len, event.tags))
-    metadata = event.metadata
-    return (
-        len(event.data) + 4 * names + (len(export_format.encode(metadata)) if metadata else 0) + 64
-    )

@@ -7,7 +7,7 @@ in whichever order they are copied.
 
 import pyesdb
 from pyesdb.transfer.errors import SourceConflict
-from pyesdb.transfer.export_format import EarlierSource
+from pyesdb.transfer.export_format import EarlierSource, source_of
 
 
 class Tracking:
@@ -16,6 +16,8 @@ class Tracking:
     An export that starts `after` a position continues the complete export if the target has
     recorded that position. Otherwise there is a gap, and the export gets its own names, so that the
     gap can be filled later.
+
+    `inherited` is the position up to which the target was restored with the source's events.
     """
 
     def __init__(
@@ -24,7 +26,9 @@ class Tracking:
         names: tuple[str, ...],
         continues: tuple[EarlierSource, ...],
         after: int,
+        inherited: int = 0,
     ) -> None:
+        self._inherited = inherited
         self._target, self._after = target, after
         self._names, self._continues = names, continues
         if after:
@@ -32,6 +36,11 @@ class Tracking:
             earlier = tuple(EarlierSource(f"{e.source}+{after}", e.position) for e in continues)
             if self._read(own, earlier) or self.read() < after:
                 self._names, self._continues = own, earlier
+        elif inherited and target.tracked(name := f"{names[0]}+{inherited}"):
+            self._names = (
+                name,
+                *names,
+            )  # an earlier transfer has skipped that history with `after`
 
     @property
     def source(self) -> str:
@@ -52,7 +61,7 @@ class Tracking:
         Raises SourceConflict if the target has events that a restore has removed from the source,
         unless this call or an earlier one was told to continue at the end of the shared events.
         """
-        return self._read(self._names, self._continues)
+        return max(self._inherited, self._read(self._names, self._continues))
 
     def _read(self, names: tuple[str, ...], continues: tuple[EarlierSource, ...]) -> int:
         newer = max(self._target.tracked(name) or 0 for name in names)
@@ -67,6 +76,24 @@ class Tracking:
         """Track shared events under the source's own name too, which callers may look up."""
         if self._continues and (self._target.tracked(self.source) or 0) < position:
             self._target.append(None, [], tracking=(self.source, position))
+
+
+def find_inherited(target: pyesdb.Store, name: str, continues: tuple[EarlierSource, ...]) -> int:
+    """Return the position up to which a restore or a copy has given both stores the same events.
+
+    The name of a selection matches no history. If the source was restored from the target, and the
+    target has hidden all shared events, the transfer is meant to bring them back.
+    """
+    history = source_of(target, None)
+    ancestors = {e.source: e.position for e in history.continues}
+    for earlier in continues:
+        if earlier.source == history.source:
+            visible = target.read_all(before=earlier.position + 1, limit=1, hidden=False).first()
+            if visible is None:
+                return 0
+            ancestors[earlier.source] = earlier.position
+    shared = [min(e.position, ancestors.get(e.source, 0)) for e in continues]
+    return max([ancestors.get(name, 0), *shared])
 
 
 def _lost_events_error(earlier: EarlierSource, recorded: int) -> SourceConflict:

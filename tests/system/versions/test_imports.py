@@ -92,3 +92,12 @@ def test_an_export_of_the_released_version_is_imported_whole(
         found = db.store().read("s").to_list()
     assert [(event.data, event.content_type) for event in found] == [(data, kind) for data in ODD]
     assert [str(event.id) for event in found] == ids
+
+
+def test_an_import_that_has_ignored_created_is_resumed(start: Start, tmp_path: Path) -> None:
+    """The shorter file does not match the seal, so its events are compared with the stored ones."""
+    file = tmp_path / "x.csv"
+    for count, version, stored in (3, "11d2fca5", 3), (2, "today", 3), (5, "today", 5):
+        rows = [f's,T,{n + 1:032},"{{""n"":{n}}}",2021-03-04 12:00:00+00\n' for n in range(count)]
+        file.write_text("stream,type,id,data,created\n" + "".join(rows), "utf-8")
+        assert imported(start, version, tmp_path / "data", file, None) == list(range(stored))

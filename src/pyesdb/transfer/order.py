@@ -1,0 +1,174 @@
+"""Checks that a file has each stream in the order of its versions, and from one tenant.
+
+Only what is certainly wrong is refused. Global numbers are often assigned before the commit, or in
+blocks, so they count only where the versions do not decide.
+"""
+
+import sqlite3
+import warnings
+from collections import defaultdict
+from hashlib import blake2b
+from typing import NamedTuple
+
+import msgspec
+
+import pyesdb
+from pyesdb.model.error_text import named
+from pyesdb.transfer.cells import Row
+from pyesdb.transfer.created import CreatedTimes
+from pyesdb.transfer.layout import Layout
+
+_STREAMS_IN_MEMORY = 200_000
+
+
+class _Stream(NamedTuple):
+    """A stream's last row. The file has had every version from `first` to `complete_to`."""
+
+    line: int
+    tenant: str | None
+    version: int | None
+    first: int
+    complete_to: int
+
+
+class _Streams:
+    """A mapping in bounded memory. It moves its entries to a temporary file when it is full."""
+
+    def __init__(self) -> None:
+        self._newest: dict[bytes, _Stream] = {}
+        self._file: sqlite3.Connection | None = None
+
+    def get(self, key: bytes) -> _Stream | None:
+        stream = self._newest.get(key)
+        if stream is None and self._file is not None:
+            row = self._file.execute("SELECT value FROM stream WHERE key = ?", (key,)).fetchone()
+            return row and _Stream(*msgspec.json.decode(row[0]))
+        return stream
+
+    def put(self, key: bytes, stream: _Stream) -> None:
+        self._newest[key] = stream
+        if len(self._newest) < _STREAMS_IN_MEMORY:
+            return
+        rows = ((key, msgspec.json.encode(self._newest[key])) for key in sorted(self._newest))
+        try:
+            if self._file is None:
+                self._file = sqlite3.connect("")
+                self._file.execute("CREATE TABLE stream (key PRIMARY KEY, value) WITHOUT ROWID")
+            self._file.executemany("REPLACE INTO stream VALUES (?, ?)", rows)
+        except sqlite3.Error as error:
+            raise OSError(f"A temporary file cannot be written: {error}") from error
+        self._newest.clear()
+
+    def close(self) -> None:
+        if self._file is not None:
+            self._file.close()
+
+
+class OrderCheck:
+    """Checks the rows of one file, separately for each target store. It must be closed."""
+
+    def __init__(self, layout: Layout, *, keep_created: bool = False) -> None:
+        self.keep_created = keep_created
+        self._layout = layout
+        self._streams = _Streams()
+        self._positions: dict[str | None, int] = {}
+        self._times = defaultdict[str | None, CreatedTimes](CreatedTimes)
+        self._has_warned = False
+
+    def close(self) -> None:
+        """Delete the temporary file."""
+        self._streams.close()
+
+    def add(self, row: Row, line: int) -> None:
+        """Check the next row. Raises InvalidEvent."""
+        store = row.tenant if self._layout.store_by else None
+        version, position = row.numbers.version, row.numbers.position
+        if row.stream is not None and (version is not None or row.tenant != store):
+            self._check_stream(row, line, store)
+        if version is None:
+            self._check_position(row, store)
+        if position is not None:
+            self._positions[store] = position
+        if self.keep_created:
+            self._check_time(row, self._times[store])
+
+    def _check_stream(self, row: Row, line: int, store: str | None) -> None:
+        key = blake2b(f"{store}\0{row.stream}".encode(), digest_size=16).digest()
+        last, version = self._streams.get(key), row.numbers.version
+        if last is not None and last.tenant != row.tenant:
+            raise pyesdb.InvalidEvent(
+                f"Stream {row.stream!r} has events of the tenant {row.tenant!r:.60}, and of "
+                f"{last.tenant!r:.60} in line {last.line}. Give each tenant its own store with "
+                + named("store_by", "import_tenants()")
+                + "."
+            )
+        first = complete_to = version or 0
+        if last is not None and last.version is not None:
+            if version is None:
+                return
+            first, complete_to = last.first, last.complete_to + (version == last.complete_to + 1)
+            if version <= last.version:
+                is_repeated = version == last.version or first <= version <= last.complete_to
+                self._on_lower_version(row, last, store, is_repeated=is_repeated)
+        self._streams.put(key, _Stream(line, row.tenant, version, first, complete_to))
+
+    def _on_lower_version(
+        self, row: Row, last: _Stream, store: str | None, *, is_repeated: bool
+    ) -> None:
+        numbers = row.numbers
+        stream, version, position = map(self._layout.column_of, numbers.fields)
+        problem = (
+            f"{version} {numbers.version} comes after {last.version} (line {last.line}) in "
+            f"{row.stream!r}"
+        )
+        if not is_repeated or (numbers.are_unique and numbers.position is None):
+            order = f"{stream}, {version}"
+            if numbers.position is not None:
+                order = self._order_by(row, position)
+            raise _unsorted_error(f"{problem}, so the stream would get a wrong order", order)
+        self._check_position(row, store)
+        if not self._has_warned:
+            self._has_warned = True
+            warnings.warn(
+                f"The file repeats versions: {problem}. The import keeps the order of the file. "
+                "Check that no rows occur twice, and that no two streams have the same name.",
+                UserWarning,
+                stacklevel=2,
+            )
+
+    def _check_position(self, row: Row, store: str | None) -> None:
+        last, position = self._positions.get(store), row.numbers.position
+        if (
+            row.numbers.are_unique
+            and last is not None
+            and position is not None
+            and position <= last
+        ):
+            name = row.numbers.fields[2]
+            raise _unsorted_error(
+                f"{name} {position} comes after {last}, and the order of the events would be lost",
+                name,
+            )
+
+    def _check_time(self, row: Row, times: CreatedTimes) -> None:
+        if row.created_problem:
+            raise pyesdb.InvalidEvent(row.created_problem)
+        if times.assign(row.recorded) is None:
+            raise _unsorted_error(
+                f"the time {row.recorded} comes after {times.last}, but `created` never decreases",
+                self._order_by(row, self._layout.column_of(row.time_field)),
+            )
+
+    def _order_by(self, row: Row, column: str) -> str:
+        """Return the order that follows a column, except where the versions contradict it."""
+        if row.numbers.version is None:
+            return column
+        stream, version, _ = map(self._layout.column_of, row.numbers.fields)
+        stream = ", ".join(filter(None, (self._layout.store_by, stream)))
+        return f"max({column}) OVER (PARTITION BY {stream} ORDER BY {version}), {stream}, {version}"
+
+
+def _unsorted_error(problem: str, order: str) -> pyesdb.InvalidEvent:
+    return pyesdb.InvalidEvent(
+        f"{problem}: " + named("sort_events", f"sort the events, in SQL with ORDER BY {order}")
+    )

@@ -1,0 +1,248 @@
+"""`import_tenants` divides one table into a store for each tenant.
+
+It first checks the whole file, and sorts the events by tenant into a temporary file. Then it fills
+one store after the other, so the batches are large however the tenants alternate.
+"""
+
+import tempfile
+from collections.abc import Callable, Collection, Generator, Iterator, Mapping
+from contextlib import closing, contextmanager
+from datetime import tzinfo
+from hashlib import blake2b
+
+import pyesdb
+from pyesdb.model.error_text import named
+from pyesdb.transfer import engine, export_format
+from pyesdb.transfer.cells import Row
+from pyesdb.transfer.csv_and_json import HeaderlessFile, Item, derive_event_id
+from pyesdb.transfer.errors import SourceConflict
+from pyesdb.transfer.files import PathOrFile
+from pyesdb.transfer.importing import open_events
+from pyesdb.transfer.layout import Layout, to_store_id
+from pyesdb.transfer.order import OrderCheck
+from pyesdb.transfer.reading import LineReader
+from pyesdb.transfer.repeats import StoredEventCheck
+from pyesdb.transfer.results import ImportedStore, ImportResult
+from pyesdb.transfer.sources import SkippedEvent, SourceEvent
+from pyesdb.transfer.tenant_rows import RowsByTenant, Tenant
+
+_OWNER = "import-tenant"
+"""A store tracks a digest of its tenant's name under this name."""
+_STEPS = 1_000
+"""The progress of each half of the work: reading, and storing."""
+
+
+def import_tenants(
+    db: pyesdb.Database,
+    source: PathOrFile,
+    *,
+    store_by: str,
+    prefix: str = "",
+    template: str | None = None,
+    columns: Mapping[str, str] | None = None,
+    ignore_columns: Collection[str] = (),
+    time_zone: str | tzinfo | None = None,
+    keep_created: bool = False,
+    source_id: str | None = None,
+    encoding: str | None = None,
+    batch: int = engine.BATCH,
+    on_progress: Callable[[int, int], None] | None = None,
+) -> ImportResult:
+    """Import a table with a column for the tenant, and create a store for each tenant.
+
+    The whole file is checked before a store is created. The call needs temporary disk space of
+    about the file's uncompressed size. Repeating it, also with a later dump of the table, stores
+    only the new rows. If the rows are in the order of their `position`, a later dump may leave out
+    the earlier rows. The call also raises the errors of `Database.create_store` and
+    `Store.append_many`, with a note that names the store.
+
+    Args:
+        db: The database to import into.
+        source: A path or a binary file object, as in `import_events`, but no export.
+        store_by: The column that has the tenant.
+        prefix: A store's id is this prefix and the tenant in lower case.
+        template: The template for the new stores.
+        columns: Maps fields of an event to the file's columns; see `import_events`.
+        ignore_columns: The columns to leave out.
+        time_zone: The zone of the times that have none, such as "UTC" or "Europe/Berlin".
+        keep_created: Take `created` from the file; see `import_events`.
+        source_id: The name under which each store tracks the table, by default "table". A second
+            table for the same stores needs its own name.
+        encoding: For text that is not Unicode, such as "cp1252".
+        batch: The maximum number of events in one transaction.
+        on_progress: Called with (steps done, steps total).
+
+    Returns:
+        The sums for all stores, and the counts of each store in `stores`.
+
+    Raises:
+        InvalidExport: The file cannot be read, is out of order, or has a tenant that cannot get a
+            store id of its own. Nothing was stored.
+        SourceConflict: A store has another tenant's events, or the file contradicts an earlier one.
+        TrackingConflict: Another import of the table is running.
+    """
+    engine.check_batch_size(batch)
+    if not store_by:
+        raise pyesdb.RequestError("store_by must be the name of a column.")
+    layout = Layout(columns, ignore_columns, time_zone, store_by, prefix)
+    name = "table" if source_id is None else source_id
+    progress = _Progress(on_progress)
+    results: dict[str, ImportResult] = {}
+    with tempfile.TemporaryFile() as temporary:
+        rows = RowsByTenant(temporary)
+        with LineReader(source, encoding) as lines:
+            _read_file(lines, layout, rows, progress, keep_created=keep_created)
+        existing = set(db.list_stores()) & rows.tenants.keys()
+        for store_id in sorted(existing):
+            with _naming(store_id):
+                _check_owner(db.store(store_id), rows.tenants[store_id])
+        for store_id, tenant in sorted(rows.tenants.items()):
+            with _naming(store_id):
+                if store_id not in existing:
+                    db.create_store(store_id, exist_ok=True, template=template)
+                store = db.store(store_id).plain()
+                if not _check_owner(store, tenant):
+                    store.append(None, [], tracking=(_OWNER, _digest_name(tenant)))
+                events = _TenantEvents(store, rows, tenant, name)
+                results[store_id] = engine.run(
+                    store, events, None, batch, progress.on_stored, keep_created=keep_created
+                )
+    return _sum_up(name, rows, results)
+
+
+class _Progress:
+    def __init__(self, on_progress: Callable[[int, int], None] | None) -> None:
+        self._on_progress = on_progress
+
+    def on_read(self, done: int, total: int) -> None:
+        if self._on_progress is not None:
+            self._on_progress(_STEPS * done // (total or 1), 2 * _STEPS)
+
+    def on_stored(self, done: int, total: int) -> None:
+        self.on_read(total + done, total)
+
+
+def _read_file(
+    lines: LineReader,
+    layout: Layout,
+    rows: RowsByTenant,
+    progress: _Progress,
+    *,
+    keep_created: bool,
+) -> None:
+    file = open_events(lines, layout)
+    if not isinstance(file, HeaderlessFile):
+        raise TypeError("Unreachable: an export is refused if it has a layout.")
+    with closing(OrderCheck(layout, keep_created=keep_created)) as order:
+        for row in file.checked_rows(order):
+            store_id = to_store_id(layout.prefix, row.tenant)
+            tenant = rows.add(store_id, row)
+            if tenant.name != row.tenant:
+                raise lines.invalid(
+                    f"the tenants {tenant.name!r} and {row.tenant!r} would both get the store "
+                    f"{store_id!r}: give one of them another name"
+                )
+            if rows.count % engine.BATCH == 0:
+                progress.on_read(*lines.progress())
+    rows.flush()
+
+
+@contextmanager
+def _naming(store_id: str) -> Generator[None]:
+    try:
+        yield
+    except pyesdb.PyesdbError as error:
+        error.add_note(f"The import stopped at store {store_id!r}, and continues if you repeat it.")
+        raise
+
+
+def _digest_name(tenant: Tenant) -> int:
+    return 1 + int.from_bytes(blake2b(tenant.name.encode(), digest_size=7).digest())
+
+
+def _check_owner(store: pyesdb.Store, tenant: Tenant) -> bool:
+    """Return True for the tenant's store, and False for an unused one. Raises SourceConflict."""
+    head = store.read_all(backwards=True, limit=1, consistency="linearizable").head
+    owner = store.tracked(_OWNER)
+    if owner != _digest_name(tenant) and (owner or head):
+        raise SourceConflict(
+            f"Store {store.id!r} is in use, but no import has assigned it to the tenant "
+            f"{tenant.name!r}. " + named("has_remedy", "Use another prefix, or remove the store."),
+            source=_OWNER,
+            position=head,
+        )
+    return owner is not None
+
+
+class _TenantEvents:
+    """One tenant's rows as an event source.
+
+    Their positions are the table's own, if those increase. Otherwise the rows are counted, under
+    another name. Each row up to the tracked position must be in the store, with the same content.
+    """
+
+    after: int = 0
+    continues: tuple[export_format.EarlierSource, ...] = ()
+    last_skipped: SkippedEvent | None = None
+
+    def __init__(self, store: pyesdb.Store, rows: RowsByTenant, tenant: Tenant, name: str) -> None:
+        self._store, self._rows, self._tenant = store, rows, tenant
+        by_position, by_count = f"{name}:position", f"{name}:rows"
+        self._is_counted = tenant.last_position is None or bool(store.tracked(by_count))
+        self.names: tuple[str, ...] = (by_count if self._is_counted else by_position,)
+        self.skipped = 0
+        if self._is_counted and (position := store.tracked(by_position)):
+            raise _conflict(by_position, position, "these rows have no increasing positions")
+
+    def events(self, resume_at: int, source: str) -> Iterator[SourceEvent]:
+        """Yield the events after a position, once the earlier events were found in the store."""
+        lookup = StoredEventCheck(self._store, source, (), strict=False, to_error=_conflict)
+        for count, (row, size) in enumerate(self._rows.read(self._tenant), 1):
+            position = count if self._is_counted else row.position
+            id_ = derive_event_id(source, position, f"{self._tenant.name}\n{row.stream}".encode())
+            event = row.to_event(id_)
+            if position <= resume_at:
+                lookup.add(Item(position, b"", b""), Row(row.stream, event, own_id=True), size)
+                self.skipped += 1
+                continue
+            if count == self.skipped + 1:
+                lookup.finish()
+            yield SourceEvent(position, row.stream, event, size, None, row.created)
+        lookup.finish()
+
+    def progress(self) -> tuple[int, int]:
+        """Return how many rows of all tenants are done, and their total."""
+        return self._rows.read_count, self._rows.count
+
+    def on_stored(self, position: int) -> None:
+        """Nothing to record: the ids of the events are sufficient proof."""
+
+
+def _conflict(source: str, position: int, reason: str) -> SourceConflict:
+    return SourceConflict(
+        f"The tenant was imported before, up to {position} or further ({source!r}), but {reason}. "
+        "A row was changed or committed late, or the query or the options differ. This store was "
+        "not changed. "
+        + named("has_remedy", "Correct the file, or remove this store and import a complete dump."),
+        source=source,
+        position=position,
+    )
+
+
+def _sum_up(name: str, rows: RowsByTenant, results: Mapping[str, ImportResult]) -> ImportResult:
+    parts = results.values()
+    warnings = tuple(dict.fromkeys(text for part in parts for text in part.warnings))
+    return ImportResult(
+        name,
+        events=sum(part.events for part in parts),
+        skipped=sum(part.skipped for part in parts),
+        duplicates=sum(part.duplicates for part in parts),
+        position=rows.count,
+        warnings=warnings if parts else ("The file has no rows. Check that the dump succeeded.",),
+        adjusted=sum(part.adjusted for part in parts),
+        redated=sum(part.redated for part in parts),
+        stores=tuple(
+            ImportedStore(store_id, rows.tenants[store_id].name, part.events, part.skipped)
+            for store_id, part in results.items()
+        ),
+    )
