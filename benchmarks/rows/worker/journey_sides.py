@@ -31,6 +31,8 @@ CALLERS, SERVER, WORKER, READ_MODEL = "callers", "server", "worker", "read model
 JOURNEY, APPEND = "journey", "append"
 """The loads. `APPEND` is for a contestant without workers."""
 _CALLERS = "benchmarks.rows.worker.journey_callers"
+_WORKER = "benchmarks.rows.worker.journey_worker:worker"
+WORK = sys.executable, "-m", "pyesdb.cli", "work", _WORKER, "--url"
 SERVER_CPU, BUSIEST_CPU, TOTAL_CPU = "server CPU", "CPU of its busiest process", "CPU in all"
 _IDLE_SHARE, _IDLE_S = 0.1, 0.5
 """A contestant is idle once each of its processes has used less of a core for so long."""
@@ -83,6 +85,7 @@ class Application:
         self.url = ""
         self.servers: list[pyesdb.Database] = []
         self._callers: subprocess.Popen[str] | None = None
+        self._workers: list[subprocess.Popen[str]] = []
         (folder / "read").mkdir(parents=True, exist_ok=True)
         for name in (ledger.CONSUMER, ledger.PROJECTION):
             (folder / name).write_bytes(b"")
@@ -111,9 +114,16 @@ class Application:
 
     def start_workers(self, count: int, command: Sequence[str]) -> None:
         """Start the workers."""
-        pids = [self._start(command).pid for _ in range(count)]
-        if pids:
-            self.pids[WORKER] = lambda: pids
+        self._workers = [self._start(command) for _ in range(count)]
+        if self._workers:
+            self.pids[WORKER] = lambda: [worker.pid for worker in self._workers]
+
+    def stop_workers(self) -> None:
+        """Stop the workers, as a deploy does."""
+        for worker in self._workers:
+            worker.terminate()
+            worker.wait()
+        self._workers = []
 
     def _read_answer(self) -> Any:
         assert self._callers is not None
@@ -262,7 +272,7 @@ def ours(folder: Path, deployment: Deployment) -> Generator[Application]:
         if deployment.has_postgres:
             application.start_postgres(READ_MODEL)
         if deployment.is_cluster:
-            cluster = stack.enter_context(nodes(folder))
+            cluster = stack.enter_context(nodes(folder, deployment.source))
             url, urls = cluster.url, [node.url for node in cluster.nodes]
             pids = [pid for n in cluster.nodes for pid in (n.process.pid, *n.log_servers())]
             application.pids[SERVER] = lambda: pids
@@ -272,15 +282,7 @@ def ours(folder: Path, deployment: Deployment) -> Generator[Application]:
         application.url = url
         application.servers = [stack.enter_context(pyesdb.open(address)) for address in urls]
         application.start_callers(_CALLERS, url, "tenant-", str(deployment.tenants))
-        work = [
-            "-m",
-            "pyesdb.cli",
-            "work",
-            "benchmarks.rows.worker.journey_worker:worker",
-            "--url",
-            url,
-        ]
-        application.start_workers(deployment.workers, [*limited, sys.executable, *work])
+        application.start_workers(deployment.workers, [*limited, *WORK, url])
         if deployment.has_closed_stores:
             application.wait_for_checkpoints(deployment.tenants)
         else:

@@ -1,0 +1,147 @@
+"""Many tenants on three nodes, beside release 0.4.0.
+
+`calls` counts the calls for an event of the journey, with one read model in PostgreSQL. A call
+between two nodes counts too. `wiped` times a node that starts with an empty directory, until it has
+all replicas again: first from the logs, and then, when the stores sleep, from the other nodes.
+"""
+
+import argparse
+import shutil
+import sys
+import tempfile
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+
+import pyesdb
+from benchmarks.contestants.nodes import nodes, wait_until, wait_until_well
+from benchmarks.measuring import releases
+from benchmarks.measuring.rounds import WARM_UP, Case, alternate
+from benchmarks.measuring.work import BODIES, TYPES
+from benchmarks.reporting.labels import case_lines
+from benchmarks.rows.worker import journey_sides as sides
+from pyesdb.api.sync.database import backend_of
+from pyesdb.cluster.dev import LocalCluster
+from pyesdb.cluster.upkeep.sleeping import ACTIVE_S
+from pyesdb.model.calls.administration import ListCopies
+from pyesdb.operations.cluster import describe
+
+Sources = dict[str, Path]
+_ROUND_S = 10.0
+
+
+def measure_calls(folder: Path, sources: Sources, rounds: int, tenants: int = 1500) -> list[Case]:
+    """The journey's rate, and the calls and the CPU time of an event."""
+    measured: dict[str, list[sides.Round]] = {who: [] for who in sources}
+
+    def rate(who: str) -> float:
+        measured[who].append(running[who].measure(sides.JOURNEY, _ROUND_S))
+        return measured[who][-1].rate
+
+    def to_case(name: str, unit: str, cost: Callable[[sides.Round], float]) -> Case:
+        return Case(name, unit, {w: [*map(cost, measured[w][WARM_UP:])] for w in rates.samples})
+
+    with ExitStack() as stack:
+        deploy = partial(sides.Deployment, tenants, has_postgres=True, is_cluster=True)
+        running = {
+            who: stack.enter_context(sides.ours(folder / who.replace(" ", "-"), deploy(source)))
+            for who, source in sources.items()
+        }
+        rates = Case(f"{tenants:,} tenants", "events/s")
+        alternate(rates, {who: partial(rate, who) for who in running}, rounds)
+        for who in rates.samples:
+            running[who].verify()
+    return [
+        rates,
+        to_case("calls for an event", "calls", lambda costs: costs.calls or 0.0),
+        to_case("CPU time for an event", "us", lambda costs: sum(costs.cpu_us.values())),
+    ]
+
+
+def _fill(db: pyesdb.Database, number: int) -> None:
+    store = db.create_store(f"tenant-{number}", raft_group="shared")
+    store.append("order", list(map(pyesdb.NewEvent, TYPES, BODIES)))
+
+
+def _put_to_sleep(db: pyesdb.Database) -> None:
+    """Retire the shared streams through erasures, which puts their idle stores to sleep."""
+    time.sleep(ACTIVE_S)
+    erased = set[str]()
+    while awake := [
+        store.store_id
+        for store in describe(db).stores
+        if store.store_id.startswith("tenant-") and not (store.asleep or store.store_id in erased)
+    ]:
+        erased.add(awake[0])
+        db.store(awake[0]).delete_stream("order")
+        db.store(awake[0]).scavenge()
+
+
+def _list_entries(url: str) -> dict[str, int]:
+    with pyesdb.open(url, timeout=120) as db:
+        replicas = backend_of(db).administer(ListCopies())
+    return {replica.store_id: replica.entry for replica in replicas if not replica.problem}
+
+
+def _wipe(cluster: LocalCluster) -> float:
+    """Return the seconds from the start of an empty node until it has all entries."""
+    wait_until_well(cluster)
+    node, expected = cluster.nodes[-1], _list_entries(cluster.nodes[0].url)
+
+    def has_all() -> bool:
+        if len(list(node.data.glob("stores/*"))) < len(expected):  # a listing would slow the node
+            return False
+        entries = _list_entries(node.url)
+        return all(entries.get(store_id, -1) >= entry for store_id, entry in expected.items())
+
+    cluster.terminate(node)
+    shutil.rmtree(node.data)
+    began = time.monotonic()
+    cluster.restart(node)
+    cluster.wait_until_ready()
+    wait_until(has_all, "the node has all replicas")
+    return time.monotonic() - began
+
+
+def measure_wiped(folder: Path, sources: Sources, rounds: int, tenants: int = 1000) -> list[Case]:
+    """The releases run in turn, because a stream that waits for ten minutes is retired."""
+    awake, asleep = (Case(f"{tenants:,} {kind} stores", "s") for kind in ("awake", "sleeping"))
+    for who, source in sources.items():
+        with (
+            nodes(folder / who.replace(" ", "-"), source) as cluster,
+            pyesdb.open(cluster.url, timeout=120) as db,
+        ):
+            with ThreadPoolExecutor(8) as pool:
+                list(pool.map(partial(_fill, db), range(tenants)))
+            awake.samples[who] = [_wipe(cluster)]
+            wait_until_well(cluster)
+            _put_to_sleep(db)
+            asleep.samples[who] = [_wipe(cluster) for _ in range(rounds)]
+    return [awake, asleep]
+
+
+def main() -> int:
+    """Measure, and print the figures."""
+    parser = argparse.ArgumentParser("python -m benchmarks.cluster_tenants", description=__doc__)
+    parser.add_argument("case", choices=["calls", "wiped"])
+    parser.add_argument("--tenants", type=int, help="default: 1,500 for calls, 1,000 for wiped")
+    parser.add_argument("--rounds", type=int, default=3)
+    arguments = parser.parse_args()
+    measure = measure_calls if arguments.case == "calls" else measure_wiped
+    size = {"tenants": arguments.tenants} if arguments.tenants else {}
+    with tempfile.TemporaryDirectory(prefix="bench-") as scratch:
+        folder = Path(scratch)
+        folder.chmod(0o711)  # PostgreSQL may have an account of its own
+        released = releases.extract(releases.LATEST, folder)
+        sources = {"pyesdb": releases.CURRENT, "pyesdb 0.4.0": released}
+        cases = measure(folder, sources, arguments.rounds, **size)
+    for case in cases:
+        print("\n".join(case_lines(case)))
+    return 1 if any(case.absent for case in cases) else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
