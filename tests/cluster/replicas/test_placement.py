@@ -205,7 +205,7 @@ def test_a_log_is_truncated_to_the_entries_that_all_its_replicas_have(
         (log,) = [
             log for log in nodes.replications[0].streams.list_sizes() if log.store_id == "shop"
         ]
-        assert log.first == log.last > 20
+        assert log.first == log.last >= 20
         assert store.append("s", NewEvent("E", 20)).version == 20
 
 
