@@ -171,7 +171,8 @@ class HomeFeed(MergedFeed[Pull]):
 
     async def _connect_nodes(self) -> _Nodes:
         feeders, now = self._client.shared.options.feeders, time.monotonic()
-        addresses = feeders() if feeders else {}
+        assert feeders is not None
+        addresses = feeders()
         nodes: _Nodes = {name: None for name, address in addresses.items() if address is None}
         attempts = {
             name: asyncio.shield(self._connect(address))
