@@ -18,6 +18,7 @@ from pyesdb.engine.log.contract import NotYetError
 from pyesdb.engine.store.writing.follower import LogFollower
 from pyesdb.server.calls import late_replicas
 from pyesdb.server.calls.forwarding import PeerTracker
+from pyesdb.server.calls.queries import QuickQueries
 from tests.support.cluster.copies import are_equal
 from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.served import Served
@@ -70,18 +71,28 @@ def restart(
 
 
 @pytest.mark.parametrize("restart", ["own", "shared"], indirect=True)
-def test_a_late_replica_leaves_queries_to_other_nodes(restart: Restart) -> None:
+def test_a_late_replica_leaves_queries_to_other_nodes(
+    restart: Restart, monkeypatch: pytest.MonkeyPatch
+) -> None:
     served, shop = restart.served, restart.client.store("shop")
-    restart.node.runtime("shop").follow(blocking=True)
+    replica, on_loop, submit = restart.node.runtime("shop"), set[object](), QuickQueries.submit
+    replica.follow(blocking=True)
+    monkeypatch.setattr(
+        QuickQueries,
+        "submit",
+        lambda self, quick: on_loop.add(quick.runtime) or submit(self, quick),
+    )
     for _ in range(2):  # a new client has seen no entry for which the node would wait
         with pyesdb.open(served.url(2), timeout=60) as client:
             assert client.store("shop").version("missed") == 0
     assert [event.stream for event in shop.read_all()] == ["s", "missed"]
+    assert replica not in on_loop  # such a query reaches the check on a thread only by chance
     restart.may_apply.set()
     until(lambda: are_equal(served.nodes, "shop"))
     forwarded = served.calls("query")[:2]
     assert shop.version("missed") == 0
     assert served.calls("query")[:2] == forwarded
+    assert replica in on_loop
 
 
 def test_a_store_that_missed_nothing_is_neither_opened_nor_written(restart: Restart) -> None:
