@@ -11,6 +11,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.engine.sqlite import backup
+from pyesdb.engine.sqlite.connection import FileConnection
 from tests.support.waiting import until
 
 
@@ -37,6 +38,19 @@ def test_a_second_copy_is_written_only_if_checksums_are_missing(
     waiting.backup_store("default", tmp_path / "b")
     assert create.call_count == second_copies
     assert b"needle" not in (tmp_path / "b").read_bytes()
+    assert waiting.restore_backup(tmp_path / "b", as_="again").verify().ok
+
+
+def test_a_backup_succeeds_if_sqlite_hides_the_file_of_a_vacuum(
+    waiting: pyesdb.Database, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    read = FileConnection.read
+
+    def read_only_main(connection: FileConnection, schema: str, *numbers: int) -> Any:
+        return read(connection, schema if schema == "main" else "unknown", *numbers)
+
+    monkeypatch.setattr(FileConnection, "read", read_only_main)
+    waiting.backup_store("default", tmp_path / "b")
     assert waiting.restore_backup(tmp_path / "b", as_="again").verify().ok
 
 

@@ -10,7 +10,7 @@ Invariants: a copy has pages of one snapshot only, and no later commits; each pa
 import os
 import threading
 from collections.abc import Callable, Generator
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 import apsw
@@ -231,6 +231,7 @@ def _enable_checksums(source: files.FileConnection, target: Path) -> None:
 
     The checksum VFS starts when it sees a file's header, but VACUUM writes the header last, and
     accepts only an empty file. So when VACUUM has opened the file, the VFS reads a header from it.
+    SQLite does not promise that this works, so the caller must check the copy.
     """
     with in_sqlite():
         header = source.read("main", 0, 0, _HEADER_BYTES)[1]
@@ -239,7 +240,8 @@ def _enable_checksums(source: files.FileConnection, target: Path) -> None:
         if action == apsw.SQLITE_CREATE_TABLE and schema and not target.stat().st_size:
             with target.open("r+b", buffering=0) as file:
                 file.write(header)
-                source.read(schema, 0, 0, _HEADER_BYTES)
+                with suppress(apsw.Error, ValueError):
+                    source.read(schema, 0, 0, _HEADER_BYTES)
                 file.truncate(0)
         return apsw.SQLITE_OK
 
