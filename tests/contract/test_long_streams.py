@@ -10,6 +10,7 @@ import pytest
 import pyesdb
 from pyesdb import Decider, EventTypes
 from pyesdb.api.decisions import Deadline
+from pyesdb.api.requests import record_snapshot
 
 folded: list[int] = []
 
@@ -92,8 +93,10 @@ def test_a_timeout_keeps_the_load(ledger: Any, monkeypatch: pytest.MonkeyPatch) 
 
 @pytest.mark.parametrize(("change", "count"), [("deletion", 1), ("recovery", 11)])
 def test_a_load_that_a_change_has_outdated_is_not_stored(
-    own_store: Any, rival: Any, change: str, count: int
+    own_store: Any, rival: Any, change: str, count: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # The machine of an older server leaves the check for a deletion to the client.
+    monkeypatch.setattr("pyesdb.engine.machine.snapshots._precedes_deletion", lambda *_: False)
     own_store.append("s", [pyesdb.NewEvent("E") for _ in range(10)])
     own_store.truncate_stream("s", before_version=2)
     changes = [rival.delete_stream if change == "deletion" else rival.recover_stream]
@@ -106,3 +109,22 @@ def test_a_load_that_a_change_has_outdated_is_not_stored(
 
     counter = Decider(initial=int, evolve=add, version=1)
     assert own_store.handle(counter, "s", lambda _: None, snapshot_every=2).state == count
+
+
+@pytest.mark.parametrize("interval", [10, 100], ids=["after the load", "after the append"])
+def test_a_deletion_just_before_a_snapshot_discards_it(
+    ledger: Any, rival: Any, monkeypatch: pytest.MonkeyPatch, interval: int
+) -> None:
+    def delete_first(*arguments: Any) -> Any:
+        rival.delete_stream("ledger")
+        rival.append("ledger", pyesdb.NewEvent("Booked", {"cents": 7}))
+        return record_snapshot(*arguments)
+
+    with monkeypatch.context() as patch:
+        patch.setattr("pyesdb.api.requests.record_snapshot", delete_first)
+        ledger.handle(
+            LEDGER, "ledger", lambda total: [Booked(0)] * (total == [100]), snapshot_every=interval
+        )
+    assert ledger.list_snapshots() == []
+    assert book(ledger)[0] == 8
+    assert len(ledger.list_snapshots()) == 1, "the new state still gets its snapshot"

@@ -43,6 +43,19 @@ def snapshots(lab: Lab) -> list[tuple[Any, ...]]:
     return lab.rows("SELECT source, version FROM snapshot ORDER BY 1, 2")
 
 
+@pytest.mark.parametrize(("machine", "skips"), [(5, False), (6, True)])
+def test_a_guarded_snapshot_from_before_a_deletion(lab: Lab, machine: int, skips: bool) -> None:
+    lab.do(c.RaiseMachine, machine)
+    lab.append("s", events(3))
+    lab.do(c.TruncateStream, "s", 3)
+    assert value(snapshot(lab, "truncated", 2, loaded_at=3))
+    lab.do(c.DeleteStream, "s", ANY, False)
+    lab.append("s", events(1))
+    assert (snapshot(lab, "deleted", 2, loaded_at=3) == Done(0)) is skips
+    assert value(snapshot(lab, "unguarded", 2))
+    assert value(snapshot(lab, "revived", 3, loaded_at=4))
+
+
 def claim_all(lab: Lab) -> tuple[int, ...]:
     """Claim the new events for subscription 1, and return their positions."""
     if not lab.rows("SELECT 1 FROM subscription"):

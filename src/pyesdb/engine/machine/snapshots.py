@@ -1,11 +1,15 @@
 """Snapshots: stored by stream, source and version. A snapshot is deleted with its stream."""
 
+from pyesdb.engine.machine.hiding import find_last_hiding
 from pyesdb.engine.machine.refusals import refuse
-from pyesdb.engine.machine.state import RECOVERED_AT, REDACTED_AT
+from pyesdb.engine.machine.state import RECOVERED_AT, REDACTED_AT, Stream
 from pyesdb.engine.machine.streams import get_active
 from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model.calls.outcomes import Done, Refused
 from pyesdb.model.commands import DeleteSnapshot, RecordSnapshot
+
+SKIPS_DELETED_STATES_SINCE = 6
+"""The first machine version that skips a decider's snapshot from before its stream's deletion."""
 
 
 def record(tx: Tx, command: RecordSnapshot) -> Done | Refused:
@@ -17,6 +21,8 @@ def record(tx: Tx, command: RecordSnapshot) -> Done | Refused:
         return refuse(
             "request_error", stream=command.stream, version=command.version, last=stream.last
         )
+    if command.loaded_at and _precedes_deletion(tx, stream, command.version):
+        return Done(0)  # skip the snapshot, without a retry: the revived stream has a new state
     if command.loaded_at and command.loaded_at <= tx.meta.get(RECOVERED_AT, 0):
         return Done(0)  # skip the snapshot, without a retry: it may lack truncated events
     if command.loaded_at and command.loaded_at <= tx.meta.get(REDACTED_AT, 0):
@@ -33,6 +39,13 @@ def record(tx: Tx, command: RecordSnapshot) -> Done | Refused:
         keep = tx.settings.snapshots_keep - 1
         tx.run("trim_snapshots", command.stream, command.source, keep)
     return Done(tx.now)
+
+
+def _precedes_deletion(tx: Tx, stream: Stream, version: int) -> bool:
+    if version >= stream.first or tx.meta["machine"] < SKIPS_DELETED_STATES_SINCE:
+        return False
+    hiding = find_last_hiding(tx, stream)
+    return hiding is not None and bool(hiding.deleted) and version < hiding.until
 
 
 def delete(tx: Tx, command: DeleteSnapshot) -> Done | Refused:
