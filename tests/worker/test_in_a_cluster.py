@@ -8,6 +8,7 @@ from dataclasses import make_dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -16,6 +17,7 @@ from pyesdb import NewEvent, select
 from pyesdb.cluster.logs.receiver import EntryReceiver
 from pyesdb.engine.node.watching.feeds import FeedHub
 from pyesdb.engine.store.runtime import StoreRuntime
+from pyesdb.model.calls.monitoring import ListNodeWorkers
 from pyesdb.model.commands import Claim, ClaimNew
 from pyesdb.worker import Worker
 from tests.support.cluster.placement import hosts
@@ -254,3 +256,15 @@ def test_a_replica_that_lacks_an_entry_gives_no_summary(
         backend: Any = db._backend  # as if another node had answered a later append
         backend.connection.record_entry(store.id, db.store(store.id).info().incarnation, 99)
         assert summarize(db, store.id) == {}
+
+
+@pytest.mark.parametrize("error", [pyesdb.NewerFormat, pyesdb.Unavailable])
+def test_a_node_that_is_too_old_for_summaries_is_still_asked_for_its_workers(
+    served: Served, error: type[Exception]
+) -> None:
+    admin = overview(served.nodes)
+    admin._peers = Mock(ask=Mock(side_effect=error("No summaries.")))
+    assert admin.collect_summaries(["missing"]) == {}
+    admin._peers = Mock()
+    is_asked = admin.collect_workers(ListNodeWorkers(None))["b"] is not None
+    assert is_asked == (error is pyesdb.NewerFormat)
