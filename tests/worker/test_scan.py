@@ -107,6 +107,25 @@ def test_a_deadline_in_a_closed_store_comes_due(
         local.until(lambda: reaches(len(local.handled), 3))
 
 
+def test_stores_with_distant_deadlines_are_not_all_polled_at_once(
+    local: Harness, visited: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first = local.worker()
+    first.consumer("notes", select.event_type("E"), window=7)(lambda *_: Defer(timedelta(days=1)))
+    catch_up(local, first)
+    waits, end_turn = list[int](), scan.Schedule.end_turn
+
+    def record(schedule: Any, job: Any, now: float, due: float, **options: bool) -> None:
+        waits.append(round(due - now))
+        end_turn(schedule, job, now, due, **options)
+
+    monkeypatch.setattr(scan.Schedule, "end_turn", record)
+    monkeypatch.setattr(scan, "random", iter([0.0, 0.5, 1.0]).__next__)
+    visited.clear()
+    run_until_quiet(local, first)
+    assert (visited, sorted(waits)) == ([], [1800, 2700, 3600])
+
+
 def test_a_changed_declaration_reaches_idle_stores(local: Harness) -> None:
     catch_up(local, declare(local))
     worker = local.worker()

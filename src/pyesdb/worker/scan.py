@@ -7,6 +7,7 @@ for its store. The feed delivers every later change.
 """
 
 import time
+from random import random
 
 from pyesdb.api.backend import WatchedDatabase
 from pyesdb.model.calls import queries as q
@@ -67,7 +68,9 @@ class StoreScan:
             return False
         is_skipped, due = self._poller.resume_without_poll(job, subscription), job.due
         if subscription.due is not None:
-            due = min(due, now + min(WAIT_MAX_S, (subscription.due - summary.clock) / 1_000_000))
+            # With equal limits, all stores with a distant deadline would delay new events at once.
+            limit_s = WAIT_MAX_S * (1 + random()) / 2
+            due = min(due, now + min(limit_s, (subscription.due - summary.clock) / 1_000_000))
         job.is_scanning = not is_skipped  # a deadline that has passed must not wait for the scan
         self._schedule.end_turn(job, now, due, blocked=not is_skipped)
         return is_skipped
