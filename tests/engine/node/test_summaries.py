@@ -16,7 +16,9 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.node import statistics
 from pyesdb.engine.node.summaries import files, reading
+from pyesdb.engine.node.upkeep import budget
 from pyesdb.engine.store import damage
 from pyesdb.model.durations import to_us
 from pyesdb.operations.activity import sample
@@ -288,3 +290,22 @@ def test_a_token_gets_only_the_summaries_of_its_stores(site: Site) -> None:
         assert "a" not in summarize(db, "a", "b", only_own=True)
         with pytest.raises(pyesdb.RequestError, match="200"):
             summarize(db, *["b"] * 201)
+
+
+def test_stores_that_keep_reopening_get_their_summaries_from_the_next_sample(
+    data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(budget, "WINDOW_S", 3600.0)
+    monkeypatch.setattr(statistics, "BUDGET_S", 3600.0)
+    with pyesdb.open(data_dir, durability="os", config={"max_open_stores": 1}) as db:
+        node_of(db).periodic_tasks.stop()
+        node_of(db).use_summaries()
+        stores = [db.create_store(store_id) for store_id in "abc"]
+        for reopenings_max, summarized in (100, "abc"), (1, "c"):
+            monkeypatch.setattr(budget, "REOPENINGS_MAX", reopenings_max)
+            for store in stores * 2:
+                store.append("s", NewEvent("E"))
+            assert summarize(db, *"abc").keys() == set(summarized)
+        sample(db)
+    with pyesdb.open(data_dir) as db:
+        assert [summary.position for summary in summarize(db, *"abc").values()] == [4, 4, 4]

@@ -16,7 +16,7 @@ LARGE_MAX = 64
 LARGE_BYTES = 8 << 20
 """The memory that is reserved for a store with large caches."""
 REOPENINGS_MAX, WINDOW_S = 600, 60.0
-"""Log a warning if this many evicted stores reopen within this time."""
+"""If this many evicted stores reopen within this time, the node is thrashing, and warns once."""
 
 Limit = Literal["stores", "descriptors", "memory"]
 
@@ -45,12 +45,18 @@ class ResourceBudget:
         """The limit that caused each eviction in the current window, by incarnation."""
         self._reopenings = 0
         self._window_end = 0.0
+        self._thrashing_until = 0.0
         self._has_warned = False
 
     @property
     def large_stores(self) -> int:
         """The maximum number of stores with large caches, within half of the memory budget."""
         return min(LARGE_MAX, self.memory // 2 // LARGE_BYTES)
+
+    @property
+    def is_thrashing(self) -> bool:
+        """Whether more stores are active than can stay open."""
+        return time.monotonic() < self._thrashing_until
 
     def has_spare_descriptors(self) -> bool:
         """Whether each quiet store may keep its lock file open, as one more descriptor.
@@ -91,7 +97,10 @@ class ResourceBudget:
         if limit is None or time.monotonic() > self._window_end:
             return
         self._reopenings += 1
-        if self._reopenings >= REOPENINGS_MAX and not self._has_warned:
+        if self._reopenings < REOPENINGS_MAX:
+            return
+        self._thrashing_until = time.monotonic() + WINDOW_S
+        if not self._has_warned:
             self._has_warned = True
             logger.warning(
                 "More stores are active than can stay open (%s), so calls are slower: they must "

@@ -207,6 +207,14 @@ class OpenStores:
                 with self._mutex:
                     self.budget.on_evicted(runtime.incarnation, limit)
 
+    def expects_reopening(self, runtime: StoreRuntime) -> bool:
+        """Whether a closing store is being evicted, while evicted stores keep reopening."""
+        return (
+            self.budget.is_thrashing
+            and self.budget.find_exceeded_limit() is not None
+            and not self._is_open_for_visit(runtime)
+        )
+
     @contextmanager
     def visit(self, store_id: str, *, keep_if_used: bool = True) -> Generator[None]:
         """Let a periodic task open a closed store without an eviction, and close it afterwards.
