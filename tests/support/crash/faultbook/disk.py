@@ -12,7 +12,7 @@ import apsw
 
 from tests.support.crash.faultbook.book import entry
 from tests.support.crash.faultbook.scene import HURT, Scene, patched
-from tests.support.crash.faultbook.space import IDENTITY, NEW
+from tests.support.crash.faultbook.space import NEW, PAGE, failing_write
 from tests.support.crash.faultbook.vfs import ALWAYS, Fault, faults
 from tests.support.crash.faults import applier_of
 
@@ -165,18 +165,14 @@ def create_while(scene: Scene, fault: AbstractContextManager[None]) -> None:
     scene.note("store", "more")
 
 
-def write_of_new(skip: int = 0) -> AbstractContextManager[None]:
-    return faults(Fault("xWrite", NEW, apsw.SQLITE_IOERR_WRITE, skip=skip))
-
-
 @entry("The file of a new store cannot be written", FILLED)
 def create(scene: Scene) -> None:
-    create_while(scene, write_of_new())
+    create_while(scene, failing_write(errno.EIO))
 
 
-@entry("The file of a new store cannot get its log", MADE)
-def create_settled(scene: Scene) -> None:
-    create_while(scene, write_of_new(IDENTITY))
+@entry("The file of a new store can be written only partly", FILLED)
+def create_partly(scene: Scene) -> None:
+    create_while(scene, failing_write(errno.EIO, after=PAGE))
 
 
 def broken(name: str, ending: str) -> AbstractContextManager[None]:

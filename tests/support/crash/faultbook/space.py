@@ -6,7 +6,7 @@ import errno
 import os
 import subprocess
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -23,8 +23,7 @@ LOG = f"{HURT}/store.db-wal"
 FILE = f"{HURT}/store.db"
 NEW = ".new/store.db"
 """The file of a store in the making; it has no log until it is complete."""
-IDENTITY = 2
-"""So many pages are written for the identity and the settings of a store."""
+PAGE = 4096
 FREE = "DiskFull: The disk is full at .*: nothing was stored; free some space"
 
 
@@ -104,6 +103,20 @@ def closing(scene: Scene) -> None:
         scene.close()
 
 
+def failing_write(code: int, *, after: int = 0) -> AbstractContextManager[None]:
+    """Let the write of a new store's file fail with an errno, after so many bytes."""
+    real = os.write
+
+    def write(descriptor: int, data: bytes) -> int:
+        if not os.readlink(f"/proc/self/fd/{descriptor}").endswith(NEW):
+            return real(descriptor, data)
+        if room := after - os.fstat(descriptor).st_size:
+            return real(descriptor, data[:room])
+        raise OSError(code, os.strerror(code))
+
+    return patched(os, "write", write)
+
+
 def create(scene: Scene) -> None:
     """Try to create a store while there is no room: nothing is left of it."""
     scene.call(lambda: scene.db.create_store("more"))
@@ -127,14 +140,14 @@ def create_file(scene: Scene) -> None:
 
 @entry("The disk is full when a store's settings are written into its file", FREE)
 def create_settings(scene: Scene) -> None:
-    with faults(Fault("xWrite", NEW, FULL)):
+    with failing_write(errno.ENOSPC):
         create(scene)
     create_again(scene)
 
 
-@entry("The disk is full when a new store's file gets its log", FREE)
-def create_settled(scene: Scene) -> None:
-    with faults(Fault("xWrite", NEW, FULL, skip=IDENTITY)):
+@entry("The disk is full when a new store's file is partly written", FREE)
+def create_partly(scene: Scene) -> None:
+    with failing_write(errno.ENOSPC, after=PAGE):
         create(scene)
     create_again(scene)
 
