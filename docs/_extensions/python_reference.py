@@ -1,5 +1,6 @@
-"""Turns the public names in docstrings and annotations into links to the Python reference.
+"""Turns the public names in guides, docstrings and annotations into links to the Python reference.
 
+Guides have no Sphinx roles, so that they read well in the repository.
 Docstrings have no Sphinx markup, so that they read well in `help()` and in editors. They may end
 with the sections Args, Returns and Raises. Napoleon would convert these, too, but it mistakes the
 text before a colon for a type.
@@ -22,10 +23,14 @@ MODULES = (
     "pyesdb.operations",
     "pyesdb.encryption",
     "pyesdb.eventsourcing",
+    "pyesdb.django",
 )
 ERRORS_PAGE = "reference/errors"
 
 CODE_OR_CLASS = re.compile(r'`(?P<code>[^`]+)`|"[^"]*"|\b(?P<word>(?:[A-Z][a-z]+){2,})\b')
+NAME_OR_CALL = re.compile(r"@?(?P<name>[\w.]+)(?P<arguments>\(.*\))?")
+VARIABLES = {"db": "Database", "store": "Store", "worker": "Worker"}
+"""The classes of the variables that the guides use."""
 SECTIONS = {"Args:": "param", "Returns:": "returns", "Raises:": "raises"}
 ITEM = re.compile(r"    (?P<name>\*{0,2}\w+): (?P<text>.*)")
 
@@ -71,6 +76,37 @@ def resolve(code, owner, local_names):
     if member:
         return f"{path}.{member}" if hasattr(value, member) else None
     return path
+
+
+def resolve_in_guide(code):
+    """Like `resolve`, for a name or a call in a guide. A single lowercase word is too ambiguous."""
+    match = NAME_OR_CALL.fullmatch(code)
+    if not match or (code.isalpha() and code.islower()):
+        return None
+    head, _, member = match["name"].partition(".")
+    if head in VARIABLES and is_method(public_names()[VARIABLES[head]][1], member):
+        head = VARIABLES[head]
+    if member and head[:1].isupper() and head in public_names():
+        return f"{public_names()[head][0]}.{member}"  # the build warns of an unknown member
+    path = public_names().get(match["name"].rpartition(".")[2], ("",))[0]
+    if f".{path}".endswith(f".{match['name']}"):
+        return path
+    return None if member else resolve(head, None, ())
+
+
+def link_guide(app, doctree):
+    """Link the public names in a page's inline code."""
+    unlinked = nodes.reference, nodes.title, addnodes.pending_xref, addnodes.desc
+    for literal in list(doctree.findall(nodes.literal)):
+        ancestor = literal.parent
+        while ancestor is not None and not isinstance(ancestor, unlinked):
+            ancestor = ancestor.parent
+        if ancestor is None and (path := resolve_in_guide(literal.astext())):
+            link = addnodes.pending_xref(
+                refdoc=app.env.docname, refdomain="py", reftype="obj", reftarget=path
+            )
+            literal.parent.replace(literal, link)
+            link.append(literal)
 
 
 def parameters_of(value):
@@ -164,4 +200,5 @@ def setup(app):
     app.connect("object-description-transform", list_errors_last, priority=600)
     app.connect("doctree-read", register_errors)
     app.connect("doctree-read", link_types)
+    app.connect("doctree-read", link_guide)
     return {"parallel_read_safe": True}

@@ -46,7 +46,7 @@ LINKS = """# Index
 ```{py:method} pyesdb.Store.consume()
 ```
 
-{py:meth}`~pyesdb.Store.consume` and {py:meth}`~pyesdb.Store.no_such_method`
+`store.consume("mails")`, `Store.no_such_method` and `store.db`
 """
 
 
@@ -153,3 +153,5 @@ def test_only_a_link_to_an_unknown_name_is_a_warning(tmp_path: Path) -> None:
     warnings = run_sphinx(source, tmp_path / "html")
     unresolved = re.findall(r"reference target not found: (\S+) \[ref\.", warnings)
     assert unresolved == ["pyesdb.Store.no_such_method"]
+    page = (tmp_path / "html" / "index.html").read_text("utf-8")
+    assert page.count('title="pyesdb.Store.consume"') == 1

@@ -37,3 +37,9 @@ def test_only_the_changelog_speaks_of_earlier_releases() -> None:
             line = text.count("\n", 0, match.start()) + 1
             mentions.append(f"{page.relative_to(ROOT)}:{line}: {match[0]}")
     assert not mentions, "\n".join(mentions)
+
+
+def test_the_pages_need_no_build_for_names_and_code() -> None:
+    """The build links plain code, and tools/excerpts.py copies the examples."""
+    markup = re.compile(r"\{py:\w+\}`|\{literalinclude\}")
+    assert [page.name for page in PAGES if markup.search(page.read_text("utf-8"))] == []
