@@ -78,5 +78,6 @@ def test_reads_events_and_stores_print_briefly(tmp_path: Any) -> None:
         store.append("s", NewEvent("E", {"text": "x" * 1000}))
         events = store.read("s")
         assert repr(events) == "<Events of a stream at version 0: iterate, or call to_list()>"
-        assert repr(next(events)).endswith("""data=b'{"text":\"""" + "x" * 51 + "'...)")
+        # No data, because an erasure cannot reach logs and tracebacks.
+        assert repr(next(events)) == "RecordedEvent('shop', 's', version=0, position=1, type='E')"
         assert repr(db.list_stores()["shop"]) == "<StoreInfo 'shop': running, tags=('eu',)>"
