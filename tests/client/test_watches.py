@@ -98,7 +98,35 @@ def test_only_the_notices_that_no_follower_needs_are_delayed(
             idle.stats()  # its answer follows the first notice
             database.store().append(stream, NewEvent("E"))
             until(lambda: reaches(len(events), 1))  # noqa: B023
-        assert sleeper.position < 2
+        assert idle._store().changes.position < 2
+
+
+@pytest.mark.parametrize(("name", "value"), [("position", 1), ("lag", 0), ("caught_up", True)])
+def test_no_notice_is_delayed_if_a_program_checks_its_waiting_follower(
+    server: Serving, client: Any, monkeypatch: pytest.MonkeyPatch, name: str, value: Any
+) -> None:
+    monkeypatch.setattr(watches, "DELAY_S", 3600)
+    monkeypatch.setattr(watches, "DELAY_MAX_S", 3600)
+    store = client.store()
+    follower = store.follow(select.stream("s"))
+    assert follower.caught_up  # a check between two calls does not widen the watch
+    with collecting(store, follower):
+        until(lambda: equals([len(w.hashes or ()) for w in list_watchers(server)], [1]))
+        store.stats()  # its answer follows the first notice
+        store.append("other", NewEvent("E"))
+        until(lambda: equals(getattr(follower, name), value))
+
+
+def test_a_delayed_notice_advances_a_follower_that_nobody_checks(
+    database: Any, server: Serving, client: Any
+) -> None:
+    store = client.store()
+    follower = store.follow(select.stream("s"))
+    with collecting(store, follower):
+        wait_for_watchers(server, 1)
+        for position in 1, 2, 3:
+            database.store().append("other", NewEvent("E"))
+            until(lambda: equals(follower._follow.scanned, position))  # noqa: B023
 
 
 def test_a_follower_gets_each_event_once_across_reconnects(database: Any, server: Serving) -> None:

@@ -71,7 +71,7 @@ class FollowState:
         hidden: bool | UnsetType = UNSET,
     ) -> None:
         self.store = store
-        self._has_joined = False
+        self._has_joined = self._is_waiting = False
         self._hashes: Hashes | None = None
         """Set at the first wait, if the follower can skip the events that lack these names."""
         self._selector = selector
@@ -109,10 +109,12 @@ class FollowState:
         if self._hashes is None:
             changes.head.add(waiter)
         else:
+            self._is_waiting = True
             changes.names.add(waiter, self._hashes)
 
     def discard_waiter(self, waiter: Waiter) -> None:
         """End a wait."""
+        self._is_waiting = False
         changes = self.store.changes
         (changes.head if self._hashes is None else changes.names).discard(waiter)
 
@@ -175,6 +177,8 @@ class FollowState:
     @property
     def position(self) -> int:
         """The position to resume after. Every selected event up to here has been returned."""
+        if self._is_waiting:
+            self.store.changes.on_progress_checked(self)
         if self._next_index < len(self._events):
             return self._events[self._next_index].position - 1
         return self.scanned
@@ -187,6 +191,8 @@ class FollowState:
     @property
     def caught_up(self) -> bool:
         """True if the follower has returned every event known to this process."""
+        if self._is_waiting:
+            self.store.changes.on_progress_checked(self)
         return self._next_index >= len(self._events) and not self.is_behind
 
     @property

@@ -5,9 +5,11 @@ only a read, and no notification has to be repeated.
 """
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from itertools import count
 
 from pyesdb.model import commands as c
+from pyesdb.model.errors import PyesdbError
 from pyesdb.model.name_hashes import Hashes, merge_hashes
 from pyesdb.model.subscriptions import GENERATION
 from pyesdb.runtime.concurrency.groups import ConsumerGroups
@@ -23,6 +25,7 @@ class StoreSignals:
     def __init__(
         self, on_wait: Callable[[], None] = lambda: None, *, is_remote: bool = False
     ) -> None:
+        self._on_wait, self._is_remote = on_wait, is_remote
         self.head = HeadSignal(on_wait)
         """Notified of new events."""
         self.names = RecentNames(on_wait, is_remote=is_remote)
@@ -63,6 +66,16 @@ class StoreSignals:
         else:
             self._plain_followers.add(id(follower))
         self._revision = next(_revisions)
+
+    def on_progress_checked(self, follower: object) -> None:
+        """Ask for a notice of every event, because a program checks this follower while it waits.
+
+        A server would otherwise delay the notices that only advance the follower's position.
+        """
+        if self._is_remote and self.names.followers.get(id(follower)) is not None:
+            self.join(follower, None, uses_names=True)
+            with suppress(PyesdbError):  # the waiting call raises it
+                self._on_wait()
 
     def leave(self, follower: object) -> None:
         """Remove a follower. Safe in any thread, signal handler or finalizer."""
