@@ -35,6 +35,13 @@ def client(server: Serving) -> Iterator[Any]:
         yield db
 
 
+def delay_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(watches, "DELAY_S", 3600)
+    monkeypatch.setattr(watches, "DELAY_MAX_S", 3600)
+    # A poll that finds a commit before its names are recorded causes a notice at once.
+    monkeypatch.setattr(StoreRuntime, "poll", lambda _: None)
+
+
 def wait_for_watchers(server: Serving, count: int) -> None:
     until(lambda: equals(len(list_watchers(server)), count))
 
@@ -86,8 +93,7 @@ def test_a_watch_is_widened_for_a_consumer_and_narrowed_after_it(
 def test_only_the_notices_that_no_follower_needs_are_delayed(
     database: Any, server: Serving, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(watches, "DELAY_S", 3600)
-    monkeypatch.setattr(watches, "DELAY_MAX_S", 3600)
+    delay_for_ever(monkeypatch)
     with ExitStack() as stack:
         busy, idle = (stack.enter_context(pyesdb.open(server.url())).store() for _ in range(2))
         sleeper = idle.follow(select.stream("quiet"))
@@ -105,8 +111,7 @@ def test_only_the_notices_that_no_follower_needs_are_delayed(
 def test_no_notice_is_delayed_if_a_program_checks_its_waiting_follower(
     server: Serving, client: Any, monkeypatch: pytest.MonkeyPatch, name: str, value: Any
 ) -> None:
-    monkeypatch.setattr(watches, "DELAY_S", 3600)
-    monkeypatch.setattr(watches, "DELAY_MAX_S", 3600)
+    delay_for_ever(monkeypatch)
     store = client.store()
     follower = store.follow(select.stream("s"))
     assert follower.caught_up  # a check between two calls does not widen the watch
@@ -114,6 +119,8 @@ def test_no_notice_is_delayed_if_a_program_checks_its_waiting_follower(
         until(lambda: equals([len(w.hashes or ()) for w in list_watchers(server)], [1]))
         store.stats()  # its answer follows the first notice
         store.append("other", NewEvent("E"))
+        getattr(follower, name)
+        assert store._store().history.watch.interest.hashes is None
         until(lambda: equals(getattr(follower, name), value))
 
 
@@ -195,7 +202,11 @@ def test_a_refused_watch_is_not_repeated_at_once(
 
 @pytest.mark.skipif(not os.path.isdir("/proc/self/fd"), reason="counts descriptors in /proc")
 @pytest.mark.parametrize(
-    "count", [pytest.param(10, marks=pytest.mark.slow), pytest.param(2000, marks=pytest.mark.long)]
+    "count",
+    [
+        pytest.param(10, marks=pytest.mark.slow),
+        pytest.param(2000, marks=[pytest.mark.long, pytest.mark.timeout(900)]),
+    ],
 )
 def test_purged_tenants_leave_no_watcher_runtime_or_descriptor(
     database: Any, server: Serving, client: Any, count: int, tmp_path: Any
