@@ -163,7 +163,7 @@ class _RequestQueue:
                 decision.set_result(False)
             elif is_modest or len(self._running) < self._running_max:
                 # A request that waits for a slow client must not keep its place.
-                place_s = min(wait_max_s, WAIT_SHARE * self._admission.overload.patience_s)
+                place_s = min(ticket.patience_s, self._admission.overload.patience_s)
                 timer = decision.get_loop().call_later(place_s, self.release, ticket)
                 self._running[ticket] = now, timer
                 decision.set_result(True)
