@@ -205,3 +205,47 @@ def test_a_small_buffer_changes_neither_the_order_nor_the_commits(
 def test_a_file_without_rows_is_named(database: pyesdb.Database) -> None:
     assert "no rows" in import_tenants(database, io.BytesIO(), **OPTIONS).warnings[0]
     assert load(database, rows(1)).warnings == ()
+
+
+def test_a_dump_that_may_begin_too_late_changes_nothing(database: pyesdb.Database) -> None:
+    load(database, rows(1, 2))
+    with pytest.raises(SourceConflict, match="id >= 2"):
+        load(database, rows(4, 5))
+    assert contents(database) == {"tenant-a": [2], "tenant-b": [1]}
+    assert load(database, rows(2, 4, 5)).events == 2
+
+
+def test_a_new_store_without_its_first_rows_is_named(database: pyesdb.Database) -> None:
+    load(database, rows(1))
+    (warning,) = load(database, rows(1, 3, 4)).warnings
+    assert "'tenant-a' begins with version 4" in warning
+
+
+def test_counted_rows_are_not_taken_for_equal_earlier_rows(database: pyesdb.Database) -> None:
+    equal = {"payload": {"n": 0}, "created_at": ""}
+    load(database, rows(1, **equal), **WITHOUT_POSITIONS)
+    with pytest.raises(SourceConflict, match="must have all rows"):
+        load(database, rows(3, **equal), **WITHOUT_POSITIONS)
+    assert load(database, rows(1, 3, **equal), **WITHOUT_POSITIONS).events == 1
+
+
+def test_without_versions_the_positions_confirm_each_stream(database: pyesdb.Database) -> None:
+    with pytest.raises(InvalidExport, match=r"id 3 comes after 5 .+ORDER BY id"):
+        load(database, rows(1, 5, 3, version=""))
+    assert contents(database) == {}
+    assert load(database, rows(1, 5, version="") + rows(3, version="", aggregate_id=8)).events == 3
+
+
+@pytest.mark.parametrize("table", [rows(1, 3, 5, published="t"), rows(3, 5)])
+def test_one_store_refuses_a_dump_that_only_looks_new(store: pyesdb.Store, table: Rows) -> None:
+    def load_one(table: Rows) -> int:
+        options: dict[str, Any] = {"columns": OPTIONS["columns"], "time_zone": "UTC"}
+        file = io.BytesIO(to_csv(table).encode())
+        return import_events(
+            store, file, ignore_columns=["published", "tenant_id"], **options
+        ).events
+
+    assert (load_one(rows(1)), load_one(rows(1, 3))) == (1, 1)
+    with pytest.raises(SourceConflict, match="already has the file's first event"):
+        load_one(table)
+    assert load_one(rows(5, payload={"n": 3})) == 1

@@ -14,7 +14,13 @@ from pyesdb.transfer.files import PathOrFile
 from pyesdb.transfer.layout import Layout
 from pyesdb.transfer.order import OrderCheck
 from pyesdb.transfer.reading import LineReader
-from pyesdb.transfer.repeats import DeduplicatedFile, SealMismatch, conflict, refuse_changed_start
+from pyesdb.transfer.repeats import (
+    DeduplicatedFile,
+    SealMismatch,
+    conflict,
+    refuse_changed_start,
+    refuse_stored_start,
+)
 from pyesdb.transfer.results import ImportResult
 from pyesdb.transfer.sources import ExportFile
 
@@ -93,6 +99,8 @@ def import_events(
                     "this file without that option."
                 )
             if isinstance(events, HeaderlessFile):
+                if source_id is None and not layout.is_default:
+                    refuse_stored_start(store, events)
                 events = DeduplicatedFile(
                     store, events, None if is_checked else order, thorough=thorough
                 )

@@ -14,11 +14,12 @@ import msgspec
 
 import pyesdb
 from pyesdb.model.error_text import named
-from pyesdb.transfer.cells import Row
+from pyesdb.transfer.cells import Numbers, Row
 from pyesdb.transfer.created import CreatedTimes
 from pyesdb.transfer.layout import Layout
 
 _STREAMS_IN_MEMORY = 200_000
+_WITHOUT_VERSIONS = "stream", "position", "position"
 
 
 class _Stream(NamedTuple):
@@ -83,6 +84,10 @@ class OrderCheck:
         """Check the next row. Raises InvalidEvent."""
         store = row.tenant if self._layout.store_by else None
         version, position = row.numbers.version, row.numbers.position
+        is_own_table = not (self._layout.is_default or row.numbers.are_unique)
+        if is_own_table and version is None and position is not None:
+            version = position  # nothing else confirms the order of the stream
+            row = row._replace(numbers=Numbers(version, position, _WITHOUT_VERSIONS))
         if row.stream is not None and (version is not None or row.tenant != store):
             self._check_stream(row, line, store)
         if version is None:
@@ -93,7 +98,8 @@ class OrderCheck:
             self._check_time(row, self._times[store])
 
     def _check_stream(self, row: Row, line: int, store: str | None) -> None:
-        key = blake2b(f"{store}\0{row.stream}".encode(), digest_size=16).digest()
+        name = f"{store}\0{row.stream}\0{row.numbers.fields[1]}"
+        key = blake2b(name.encode(), digest_size=16).digest()
         last, version = self._streams.get(key), row.numbers.version
         if last is not None and last.tenant != row.tenant:
             raise pyesdb.InvalidEvent(
@@ -124,7 +130,7 @@ class OrderCheck:
         if not is_repeated or (numbers.are_unique and numbers.position is None):
             order = f"{stream}, {version}"
             if numbers.position is not None:
-                order = self._order_by(row, position)
+                order = position if version == position else self._order_by(row, position)
             raise _unsorted_error(f"{problem}, so the stream would get a wrong order", order)
         self._check_position(row, store)
         if not self._has_warned:

@@ -11,7 +11,7 @@ from uuid import UUID
 import msgspec
 
 import pyesdb
-from pyesdb.transfer.cells import Row
+from pyesdb.transfer.cells import Numbers, Row
 
 _BUFFER_BYTES = 32 << 20
 _POSITION_MAX = 1 << 62
@@ -26,6 +26,8 @@ class SavedRow(msgspec.Struct, array_like=True):
     record: tuple[str, bytes, int | None, str | None, bytes, bytes, tuple[str, ...]]
     own_id: bool
     created: datetime | None
+    version: str
+    """As text, because a file's number may have more than 64 bits."""
 
     def to_event(self, id_: UUID) -> pyesdb.NewEvent:
         """Return the event. It gets `id_` unless the file gave it an id."""
@@ -40,8 +42,8 @@ _decode = msgspec.msgpack.Decoder(SavedRow).decode
 class Tenant:
     """A tenant's name in the file, and where its rows are saved."""
 
-    def __init__(self, name: str) -> None:
-        self.name = name
+    def __init__(self, name: str, first_numbers: Numbers) -> None:
+        self.name, self.first_numbers = name, first_numbers
         self.last_position: int | None = 0
         """None unless each row has a position, and the positions increase."""
         self.buffer = bytearray()
@@ -61,11 +63,11 @@ class RowsByTenant:
     def add(self, store_id: str, row: Row) -> Tenant:
         """Save a row, and return the tenant of the store's first row."""
         if (tenant := self.tenants.get(store_id)) is None:
-            tenant = self.tenants[store_id] = Tenant(row.tenant or "")
+            tenant = self.tenants[store_id] = Tenant(row.tenant or "", row.numbers)
         last, position = tenant.last_position, row.numbers.position or 0
         is_increasing = last is not None and last < position < _POSITION_MAX
         tenant.last_position = position if is_increasing else None
-        fields = row.stream, row.event._record, row.own_id, row.recorded
+        fields = row.stream, row.event._record, row.own_id, row.recorded, str(row.numbers.version)
         saved = _encode(SavedRow(tenant.last_position or 0, *fields))
         tenant.buffer += len(saved).to_bytes(_LENGTH_BYTES) + saved
         self.count += 1

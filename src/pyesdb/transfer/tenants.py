@@ -52,8 +52,8 @@ def import_tenants(
 
     The whole file is checked before a store is created. The call needs temporary disk space of
     about the file's uncompressed size. Repeating it, also with a later dump of the table, stores
-    only the new rows. If the rows are in the order of their `position`, a later dump may leave out
-    the earlier rows. The call also raises the errors of `Database.create_store` and
+    only the new rows. If the rows are in the order of their `position`, a later dump may begin at
+    the last imported row. The call also raises the errors of `Database.create_store` and
     `Store.append_many`, with a note that names the store.
 
     Args:
@@ -78,7 +78,8 @@ def import_tenants(
     Raises:
         InvalidExport: The file cannot be read, is out of order, or has a tenant that cannot get a
             store id of its own. Nothing was stored.
-        SourceConflict: A store has another tenant's events, or the file contradicts an earlier one.
+        SourceConflict: A store has another tenant's events, or the file contradicts an earlier one,
+            or rows may be missing between the two files.
         TrackingConflict: Another import of the table is running.
     """
     engine.check_batch_size(batch)
@@ -93,9 +94,12 @@ def import_tenants(
         with LineReader(source, encoding) as lines:
             _read_file(lines, layout, rows, progress, keep_created=keep_created)
         existing = set(db.list_stores()) & rows.tenants.keys()
+        imported_to = 0
         for store_id in sorted(existing):
             with _naming(store_id):
                 _check_owner(db.store(store_id), rows.tenants[store_id])
+                imported_to = max(imported_to, db.store(store_id).tracked(f"{name}:position") or 0)
+        _refuse_gap(name, rows, layout, imported_to)
         for store_id, tenant in sorted(rows.tenants.items()):
             with _naming(store_id):
                 if store_id not in existing:
@@ -107,7 +111,7 @@ def import_tenants(
                 results[store_id] = engine.run(
                     store, events, None, batch, progress.on_stored, keep_created=keep_created
                 )
-    return _sum_up(name, rows, results)
+    return _sum_up(name, rows, results, existing)
 
 
 class _Progress:
@@ -174,6 +178,22 @@ def _check_owner(store: pyesdb.Store, tenant: Tenant) -> bool:
     return owner is not None
 
 
+def _refuse_gap(name: str, rows: RowsByTenant, layout: Layout, imported_to: int) -> None:
+    """Refuse a later dump that does not reach back to the imported rows."""
+    if not imported_to:
+        return
+    first = min((t.first_numbers for t in rows.tenants.values()), key=lambda n: n.position or 0)
+    if (first.position or 0) > imported_to + 1:
+        column = layout.column_of(first.fields[2])
+        raise SourceConflict(
+            f"The file begins at {column} {first.position}, but its tenants were imported only up "
+            f"to {imported_to}, so rows may be missing. Nothing was stored. "
+            + named("has_remedy", f"Dump the rows with {column} >= {imported_to}."),
+            source=name,
+            position=imported_to,
+        )
+
+
 class _TenantEvents:
     """One tenant's rows as an event source.
 
@@ -199,8 +219,8 @@ class _TenantEvents:
         lookup = StoredEventCheck(self._store, source, (), strict=False, to_error=_conflict)
         for count, (row, size) in enumerate(self._rows.read(self._tenant), 1):
             position = count if self._is_counted else row.position
-            id_ = derive_event_id(source, position, f"{self._tenant.name}\n{row.stream}".encode())
-            event = row.to_event(id_)
+            key = f"{self._tenant.name}\n{row.stream}\n{row.version}"
+            event = row.to_event(derive_event_id(source, position, key.encode()))
             if position <= resume_at:
                 lookup.add(Item(position, b"", b""), Row(row.stream, event, own_id=True), size)
                 self.skipped += 1
@@ -219,6 +239,8 @@ class _TenantEvents:
 
 
 def _conflict(source: str, position: int, reason: str) -> SourceConflict:
+    if source.endswith(":rows"):
+        reason += ". Its first dump had no increasing positions above 0, so each must have all rows"
     return SourceConflict(
         f"The tenant was imported before, up to {position} or further ({source!r}), but {reason}. "
         "A row was changed or committed late, or the query or the options differ. This store was "
@@ -229,9 +251,24 @@ def _conflict(source: str, position: int, reason: str) -> SourceConflict:
     )
 
 
-def _sum_up(name: str, rows: RowsByTenant, results: Mapping[str, ImportResult]) -> ImportResult:
+def _warn_of_late_start(rows: RowsByTenant, existing: Collection[str]) -> tuple[str, ...]:
+    """Return a warning if a new store seems to have only the end of its tenant's history."""
+    for store_id, tenant in sorted(rows.tenants.items()):
+        if store_id not in existing and (version := tenant.first_numbers.version or 0) > 1:
+            warning = (
+                f"The new store {store_id!r} begins with version {version} of a stream. If the "
+                "table has earlier rows, remove the new stores and import a complete dump."
+            )
+            return (warning,)
+    return ()
+
+
+def _sum_up(
+    name: str, rows: RowsByTenant, results: Mapping[str, ImportResult], existing: Collection[str]
+) -> ImportResult:
     parts = results.values()
     warnings = tuple(dict.fromkeys(text for part in parts for text in part.warnings))
+    warnings += _warn_of_late_start(rows, existing)
     return ImportResult(
         name,
         events=sum(part.events for part in parts),

@@ -96,7 +96,7 @@ class Shop:
         self.run(IMPORT, target, code=-signal.SIGKILL, dies_at=tenants // 2)
         assert "were there already" in self.run(IMPORT, target)
         self.sql(FILL.format(tenants=tenants, first=earlier, last=count - 1))
-        self.psql(LATER_DUMP, last_id=earlier - 20)
+        self.psql(LATER_DUMP, last_id=earlier - 19)
         assert self.run(IMPORT, target).startswith(
             f"{count - earlier:,} events stored in {tenants} stores, 20 were"
         )
