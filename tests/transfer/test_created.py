@@ -13,6 +13,7 @@ import pyesdb
 from pyesdb import Append, NewEvent, select
 from pyesdb.engine.sqlite import files
 from pyesdb.model.durations import to_us
+from pyesdb.operations import CleanUp, clean_up
 from pyesdb.transfer import InvalidExport, copy_events, export_events, import_events
 from tests.support.transfer.fixtures import Two, lines
 
@@ -105,3 +106,11 @@ def test_old_events_expire_by_their_real_age(tmp_path: Path) -> None:
         store.set_stream_metadata("s", max_age=timedelta(days=30))
         store.scavenge()
         assert [event.version for event in store.read_all()] == [1]
+
+
+def test_a_store_that_was_just_imported_is_not_idle() -> None:
+    policy = CleanUp(action="remove", idle_for="30d")
+    with pyesdb.open(":memory:") as db:
+        import_events(db.create_store("tenant-a"), table(THEN), keep_created=True)
+        assert clean_up(db, policy) == []
+        assert len(clean_up(db, policy, now=datetime.now(UTC) + timedelta(days=31))) == 1

@@ -25,7 +25,7 @@ class CleanUp:
 
     Args:
         action: What to do with the selected stores.
-        idle_for: No event was written for this long. An empty store counts from its creation.
+        idle_for: No event was written for this long, and the store is at least this old.
         older_than: The store was created this long ago.
         prefix: The store's id begins with this text.
         tags: The store has all these tags.
@@ -89,7 +89,7 @@ def read_write_time(db: pyesdb.Database, info: pyesdb.StoreInfo) -> datetime:
     head = store.stats().position
     last = store.read_all(backwards=True, limit=1, system=True).first()
     if last is not None and last.position == head:
-        return last.created
+        return max(last.created, info.created)  # an imported event may be older than its store
     if not head:
         return info.created
     changed_us = store._ask(LastChange())  # pyright: ignore[reportPrivateUsage]
