@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from threading import Event
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -152,3 +154,18 @@ def test_a_feed_ends_if_an_id_is_reused_or_a_node_is_silent(shop: Shop) -> None:
     reconfigure(shop.served.servers[0].app, feeders=lambda: {"a": None})
     until(lambda: shop.pull() is None)
     assert (shop.open_feed(), shop.list_nodes()) == (sorted(shop.homes), "")
+
+
+def test_a_node_with_a_halted_catalog_divides_no_feed(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It would end each divided feed at once, and its worker would list all stores without end."""
+    system = node_of(shop.served.nodes.databases[0]).system
+    assert shop.open_feed()
+    with monkeypatch.context() as patch:
+        patch.setattr(system.applier, "deliver", Mock(side_effect=pyesdb.DiskFull("No space.")))
+        shop.served.nodes.databases[1].create_store("other")
+        until(lambda: system.health.is_halted and shop.pull() is None)
+        assert shop.open_feed() == sorted(shop.homes)
+        shop.hubs["a"].check(time.monotonic())
+        assert shop.pull() is not None

@@ -174,6 +174,8 @@ class HomeFeed(MergedFeed[Pull]):
         assert feeders is not None
         addresses = feeders()
         nodes: _Nodes = {name: None for name, address in addresses.items() if address is None}
+        if self._client.shared.database.node.system.health.is_halted:
+            return nodes  # `FeedHub.check` would end each divided feed at once
         attempts = {
             name: asyncio.shield(self._connect(address))
             for name, address in addresses.items()
