@@ -18,6 +18,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
+from pyesdb.client.link import OutgoingCall
 from pyesdb.server.calls import overload, quotas
 from pyesdb.server.calls.overload import MODEST_CALLS
 from pyesdb.server.monitoring import rejections
@@ -27,7 +28,13 @@ from tests.support.kurrent.raw import STREAMS, RawClient, framed, messages, prop
 from tests.support.server.api import Shop, ok, problem
 from tests.support.server.http import http_client, raw_request
 from tests.support.server.monitoring import samples
-from tests.support.server.overload import PATIENCE_S, StoppedClock, begin_overload, stopped
+from tests.support.server.overload import (
+    PATIENCE_S,
+    StoppedClock,
+    begin_overload,
+    make_calls_late,
+    stopped,
+)
 from tests.support.server.tools import Serving
 from tests.support.waiting import reaches, until
 
@@ -224,6 +231,65 @@ def test_native_calls_are_dropped_only_if_they_would_be_late_and_acks_never(
     assert len(database.store("mail").read_all().to_list()) == 1
     assert database.store("mail").subscription_info("n").position == 1
     assert count_rejections(server) == {"overload": 4}
+
+
+@pytest.fixture
+def flood(token: str, server: Serving, stopped: Any, monkeypatch: Any) -> Callable[[], Any]:
+    """Begins an overload in which every call of the token would be too late."""
+    return lambda: make_calls_late(server, "app", monkeypatch)
+
+
+def test_consumers_and_operators_get_the_queries_that_they_need(
+    database: Any, token: str, server: Serving, flood: Any
+) -> None:
+    store = database.create_store("mail")
+    stored = store.append("s", NewEvent("E"), command_id=(command_id := uuid4()))
+    store.save_subscription("n", pyesdb.select.everything, ack_timeout=600)
+    with pyesdb.open(server.url(token)) as client, http_client(server.port, token) as http:
+        mail = Shop(http, "mail")
+        lease = ok(mail.send("POST", "/subscription/claim", {}, name="n"))["lease"]
+        flood()
+        ok(mail.send("POST", "/subscription/settle", {"lease": lease, "ack": [1]}, name="n"))
+        ok(mail.send("POST", "/subscription/claim", {}, name="n"))
+        remote: Any = client.store("mail")
+        assert remote.subscription_info("n").position == 1
+        assert remote.outcome(command_id).position == stored.position
+    assert not count_rejections(server)
+
+
+def test_a_stored_deletion_is_not_reported_as_refused(
+    token: str, server: Serving, flood: Any
+) -> None:
+    with pyesdb.open(server.url(token)) as client, http_client(server.port, token) as http:
+        for stream in "a", "b":
+            client.store().append(stream, NewEvent("E"))
+        flood()
+        assert client.store().delete_stream("a").state == "deleted"
+        assert ok(http.delete("/stores/default/stream?stream=b"))["state"] == "deleted"
+
+
+def test_a_request_with_a_dropped_call_counts_as_refused(
+    token: str, server: Serving, flood: Any
+) -> None:
+    """As a timeout, it would prolong the overload."""
+    with http_client(server.port, token) as http:
+        ok((shop := Shop(http, "default")).append("s", "E"))
+        flood()
+        assert "is overloaded" in shop.append("s", "E").text
+    assert count_rejections(server) == {"overload": 1}
+
+
+def test_a_stored_append_that_is_resent_after_a_lost_answer_is_not_dropped(
+    database: Any, token: str, server: Serving, flood: Any, monkeypatch: Any
+) -> None:
+    encode = OutgoingCall.encode
+    with pyesdb.open(server.url(token)) as client:
+        append = partial(client.store().append, "s", NewEvent("E"), command_id=uuid4())
+        position = append().position
+        flood()
+        monkeypatch.setattr(OutgoingCall, "encode", lambda *args: encode(*args[:5], again=True))
+        assert append().position == position
+    assert list_streams(database) == ["s"]
 
 
 def test_native_timeouts_are_counted_and_begin_an_overload(

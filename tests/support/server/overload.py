@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from typing import Any
 from unittest.mock import patch
 
 import pytest
 
-from pyesdb.server.calls import overload
+from pyesdb.server.calls import call, overload
 from pyesdb.server.gateway import admission
 
 PATIENCE_S = 120
@@ -29,3 +30,10 @@ def begin_overload(detector: overload.OverloadDetector, patience_s: float = PATI
     for _ in range(overload.MISSES):
         with patch.object(overload, "MISS_GAP_S", 0):
             detector.record_miss(patience_s, overload.MODEST_CALLS + 1)
+
+
+def make_calls_late(server: Any, token_name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let a server drop every call of a token that an overload may drop."""
+    monkeypatch.setattr(overload, "DELIVERY_S", 3600)
+    monkeypatch.setattr(call, "MODEST_CALLS", 0)
+    begin_overload(server.app.service.shared.shares._by_name[token_name].overload)

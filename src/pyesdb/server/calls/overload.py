@@ -41,6 +41,11 @@ def is_missed(waited_s: float, timeout_s: float | None, *, has_left: bool) -> bo
     return timeout_s is not None and waited_s > timeout_s
 
 
+def was_dropped(error: BaseException | None) -> bool:
+    """True if an overload has refused a call, also in another process or on another node."""
+    return getattr(error, "dropped", False)
+
+
 @dataclass
 class _AppendBacklog:
     """A token's appends that were queued for one store since an overload began."""

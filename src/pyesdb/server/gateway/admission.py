@@ -18,7 +18,7 @@ from time import monotonic
 from typing import Self
 
 from pyesdb.model.errors import OutcomeUnknown, Unavailable
-from pyesdb.server.calls.overload import MODEST_CALLS, OverloadDetector, is_missed
+from pyesdb.server.calls.overload import MODEST_CALLS, OverloadDetector, is_missed, was_dropped
 from pyesdb.wire.processes import find_owner
 
 WAIT_SHARE, RUN_SHARE = 0.5, 0.2
@@ -77,7 +77,8 @@ class Ticket:
                 self._is_refused = True
                 raise Unavailable(
                     "The server is overloaded: this token sends more requests than it can answer "
-                    "in time. Nothing was stored. Try again later, and send fewer at once.",
+                    "in time. This attempt has stored nothing. Try again later, and send fewer at "
+                    "once.",
                     retry_after=1.0,
                 )
             self.queued_s = monotonic() - self.arrived_at
@@ -101,6 +102,8 @@ class Ticket:
         is_late = isinstance(error, (TimeoutError, OutcomeUnknown)) or is_missed(
             waited_s, self._timeout_s, has_left=has_left
         )
+        if was_dropped(error):  # it is a TimeoutError, but must not prolong the overload
+            is_late, self._is_refused = False, True
         if is_late or self._is_refused:
             admission.overload.count("overload" if self._is_refused else "timeout")
         if self._target is None:
