@@ -151,3 +151,18 @@ for setting, problem, store_id, remedy in [
         call_command(*create, store_id, remedy)
         call_command(*{WORK}, "--status")
 assert [database().get_store_config(name).durability for name in "abc"] == ["os", "os", "fsync"]""")
+
+
+def test_a_command_in_a_test_cannot_reach_the_real_stores(project: Project) -> None:
+    project.shell("""
+from django.core.exceptions import ImproperlyConfigured
+from django.test import SimpleTestCase, override_settings, utils
+create = "pyesdb", "store", "create", "a"
+utils.setup_test_environment()
+with SimpleTestCase().assertRaisesMessage(ImproperlyConfigured, "real stores"):
+    call_command(*create)
+call_command(*create, "--data=named")
+with override_settings(PYESDB="chosen"):
+    call_command(*create)""")
+    exist = [(project.folder / name).exists() for name in ("events", "named", "chosen")]
+    assert exist == [False, True, True]

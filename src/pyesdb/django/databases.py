@@ -41,17 +41,22 @@ def database() -> pyesdb.Database:
     for each use, instead of keeping its result in a global variable. In Django's tests, it needs
     `temporary_database` or `override_settings`, so that no test appends to your real stores.
     """
+    refuse_unprotected_test()
+    state = _get_state()
+    if state.database is None:
+        with state.mutex:
+            state.database = state.database or _open()
+    return state.database
+
+
+def refuse_unprotected_test() -> None:
+    """Raise ImproperlyConfigured in a test that has not replaced the setting PYESDB."""
     if _is_unprotected_test():
         raise ImproperlyConfigured(
             "This test would use the real stores of the setting PYESDB, and Django does not undo "
             "its events. Enter pyesdb.django.temporary_database() in setUp or in a fixture, or "
             "name a database for the test with override_settings(PYESDB=...)."
         )
-    state = _get_state()
-    if state.database is None:
-        with state.mutex:
-            state.database = state.database or _open()
-    return state.database
 
 
 def _is_unprotected_test() -> bool:

@@ -10,6 +10,7 @@ from typing import Any
 from django.core.management.base import BaseCommand, CommandError
 
 from pyesdb.cli import main
+from pyesdb.django.databases import refuse_unprotected_test
 from pyesdb.django.settings import read_settings
 from pyesdb.opening import is_address
 
@@ -55,7 +56,9 @@ def _to_variables(words: list[str]) -> dict[str, str]:
     target, options = read_settings()
     config, variables = options.get("config"), dict[str, str]()
     flags = {word.partition("=")[0] for word in words}
-    opens_target = words[0] != "work" and not flags & {"--help", "--data", "--url"}
+    if uses_target := not flags & {"--help", "--data", "--url"}:
+        refuse_unprotected_test()
+    opens_target = uses_target and words[0] != "work"
     if opens_target and target == ":memory:":
         raise CommandError(
             "A command cannot reach a database in memory, such as temporary_database(). Call the "
