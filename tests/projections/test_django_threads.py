@@ -66,3 +66,24 @@ def test_threads_share_the_database_of_djangos_tests(kit: Kit, timeout: int | No
         kit.db.create_store(f"t-{number}").append(f"a-{number}", NewEvent("Counted", {"n": 1}))
     worker.run_until_idle(timeout=100)
     assert kit.target.connection.execute("SELECT n, c FROM totals").fetchall() == [(1, 2)] * 12
+
+
+@pytest.mark.parametrize("kit", ["django-sqlite"], indirect=True)
+@pytest.mark.parametrize("kind", ["consumer", "projection"])
+def test_the_query_log_of_debug_does_not_grow(kit: Kit, timeout: int | None, kind: str) -> None:
+    worker, counts = Worker(kit.db, prefix="s", concurrency=1), list[int]()
+
+    def handle(*_: object) -> None:
+        kit.run_sql(kit.target, "SELECT 'large'")
+        counts.append(sum("'large'" in query["sql"] for query in kit.target.queries))
+
+    if kind == "consumer":
+        worker.consumer("mails", select.everything, timeout=timeout)(handle)
+    else:
+        projection = kit.projection(batch=1)
+        projection.on("Logged")(handle)
+        worker.projection(projection, into=kit.target)
+    kit.append("a", 1, 2, 3, type="Logged")
+    with library("django.test").override_settings(DEBUG=True):
+        worker.run_until_idle()
+    assert counts == [1, 1, 1]

@@ -103,6 +103,7 @@ class DjangoModel(LibraryModel):
     async def return_connection(self) -> None:
         """See `ReadModel.return_connection`. Like the end of a request, it obeys CONN_MAX_AGE."""
         await self.close()
+        self._db.reset_queries()
         self._db.close_old_connections()
 
     async def close(self) -> None:

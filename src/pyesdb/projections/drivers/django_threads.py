@@ -73,6 +73,7 @@ def call_like_a_request(handler: Callable[[], T]) -> T:
     finally:
         if os.getpid() == pid:
             shared_cache_turn.end()
+            db.reset_queries()  # with DEBUG, each thread would keep thousands of statements
             db.close_old_connections()
 
 
