@@ -10,7 +10,7 @@ from pyesdb.projections.drivers.django_orm import NEEDS_OWN_TRANSACTIONS, is_dja
 from pyesdb.projections.drivers.django_threads import list_atomic_aliases
 from pyesdb.projections.drivers.target import Target
 from pyesdb.worker.declaration import Plan, ProjectionPlan
-from pyesdb.worker.jobs.state import Job
+from pyesdb.worker.jobs.state import Job, ProjectionJob
 from pyesdb.worker.reports.metrics import RunCounters
 
 
@@ -40,16 +40,19 @@ class HeldFailures:
         self._names = [plan.name for plan in plans if isinstance(plan, ProjectionPlan)]
         self._counters = counters
         self._errors: dict[Job, HandlerFailed] = {}
+        self._repeated: dict[ProjectionJob, HandlerFailed] = {}
+        """The last error of each job that has begun another turn."""
         self._seen_batches: dict[Job, int] = {}
         """How many batches the other projections had committed when a job's last turn began."""
 
     def _count_other_batches(self, job: Job) -> int:
         return self._counters.sum_calls(name for name in self._names if name != job.plan.name)
 
-    def begin_turn(self, jobs: Iterable[Job]) -> None:
+    def begin_turn(self, jobs: Iterable[ProjectionJob]) -> None:
         """Record the start of a projection's turn."""
         for job in jobs:
-            self._errors.pop(job, None)
+            if error := self._errors.pop(job, None):
+                self._repeated[job] = error
             self._seen_batches[job] = self._count_other_batches(job)
 
     def hold(self, job: Job, error: Exception) -> bool:
@@ -69,3 +72,10 @@ class HeldFailures:
         """Raise the error of the projection that was registered first, the likeliest cause."""
         if errors := self._errors.copy():
             raise errors[min(errors, key=lambda job: self._names.index(job.plan.name))]
+
+    def check_after_timeout(self) -> None:
+        """Like `check`. An error also counts if the run has ended before its event was repeated."""
+        for job, error in self._repeated.items():
+            if (job.checkpoint or 0) < error.position:
+                self._errors.setdefault(job, error)
+        self.check()
