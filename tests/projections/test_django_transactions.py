@@ -1,11 +1,13 @@
 """`wait_for`, `status`, `forget` and `run_until_idle` inside the caller's `atomic()`."""
 
+from contextlib import closing
 from typing import Any
 
 import pytest
 
 import pyesdb
 from pyesdb import select
+from pyesdb.projections.read_models.locks import FileLocks, lock_key
 from pyesdb.projections.transactions.origin import Origin
 from pyesdb.worker import Worker
 from tests.support.programs import library
@@ -116,3 +118,17 @@ def test_consumers_and_other_databases_run_beside_a_tests_transaction(kit: Kit) 
         worker.projection(kit.projection(), into=other)
         worker.run_until_idle()
         assert (positions, worker.lag("totals")) == ([1], 0)
+
+
+@pytest.mark.parametrize("kit", ["django-sqlite"], indirect=True)
+def test_forget_says_that_a_worker_may_wait_for_the_transaction(
+    kit: Kit, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("pyesdb.projections.one_store.access.FORGET_WAIT_S", 0)
+    kit.append("a", 1)
+    kit.catch_up(kit.projection())
+    with closing(FileLocks(str(kit.target.settings_dict["NAME"]))) as locks, atomic(kit):
+        assert locks.take(lock_key("totals", "s"))  # as a worker does before it begins
+        with pytest.raises(pyesdb.ProjectionBusy, match="remove the store before"):
+            kit.projection().forget("s", kit.target)
+    assert kit.checkpoint() == [1]
