@@ -173,6 +173,21 @@ def test_a_scavenged_store_keeps_rows_whose_removal_fires_no_trigger(
     assert work(lite, declare(lite, name, version=1, auto_rebuild=True)) == []
 
 
+@pytest.mark.parametrize("type_", ["Heartbeat", "Counted"])
+def test_only_a_scavenged_type_that_is_selected_prevents_the_rebuild(
+    lite: Kit, type_: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    lite.append("gone", 1, type="Heartbeat")
+    build_old_rows(lite)
+    lite.append("gone", 1, type=type_)
+    lite.store.delete_stream("gone")
+    lite.store.scavenge()
+    expected = (0, REBUILT) if type_ == "Heartbeat" else (1, OLD)
+    assert (len(work(lite, automatic(lite))), lite.totals()) == expected
+    lite.rebuild(automatic(lite))
+    assert ("was rebuilt without" in caplog.text) == (type_ == "Counted")
+
+
 def test_a_scavenged_store_starts_only_if_it_has_no_rows(lite: Kit) -> None:
     build_old_rows(lite)
     lite.store.delete_stream("s")
@@ -274,6 +289,43 @@ def test_reset_may_fail_for_a_store_that_does_not_exist(workers: Workers) -> Non
     reset = f"INSERT INTO resets VALUES (:store);{CLEAR_INCIDENTS}"
     assert work(kit, declare(kit, "p", reset=reset, version=1, auto_rebuild=True)) == []
     assert kit.rows("SELECT store FROM resets ORDER BY store") == [("s",), ("s2",)]
+
+
+@DATABASES
+@pytest.mark.parametrize("way", ["renamed", "by-hand"])
+def test_no_other_rebuild_deletes_the_rows_of_other_stores(workers: Workers, way: str) -> None:
+    create_tables(kit := workers.kit)
+    project(kit, "Logged", declare(kit, "p"))
+    project(kit, "Logged", declare(kit, "p"), store=kit.db.create_store("s2"), stream="j")
+    name = "renamed" if way == "renamed" else "p"
+    new = declare(kit, name, reset="DELETE FROM incidents", auto_rebuild=True)
+    with pytest.raises(RebuildRefused, match="for any store"):
+        work(kit, new) if way == "renamed" else kit.rebuild(new)
+    assert kit.rows("SELECT id FROM incidents ORDER BY id") == [("i",), ("j",)]
+
+
+def test_reset_may_empty_a_table_that_only_its_store_fills(lite: Kit) -> None:
+    create_tables(lite)
+    project(lite, "Noted", declare(lite, "notes", "Noted"), store=lite.db.create_store("other"))
+    project(lite, "Logged", declare(lite, "p"))
+    new = declare(lite, "p", reset="DELETE FROM incidents", version=1, auto_rebuild=True)
+    assert work(lite, new) == []
+
+
+@on("psycopg")
+def test_a_rebuild_locks_no_table_of_another_store(workers: Workers) -> None:
+    """Two rebuilds would deadlock when each truncates its own table."""
+    kit, locked = workers.kit, list[Any]()
+    old, new = Projection("p"), Projection("p", version=1, auto_rebuild=True)
+    old.on("Logged")(lambda tx, event: tx.execute(f"INSERT INTO of_{event.store} VALUES (1)"))
+    query = """SELECT DISTINCT relname FROM pg_locks JOIN pg_class ON oid = relation
+        WHERE pid = pg_backend_pid() AND starts_with(relname, 'of_')"""
+    new.on("Logged")(lambda tx, _: locked.extend(tx.execute(query)))
+    new.reset(lambda tx, store_id: tx.execute(f"TRUNCATE of_{store_id}"))
+    for store in kit.store, kit.db.create_store("other"):
+        kit.change(f"CREATE TABLE of_{store.id} (n INT)")
+        project(kit, "Logged", old, store=store)
+    assert (work(kit, new), locked) == ([], [("of_s",)])
 
 
 # -- rows without a checkpoint

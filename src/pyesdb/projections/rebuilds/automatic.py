@@ -5,7 +5,7 @@ from pyesdb.projections.checkpoints.losses import describe_tables
 from pyesdb.projections.declaration import BaseProjection
 from pyesdb.projections.errors import RebuildRefused
 from pyesdb.projections.read_models.interface import is_lock_timeout, is_retryable_conflict
-from pyesdb.projections.read_models.marker import Listing, Marker
+from pyesdb.projections.read_models.marker import Marker
 from pyesdb.projections.rebuilds.row_counters import new_counter
 from pyesdb.projections.transactions.handlers import HandlerRunner
 
@@ -53,13 +53,17 @@ async def check_reset_scope(handlers: HandlerRunner, checkpoint: Checkpoint) -> 
     """Raise RebuildRefused if `reset` ignores its store's id, and other stores share the tables.
 
     No table says which store a row belongs to. So this runs `reset` for a store that does not
-    exist, and undoes it.
+    exist, and undoes it. The tables are read only if it has changed something, because in
+    PostgreSQL a reader would block the rebuilds that truncate their own store's tables.
     """
-    if not await checkpoint.has_other_stores():
+    model, marker, counter = handlers.model, Marker(handlers.model), new_counter(handlers.model)
+    shared, empty = set[str](), set[str]()
+    for name, listing in (await marker.read()).items():  # the projection may have been renamed
+        if await checkpoint.has_other_stores(name):
+            shared |= listing.tables
+    if not shared:
         return
-    model, marker = handlers.model, Marker(handlers.model)
-    filled = await marker.find_filled((await marker.read()).get(checkpoint.name, Listing()).tables)
-    emptied = set[str]()
+    before = await counter.read_stamp()
     await model.begin_savepoint()
     try:
         await handlers.run_hook(handlers.declared.reset_hook()[0], "reset", UNUSED_STORE_ID)
@@ -67,8 +71,10 @@ async def check_reset_scope(handlers: HandlerRunner, checkpoint: Checkpoint) -> 
         if is_lock_timeout(error) or is_retryable_conflict(error) or model.connection_error(error):
             raise
     else:
-        emptied = filled.keys() - (await marker.find_filled(filled)).keys()
+        if await counter.read_stamp() != before or not await counter.is_enabled():
+            empty = shared - (await marker.find_filled(shared)).keys()
     await model.end_savepoint(undo=True)
+    emptied = await marker.find_filled(empty)
     if emptied:
         raise RebuildRefused(
             f"Projection {checkpoint.name!r} was not rebuilt for store {checkpoint.store_id!r}. "

@@ -8,7 +8,7 @@ import logging
 from collections import defaultdict
 
 from pyesdb.projections.checkpoints.checkpoint import TABLE, Checkpoint
-from pyesdb.projections.checkpoints.losses import describe_tables
+from pyesdb.projections.checkpoints.losses import Removed, describe_tables
 from pyesdb.projections.errors import RebuildRefused
 from pyesdb.projections.read_models.interface import SQLITE, Write
 from pyesdb.projections.read_models.marker import Listing, Listings, Marker
@@ -45,6 +45,8 @@ class ResetGuard:
         self._affected = set[str]() if options.atomic else {self._name}
         """The projections whose running workers must read their checkpoints again."""
         self._warnings: list[str] = []
+        self.lacks_events = False
+        """Whether the replay has passed scavenged events that the projection may select."""
 
     @property
     def _label(self) -> str:
@@ -76,11 +78,12 @@ class ResetGuard:
             self._cascaded | (self._changes.altered - self._find_private_tables())
         )
 
-    def check_scavenged(self, count: int) -> None:
-        """`count` events of the store were scavenged. Raises RebuildRefused."""
+    def check_scavenged(self, removed: Removed) -> None:
+        """Call this before each batch of the replay. Raises RebuildRefused."""
+        self.lacks_events |= removed.passed > 0 and not removed.is_harmless
         had_rows = self._changes.altered or self._changes.has_hidden_changes
-        if count and self._is_unattended and had_rows:
-            self._doubt(f"lacks scavenged events ({count:,}), so totals could fall.")
+        if self.lacks_events and self._is_unattended and had_rows:
+            self._doubt("lacks scavenged events, so totals could fall.")
 
     def _find_private_tables(self) -> frozenset[str]:
         """Return the tables that this projection fills, and that no other projection writes."""
