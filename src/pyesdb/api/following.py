@@ -9,16 +9,14 @@ Invariants:
 import time
 from collections.abc import Callable, Sequence
 from datetime import datetime
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from msgspec import UNSET, UnsetType
 
 from pyesdb.api import requests
 from pyesdb.api.backend import AsyncStoreBackend, RunningStore, StoreBackend
 from pyesdb.api.empty_selections import warn_of_far_start
-from pyesdb.api.removal_count import RemovalCount
 from pyesdb.api.server_outage import OutageLogger
-from pyesdb.api.start_times import find_follower_start
 from pyesdb.model.calls import queries as q
 from pyesdb.model.errors import HistoryChanged
 from pyesdb.model.events import RecordedEvent
@@ -28,6 +26,9 @@ from pyesdb.model.selectors import Selector
 from pyesdb.model.versions import Cursor
 from pyesdb.runtime.concurrency.blocking import Answer, result_of
 from pyesdb.runtime.concurrency.signals import Waiter
+
+if TYPE_CHECKING:
+    from pyesdb.api.removal_count import RemovalCount
 
 _FIRST_PAGE = 64
 
@@ -42,6 +43,8 @@ async def find_start(
     if isinstance(after, Cursor) and after.incarnation != store.incarnation:
         raise requests.other_history_error(after, await result_of(info()))
     if isinstance(after, datetime):
+        from pyesdb.api.start_times import find_follower_start
+
         after = await find_follower_start(store, after)
     start = requests.resolve_start(after)
     head = await result_of(store.ask(q.Head()))
@@ -206,7 +209,9 @@ class _StartedFollower(Protocol):
     def _follow(self) -> FollowState: ...
 
 
-def count_removals(follower: _StartedFollower) -> RemovalCount:
+def count_removals(follower: _StartedFollower) -> "RemovalCount":
     """Make a follower count the removed events that it passes. It must not have fetched yet."""
+    from pyesdb.api.removal_count import RemovalCount
+
     follower._follow.removals = removals = RemovalCount()  # pyright: ignore[reportPrivateUsage]
     return removals

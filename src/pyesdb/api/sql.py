@@ -1,6 +1,6 @@
 """Builds the query for a user's SQL, and runs one statement in many stores."""
 
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Generator, Iterator
 from contextlib import contextmanager
 from typing import Any
 
@@ -9,11 +9,8 @@ from msgspec.structs import replace
 from pyesdb.model import errors as e
 from pyesdb.model import limits
 from pyesdb.model.calls.queries import Sql, SqlWithLimits
-from pyesdb.model.sql import SqlResult, check_limits, check_statement
+from pyesdb.model.sql import OnError, SqlResult, check_limits, check_statement
 from pyesdb.model.wording import plural
-
-OnError = Callable[[str, e.PyesdbError], object]
-"""Called with the id of a store, and its error."""
 
 
 def build_query(sql: object, parameters: object, max_rows: object, cpu_time: object) -> Sql:

@@ -2,7 +2,7 @@
 
 import math
 from base64 import b64encode
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, cast
 
 import msgspec
@@ -10,12 +10,14 @@ import msgspec
 from pyesdb.model import limits
 from pyesdb.model.checks import check_int
 from pyesdb.model.durations import seconds
-from pyesdb.model.errors import InvalidConfig, InvalidSql
+from pyesdb.model.errors import InvalidConfig, InvalidSql, PyesdbError
 from pyesdb.model.patterns import compile_lazily
 
 SqlValue = int | float | str | bytes | None
 Parameters = list[Any] | dict[str, Any]
 """Values for `?` or `:name`. Typed `Any` because msgspec cannot decode the SqlValue union."""
+OnError = Callable[[str, PyesdbError], object]
+"""For a statement across stores: called with the id of a store, and its error."""
 
 VIEWS = {
     "events": (

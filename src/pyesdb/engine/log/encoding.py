@@ -17,7 +17,6 @@ import msgspec
 
 from pyesdb.model.commands import Close, Command, Entry, decode_entry, encode_entry
 from pyesdb.model.errors import Corrupt, InvalidConfig, StoreFailed
-from pyesdb.model.import_errors import explain_import_error
 from pyesdb.model.keys import Key
 
 ENCRYPTION_SINCE = 5
@@ -40,6 +39,8 @@ class EntryCipher:
                 "An encrypted store needs another package for continuous backup, and in a "
                 "cluster: pip install cryptography"
             )
+            from pyesdb.model.import_errors import explain_import_error
+
             raise InvalidConfig(explain_import_error(error, "cryptography", advice)) from error
         derived_key = blake2b(key=key.material, person=b"pyesdb-entries", digest_size=32).digest()
         try:
