@@ -41,7 +41,7 @@ def test_forgotten_types_are_logged_once_if_evolve_expects_classes(
     store.append("book-1", NewEvent("Lent", {"to": "ada"}))
     store.state(decider, "book-1")
     store.handle(decider, "book-1", lambda _: [])
-    assert caplog.text.count("no class is registered for 'Lent'") == warnings
+    assert caplog.text.count("No class is registered for 'Lent'") == warnings
 
 
 def test_tags_as_a_mapping_are_logged_if_values_are_lost(caplog: pytest.LogCaptureFixture) -> None:
