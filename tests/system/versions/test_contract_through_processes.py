@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import io
 import os
-import shutil
 import subprocess
 import sys
 import tarfile
@@ -18,39 +17,31 @@ from tests.support.versions.fixtures import LATEST, ROOT, TODAY, Sources, rare, 
 
 PARTS = "test_[a-c]*.py", "test_[d-o]*.py", "test_[p-z]*.py"
 
-EXCEPTIONS = "11d2fca5", "tests/support/contract/applies.py", "tests/support/replicated/local.py"
-"""The released contracts have no marks `not_on`. These files of 0.4.0 list their exceptions."""
+FILES = (
+    "pyproject.toml",
+    "tests/__init__.py",
+    "tests/conftest.py",
+    "tests/contract",
+    "tests/support",
+)
 
 CONFTEST = """
-import pytest, pyesdb
-from tests.support.contract.applies import inapplicable
+import pyesdb
 
 assert pyesdb.__file__.startswith({sources!r})
-
-def pytest_configure(config):
-    config.addinivalue_line("markers", "release: the former name of `long`")
-
-def pytest_runtest_setup(item):
-    if reason := inapplicable("processes", item.path.stem, item.originalname):
-        pytest.skip(reason)
 """
 
 
 @pytest.fixture(scope="module")
 def released_contract(sources: Sources, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A folder with the release's contract, and today's fixtures, which can start the server."""
+    """A folder with the release's contract and fixtures, which can start today's server."""
     sources(LATEST)  # skips the test in a copy without history
     folder = tmp_path_factory.mktemp("contract")
-    shutil.copytree(ROOT / "tests" / "support", folder / "tests" / "support")
-    shutil.copy(ROOT / "tests" / "conftest.py", folder / "tests")
-    shutil.copy(ROOT / "pyproject.toml", folder)
-    for files in (LATEST, "tests/__init__.py", "tests/contract"), EXCEPTIONS:
-        archive = subprocess.check_output(["git", "archive", *files], cwd=ROOT)
-        with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
-            unpack(tar, folder)
-    (folder / "tests" / "contract" / "conftest.py").write_text(
-        CONFTEST.format(sources=str(sources(LATEST)))
-    )
+    archive = subprocess.check_output(["git", "archive", LATEST, *FILES], cwd=ROOT)
+    with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
+        unpack(tar, folder)
+    with (folder / "tests" / "contract" / "conftest.py").open("a", encoding="utf-8") as file:
+        file.write(CONFTEST.format(sources=str(sources(LATEST))))
     return folder
 
 
@@ -62,7 +53,7 @@ def test_the_contract_of_the_latest_release_passes_through_three_processes(
     files = sorted((released_contract / "tests" / "contract").glob(modules))
     assert files
     target = "--target=processes", "--kind=default", f"--server={TODAY}", "--replay=0"
-    selection = "-m", "backend"
+    selection = "-m", "not stress", "-k", "processes"
     done = subprocess.run(
         [sys.executable, "-m", "pytest", "-q", *target, *selection, *files],
         env={**os.environ, **FEW_PLUGINS, "PYTHONPATH": str(sources(LATEST))},
