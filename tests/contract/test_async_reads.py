@@ -72,7 +72,7 @@ def test_an_awaited_database_may_be_entered(data_dir: Path) -> None:
 
 PLAIN = {"Database": ["store"], "Store": ["read", "read_all", "streams", "follow"]}
 PLAIN["Store"] += ["consume", "parked", "resolve", "plain"]
-PLAIN["Database"].append("audit")
+PLAIN["Database"] += ["audit", "sql"]
 
 
 @pytest.mark.parametrize("kind", PLAIN)

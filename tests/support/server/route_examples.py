@@ -66,7 +66,7 @@ class Tour:
             "list_parked": {"params": name},
             "list_types": {},
             "list_streams": {},
-            "run_sql": {"json": {"sql": "SELECT * FROM events"}},
+            "run_sql": {"json": {"sql": "SELECT * FROM events ORDER BY position"}},
             "verify_store": {},
             "list_clients": {},
             "list_workers": {},
