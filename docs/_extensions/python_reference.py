@@ -96,6 +96,8 @@ def resolve_in_guide(code):
 
 def link_guide(app, doctree):
     """Link the public names in a page's inline code."""
+    if app.env.docname == "changelog":  # it also names what no longer exists
+        return
     unlinked = nodes.reference, nodes.title, addnodes.pending_xref, addnodes.desc
     for literal in list(doctree.findall(nodes.literal)):
         ancestor = literal.parent
