@@ -28,7 +28,7 @@ _VARYING = re.compile(
     r'|(?<="lease":")[^"]+|\b0\.\d\.0\b'
 )
 _MEASURED = re.compile(
-    r'"(pid|calls|trash_until|lag_s|file_bytes|figures|machine)":([\d.e-]+|null|\{.*?\})'
+    r'"(pid|calls|trash_until|lag_s|file_bytes|figures|machine|created)":([\d.e-]+|null|\{.*?\})'
 )
 _HEADERS = "content-type", "etag", "cache-control", "allow", "www-authenticate"
 
