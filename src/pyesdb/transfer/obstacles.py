@@ -47,7 +47,7 @@ class Obstacles:
     def __init__(self, layout: Layout, names: Sequence[str], rows: Sequence[Cells]) -> None:
         self.texts: list[str] = []
         self.options: dict[str, Any] = {}
-        self._given, self._rows = layout, rows
+        self._requested, self._rows = layout, rows
         self._names = [name for name in dict.fromkeys(map(normalise_name, names)) if name]
         if not set(map(normalise_name, layout.named_columns)).issubset(self._names):
             return  # an option is mistyped, so added options would not help
@@ -64,24 +64,24 @@ class Obstacles:
     @property
     def layout(self) -> Layout:
         """The layout with the suggested options."""
-        given, options = self._given, self.options
+        requested, options = self._requested, self.options
         return Layout(
-            given.columns | options.get("columns", {}),
-            given.ignore_columns + options.get("ignore_columns", []),
-            options.get("time_zone", given.time_zone),
-            options.get("store_by", given.store_by),
-            options.get("prefix", given.prefix),
+            requested.columns | options.get("columns", {}),
+            requested.ignore_columns + options.get("ignore_columns", []),
+            options.get("time_zone", requested.time_zone),
+            options.get("store_by", requested.store_by),
+            options.get("prefix", requested.prefix),
         )
 
     def _check_tenants(self, *, is_own_table: bool) -> None:
-        given = self._given
-        if given.store_by and not given.prefix:
-            tenants = {str(row.value(normalise_name(given.store_by))) for row in self._rows}
+        requested = self._requested
+        if requested.store_by and not requested.prefix:
+            tenants = {str(row.value(normalise_name(requested.store_by))) for row in self._rows}
             if any(_has_store_id(_PREFIX, name) > _has_store_id("", name) for name in tenants):
                 self.texts.append("The tenants need a prefix to become store ids.")
                 self.options["prefix"] = _PREFIX
-        elif is_own_table and not given.store_by:
-            for name in sorted(set(given.to_fields(self._names)).intersection(TENANT_FIELDS)):
+        elif is_own_table and not requested.store_by:
+            for name in sorted(set(requested.to_fields(self._names)).intersection(TENANT_FIELDS)):
                 self.texts.append(f"The column {name!r} probably divides the table into tenants.")
                 self.options |= {"store_by": name, "prefix": _PREFIX}
 
