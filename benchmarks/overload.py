@@ -1,36 +1,41 @@
 """How much useful work a server does at three times its capacity, beside the latest release.
 
-    .venv/bin/python -m benchmarks.overload [--seconds N] [--timeout N] [--only-current] [LOAD ...]
+    .venv/bin/python -m benchmarks.overload [--processes N | --cluster] [--only-current] [LOAD ...]
 
 Sixteen patient callers measure the capacity. Then calls arrive at three times that rate, whatever
 the server answers, and each gives up after its timeout. The figure is the answers in time for each
 second of the server's CPU, as a share of the patient callers' figure. Exits with 1 if the working
 tree's share is below one half, or if the load was not reached. Linux only.
+
+`http-append-1` misses that share, for the reason in server/DESIGN.md.
 """
 
 import argparse
 import asyncio
 import json
-import os
-import subprocess
 import sys
 import tempfile
 import time
 from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from functools import partial
 from itertools import cycle
 from pathlib import Path
 from typing import Any, NamedTuple
+from urllib.parse import urlsplit
 
 from msgspec.structs import replace
 
 import pyesdb
-from benchmarks.measuring.processes import processor
+from benchmarks.contestants.nodes import nodes
+from benchmarks.contestants.served import server_process
+from benchmarks.measuring.processes import processor, with_children
 from benchmarks.measuring.releases import CURRENT, LATEST, extract
 from pyesdb.api import appending
 from pyesdb.client.calls import call_async
 from pyesdb.model.calls.queries import ContinueRead, ReadStream
+from pyesdb.model.commands import append_events
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.platform.resources import raise_descriptor_limit
 from pyesdb.wire import codec
@@ -46,7 +51,8 @@ LOADS = (
     "native-append-100",
     "kurrent-read",
 )
-"""A protocol, and a read of one page or an append of so many events."""
+"""A protocol, and a read of one page or an append of so many events. Native appends of one event
+are missing: more callers share more commits, so three times the rate is no overload."""
 
 Call = Callable[[float], Awaitable[str]]
 """Makes one call with a timeout. Returns "ok", or the name of a failure."""
@@ -68,23 +74,19 @@ def build_events(count: int) -> list[pyesdb.NewEvent]:
 
 
 @contextmanager
-def serve(source: Path) -> Generator[tuple[int, int]]:
-    """Run a server with one stream to read. Yields its port and its pid."""
-    with tempfile.TemporaryDirectory() as folder:
-        options = "--port", "0", "--data", folder, "--insecure", "--kurrent", "--log-level", "error"
-        with subprocess.Popen(
-            [sys.executable, "-m", "pyesdb.cli", "serve", "--json", *options],
-            stdout=subprocess.PIPE,
-            env={**os.environ, "PYTHONPATH": str(source)},
-        ) as server:
-            try:
-                assert server.stdout is not None
-                url = json.loads(server.stdout.readline())["url"]
-                with pyesdb.open(url) as db:
-                    db.store().append("page", build_events(PAGE_EVENTS))
-                yield int(url.rpartition(":")[2]), server.pid
-            finally:
-                server.kill()
+def run_server(folder: Path, source: Path, processes: int) -> Generator[tuple[str, list[int]]]:
+    """Yield the address of a server, and the ids of its processes."""
+    options, prefix = ("--insecure", "--kurrent"), ["env", f"PYTHONPATH={source}"]
+    with server_process(folder, *options, prefix=prefix, processes=processes) as (url, pid):
+        yield url, with_children(pid)
+
+
+@contextmanager
+def run_cluster(folder: Path, source: Path) -> Generator[tuple[str, list[int]]]:
+    """Yield the address of one of three nodes, and the ids of all their processes."""
+    with nodes(folder, source) as cluster:
+        pids = [pid for node in cluster.nodes for pid in with_children(node.process.pid)]
+        yield cluster.nodes[0].url, pids
 
 
 @asynccontextmanager
@@ -131,10 +133,13 @@ async def call_native(port: int, events: int = 0) -> AsyncGenerator[Call]:
         openings = [pyesdb.open_async(f"pyesdb://127.0.0.1:{port}") for _ in range(8)]
         stores: list[Any] = [(await stack.enter_async_context(db)).store() for db in openings]
         turns = cycle([await store._store() for store in stores])
-        command = appending.append_many(stores[0]._place, parts, None, None, None)
+        [part] = appending.append_many(stores[0]._place, parts, None, None, None).appends
 
         async def append(timeout_s: float) -> str:
-            await next(turns).submit(replace(command, id=uuid7_bytes()), timeout_s)
+            # In the same stream, the same events would be a retry, which stores nothing.
+            id_ = uuid7_bytes()
+            command = append_events(id_, [replace(part, stream=id_.hex())])
+            await next(turns).submit(command, timeout_s)
             return "ok"
 
         async def read(timeout_s: float) -> str:
@@ -190,7 +195,7 @@ async def call_kurrent(port: int) -> AsyncGenerator[Call]:
     writer.close()
 
 
-async def measure(call: Call, pid: int, seconds: float, patience_s: int) -> Result:
+async def measure(call: Call, pids: list[int], seconds: float, patience_s: int) -> Result:
     """Measure the capacity, then the overload after it has settled for three timeouts."""
     outcomes = Counter[str]()
 
@@ -217,25 +222,27 @@ async def measure(call: Call, pid: int, seconds: float, patience_s: int) -> Resu
         return calls / elapsed_s
 
     assert await call(PATIENT_S) == "ok"
-    began, cpu_s = time.monotonic(), processor(pid)
-    await asyncio.gather(*(repeat(began + seconds / 3) for _ in range(CALLERS)))
+    began, cpu_s = time.monotonic(), sum(map(processor, pids))
+    await asyncio.gather(*(repeat(began + seconds / 2) for _ in range(CALLERS)))
     capacity = outcomes["ok"] / (time.monotonic() - began)
-    usual = outcomes["ok"] / (processor(pid) - cpu_s)
+    usual = outcomes["ok"] / (sum(map(processor, pids)) - cpu_s)
     async with asyncio.TaskGroup() as tasks:
         await offer(tasks, FACTOR * capacity, 3 * patience_s)
         outcomes.clear()
-        cpu_s = processor(pid)
+        cpu_s = sum(map(processor, pids))
         rate = await offer(tasks, FACTOR * capacity, seconds)
-        share = outcomes["ok"] / (processor(pid) - cpu_s) / usual
+        share = outcomes["ok"] / (sum(map(processor, pids)) - cpu_s) / usual
         return Result(capacity, rate / capacity, share, dict(outcomes))
 
 
-async def run_load(load: str, port: int, pid: int, seconds: float, timeout_s: int) -> Result:
+async def run_load(load: str, url: str, pids: list[int], seconds: float, timeout_s: int) -> Result:
     """Measure one of `LOADS`."""
+    async with pyesdb.open_async(url) as db:
+        await db.store().append("page", build_events(PAGE_EVENTS))
     protocol, _, *events = load.split("-")
     connect: Any = {"http": call_http, "native": call_native, "kurrent": call_kurrent}[protocol]
-    async with connect(port, *map(int, events)) as call:
-        return await measure(call, pid, seconds, timeout_s)
+    async with connect(urlsplit(url).port, *map(int, events)) as call:
+        return await measure(call, pids, seconds, timeout_s)
 
 
 def main() -> int:
@@ -245,20 +252,29 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, default=24)
     parser.add_argument("--timeout", type=int, default=2)
     parser.add_argument("--only-current", action="store_true")
+    deployment = parser.add_mutually_exclusive_group()
+    deployment.add_argument("--processes", type=int, default=1)
+    deployment.add_argument("--cluster", action="store_true", help="load one of three nodes")
     options, is_met = parser.parse_args(), True
     if unknown := set(options.loads) - set(LOADS):
         parser.error(f"Unknown loads: {', '.join(sorted(unknown))}")
+    if options.cluster and "kurrent-read" in options.loads:
+        parser.error("With --cluster, name the loads. Its nodes cannot serve kurrent-read.")
+    serve = run_cluster if options.cluster else partial(run_server, processes=options.processes)
     raise_descriptor_limit()
     with tempfile.TemporaryDirectory() as folder:
         sources = {} if options.only_current else {LATEST: extract(LATEST, Path(folder))}
         for load in options.loads:
             for name, source in (sources | {"current": CURRENT}).items():
-                with serve(source) as (port, pid):
+                with (
+                    tempfile.TemporaryDirectory() as data,
+                    serve(Path(data), source) as (url, pids),
+                ):
                     result = asyncio.run(
-                        run_load(load, port, pid, options.seconds, options.timeout)
+                        run_load(load, url, pids, options.seconds, options.timeout)
                     )
                 print(
-                    f"{load:<16} {name:<9} {result.share:4.0%} at {result.factor:.1f} times "
+                    f"{load:<17} {name:<9} {result.share:4.0%} at {result.factor:.1f} times "
                     f"{result.capacity:,.0f} calls/s  {result.outcomes}",
                     flush=True,
                 )
