@@ -22,6 +22,7 @@ from pyesdb.client.link import OutgoingCall
 from pyesdb.server.calls import overload, quotas
 from pyesdb.server.calls.overload import MODEST_CALLS
 from pyesdb.server.monitoring import rejections
+from pyesdb.wire import codec
 from tests.support.crash.faults import Gate
 from tests.support.kurrent.in_process import kurrent
 from tests.support.kurrent.raw import STREAMS, RawClient, framed, messages, proposed
@@ -257,6 +258,22 @@ def test_consumers_and_operators_get_the_queries_that_they_need(
     assert not count_rejections(server)
 
 
+def test_dropped_reads_prolong_the_overload_and_dropped_appends_are_not_decoded(
+    token: str, server: Serving, flood: Any, stopped: StoppedClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(overload, "SURPLUS", 1)
+    with pyesdb.open(server.url(token)) as client:
+        (store := client.store()).append("s", NewEvent("E"))
+        flood()
+        monkeypatch.delattr(codec, "decode_command")
+        for size in 1, 100_000:
+            stopped.now += 0.6 * overload.OVERLOAD_S
+            with pytest.raises(pyesdb.DeadlineExceeded, match="is overloaded"):
+                store.read_all().to_list()
+            with pytest.raises(pyesdb.DeadlineExceeded, match="is overloaded"):
+                store.append("s", NewEvent("E", "x" * size))
+
+
 def test_a_stored_deletion_is_not_reported_as_refused(
     token: str, server: Serving, flood: Any
 ) -> None:
@@ -339,6 +356,17 @@ def test_urgent_queries_overtake_others_but_do_not_starve_them() -> None:
             queue.put(partial(order.append, kind), is_urgent=kind == "u")
         released.set()
     assert "".join(order) == "u" * quotas.URGENT_IN_A_ROW + "ouo"
+
+
+@pytest.mark.parametrize(("turn_s", "starts"), [(0, 4), (3600, 1)])
+def test_a_thread_takes_further_work_only_until_its_turn_ends(turn_s: float, starts: int) -> None:
+    started, done = list[quotas.Work](), list[int]()
+    queue = quotas._WorkQueue(lambda: 1, started.append, turn_s)
+    for n in range(4):
+        queue.put(partial(done.append, n))
+    for thread in started:
+        thread()
+    assert (done, len(started)) == ([0, 1, 2, 3], starts)
 
 
 def test_refused_connections_are_counted_and_leave_the_console_after_minutes(

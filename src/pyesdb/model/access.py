@@ -86,8 +86,11 @@ def has_token(text: str) -> bool:
 
 def mask_secrets(text: str) -> str:
     """Mask the tokens in a text, and the secrets in its addresses. Placeholders stay."""
-    text = _SECRET_SETTING.sub(r"\1***", text)
-    text = _DATABASE_ADDRESS.sub(lambda match: f"{match[1]}***@" if match[2] else match[0], text)
+    # These two patterns are slow, and an overloaded server masks each of its refusals.
+    if "=" in text:
+        text = _SECRET_SETTING.sub(r"\1***", text)
+    if "@" in text:
+        text = _DATABASE_ADDRESS.sub(lambda m: f"{m[1]}***@" if m[2] else m[0], text)
     return _TOKEN.sub("***", _PASSWORD_IN_URL.sub(r"\1***@", text))
 
 

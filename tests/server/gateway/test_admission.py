@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import pyesdb
-from pyesdb.server.calls.overload import MISSES, MODEST_CALLS, OVERLOAD_S, OverloadDetector
+from pyesdb.server.calls.overload import MISSES, MODEST_CALLS, OVERLOAD_S, SURPLUS, OverloadDetector
 from pyesdb.server.gateway.admission import RUNNING_MIN, Admission, Ticket
 from pyesdb.server.monitoring.rejections import RejectionCounter
 from tests.support.server.overload import PATIENCE_S, StoppedClock, begin_overload, stopped
@@ -119,6 +119,38 @@ def test_a_request_is_refused_after_half_of_its_timeout_or_of_the_usual_patience
     requests.finish_running()
     assert list(requests.started) == [*range(MODEST_CALLS), 40, 41]
     assert +requests.rejections.totals == {"overload": 40 - MODEST_CALLS}
+
+
+@pytest.mark.parametrize(
+    ("refused", "timeout_s", "goes_on"),
+    [(SURPLUS, PATIENCE_S, True), (SURPLUS - 1, PATIENCE_S, False), (SURPLUS, None, False)],
+    ids=["many are refused", "few are refused", "the timeouts are guessed"],
+)
+def test_an_overload_goes_on_only_while_the_refused_requests_would_surely_be_late(
+    requests: Requests, stopped: StoppedClock, refused: int, timeout_s: float | None, goes_on: bool
+) -> None:
+    begin_overload(requests.overload)
+    requests.send(MODEST_CALLS + refused, timeout_s=timeout_s)
+    stopped.now += PATIENCE_S / 2
+    begin_overload(requests.overload)
+    stopped.now += 0.9 * OVERLOAD_S
+    requests.send(1, timeout_s=timeout_s)
+    assert len(requests.refused) == refused
+    stopped.now += 0.9 * OVERLOAD_S
+    assert requests.overload.is_active == goes_on
+    stopped.now += 0.2 * OVERLOAD_S
+    assert not requests.overload.is_active
+
+
+@pytest.mark.parametrize(("refused_of_five", "goes_on"), [(2, False), (3, True)])
+def test_started_calls_offset_the_refused_ones(
+    requests: Requests, stopped: StoppedClock, refused_of_five: int, goes_on: bool
+) -> None:
+    begin_overload(requests.overload)
+    for n in range(3000):
+        stopped.now += OVERLOAD_S / 1000
+        requests.overload.record_decision(is_refused=n % 5 < refused_of_five)
+    assert requests.overload.is_active == goes_on
 
 
 def test_after_an_overload_the_queued_requests_start_in_order(

@@ -15,7 +15,6 @@ from pyesdb.embedded.store import EmbeddedStore
 from pyesdb.engine.node import full_disk
 from pyesdb.engine.store.writing.group_commit import WriteQueue
 from pyesdb.engine.store.writing.pending import RemoteCall, outcome_unknown
-from pyesdb.model import limits
 from pyesdb.model.calls.outcomes import Outcome, Refused
 from pyesdb.model.calls.validation import admit
 from pyesdb.model.commands import AppendEvents, Command
@@ -61,18 +60,18 @@ class ClientCommands:
         An append with `created` needs another right, so it is always checked.
         """
         checked_store: EmbeddedStore | None = None
-        overload = self._client.share.overload
-        is_overloaded = overload.is_active or overload.backlogs
+        is_overloaded = self._client.share.overload.limits_appends
         for call in calls:
             message = call.message
             try:
                 if call.is_large:
                     call.run_on_thread(self._admit_large)
                     continue
-                command = codec.decode_command(call.message.body)
-                is_append = type(command) is AppendEvents and not command.created
-                if is_append and is_overloaded:  # never an ack, whose loss would cause more work
+                # Never drop an ack, whose loss would cause more work.
+                if is_overloaded and codec.is_append(message.body):
                     call.drop_if_late()
+                command = codec.decode_command(message.body)
+                is_append = type(command) is AppendEvents and not command.created
                 if (
                     is_append
                     and checked_store is not None
@@ -89,9 +88,10 @@ class ClientCommands:
                 call.fail(error)
 
     def _admit_large(self, call: ClientCall) -> None:
-        command = codec.decode_command(call.message.body)
-        if command.__class__ is AppendEvents:
+        overload = self._client.share.overload
+        if overload.limits_appends and codec.is_append(call.message.body):
             call.drop_if_late()
+        command = codec.decode_command(call.message.body)
         call.run_on_loop(self._route, _check_command(call, command))
 
     def _route(self, call: ClientCall, command: Command) -> EmbeddedStore | None:
@@ -146,11 +146,10 @@ class ClientCommands:
         client, queue = self._client, store.runtime.queue
         if call.message.trace:
             command = store.attach_trace(command, call.message.trace_context)
-        if call.accepted_at and not call.place:
+        if call.checked_at and not call.place:
             call.place = client.share.overload.on_append_queued(call.message.store)
         call.pending = queued = _QueuedCommand(call, store, command, self._on_settled)
-        remaining_s = min(call.message.left_ms / 1000, limits.TIMEOUT_MAX_S)
-        client.deadlines.add(call, client.loop.time() + remaining_s)
+        client.deadlines.add(call, client.loop.time() + call.timeout_s)
         if isinstance(queue, WriteQueue) and queue.is_idle and (loop := client.get_free_loop()):
             queue.batch_size = client.share.batch_size
             queue.post_alone(queued, loop.run_outside)
@@ -209,7 +208,7 @@ def _submit(call: ClientCall, command: Command) -> None:
     """On a thread: run a command that may need the reserved disk space."""
     store = call.store()
     command = store.attach_trace(command, call.message.trace_context)
-    call.client.post(_answer, call, store, store.submit(command, call.message.left_ms / 1000))
+    call.client.post(_answer, call, store, store.submit(command, call.timeout_s))
 
 
 def _answer_all(commands: list[_QueuedCommand]) -> None:

@@ -3,7 +3,7 @@
 Invariants:
 - An overload begins only after calls have missed their deadlines. A long queue is not enough, so a
   burst that fits into its timeouts is never refused.
-- A refusal does not prolong an overload.
+- Refusals prolong an overload only while they outnumber the calls that start.
 - A token with at most `MODEST_CALLS` calls in flight is never refused, however slow the server is.
 """
 
@@ -21,12 +21,14 @@ MISSES, OVERLOAD_S = 4, 10.0
 """A token is overloaded while this many of its calls have missed their deadlines in this time."""
 MISS_GAP_S = 0.25
 """Closer misses count as one, because a pause or a client's crash ends many calls at once."""
+SURPLUS = 64
+"""An overload is prolonged whenever this many more calls have been refused than started."""
 PATIENCE_MIN_S = 0.5
 """A caller that leaves sooner, and before its deadline, has not left because the server is slow."""
 DELIVERY_S = 0.05
 """The time that a call and its answer are assumed to spend in the network and in the client."""
-READ_FACTOR, READ_MAX_S = 8, 1.0
-"""A read is assumed to take this many times as long as a first page, but at most this long."""
+READ_MAX_S = 1.0
+"""In an overload, a read is assumed to need half of its timeout, but at most this long."""
 APPEND_FACTOR, APPEND_FACTOR_AFTER = 2.0, 1.25
 """The safety factors of an append's estimate, during an overload and after it. The server cannot
 see how long a call has waited in a socket."""
@@ -39,6 +41,15 @@ def is_missed(waited_s: float, timeout_s: float | None, *, has_left: bool) -> bo
     if has_left:
         return waited_s >= min(PATIENCE_MIN_S, (timeout_s or float("inf")) - DELIVERY_S)
     return timeout_s is not None and waited_s > timeout_s
+
+
+def estimate_read(timeout_s: float) -> float:
+    """Return the seconds until a read that starts now has been of use to its caller.
+
+    The duration of its first query would be too short. The server sees neither how many pages
+    follow, nor how long each of them waits in a busy client.
+    """
+    return max(DELIVERY_S, min(timeout_s / 2, READ_MAX_S))
 
 
 def was_dropped(error: BaseException | None) -> bool:
@@ -64,7 +75,7 @@ class OverloadDetector:
         self._misses: deque[tuple[float, float]] = deque(maxlen=MISSES)
         """When each of the last missed calls ended, and how long it had waited."""
         self._ends_at = 0.0
-        self._query_s = 0.0
+        self._surplus = 0
         self.backlogs: dict[str, _AppendBacklog] = {}
         """By store. A backlog is limited until it is empty, or it would grow again at once."""
         self.patience_s = PATIENCE_MIN_S
@@ -74,6 +85,11 @@ class OverloadDetector:
     def is_active(self) -> bool:
         """True if the token is overloaded."""
         return monotonic() < self._ends_at
+
+    @property
+    def limits_appends(self) -> bool:
+        """True during an overload, and until its backlogs are empty."""
+        return bool(self.backlogs) or self.is_active
 
     def count(self, reason: Reason) -> None:
         """Count a call or connection of this token that was not served."""
@@ -86,16 +102,18 @@ class OverloadDetector:
             return
         self._misses.append((now, waited_s))
         if len(self._misses) == MISSES:
-            self._ends_at = self._misses[0][0] + OVERLOAD_S
+            self._ends_at = max(self._ends_at, self._misses[0][0] + OVERLOAD_S)
             self.patience_s = max(PATIENCE_MIN_S, median(waited for _, waited in self._misses))
 
-    def estimate_query(self) -> float:
-        """Return the seconds until a query that starts now has been of use to its caller."""
-        return DELIVERY_S + min(READ_FACTOR * self._query_s, READ_MAX_S)
+    def record_decision(self, *, is_refused: bool) -> None:
+        """Record that a queued call with a known timeout has started, or was refused.
 
-    def on_query_ended(self, work_s: float) -> None:
-        """Record how long a query took after it had left the queue."""
-        self._query_s += WEIGHT * (min(work_s, READ_MAX_S) - self._query_s)
+        A queued call is refused after at least half of its timeout. If that happens to most calls,
+        they would outlast their whole timeout without the refusals. So the overload goes on.
+        """
+        self._surplus = max(0, self._surplus + (1 if is_refused else -1))
+        if self._surplus >= SURPLUS and self.is_active:
+            self._surplus, self._ends_at = 0, monotonic() + OVERLOAD_S
 
     def estimate_append(self, store_id: str) -> float:
         """Return the seconds until an append that is queued now is answered."""

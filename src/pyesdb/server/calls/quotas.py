@@ -73,9 +73,15 @@ _start_thread = partial(spawn_thread, "pyesdb-job")
 
 
 class _WorkQueue:
-    """A queue of work with limited concurrency."""
+    """A queue of work with limited concurrency.
 
-    def __init__(self, max_running: Callable[[], int], start: Callable[[Work], object]) -> None:
+    A thread takes further work for `turn_s`, because a change of threads costs more than a refusal.
+    """
+
+    def __init__(
+        self, max_running: Callable[[], int], start: Callable[[Work], object], turn_s: float = 0.0
+    ) -> None:
+        self._turn_s = turn_s
         self._max_running = max_running
         self._start = start
         self._mutex = threading.Lock()
@@ -123,16 +129,17 @@ class _WorkQueue:
 
     def _run(self, work: Work) -> None:
         next_work: Work | None = work
+        turn_end = time.perf_counter() + self._turn_s
         while next_work is not None:
             try:
                 next_work()
             except Exception:  # noqa: BLE001  (an executor would hide the error)
                 logger.exception("Work on a server thread failed.")
             finally:
-                next_work = self._start_next()
+                next_work = self._start_next(turn_end)
 
-    def _start_next(self) -> Work | None:
-        """Start the next queued work. If no thread can be started, return the work instead."""
+    def _start_next(self, turn_end: float) -> Work | None:
+        """Start the next queued work, or return it if this thread must run it."""
         with self._mutex:
             is_urgent = self._urgent and self._urgent_streak < URGENT_IN_A_ROW
             self._urgent_streak = self._urgent_streak + 1 if is_urgent else 0
@@ -142,9 +149,11 @@ class _WorkQueue:
             if next_work is None:
                 self._running -= 1
                 return None
+        if time.perf_counter() < turn_end:
+            return next_work
         try:
             self._start_once(next_work)  # queues behind other tokens' work
-        except RuntimeError:
+        except RuntimeError:  # no thread can be started
             return next_work
         return None
 
@@ -189,7 +198,7 @@ class Share:
     ) -> None:
         self._recent = recent
         self.overload = overload or OverloadDetector(RejectionCounter(), "")
-        self.queries = _WorkQueue(self._max_concurrent_queries, pool.submit)
+        self.queries = _WorkQueue(self._max_concurrent_queries, pool.submit, STEP_S)
         self.opening_queries = _WorkQueue(
             lambda: max(1, self._max_concurrent_queries() - 1), pool.submit
         )

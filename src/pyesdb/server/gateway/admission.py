@@ -73,8 +73,10 @@ class Ticket:
         admission.in_flight += 1
         if admission.queued or admission.overload.is_active:
             self._queue = admission.choose_queue(store_id, writes=writes)
-            if not await self._queue.wait(self, self._timeout_s or WAIT_MAX_S):
-                self._is_refused = True
+            self._is_refused = not await self._queue.wait(self, self._timeout_s or WAIT_MAX_S)
+            if self._timeout_s:
+                admission.overload.record_decision(is_refused=self._is_refused)
+            if self._is_refused:
                 raise Unavailable(
                     "The server is overloaded: this token sends more requests than it can answer "
                     "in time. This attempt has stored nothing. Try again later, and send fewer at "
