@@ -1,13 +1,11 @@
 #!/bin/sh
-# install-nats.sh [DIR [VERSION]]: puts the program nats-server into DIR (default: /usr/local/bin), on Debian.
-# With a VERSION, such as 2.15 or 2.15.1, it refuses any other one.
+# install-nats.sh [DIR]: puts the program nats-server into DIR (default: /usr/local/bin), on Debian.
 # Debian's stable release has an older one than a cluster needs, so the package is taken from a newer
 # release, whose signature apt checks. Nothing else is installed, and only DIR must be writable.
 set -eu
 release=forky
 keyring=/usr/share/keyrings/debian-archive-keyring.gpg
 target=${1:-/usr/local/bin}
-wanted=${2:-}
 
 if [ ! -w "$target" ]; then
     echo "Cannot write to $target: name another directory, or use sudo." >&2
@@ -44,16 +42,5 @@ apt() {
 apt update
 apt download nats-server
 dpkg-deb --extract nats-server_*.deb package
-found=$(package/usr/*bin/nats-server --version)
-echo "$found"
-case "$found" in
-*" v$wanted" | *" v$wanted".*) ;;
-*)
-    if [ -n "$wanted" ]; then
-        echo "Debian now has $found, not $wanted, so nothing was installed. To use that untested" \
-            "version in the image, build it with --build-arg NATS_VERSION=VERSION." >&2
-        exit 1
-    fi
-    ;;
-esac
+package/usr/*bin/nats-server --version
 install -m 755 package/usr/*bin/nats-server "$target/nats-server"

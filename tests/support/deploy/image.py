@@ -2,6 +2,7 @@
 
 The Containerfile's build stage runs on this machine, with the same version of Python, and with
 its paths moved into a temporary folder. The last stage only provides the variables and the command.
+The nats-server of the tests stands in for the program in the image `nats`.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import subprocess
 from pathlib import Path
 from typing import NamedTuple
 
+from pyesdb.cluster.nats.process import find_program
 from tests.support.deploy.files import ROOT, read_instructions
 
 _PATHS = re.compile(r"(?<![\w/])(/source|/data|/etc/pyesdb|/var/lib/pyesdb)\b")
@@ -36,7 +38,7 @@ class Image(NamedTuple):
 def build_image(folder: Path) -> Image:
     """Run the build stage, which installs the package from its index like any user."""
     instructions, installation = read_instructions(), folder / "pyesdb"
-    first, last = [number for number, (name, _) in enumerate(instructions) if name == "FROM"]
+    _, first, last = [number for number, (name, _) in enumerate(instructions) if name == "FROM"]
     (version,) = re.findall(r"^python:(3\.\d+)", instructions[first][1])
     python = subprocess.check_output([ROOT / "tools" / "other-python.sh", version], text=True)
     (folder / "bin").mkdir()
@@ -46,11 +48,10 @@ def build_image(folder: Path) -> Image:
     environment.pop("PYTHONPATH", None)
     for name, arguments in instructions[first + 1 : last]:
         line = relocate(arguments, folder, installation)
-        if name == "COPY":
+        if name == "COPY" and line.startswith("--from=nats /nats-server "):
+            shutil.copy(find_program()[0], line.split()[-1])
+        elif name == "COPY":
             _copy(*line.split())
-        elif name == "ARG":
-            variable, _, default = line.partition("=")
-            environment[variable] = default
         else:
             assert name == "RUN"
             subprocess.run(["sh", "-ec", line], env=environment, cwd=folder, check=True)

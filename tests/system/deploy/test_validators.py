@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from pyesdb.cluster.nats.process import OLDEST, TESTED
 from tests.support.deploy.files import DEPLOY, ROOT, read_instructions, read_yaml, run_tool
 
 pytestmark = pytest.mark.long
@@ -23,6 +24,13 @@ def test_the_dockerignore_file_allows_exactly_the_files_that_the_containerfile_c
     sources = {path for words in copies if words[0][:2] != "--" for path in words[:-1]}
     lines = (ROOT / ".dockerignore").read_text().splitlines()
     assert {line[1:] for line in lines if line.startswith("!")} == sources
+
+
+def test_the_image_pins_a_release_of_nats_server_that_a_node_accepts_without_a_warning() -> None:
+    version = dict(read_instructions())["ARG"].removeprefix("NATS_VERSION=")
+    major, minor, patch = map(int, version.split("."))
+    assert (major, minor, patch) >= OLDEST
+    assert (major, minor) == TESTED
 
 
 def test_the_compose_file_is_valid() -> None:
