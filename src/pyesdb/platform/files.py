@@ -235,6 +235,13 @@ def copy_permissions(source: Name, descriptor: int) -> None:
             os.fchmod(descriptor, os.stat(source).st_mode & 0o666)
 
 
+def restrict_to_owner(path: Name) -> None:
+    """Let only its owner use a file, if possible. On Windows, it inherits its permissions."""
+    if sys.platform != "win32":
+        with suppress(OSError):  # some file systems have no permissions
+            os.chmod(path, 0o600)
+
+
 def belongs_to_another_user(status: os.stat_result) -> bool:
     """Return True if another user owns a file. False on Windows, where `stat` reports no owner."""
     return sys.platform != "win32" and status.st_uid != os.geteuid()

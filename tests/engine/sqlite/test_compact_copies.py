@@ -11,7 +11,6 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.engine.sqlite import backup
-from pyesdb.engine.sqlite.connection import FileConnection
 from tests.support.waiting import until
 
 
@@ -28,29 +27,13 @@ def waiting(tmp_path: Path) -> Iterator[pyesdb.Database]:
         yield db
 
 
-@pytest.mark.parametrize("second_copies", [0, 1])
-def test_a_second_copy_is_written_only_if_checksums_are_missing(
-    waiting: pyesdb.Database, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, second_copies: int
-) -> None:
-    if second_copies:
-        monkeypatch.setattr(backup, "_enable_checksums", Mock())
-    monkeypatch.setattr(backup, "_create_target", create := Mock(wraps=backup._create_target))
-    waiting.backup_store("default", tmp_path / "b")
-    assert create.call_count == second_copies
-    assert b"needle" not in (tmp_path / "b").read_bytes()
-    assert waiting.restore_backup(tmp_path / "b", as_="again").verify().ok
-
-
-def test_a_backup_succeeds_if_sqlite_hides_the_file_of_a_vacuum(
+def test_a_backup_has_all_checksums_and_no_removed_data(
     waiting: pyesdb.Database, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    read = FileConnection.read
-
-    def read_only_main(connection: FileConnection, schema: str, *numbers: int) -> Any:
-        return read(connection, schema if schema == "main" else "unknown", *numbers)
-
-    monkeypatch.setattr(FileConnection, "read", read_only_main)
+    monkeypatch.setattr(backup, "_create_target", create := Mock(wraps=backup._create_target))
     waiting.backup_store("default", tmp_path / "b")
+    assert create.call_count == 0  # no second file
+    assert b"needle" not in (tmp_path / "b").read_bytes()
     assert waiting.restore_backup(tmp_path / "b", as_="again").verify().ok
 
 

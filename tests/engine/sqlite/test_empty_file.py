@@ -1,9 +1,13 @@
 """A file that is built in memory equals the one that SQLite writes through the checksum VFS."""
 
+import errno
 from pathlib import Path
+from unittest.mock import Mock
 
+import apsw
 import pytest
 
+import pyesdb
 from pyesdb.engine.machine.state import MACHINE_VERSION
 from pyesdb.engine.sqlite import files, pages
 from pyesdb.engine.sqlite.empty_file import write_empty_file
@@ -25,3 +29,14 @@ def test_the_content_equals_that_of_a_staging_file(tmp_path: Path, machine: int)
         files.create(staged, identity)
         assert pages.find_damaged(built, lambda *_: None, limit=1) == []
         assert without_counters(built) == without_counters(staged)
+        assert built.stat().st_mode == staged.stat().st_mode
+        built.unlink()
+
+
+def test_a_failed_write_names_its_cause(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(files, "write_pages", Mock(side_effect=apsw.CantOpenError()))
+    with pytest.raises(pyesdb.PyesdbError):  # the plain write succeeds, but lacks the checksums
+        write_empty_file(tmp_path / "first.db", {})
+    monkeypatch.setattr(files, "write_new", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+    with pytest.raises(pyesdb.DiskFull):
+        write_empty_file(tmp_path / "second.db", {})

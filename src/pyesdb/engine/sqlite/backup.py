@@ -10,14 +10,11 @@ Invariants: a copy has pages of one snapshot only, and no later commits; each pa
 import os
 import threading
 from collections.abc import Callable, Generator
-from contextlib import closing, suppress
+from contextlib import closing
 from pathlib import Path
-
-import apsw
 
 from pyesdb.engine.sqlite import cipher, files
 from pyesdb.engine.sqlite.errors import FAILURES, map_errors, system_errno, translate
-from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.engine.sqlite.statements import Row, statement
 from pyesdb.model.errors import Corrupt, Forked, PyesdbError, Unavailable
 from pyesdb.model.keys import Key
@@ -33,7 +30,6 @@ Steps = Generator[tuple[int, int]]
 STEP_PAGES = 256
 """Pages between two calls of a progress function: 1 MiB."""
 
-_PAGE_BYTES, _HEADER_BYTES = 4096, 100
 _POLL_S = 0.05
 _DENSE = "-dense"
 _SUFFIXES = ("", "-journal", "-wal", "-shm", _DENSE)
@@ -92,7 +88,8 @@ class FileSnapshot:
         """
         source = self.connection
         with map_errors(self.path):
-            total = (source.pragma("page_count") - source.pragma("freelist_count")) * _PAGE_BYTES
+            used_pages = source.pragma("page_count") - source.pragma("freelist_count")
+            total = used_pages * files.PAGE_BYTES
             source.execute("ROLLBACK; PRAGMA query_only=0").fetchall()
         try:
             yield from _vacuum_in_steps(source, target, total, encrypted=self.key is not None)
@@ -211,49 +208,20 @@ def _vacuum(
     source: files.FileConnection, target: Path, check: Callable[[], None], *, encrypted: bool
 ) -> None:
     """Write a compact copy into an empty file. An encrypted file has no checksums, but its key."""
-    if encrypted:
-        source.vacuum_into(target.absolute(), check=check)
-        return
-    _enable_checksums(source, target)
     source.vacuum_into(target.absolute(), check=check)
-    if _lacks_checksums(target):  # another version of SQLite may behave differently
-        rename(target, unchecked := Path(f"{target}{_DENSE}"))
-        with (
-            closing(files.open_raw(unchecked)) as raw,
-            closing(_create_target(target, None)) as new,
-        ):
-            run_steps(new.copy_from(raw, STEP_PAGES), lambda _, __: check())
-        delete_copy(unchecked)
+    if not encrypted:  # VACUUM writes most pages before the header, which enables their checksums
+        _add_checksums(target, check)
 
 
-def _enable_checksums(source: files.FileConnection, target: Path) -> None:
-    """Make the next VACUUM INTO write checksums from its first page on.
+def _add_checksums(path: Path, check: Callable[[], None]) -> None:
+    """Write each page of a file again, in place. `check` may raise to end the work."""
+    with path.open("rb") as file:
 
-    The checksum VFS starts when it sees a file's header, but VACUUM writes the header last, and
-    accepts only an empty file. So when VACUUM has opened the file, the VFS reads a header from it.
-    SQLite does not promise that this works, so the caller must check the copy.
-    """
-    with in_sqlite():
-        header = source.read("main", 0, 0, _HEADER_BYTES)[1]
+        def read_chunk() -> bytes:
+            check()
+            return file.read(STEP_PAGES * files.PAGE_BYTES)
 
-    def on_action(action: int, _: object, __: object, schema: str | None, ___: object) -> int:
-        if action == apsw.SQLITE_CREATE_TABLE and schema and not target.stat().st_size:
-            with target.open("r+b", buffering=0) as file:
-                file.write(header)
-                with suppress(apsw.Error, ValueError):
-                    source.read(schema, 0, 0, _HEADER_BYTES)
-                file.truncate(0)
-        return apsw.SQLITE_OK
-
-    source.authorizer = on_action
-
-
-def _lacks_checksums(path: Path) -> bool:
-    """Whether a page with content has zeros in the place of its checksum."""
-    missing = bytes(files.CHECKSUM_BYTES)
-    with path.open("rb", buffering=STEP_PAGES * _PAGE_BYTES) as file:
-        pages = iter(lambda: file.read(_PAGE_BYTES), b"")
-        return any(page.endswith(missing) and any(page) for page in pages)
+        files.write_pages(path, iter(read_chunk, b""))
 
 
 def delete_copy(path: Path) -> None:

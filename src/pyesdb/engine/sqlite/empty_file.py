@@ -1,12 +1,11 @@
-"""Builds the content of a new store's file in memory, so that creating a store opens no file.
+"""Builds a new store's file in memory, so that creating a store opens no connection.
 
-Each open and close takes longer the more files are open, because SQLite and apsw search lists of
-all of them. So the connections here have no file, and are reused.
+A connection must parse the schema, and its close takes longer the more connections are open,
+because apsw searches a list of all of them. So the connections here have no file, and are reused.
 """
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -15,27 +14,30 @@ import apsw
 from pyesdb.engine.sqlite import files, formats
 from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.sqlite.forking import in_sqlite
+from pyesdb.platform.files import restrict_to_owner
 
-_PAGE_SIZE, _VERSIONS, _WAL_VERSIONS = slice(16, 18), slice(18, 20), b"\2\2"
-"""Two fields of the header, and the value for WAL mode (sqlite.org/fileformat.html)."""
-_WORDS = struct.Struct("<II")
+_VERSIONS, _WAL_VERSIONS = slice(18, 20), b"\2\2"
+"""The header's two versions, and their values in WAL mode (sqlite.org/fileformat.html)."""
 
 _idle_connections: list[apsw.Connection] = []
 
 
 def write_empty_file(path: Path, identity: Mapping[str, int | str | bytes]) -> None:
-    """Write the unencrypted file that `files.create_staging` and `finish_staging` would write."""
+    """Write the unencrypted file that `files.create_staging` and `finish_staging` would write.
+
+    The file must not exist, and its folder must be accessible only to its owner.
+    """
     format_ = formats.format_for(int(identity.get("machine", files.MACHINE)))
     with map_errors(path):
         template = files.migrate_template(files.template(), format_)
         content = bytearray(_add_identity(template, format_, identity))
         content[_VERSIONS] = _WAL_VERSIONS
-        size = int.from_bytes(content[_PAGE_SIZE])
-        for start in range(0, len(content), size):
-            page = bytes(content[start : start + size])
-            if page != template[start : start + size]:
-                content[start : start + size] = _with_checksum(page)
-        files.write_new(path, bytes(content))
+        try:  # beside many open files, SQLite creates a file faster than it opens an existing one
+            files.write_pages(path, [bytes(content)])
+        except apsw.Error:  # it has no errno, so let a plain write name the cause, such as a quota
+            files.write_new(path, bytes(content))
+            raise
+        restrict_to_owner(path)
 
 
 def _add_identity(
@@ -51,13 +53,3 @@ def _add_identity(
         content = connection.serialize("main")
         _idle_connections.append(connection)  # not after an error, which may leave a transaction
     return content
-
-
-def _with_checksum(page: bytes) -> bytes:
-    """Return a page with the checksum that SQLite's checksum VFS expects in its last bytes."""
-    body = page[: -files.CHECKSUM_BYTES]
-    first = second = 0
-    for even, odd in _WORDS.iter_unpack(body):
-        first = (first + even + second) & 0xFFFFFFFF
-        second = (second + odd + first) & 0xFFFFFFFF
-    return body + _WORDS.pack(first, second)
