@@ -30,6 +30,8 @@ class Plan:
     effort: float
     cache: Path | None = None
     """Keeps what `prepared.tenants` creates for later runs."""
+    journey_s: float = 0.0
+    """The shortest round of a journey. Acks are stored late, which flatters a short round."""
 
 
 def quick(folder: Path, prepared: Path | None = None, cache: Path | None = None) -> Plan:
@@ -50,7 +52,7 @@ def quick(folder: Path, prepared: Path | None = None, cache: Path | None = None)
 
 
 def full(folder: Path, prepared: Path | None = None, cache: Path | None = None) -> Plan:
-    """Two to three hours on two cores."""
+    """Three to four hours on two cores."""
     return Plan(
         "full",
         folder,
@@ -63,4 +65,5 @@ def full(folder: Path, prepared: Path | None = None, cache: Path | None = None) 
         sizes=(SMALL, 1_000_000, 10_000_000),
         effort=2,
         cache=cache,
+        journey_s=60,
     )

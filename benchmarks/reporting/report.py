@@ -35,9 +35,8 @@ PostgreSQL. `eventsourcing` on SQLite is embedded. Each event has 256 bytes of J
 append is on disk before it returns. Peers use threads where PyESDB uses asyncio tasks.
 
 The contestants take turns, and each figure is the median of several repetitions. A dash means not
-measured. The last column is the ratio of PyESDB to the best peer, and the winner by that ratio is
-bold. A ratio is the median of the repetitions' own ratios, so it can differ from the figures'
-quotient.
+measured. The last column is PyESDB's figure divided by the best peer's, and the better of these two
+figures is bold.
 
 ## Throughput
 
@@ -269,7 +268,8 @@ def headlines(stored: dict[str, Result]) -> str:
     if "volume" in used:
         notes.append(f"The cloud volume is emulated: {volume_emulator.DESCRIPTION}.")
     notes.append(
-        "A ratio is the median of several repetitions. "
+        "Each figure is the median of several repetitions, and the ratio is PyESDB's figure "
+        "divided by the peer's. "
         "The [benchmarks](docs/reference/benchmarks.md) have the method and more cases."
     )
     table = _markdown(["setup", "workload", "PyESDB", "best peer", "ratio"], rows)

@@ -85,5 +85,5 @@ def figure(case: Case, who: str) -> float | None:
 
 
 def ratio(ours: list[float], theirs: list[float]) -> float:
-    """The median of the rounds' own ratios: both sides of a round met the same moment."""
-    return median(a / b for a, b in zip(ours, theirs, strict=False))
+    """The quotient of the two medians, so that a reader can check it from the figures."""
+    return median(ours) / median(theirs)

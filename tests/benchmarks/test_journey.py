@@ -2,16 +2,17 @@
 
 import os
 import sqlite3
-from contextlib import closing
+from contextlib import closing, nullcontext
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
-from benchmarks.measuring import journey_ledger
+from benchmarks.measuring import journey_ledger, plan
 from benchmarks.measuring.journey_ledger import CONSUMER, PROJECTION, Ledger, mark
 from benchmarks.measuring.rounds import Case
 from benchmarks.reporting import goals, results
-from benchmarks.rows.worker import journey
+from benchmarks.rows.worker import journey, journey_scale, journey_sides
 
 
 @pytest.fixture
@@ -57,6 +58,24 @@ def test_stalled_workers_fail_the_run(ledger: Ledger, monkeypatch: pytest.Monkey
     monkeypatch.setattr(journey_ledger, "STALLED_S", -1)
     with pytest.raises(TimeoutError, match="stalled at 1 of 2"):
         ledger.has_backlog()
+
+
+def test_each_published_round_lasts_a_minute(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    application = Mock(pids={})
+    application.measure.return_value = journey_sides.Round(1, 1, {}, {journey_sides.SERVER: 1}, 1)
+    start = Mock(return_value=nullcontext(application))
+    for name in "ours", "peer", "unserved":
+        monkeypatch.setattr(journey_sides, name, start)
+    monkeypatch.setattr(journey_scale, "_start", start)
+    for name in "_released_source", "_record_costs", "_measure_idle", "quiet":
+        monkeypatch.setattr(journey.Journey, name, Mock())
+    monkeypatch.setattr("benchmarks.measuring.rounds.gc", Mock())
+    for row in journey, journey_scale:
+        assert not any(case.absent for case in row.run(plan.full(tmp_path)))
+    for method in application.rate, application.measure:
+        assert {call.args[1] for call in method.call_args_list} == {60}
 
 
 @pytest.mark.parametrize(("beside_ms", "is_met"), [(2.9, True), (3.1, False)])

@@ -64,13 +64,13 @@ def measured(row: str, *cases: Case) -> dict[str, Result]:
     return {row: replace(results.load(results.KEPT)[ROW], row=row, cases=list(cases))}
 
 
-def test_all_pages_show_the_median_of_the_ratios_per_round() -> None:
-    ours, theirs = [100.0, 300.0, 900.0], [200.0, 100.0, 300.0]  # the medians' quotient is 1.5
+def test_all_pages_show_the_quotient_of_the_printed_figures() -> None:
+    ours, theirs = [100.0, 300.0, 900.0], [200.0, 100.0, 300.0]  # most rounds have the ratio 3
     samples = {"pyesdb": ours, "apsw": theirs, "umadb": theirs}
     found = measured(ROW, Case("1 event", "appends/s", samples))
     for page in (report.page, report.headlines):
-        assert " 3.00" in page(found)
-        assert " 1.50" not in page(found)
+        assert " 1.50" in page(found)
+        assert " 3.00" not in page(found)
 
 
 def test_results_that_are_not_comparable_are_shown_without_a_ratio() -> None:

@@ -44,6 +44,8 @@ class Sizes:
     """The length of a round with many tenants. The other rounds are half as long."""
     idle_after_s: float = 35.0
     """A worker counts as idle once it has closed its read models."""
+    journey_s: float = 0.0
+    """Each round that measures a rate lasts at least this long."""
 
 
 @contextmanager
@@ -90,8 +92,11 @@ class Journey:
         return case
 
     def _compare(self, case: Case, loads: dict[str, tuple[Application, str]]) -> None:
-        seconds = self._sizes.seconds / 2
-        measures = {who: partial(app.rate, load, seconds) for who, (app, load) in loads.items()}
+        def rate(application: Application, load: str) -> float:
+            application.warm_up(load)  # idle files close while the others have their turns
+            return application.rate(load, max(self._sizes.journey_s, self._sizes.seconds / 2))
+
+        measures = {who: partial(rate, app, load) for who, (app, load) in loads.items()}
         alternate(case, dict(measures), self._sizes.rounds)
 
     def _compare_journeys(self, name: str, starters: dict[str, Starter]) -> None:
@@ -111,9 +116,9 @@ class Journey:
         rounds: dict[str, list[tuple[Round, float]]] = {who: [] for who in starters}
 
         def rate(who: str, application: Application) -> float:
-            if who == OURS:  # its worker closes read models while the others have their turns
+            if who != PEER:  # idle stores and read models close while the others have their turns
                 application.warm_up()
-            measured = application.measure(sides.JOURNEY, sizes.seconds)
+            measured = application.measure(sides.JOURNEY, max(sizes.journey_s, sizes.seconds))
             rounds[who].append((measured, application.delay_ms(1 + int(4 * sizes.seconds))))
             return measured.rate
 
@@ -188,7 +193,9 @@ class Journey:
 
 def run(plan: Plan) -> list[Case]:
     """All parts. Only the smallest plan, for tests, has fewer tenants."""
-    sizes = Sizes(rounds=max(1, plan.rounds - 2), seconds=5 * plan.seconds)
+    sizes = Sizes(
+        rounds=max(1, plan.rounds - 2), seconds=5 * plan.seconds, journey_s=plan.journey_s
+    )
     if plan.effort < 1:
         sizes = Sizes(plan.stores, sizes.rounds, sizes.seconds, idle_after_s=0)
     journey = Journey(plan.folder, sizes)

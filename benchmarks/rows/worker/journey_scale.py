@@ -16,7 +16,7 @@ ONE, THREE, RELEASED = POSTGRES, "pyesdb three processes", "pyesdb 0.4.0"
 LARGE = "10,000 tenants"
 _TENANTS, _DESCRIPTORS = 10_000, 20_000
 _ROUND = 6
-"""The length of a round, in the plan's seconds."""
+"""The length of a round, in the plan's seconds, unless its `journey_s` is longer."""
 
 
 def _start(plan: Plan, who: str) -> AbstractContextManager[Application]:
@@ -43,6 +43,7 @@ def run(plan: Plan) -> list[Case]:
         who: partial(_start, plan, who) for who in (RELEASED, ONE, THREE, PEER)
     }
     rates = Case(LARGE, "events/s")
+    seconds = max(plan.journey_s, _ROUND * plan.seconds)
     with started(rates, starters) as running:
-        costs = sides.compare(rates, running, max(1, plan.rounds - 2), _ROUND * plan.seconds)
+        costs = sides.compare(rates, running, max(1, plan.rounds - 2), seconds)
     return [rates, *(replace(cost, name=f"{LARGE}: {cost.name}") for cost in costs)]
