@@ -66,11 +66,11 @@ def test_each_recorded_time_restores(golden: Golden, store_id: str) -> None:
 
 
 @pytest.mark.parametrize("golden", _since(5), indirect=True)
-@pytest.mark.parametrize("store_id", ["recovered", "restored"])
-def test_each_recorded_time_of_the_stores_of_version_5_restores(
-    golden: Golden, store_id: str
-) -> None:
-    _check_each_time(golden, store_id)
+def test_each_recorded_time_of_the_stores_of_later_versions_restores(golden: Golden) -> None:
+    store_ids = golden[1]["states"].keys() - {"rich", "revised", "default", "removed", "encrypted"}
+    assert store_ids >= {"recovered", "restored"}
+    for store_id in sorted(store_ids):
+        _check_each_time(golden, store_id)
 
 
 def _check_each_time(golden: Golden, store_id: str) -> None:

@@ -1,6 +1,6 @@
 """Writes bucket-N.tar.xz, with its objects and the expected stores. No test runs it.
 
-    .venv-encryption/bin/python -m tests.support.golden.bucket
+    make golden
 
 N is the machine version, because a restore replays that version's entries.
 """
@@ -37,6 +37,8 @@ def describe(db: pyesdb.Database, store_id: str) -> Any:
     content["consumers"], content["extensions"] = look.consumers(store), look.extensions(store)
     content["recoveries"] = look.recoveries(store)
     content["config"] = config.description, config.max_events
+    if store_id == "aged":
+        content["records"] = look.records_of_format_6(db)
     return json.loads(json.dumps(content))
 
 
@@ -92,6 +94,15 @@ def _write_history(site: Site) -> dict[str, Any]:
     for stream in "deleted", "truncated":
         db.store("recovered").recover_stream(stream)
     record("recovered")
+    aged = db.create_store("aged")
+    record()  # the base is empty, so that a restore replays all entries
+    make.fill_aged(aged)
+    record("aged")
+    make.skip_snapshot(aged)
+    make.expire(db, aged)
+    record("aged")
+    aged.scavenge()
+    record("aged")
     times = {"now": site.clock.now.isoformat(), "gap": gap.isoformat()}
     return {**times, "states": states, "tokens": look.tokens(db)}
 

@@ -12,7 +12,9 @@ from msgspec.structs import replace
 import pyesdb
 from pyesdb import StreamState, operations, select
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.machine.removed_types import find_last_removed
 from pyesdb.engine.node.backups.events import read_state
+from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.model import commands as c
 from pyesdb.model.subscriptions import GENERATION
@@ -131,6 +133,24 @@ def backups(db: pyesdb.Database) -> dict[str, Any]:
     }
 
 
+def records_of_format_6(db: pyesdb.Database) -> dict[str, Any]:
+    """What format 6 records in the store `aged`. The public surface does not show it."""
+
+    def read(reader: Reader) -> dict[str, Any]:
+        meta = dict(reader.all("meta"))
+        return {
+            "last removed": {
+                type_: find_last_removed(reader.all, select.event_type(type_))
+                for type_ in ("Placed", "L", "Aged", "Due")
+            },
+            "expired to": meta.get("expired_to"),
+            "first stream due": reader.all("first_stream_due"),
+            "deadlines": {key: meta[key] for key in meta if key.startswith("deferred ")},
+        }
+
+    return node_of(db).runtime("aged").peek(read)
+
+
 def _has_info(store: pyesdb.Store, name: str) -> bool:
     try:
         store.stream_info(name)
@@ -158,6 +178,7 @@ def look(base: Path) -> dict[str, Any]:
             "extensions": {name: extensions(db.store(name)) for name in stores},
             "recoveries": {name: recoveries(db.store(name)) for name in stores},
             "backups": backups(db),
+            "records": records_of_format_6(db) if "aged" in stores else None,
             "tokens": tokens(db),
             "incarnations": {name: i.incarnation for name, i in db.list_stores().items()},
             "config": [config.description, list(config.tags), config.max_append_events,
@@ -169,12 +190,13 @@ def look(base: Path) -> dict[str, Any]:
 def continued(base: Path) -> dict[str, Any]:
     """The chain before and behind an entry that is the same for ever, applied to each store."""
     found: dict[str, Any] = {}
+    builders = {"recovered": entry_of_version_5, "aged": entry_of_version_6}
     for path in sorted((base / "stores").glob("*/store.db")):
         applier = Applier(path, "os")
         seq, clock = applier.begin()
         assert applier.known.tx is not None
         before = applier.known.tx.state.chain.hex()
-        build = entry_of_version_5 if path.parent.name == "recovered" else entry
+        build = builders.get(path.parent.name, entry)
         outcomes = applier.apply(build(seq, clock))
         after = applier.known.tx.state.chain.hex()
         applier.close()
@@ -222,3 +244,18 @@ def entry_of_version_5(seq: int, clock: int) -> c.Entry:
         ),
     ]
     return c.Entry(seq + 1, clock + 1, [replace(each, expires=clock + 1) for each in commands])
+
+
+def entry_of_version_6(seq: int, clock: int) -> c.Entry:
+    """The rules that version 6 has added, at a time when both kinds of `max_age` are due again."""
+    ids = ((7000 + index).to_bytes(16) for index in range(4))
+    now = clock + 110 * 86_400_000_000
+    record = ("Aged", (779).to_bytes(16), None, None, b"{}", b"", ())
+    snapshot = "decider", "revived", 0, b"{}", "application/json", b""
+    commands: list[c.Command] = [
+        c.append_events(next(ids), [c.stream_append("store-limit", 2, [record])], created=(clock,)),
+        replace(c.with_digest(c.RecordSnapshot, next(ids), *snapshot), loaded_at=1),
+        c.with_digest(c.Expire, next(ids), now, c.DUE_STREAMS, 100),
+        c.with_digest(c.Scavenge, next(ids), 0, 100),
+    ]
+    return c.Entry(seq + 1, now, [replace(each, expires=now) for each in commands])

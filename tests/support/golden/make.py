@@ -1,6 +1,6 @@
 """Writes format-N.tar.xz and format-N.json: run once per format of directories, never by a test.
 
-    python -m tests.support.golden.make
+    make golden
 
 Refuses to replace what is there: files written by a landed version stay as they are. It needs
 Linux.
@@ -18,6 +18,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from uuid import UUID
 
+from msgspec.structs import replace
 from opentelemetry import trace
 
 import pyesdb
@@ -25,6 +26,7 @@ from pyesdb import Append, NewEvent, operations, select
 from pyesdb.api import appending, requests
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.machine import transaction
+from pyesdb.engine.machine.indexes import FEW
 from pyesdb.engine.node import directory
 from pyesdb.engine.node.catalog import actor
 from pyesdb.engine.shipping import lineage
@@ -33,7 +35,7 @@ from pyesdb.model.commands import ClaimNew, EventKeys, event_key, with_digest, w
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.subscriptions import GENERATION
 from pyesdb.runtime.telemetry.clock import set_source
-from tests.support.golden.look import FEED, HERE, continued, look
+from tests.support.golden.look import FEED, HERE, continued, look, records_of_format_6
 
 SECOND = 1_000_000_000
 START = int(datetime(2026, 1, 1, tzinfo=UTC).timestamp()) * SECOND
@@ -224,6 +226,44 @@ def add_recovered_store(db: pyesdb.Database) -> None:
     hide(store)
 
 
+def fill_aged(store: pyesdb.Store) -> None:
+    """What format 6 has added: a kept `created`, removed types, and a count of deadlines."""
+    for number, days in enumerate((400, 200, 20)):
+        created = datetime.fromtimestamp(START // SECOND, UTC) - timedelta(days=days)
+        store.append_many(
+            [
+                Append("store-limit", numbered(400 + number, "Aged"), created=created),
+                Append("own-limit", numbered(410 + number, "Aged"), created=created),
+            ]
+        )
+    fill(store)
+    store.append("deadlines", numbered(500, *["Due"] * (FEW + 1)))
+    store.save_subscription("deadlines", select.stream("deadlines"), ack_timeout=3600)
+    with store.consume("deadlines") as consumer:
+        for _ in range(FEW + 1):
+            consumer.defer(consumer.get(30), until=timedelta(days=2))
+
+
+def skip_snapshot(store: pyesdb.Store) -> None:
+    """Send a decider's snapshot after its stream was deleted and revived. Version 6 skips it."""
+    loaded_at = store.append("revived", numbered(420, "A")).position
+    store.delete_stream("revived")
+    store.append("revived", numbered(421, "B"))
+    command = requests.record_snapshot("decider", "revived", 0, {}, None)
+    store._submit(replace(command, loaded_at=loaded_at))
+    assert not list(store.list_snapshots(stream="revived"))
+
+
+def expire(db: pyesdb.Database, store: pyesdb.Store) -> None:
+    """Apply a store's and a stream's `max_age`, which format 6 tracks in different records."""
+    db.update_store(store.id, max_age=timedelta(days=300))
+    store.set_stream_metadata("own-limit", max_age=timedelta(days=100))
+    node_of(db).runtime(store.id).expiry.check()
+    assert [store.stream_info(name).count for name in ("store-limit", "own-limit")] == [2, 1]
+    records = records_of_format_6(db)
+    assert all(records.values()), records
+
+
 def restore_from_source(db: pyesdb.Database) -> None:
     """Restore another database in two attempts, which gives `db` a lineage and a window."""
 
@@ -285,6 +325,10 @@ def main() -> None:
             consume(db, rich)
             revise(db.create_store("revised", allow_redaction=True, record_traceparent=True))
             add_recovered_store(db)
+            aged = db.create_store("aged")
+            fill_aged(aged)
+            skip_snapshot(aged)
+            expire(db, aged)
             add_tokens(db)
             db.create_store("removed").append("s", numbered(1, "A"))
             db.remove_store("removed")
