@@ -1,6 +1,7 @@
 """Every query, command, job, method of a database and periodic task has a row in this folder.
 
-The periodic tasks are those of a directory and a single server. A row names one as "task NAME".
+This covers the periodic tasks that run in a directory or on a single server. The row of such a
+task is called "task NAME".
 """
 
 from contextlib import closing

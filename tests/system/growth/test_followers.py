@@ -69,7 +69,7 @@ def append_unnoticed(kind: str) -> Row:
     def prepare(subject: Any) -> None:
         subject.stores[kind]._store().runtime.applier.file.next_wal_check_at = float("inf")
 
-    return Row(f"append that nobody follows: {kind}", append, prepare=prepare, runs=5)
+    return Row(f"append that matches no follower: {kind}", append, prepare=prepare, runs=5)
 
 
 subjects = at_two_sizes(followed_stores, 3)

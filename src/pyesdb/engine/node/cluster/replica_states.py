@@ -40,7 +40,7 @@ TRANSITIONS: dict[tuple[Phase | Task, Event], Phase | Task] = {
     # downloading: another node sends its replica, and the old file stays in place
     ("downloading", "install"): "installing",
     ("downloading", "task ended"): "idle",
-    # installing: the files are being exchanged, so a missing file is no fault
+    # installing: the files are being exchanged, so a missing file is not an error
     ("installing", "task ended"): "idle",
     # leaving: the file may be deleted at any moment, so other nodes must not rely on it
     ("leaving", "task ended"): "idle",

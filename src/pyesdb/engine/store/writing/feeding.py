@@ -58,7 +58,7 @@ def describe_entry(
 
 
 def list_new_names(tx: Tx, entry: Entry) -> NewNames:
-    """Return the names in the entry that was applied last, also those of its refused appends."""
+    """Return the names that the last applied entry uses, including in refused appends."""
     commands = [command for command in entry.commands if isinstance(command, AppendEvents)]
     parts = [part for command in commands for part in command.appends]
     head, streams = tx.state.position, (tx.stream(part.stream) for part in reversed(parts))
