@@ -121,9 +121,10 @@ SELECT id FROM stream WHERE name >= ? AND name < ? ORDER BY name LIMIT ?;
 SELECT id FROM stream WHERE name >= '$' AND name < '%' AND name <> '$events' ORDER BY name;
 
 -- name: name_ids
-SELECT 0, id, name FROM stream WHERE name IN (SELECT value FROM json_each(?1))
-UNION ALL SELECT 1, id, name FROM type WHERE name IN (SELECT value FROM json_each(?2))
-UNION ALL SELECT 2, id, name FROM tag WHERE name IN (SELECT value FROM json_each(?3));
+-- With IN instead of the joins, SQLite would build a temporary index for each list.
+SELECT 0, s.id, s.name FROM json_each(?1) CROSS JOIN stream s ON s.name = value
+UNION ALL SELECT 1, t.id, t.name FROM json_each(?2) CROSS JOIN type t ON t.name = value
+UNION ALL SELECT 2, t.id, t.name FROM json_each(?3) CROSS JOIN tag t ON t.name = value;
 
 -- name: outcome
 SELECT outcome, digest FROM records WHERE id = ? ORDER BY digest;
@@ -282,9 +283,11 @@ SELECT name FROM subscription ORDER BY name;
 -- name: subscription_created
 SELECT created FROM subscription WHERE id = ?;
 
--- name: subscription_holders
-SELECT count(*), count(DISTINCT consumer), min(due) FROM delivery
-WHERE subscription = ? AND state = 1;
+-- name: in_flight_and_parked
+SELECT count(*), count(DISTINCT consumer), min(due), (
+    SELECT count(*) FROM delivery INDEXED BY delivery_parked WHERE subscription = ?1 AND state = 2
+        AND NOT EXISTS (SELECT 1 FROM meta WHERE key = 'tidy deliveries ' || ?1))
+FROM delivery WHERE subscription = ?1 AND state = 1;
 
 -- name: subscription_queued
 SELECT count(*) FROM delivery INDEXED BY delivery_behind
@@ -327,10 +330,6 @@ CROSS JOIN delivery d INDEXED BY delivery_behind
     ON d.subscription = ?1 AND d.stream = p.stream AND d.state <> 1 AND d.state IN (3, 4)
     AND (d.position > p.first OR d.state = 4)
 WHERE NOT EXISTS (SELECT 1 FROM meta WHERE key = 'tidy deliveries ' || ?1);
-
--- name: subscription_parked
-SELECT count(*) FROM delivery INDEXED BY delivery_parked WHERE subscription = ?1 AND state = 2
-    AND NOT EXISTS (SELECT 1 FROM meta WHERE key = 'tidy deliveries ' || ?1);
 
 -- name: parked_events
 SELECT d.attempt, d.reason, d.due, e.position, e.stream, e.version, e.type, e.id, e.created,

@@ -55,8 +55,7 @@ def creation_time(reader: Reader, name: str) -> int:
 def describe(reader: Reader, name: str, row: q.SubscriptionRow) -> SubscriptionInfo:
     """Return a subscription's settings and statistics, in the transaction that read `row`."""
     number, select, rules, cursor = row
-    in_flight, consumers, due = reader.all("subscription_holders", number)[0]
-    parked = reader.all("subscription_parked", number)[0][0]
+    in_flight, consumers, due, parked = reader.all("in_flight_and_parked", number)[0]
     deferred = reader.all("subscription_deferred", number)[0][0]
     rows = reader.all("queued_beside_deferred", number) if deferred > FEW else []
     queued = (rows or reader.all("subscription_queued", number))[0][0]
