@@ -155,10 +155,29 @@ def test_a_large_file_is_rewritten_on_request(
     db.copy_store("shop", "copy")
     assert found(tmp_path / "after.backup", data_dir / "stores" / "copy") == {}
     assert db.restore_backup(tmp_path / "after.backup", as_="again").verify().ok
+    db.copy_store("shop", "earlier", as_of=2)
+    for store_id in "copy", "again", "earlier":
+        assert not db.store_stats(store_id).needs_rewrite
+    db.store("copy").append("later", NewEvent("T"))
+    db.store("copy").delete_stream("later")
+    assert not is_clean(db.store("copy").scavenge())
+    assert db.store_stats("copy").needs_rewrite
     assert is_clean(shop.scavenge(rewrite=True))
     assert found(data_dir) == {}
     assert not shop.stats().needs_rewrite
     assert is_clean(shop.scavenge())  # it knows that nothing was removed since
+
+
+@pytest.mark.not_on("processes", reason="it patches the engine in this process")
+def test_a_copy_needs_a_rewrite_if_its_source_has_not_erased_the_names_yet(
+    db: Any, shop: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(scavenging, "_erase_names", lambda *_: None)  # as after an interruption
+    shop.append("customer", NewEvent("T", tags=[MARKER]))
+    shop.delete_stream("customer")
+    assert shop.scavenge(rewrite=False).events == 1
+    db.copy_store("shop", "copy")
+    assert db.store_stats("copy").needs_rewrite
 
 
 def test_files_shrink_by_the_reported_number_of_bytes(shop: Any, data_dir: Path) -> None:
