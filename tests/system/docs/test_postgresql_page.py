@@ -34,7 +34,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(600 + chosen.rows // 200)]
 DOCS = Path(__file__).parents[3] / "docs"
 PAGE = (DOCS / "coming-from" / "postgresql-kafka.md").read_text("utf-8")
 SECTION = PAGE.partition("## Move your table")[2].partition("\n## ")[0]
-TABLE, DUMP, ATTEMPT, IMPORT, LATER_DUMP = re.findall(r"```\w+\n(.*?)```", SECTION, re.DOTALL)[:5]
+BLOCKS = re.findall(r"```\w+\n(.*?)```", SECTION, re.DOTALL)
+TABLE, DUMP, ATTEMPT, IMPORT, LATER_DUMP, COUNT = BLOCKS
 # Streams alternate, and all tenants use the same names. An update moves rows within the table.
 FILL = r"""
 INSERT INTO events (tenant_id, aggregate_id, version, event_type, payload, created_at)
@@ -69,10 +70,20 @@ class Shop:
     def __init__(self, url: str, connection: Any, folder: Path) -> None:
         self.url, self.sql, self.folder = url, connection.execute, folder
 
-    def psql(self, command: str, last_id: int = 0) -> None:
+    def psql(self, command: str, target: str = "--data shop-data", *, code: int = 0) -> str:
+        """Run shell commands that use psql, and return their output."""
+        command = command.replace("pyesdb sql", f"{shlex.quote(sys.executable)} -m pyesdb sql")
         command = command.replace("psql shop", f"psql -X {shlex.quote(self.url)}")
-        variables = os.environ | {"LAST_ID": str(last_id), "PGCLIENTENCODING": "UTF8"}
-        subprocess.run(["sh", "-c", command], cwd=self.folder, env=variables, check=True)
+        done = subprocess.run(
+            ["sh", "-c", command.replace("--data shop-data", target)],
+            cwd=self.folder,
+            env=os.environ | {"PGCLIENTENCODING": "UTF8"},
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        assert done.returncode == code, done.stdout + done.stderr
+        return done.stdout + done.stderr
 
     def run(self, command: str, target: str, *, code: int = 0, dies_at: int = 0) -> str:
         words = split(command.replace("--data shop-data", target))[1:]
@@ -96,10 +107,11 @@ class Shop:
         self.run(IMPORT, target, code=-signal.SIGKILL, dies_at=tenants // 2)
         assert "were there already" in self.run(IMPORT, target)
         self.sql(FILL.format(tenants=tenants, first=earlier, last=count - 1))
-        self.psql(LATER_DUMP, last_id=earlier - 19)
+        self.psql(LATER_DUMP)
         assert self.run(IMPORT, target).startswith(
-            f"{count - earlier:,} events stored in {tenants} stores, 20 were"
+            f"{count - earlier:,} events stored in {tenants} stores, 1 was there"
         )
+        self.psql(COUNT, target)
 
     def compare(self, db: pyesdb.Database) -> None:
         """Compare each store with the table itself, without reading the dump."""
@@ -189,6 +201,33 @@ def test_the_table_moves_into_a_cluster(shop: Shop, cluster: Any, tmp_path: Path
     with pyesdb.open(cluster.address("abc"), timeout=60) as db:
         check_backup(shop, db, bucket)
         check_consumer(db)
+        db.store("tenant-1").delete_stream("account-1")
+        db.store("tenant-1").scavenge(rewrite=False)
+        until(lambda: "scavenge tenant-1 --rewrite" in str(operations.doctor(db).findings))
+
+
+def test_a_row_that_is_committed_late_is_not_lost_silently(shop: Shop) -> None:
+    import psycopg
+
+    insert = """INSERT INTO events (id, tenant_id, aggregate_id, version, event_type, payload,
+        created_at) VALUES (%(id)s, 'Acme', 'cart-' || %(id)s, 1, 'Added', '{}', '2021-01-01')"""
+    shop.sql(TABLE)
+    with psycopg.connect(shop.url) as open_transaction:
+        open_transaction.execute(insert, {"id": 1})
+        shop.sql(insert, {"id": 3})
+        assert "lock timeout" in shop.psql(DUMP, code=1)
+        assert not (shop.folder / "events.csv").exists()
+    with pyesdb.open(shop.folder / "shop-data") as db:
+        shop.psql(DUMP)
+        shop.run(IMPORT, "--data shop-data")
+        shop.sql(insert, {"id": 2})  # the service had reserved this id
+        shop.psql(LATER_DUMP)
+        shop.run(IMPORT, "--data shop-data")
+        assert "< tenant-acme,3\n---\n> tenant-acme,2" in shop.psql(COUNT, code=1)
+        db.remove_store("tenant-acme")
+        shop.psql(DUMP)
+        shop.run(IMPORT, "--data shop-data")
+        assert shop.psql(COUNT) == ""
 
 
 def dump(shop: Shop, product: str, query: str = "") -> Path:
