@@ -135,7 +135,8 @@ ELSEWHERE = {
     "config show": "the server",
     "console": "the server's machine",
     "demo": "its own database",
-    "doctor": "the server's machine",
+    "doctor --rebuild-catalog": "the database's files",
+    "doctor here": "the database's files",
     "key new": "no database",
     "schema read": "no database",
     "serve": "the server's machine",
@@ -180,6 +181,17 @@ def test_answers_from_a_server_equal_answers_from_a_directory(
         assert same(there) == same(here), line
 
 
+def test_doctor_checks_the_stores_of_a_server(server: Serving) -> None:
+    store = server.database.create_store("shop")
+    store.append("gone", pyesdb.NewEvent("Moved"))
+    store.delete_stream("gone")
+    for is_waiting in True, False:
+        store.scavenge(rewrite=not is_waiting)
+        answer = run_here("doctor", "--url", server.url)
+        assert (answer.code, "store scavenge shop --rewrite" in answer.out) == (0, is_waiting)
+        assert "only the stores were checked" in answer.out
+
+
 def leaves(command: click.Command, path: tuple[str, ...] = ()) -> Iterator[str]:
     if isinstance(command, click.Group):
         for name, below in command.commands.items():
@@ -206,7 +218,7 @@ def test_local_commands_explain_where_to_run_them(
         assert ELSEWHERE[line] in " ".join(answer.err.split())
 
 
-@pytest.mark.parametrize("line", ["doctor", "serve", "store rekey a"])
+@pytest.mark.parametrize("line", ["doctor --rebuild-catalog", "serve", "store rekey a"])
 def test_commands_for_files_refuse_the_server_of_the_environment(
     monkeypatch: pytest.MonkeyPatch, line: str
 ) -> None:

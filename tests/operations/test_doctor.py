@@ -346,6 +346,15 @@ def test_the_command_prints_findings_and_exits_1_on_a_problem(
     assert "restore it from a backup" in people
 
 
+def test_an_open_database_is_not_healthy_without_a_store_or_after_its_end(data: Path) -> None:
+    with pyesdb.open(data) as db:
+        assert doctor(db).ok
+    assert not doctor(db).ok
+    lose_store(data)
+    with pyesdb.open(data) as db:
+        assert not doctor(db).ok
+
+
 def test_a_server_is_not_reported_as_broken(monkeypatch: pytest.MonkeyPatch) -> None:
     address = "pyesdb://secret@127.0.0.1:1"
     monkeypatch.delattr(pyesdb, "open")

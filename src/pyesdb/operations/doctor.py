@@ -39,7 +39,7 @@ _LIMITS = {"max_events": "events", "max_bytes": "bytes", "max_streams": "streams
 
 
 def doctor(
-    directory: str | os.PathLike[str] | None = None,
+    directory: str | os.PathLike[str] | pyesdb.Database | None = None,
     *,
     config: Mapping[str, Any] | str | os.PathLike[str] | None = None,
     environ: Mapping[str, str] | None = None,
@@ -50,7 +50,8 @@ def doctor(
     Args:
         directory: By default PYESDB_URL, then PYESDB_DATA_DIR. If there is none, or if it is the
             address of a server, only the system is checked. In the directory of a cluster node, the
-            stores are not checked.
+            stores are not checked. To check the stores of a server or a cluster, pass the open
+            `Database` instead. Its files and its system are then not checked.
         config: Passed to `open`, for the keys of encrypted stores.
         environ: The environment variables, by default `os.environ`.
         on_progress: Called with (stores done, stores total).
@@ -58,6 +59,8 @@ def doctor(
     Returns:
         The findings. Every problem is a finding, never an exception.
     """
+    if isinstance(directory, pyesdb.Database):
+        return Diagnosis(tuple(_check_open_database(directory, on_progress)))
     environ = os.environ if environ is None else environ
     target = directory or environ.get("PYESDB_URL") or environ.get("PYESDB_DATA_DIR")
     return Diagnosis(tuple(_run_checks(target, config, environ, on_progress)))
@@ -79,7 +82,8 @@ def _run_checks(
     if is_address(target):  # the address is not shown, because it may contain a token
         yield Finding(
             "database", "hint", "the database was not checked, because the target is a server",
-            "doctor needs the files: run it on the server's machine, with the data directory",
+            "run doctor on the server's machine, with the data directory; to check only the "
+            "stores, pass the open Database",
         )  # fmt: skip
         return
     base = Path(os.path.realpath(os.fspath(target)))
@@ -92,7 +96,8 @@ def _run_checks(
     if is_node_directory(base):
         yield Finding(
             "database", "hint", f"the stores were not checked, because {base} is a cluster node's",
-            "`pyesdb cluster status` checks the replicas on all nodes, through a running node",
+            "through a running node, `pyesdb doctor --url ADDRESS` checks the stores, and "
+            "`pyesdb cluster status` their replicas",
         )  # fmt: skip
         return
     try:
@@ -107,6 +112,23 @@ def _run_checks(
         )
     except pyesdb.PyesdbError as error:
         yield _to_finding("database", "it cannot be opened: " + to_message(error))
+
+
+def _check_open_database(
+    db: pyesdb.Database, on_progress: Callable[[int, int], None] | None
+) -> Iterator[Finding]:
+    """Run the checks that need no files, for the stores that the caller may see."""
+    try:
+        stores = db.list_stores()
+    except pyesdb.PyesdbError as error:
+        yield _to_finding("database", "its stores cannot be listed: " + to_message(error))
+        return
+    yield Finding(
+        "database", "hint", "only the stores were checked",
+        "for the other checks, run doctor on the database's machine, with the data directory",
+    )  # fmt: skip
+    yield from _check_spellings(stores)
+    yield from _check_stores(db, stores, None, on_progress)
 
 
 def _to_finding(area: str, message: str) -> Finding:
@@ -154,10 +176,19 @@ def _check_database(
     yield from check_keys(db, (store_id for store_id in stores if store_id[0] != "$"))
     yield from _check_backup(db)
     yield from check_expiries(db)
+    yield from _check_stores(db, stores, base, on_progress)
+
+
+def _check_stores(
+    db: pyesdb.Database,
+    stores: Mapping[str, pyesdb.StoreInfo],
+    base: Path | None,
+    on_progress: Callable[[int, int], None] | None,
+) -> Iterator[Finding]:
     healthy_count = 0
     for done, (store_id, info) in enumerate(stores.items(), 1):
         findings = list(_check_store(db, info)) if store_id[0] != "$" else []
-        findings += _check_wal_size(base, store_id)
+        findings += _check_wal_size(base, store_id) if base else []
         healthy_count += not findings
         yield from findings
         if on_progress is not None:

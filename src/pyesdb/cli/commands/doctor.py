@@ -5,7 +5,13 @@ from typing import TYPE_CHECKING
 import click
 
 from pyesdb.cli import exits
-from pyesdb.cli.options.settings import current, directory_options, local_directory
+from pyesdb.cli.options.settings import (
+    current,
+    database,
+    database_options,
+    is_remote,
+    local_directory,
+)
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.progress import progress
 
@@ -23,16 +29,25 @@ if TYPE_CHECKING:
     is_flag=True,
     help="Do not check; rebuild a lost or damaged catalog from the stores on the disk.",
 )
-@directory_options
+@database_options
 def doctor(directory: str | None, *, rebuild: bool) -> int:
     """Check a database and its environment, and suggest fixes.
 
     It checks the environment, the disk, permissions, the stores, and whether the catalog matches
     the disk. It only reads. DIR defaults to --data, then to PYESDB_DATA_DIR. The exit code is 1 if
     there is a problem. `pyesdb store verify` checks the contents of the stores.
+
+    With --url, it checks only the stores of that server or cluster: whether they can be opened, are
+    close to a limit, or wait for a rewrite.
     """
     from pyesdb.operations import doctor as examine
 
+    if current().url and (directory or rebuild):
+        raise click.UsageError("DIR and --rebuild-catalog need the database's files. Omit --url.")
+    if directory is None and not rebuild and is_remote():
+        with database() as db, progress("checking") as bar:
+            diagnosis = examine(db, on_progress=bar.at)
+        return _report_findings(diagnosis.findings)
     directory = local_directory(directory)
     if rebuild:
         return _report_findings(_rebuild_catalog(directory))
