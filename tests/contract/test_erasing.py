@@ -156,12 +156,7 @@ def test_a_large_file_is_rewritten_on_request(
     assert found(tmp_path / "after.backup", data_dir / "stores" / "copy") == {}
     assert db.restore_backup(tmp_path / "after.backup", as_="again").verify().ok
     db.copy_store("shop", "earlier", as_of=2)
-    for store_id in "copy", "again", "earlier":
-        assert not db.store_stats(store_id).needs_rewrite
-    db.store("copy").append("later", NewEvent("T"))
-    db.store("copy").delete_stream("later")
-    assert not is_clean(db.store("copy").scavenge())
-    assert db.store_stats("copy").needs_rewrite
+    assert not db.store_stats("earlier").needs_rewrite
     assert is_clean(shop.scavenge(rewrite=True))
     assert found(data_dir) == {}
     assert not shop.stats().needs_rewrite

@@ -18,6 +18,8 @@ from pyesdb.embedded.database import node_of
 from pyesdb.engine.node import reconcile, scavenging
 from pyesdb.engine.node.replicas.files import renew_replica
 from pyesdb.engine.node.scavenging import clean_replicas
+from pyesdb.engine.store.leftovers import local_cleaned_count
+from pyesdb.operations import doctor
 from tests.support.cluster.copies import (
     are_equal,
     damage,
@@ -223,6 +225,19 @@ def test_erased_events_leave_the_files_of_all_nodes(nodes: Nodes, data_dir: Path
     for name in NAMES:
         for file in (data_dir / name / "stores" / "shop").iterdir():
             assert secret.encode() not in file.read_bytes(), file
+
+
+def test_doctor_shows_a_pending_rewrite_on_each_node_but_none_for_a_copy(nodes: Nodes) -> None:
+    store = nodes.databases[0].create_store("people")
+    store.append("s", [NewEvent("E"), NewEvent("E")])
+    store.truncate_stream("s", before_version=1)
+    store.scavenge(rewrite=False)
+    nodes.databases[0].copy_store("people", "copy").append("s", NewEvent("E"))
+    until(lambda: are_equal(nodes, "people") and are_equal(nodes, "copy"))
+    for db in nodes.databases:
+        waiting = [finding.what for finding in doctor(db).findings if "rewrite" in finding.what]
+        assert waiting == ["people: removed data waits for a rewrite of its file"]
+        assert local_cleaned_count(node_of(db).layout.file("copy")) == 1
 
 
 def test_a_backup_from_any_node_contains_no_erased_events(nodes: Nodes, tmp_path: Path) -> None:

@@ -201,9 +201,6 @@ def test_the_table_moves_into_a_cluster(shop: Shop, cluster: Any, tmp_path: Path
     with pyesdb.open(cluster.address("abc"), timeout=60) as db:
         check_backup(shop, db, bucket)
         check_consumer(db)
-        db.store("tenant-1").delete_stream("account-1")
-        db.store("tenant-1").scavenge(rewrite=False)
-        until(lambda: "scavenge tenant-1 --rewrite" in str(operations.doctor(db).findings))
 
 
 def test_a_row_that_is_committed_late_is_not_lost_silently(shop: Shop) -> None:

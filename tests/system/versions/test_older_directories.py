@@ -317,6 +317,16 @@ def test_events_that_would_be_refused_today_are_kept(start: Start, data_dir: Pat
         whole(db)
 
 
+def test_a_backup_of_the_first_release_needs_a_rewrite(start: Start, data_dir: Path) -> None:
+    older, target = start("1a16b51"), f"{data_dir}.backup"
+    older(f"db = open({str(data_dir)!r}, durability='os'); store = db.create_store('used')")
+    older("store.append('s', [NewEvent('E') for _ in range(3)])")
+    older("store.truncate_stream('s', before_version=2); store.scavenge()")
+    older(f"db.backup_store('used', {target!r}); db.close()")
+    with pyesdb.open(data_dir) as db:
+        assert db.restore_backup(target, as_="again").stats().needs_rewrite
+
+
 def test_a_backup_contains_no_data_that_an_older_version_had_scavenged(
     start: Start, data_dir: Path
 ) -> None:
