@@ -10,6 +10,7 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import partial
+from itertools import zip_longest
 from math import ceil
 from typing import Generic, TypeVar, cast
 
@@ -156,4 +157,7 @@ def join(answers: Sequence[Pulled | None]) -> Pulled | None:
 def _join_reports(reports: list[StoreReport]) -> StoreReport:
     """Cursors are times of one clock, so the earliest one misses no change of any process."""
     stores = [store for report in reports for store in report.stores]
+    if reports[0].complete:  # a worker scans from the end, where each feed has its latest changes
+        rows = zip_longest(*[reversed(report.stores) for report in reversed(reports)])
+        stores = [store for row in rows for store in row if store is not None][::-1]
     return StoreReport(min([report.cursor for report in reports]), reports[0].complete, stores)
