@@ -41,12 +41,17 @@ def catch_up_catalog(db: pyesdb.Database, timeout_s: float) -> None:
         cast("SyncRemoteDatabase", backend).catch_up(timeout_s)
 
 
-def describe(db: pyesdb.Database, stores: str = "*") -> ClusterState:
+def describe(
+    db: pyesdb.Database, stores: str = "*", timeout_s: float | None = None
+) -> ClusterState:
     """Describe the nodes, and their progress on the stores whose ids match a pattern.
 
-    Raises RequestError for a database that is not in a cluster.
+    `timeout_s` replaces the client's timeout. Raises RequestError outside a cluster.
     """
-    return backend_of(db).administer(a.DescribeCluster(stores))
+    backend, request = backend_of(db), a.DescribeCluster(stores)
+    if timeout_s is None or isinstance(backend, EmbeddedDatabase):
+        return backend.administer(request)
+    return cast("SyncRemoteDatabase", backend).ask_within(request, timeout_s)
 
 
 def drain(db: pyesdb.Database, node: str, *, drained: bool = True) -> None:

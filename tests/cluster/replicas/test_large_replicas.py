@@ -15,7 +15,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.cluster.admin.status import add_failures
+from pyesdb.cluster.admin.status import add_failures, select_usable
 from pyesdb.cluster.logs.comparison import compare_replicas
 from pyesdb.cluster.logs.streams import LogSize
 from pyesdb.cluster.members import Member, cluster_of
@@ -119,7 +119,9 @@ def test_the_status_says_why_a_copy_fails(source: Source, monkeypatch: pytest.Mo
     def describe(*found: CopyState) -> str:
         store = compare_replicas(key, {"b": found[0]} if found else {}, "b", LOG, "")
         state = Mock(failed_copies=replica.replicas.list_failures())
-        return add_failures(store, {"b": state}, {"b": list(found)}).copies[0].problem
+        return (
+            add_failures(store, {"b": state}, {"b": select_usable(list(found))}).copies[0].problem
+        )
 
     source.fill_disk(0.6)
     with pytest.raises(pyesdb.Unavailable):

@@ -82,7 +82,7 @@ class ScriptedCluster:
         self.list = changes.mark_leaving(self.list, names)
         return self.list
 
-    def describe(self, _: str, __: str = "*") -> ClusterState:
+    def describe(self, _: str, __: str = "*", ___: float | None = None) -> ClusterState:
         names = sorted(self.list.names("active", "leaving"))
         nodes = [
             NodeState(
