@@ -245,8 +245,9 @@ class RoundRunner:
         ids = {record.store_id for record in records}
         if ids:
             self._record_vanished_stores(erasures)
-            for store in [store for store in stores.values() if store.record.store_id in ids]:
-                self._add_description(store)
+            for key in sorted({key for id_ in ids for key in catalog.list_incarnations(id_)}):
+                if key in stores:
+                    self._add_description(stores[key])
         candidates = (
             stores.values() if is_reloaded else [stores[key] for key in erasures if key in stores]
         )
