@@ -120,6 +120,9 @@ class Replicated:
     def fetch(self, store_id: str, incarnation: int, path: Path, **_: bool) -> None:
         raise Unavailable("no other node has a copy")
 
+    def fetch_small(self, incarnations: object) -> list[Any]:
+        return []
+
     def wait_for_replicas(self, store_id: str, incarnation: int, wait_s: float) -> None:
         pass
 

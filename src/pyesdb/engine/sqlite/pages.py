@@ -15,6 +15,7 @@ from pyesdb.engine.sqlite import cipher
 from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.sqlite.files import CHECKSUM_BYTES, VFS, load_vfs
 from pyesdb.engine.sqlite.forking import in_sqlite, open_raw_file
+from pyesdb.model.errors import Corrupt
 
 UNREADABLE = "it cannot be read"
 _MAGIC = b"SQLite format 3\0"
@@ -76,6 +77,19 @@ def _recheck(
             return []
         time.sleep(_PAUSE_S)
     return problems
+
+
+def read_all(path: Path) -> bytes:
+    """Return the content of a small, unencrypted file. Raises Corrupt if a page is damaged."""
+    load_vfs()
+    with map_errors(path), open_raw_file(path, VFS) as file:
+        size, total = read_sizes(file)
+        offsets = range(0, min(size * total, file.xFileSize()), size)
+        with in_sqlite():
+            content = b"".join([file.xRead(size, offset) for offset in offsets])
+    if len(content) != size * total or not has_checksums_enabled(content):
+        raise Corrupt(f"{path} is cut off, or its header is damaged.")
+    return content
 
 
 def read_sizes(file: apsw.VFSFile) -> tuple[int, int]:

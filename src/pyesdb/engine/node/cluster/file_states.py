@@ -36,6 +36,8 @@ class FileState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     chain: bytes
     is_clean: bool
     clock: int = 0
+    closed: int | None = None
+    """The number of the last `Close`; None if it is unknown."""
 
     @property
     def exists(self) -> bool:

@@ -91,5 +91,19 @@ def save(path: Path, stamp: Stamp, facts: StoreFacts) -> bool:
     return False
 
 
+def export(path: Path) -> bytes:
+    """Return the current saved facts of a store's file for `adopt`; empty if there are none."""
+    facts = (stamp := read_stamp(path)) and load(path, stamp)
+    return add_checksum(msgspec.msgpack.encode((_LAYOUT, "", facts))) if facts else b""
+
+
+def adopt(path: Path, exported: bytes, chain: bytes) -> None:
+    """Save facts beside a copy of their store's file, if they describe its last entry's `chain`."""
+    with suppress(msgspec.DecodeError):
+        layout, _, facts = _decode(strip_checksum(exported) or b"")
+        if layout == _LAYOUT and facts.chain == chain and (stamp := take_stamp(path)):
+            save(path, stamp, facts)
+
+
 def _locate(path: Path) -> str:
     return os.path.join(os.path.dirname(path), SUMMARY)
