@@ -2,7 +2,7 @@
 
 `calls` counts the calls for an event of the journey, with one read model in PostgreSQL. A call
 between two nodes counts too. `wiped` times a node that starts with an empty directory, until it has
-all replicas again: first from the logs, and then, when the stores sleep, from the other nodes.
+all replicas again: first while the stores are awake, and then while they sleep.
 """
 
 import argparse
@@ -12,19 +12,19 @@ import tempfile
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
 import pyesdb
-from benchmarks.contestants.nodes import nodes, wait_until, wait_until_well
+from benchmarks.contestants.nodes import count_replicas, nodes, report, wait_until, wait_until_well
 from benchmarks.measuring import releases
+from benchmarks.measuring.processes import processor
 from benchmarks.measuring.rounds import WARM_UP, Case, alternate
 from benchmarks.measuring.work import BODIES, TYPES
 from benchmarks.reporting.labels import case_lines
 from benchmarks.rows.worker import journey_sides as sides
 from pyesdb.api.sync.database import backend_of
-from pyesdb.cluster.dev import LocalCluster
+from pyesdb.cluster.dev import LocalCluster, LocalNode
 from pyesdb.cluster.upkeep.sleeping import ACTIVE_S
 from pyesdb.model.calls.administration import ListCopies
 from pyesdb.operations.cluster import describe
@@ -34,26 +34,33 @@ _ROUND_S = 10.0
 
 
 def measure_calls(folder: Path, sources: Sources, rounds: int, tenants: int = 1500) -> list[Case]:
-    """The journey's rate, and the calls and the CPU time of an event."""
+    """The journey's rate, and the calls and the CPU time of an event.
+
+    The releases run in turn, because a cluster that waits closes its stores and puts them to sleep.
+    """
     measured: dict[str, list[sides.Round]] = {who: [] for who in sources}
 
-    def rate(who: str) -> float:
-        measured[who].append(running[who].measure(sides.JOURNEY, _ROUND_S))
-        return measured[who][-1].rate
+    def rate(who: str, application: sides.Application) -> float:
+        measured[who].append(costs := application.measure(sides.JOURNEY, _ROUND_S))
+        kind = "warm-up" if len(measured[who]) <= WARM_UP else "round"
+        event = (
+            f"{costs.calls:.2f} calls and {sum(costs.cpu_us.values()) / 1000:.1f} ms of CPU time"
+        )
+        report(f"{who}, {kind}: {costs.rate:.1f} events/s, each with {event}")
+        return costs.rate
 
     def to_case(name: str, unit: str, cost: Callable[[sides.Round], float]) -> Case:
         return Case(name, unit, {w: [*map(cost, measured[w][WARM_UP:])] for w in rates.samples})
 
-    with ExitStack() as stack:
-        deploy = partial(sides.Deployment, tenants, has_postgres=True, is_cluster=True)
-        running = {
-            who: stack.enter_context(sides.ours(folder / who.replace(" ", "-"), deploy(source)))
-            for who, source in sources.items()
-        }
-        rates = Case(f"{tenants:,} tenants", "events/s")
-        alternate(rates, {who: partial(rate, who) for who in running}, rounds)
-        for who in rates.samples:
-            running[who].verify()
+    rates = Case(f"{tenants:,} tenants", "events/s")
+    for who, source in sources.items():
+        report(f"{who}: creating {tenants:,} tenants")
+        deployment = sides.Deployment(tenants, source, has_postgres=True, is_cluster=True)
+        with sides.ours(folder / who.replace(" ", "-"), deployment) as application:
+            alternate(rates, {who: partial(rate, who, application)}, rounds)
+            if who in rates.samples:
+                application.verify()
+            report(f"{who}: {rates.absent.get(who, 'all events and rows are exact')}")
     return [
         rates,
         to_case("calls for an event", "calls", lambda costs: costs.calls or 0.0),
@@ -86,41 +93,59 @@ def _list_entries(url: str) -> dict[str, int]:
     return {replica.store_id: replica.entry for replica in replicas if not replica.problem}
 
 
-def _wipe(cluster: LocalCluster) -> float:
-    """Return the seconds from the start of an empty node until it has all entries."""
+def _read_cpu_s(running: list[LocalNode]) -> float:
+    pids = [pid for node in running for pid in (node.process.pid, *node.log_servers())]
+    return sum(map(processor, pids))
+
+
+def _wipe(cluster: LocalCluster, title: str) -> tuple[float, float]:
+    """Return the time and all nodes' CPU time from an empty node's start until it is complete."""
     wait_until_well(cluster)
     node, expected = cluster.nodes[-1], _list_entries(cluster.nodes[0].url)
 
     def has_all() -> bool:
-        if len(list(node.data.glob("stores/*"))) < len(expected):  # a listing would slow the node
+        if count_replicas(node) < len(expected):
             return False
         entries = _list_entries(node.url)
         return all(entries.get(store_id, -1) >= entry for store_id, entry in expected.items())
 
     cluster.terminate(node)
     shutil.rmtree(node.data)
-    began = time.monotonic()
+    began, before = time.monotonic(), _read_cpu_s(cluster.nodes[:-1])
     cluster.restart(node)
     cluster.wait_until_ready()
     wait_until(has_all, "the node has all replicas")
-    return time.monotonic() - began
+    took_s, own_s = time.monotonic() - began, _read_cpu_s(cluster.nodes[-1:])
+    others_s = _read_cpu_s(cluster.nodes[:-1]) - before
+    cpu = f"{own_s:.1f} s on the wiped node and {others_s:.1f} s on the others"
+    report(f"{title}: {took_s:.1f} s, with a CPU time of {cpu}")
+    return took_s, own_s + others_s
 
 
 def measure_wiped(folder: Path, sources: Sources, rounds: int, tenants: int = 1000) -> list[Case]:
     """The releases run in turn, because a stream that waits for ten minutes is retired."""
-    awake, asleep = (Case(f"{tenants:,} {kind} stores", "s") for kind in ("awake", "sleeping"))
+    cases: dict[str, Case] = {}
+
+    def wipe(cluster: LocalCluster, who: str, kind: str) -> None:
+        name = f"{tenants:,} {kind} stores"
+        figures = _wipe(cluster, f"{who}, {name}")
+        for title, seconds in zip((name, f"{name}, CPU time"), figures, strict=True):
+            cases.setdefault(title, Case(title, "s")).samples.setdefault(who, []).append(seconds)
+
     for who, source in sources.items():
+        report(f"{who}: creating {tenants:,} tenants")
         with (
             nodes(folder / who.replace(" ", "-"), source) as cluster,
             pyesdb.open(cluster.url, timeout=120) as db,
         ):
             with ThreadPoolExecutor(8) as pool:
                 list(pool.map(partial(_fill, db), range(tenants)))
-            awake.samples[who] = [_wipe(cluster)]
+            wipe(cluster, who, "awake")
             wait_until_well(cluster)
             _put_to_sleep(db)
-            asleep.samples[who] = [_wipe(cluster) for _ in range(rounds)]
-    return [awake, asleep]
+            for _ in range(rounds):
+                wipe(cluster, who, "sleeping")
+    return list(cases.values())
 
 
 def main() -> int:
@@ -129,14 +154,16 @@ def main() -> int:
     parser.add_argument("case", choices=["calls", "wiped"])
     parser.add_argument("--tenants", type=int, help="default: 1,500 for calls, 1,000 for wiped")
     parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--alone", action="store_true", help="skip 0.4.0")
     arguments = parser.parse_args()
     measure = measure_calls if arguments.case == "calls" else measure_wiped
     size = {"tenants": arguments.tenants} if arguments.tenants else {}
     with tempfile.TemporaryDirectory(prefix="bench-") as scratch:
         folder = Path(scratch)
         folder.chmod(0o711)  # PostgreSQL may have an account of its own
-        released = releases.extract(releases.LATEST, folder)
-        sources = {"pyesdb": releases.CURRENT, "pyesdb 0.4.0": released}
+        sources = {"pyesdb": releases.CURRENT}
+        if not arguments.alone:
+            sources["pyesdb 0.4.0"] = releases.extract(releases.LATEST, folder)
         cases = measure(folder, sources, arguments.rounds, **size)
     for case in cases:
         print("\n".join(case_lines(case)))
