@@ -20,4 +20,4 @@ def test_a_call_that_no_other_node_has_answered_keeps_the_rest_of_its_time() -> 
     router = CallRouter(MagicMock(), client, begun.append, MagicMock())
     router._on_node_answer(call, b"", 0, ConnectionLost("No node answers."), tried=False)
     assert begun == [call]
-    assert call.timeout_s == pytest.approx(10 * MINUTE_S, abs=MINUTE_S)
+    assert call.left_s == pytest.approx(10 * MINUTE_S, abs=MINUTE_S)
