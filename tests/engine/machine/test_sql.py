@@ -36,8 +36,9 @@ def planned(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
         return found if re.search(ONLY_3, text) else found + _plan(old, text)
 
     yield plans
-    old.close()
-    new.close()
+    for lab in old, new:
+        lab.rows("DROP TABLE stream_due")  # no entry has created it, so a replay would lack it
+        lab.close()
 
 
 def _filled(path: Path, machine: int) -> Lab:

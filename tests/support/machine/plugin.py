@@ -55,7 +55,8 @@ class Recorder:
         self.folder = folder
         self._of = of
         self._nodes: dict[bytes, Node] = {}
-        self._ends: dict[bytes, dict[str, str]] = {}
+        self._ends: dict[bytes, tuple[dict[str, str], str]] = {}
+        """By chain: the digests of a closed file, and the test that was running."""
         self._begins: dict[bytes, dict[str, Any]] = {}
         """What the table meta said before a first entry, by the chain behind that."""
         self._size = 0
@@ -96,7 +97,8 @@ class Recorder:
             chain = tx.state.chain
             chosen = chain[0] % self._of == 0
             if chosen and chain in self._nodes and chain not in self._ends:
-                self._ends[chain] = logical_digest(connection)
+                test = os.environ.get("PYTEST_CURRENT_TEST", "")
+                self._ends[chain] = logical_digest(connection), ascii(test)
             connection.execute("COMMIT")
         except Exception:  # noqa: BLE001  (a file that a test has damaged has no end)
             if connection.in_transaction:
@@ -122,10 +124,11 @@ class Recorder:
             {
                 "chain": chain,
                 "digest": digest,
+                "test": test,
                 "identity": self._begins[path[0]],
                 "path": [places[before] for before in path],
             }
-            for chain, digest in self._ends.items()
+            for chain, (digest, test) in self._ends.items()
             if (path := self._path(chain))
         ]
         (self.folder / "runs").write_bytes(msgspec.msgpack.encode(runs))

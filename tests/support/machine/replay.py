@@ -142,8 +142,7 @@ def check(run: dict[str, Any], entries: Sequence[bytes], folder: Path, page: byt
         if applier.known.tx.state.chain != run["chain"]:
             return f"{where}: the chain differs; last entry: {decode_entry(entries[-1])!r:.1500}"
         found = logical_digest(applier.file.connection)
-        differing = [name for name, digest in found.items() if digest != run["digest"].get(name)]
-        if differing or len(found) != len(run["digest"]):
+        if differing := sorted({name for name, _ in found.items() ^ run["digest"].items()}):
             here = [line for line in dump(applier.file.connection) if line.startswith(differing[0])]
             text = "\n".join(here[:40])
             return f"{where}: the chain is equal, {differing} differ; here:\n{text:.4000}"
@@ -163,7 +162,7 @@ def main(recording: Path) -> int:
             entries = [recorded[offset : offset + size] for offset, size in run["path"]]
             problem = check(run, entries, Path(name), templates[number % len(templates)])
             if problem:
-                problems.append(problem)
+                problems.append(f"{run['test']}: {problem}")
     version = sys.version.partition(" ")[0]
     print(f"{len(runs)} runs replayed, {len(problems)} differ (Python {version})")
     for problem in problems[:5]:
