@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 from datetime import timedelta
 from pathlib import Path
@@ -11,7 +12,9 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
+from pyesdb.api.sync.database import backend_of
 from pyesdb.engine.node.upkeep.commit_detector import CommitDetector
+from pyesdb.model.calls.administration import ChangedStores
 from pyesdb.projections import Projection
 from pyesdb.worker import Defer, scan
 from pyesdb.worker.all_stores import lag
@@ -73,6 +76,21 @@ def test_only_a_changed_store_is_visited_and_all_get_their_next_events(
         for store_id in STORES:
             rig.db.store(store_id).append("s", NewEvent("E"))
         rig.until(lambda: reaches((len(rig.handled), sum(map(rig.count, STORES))), (4, 7)))
+
+
+@pytest.mark.parametrize("written", STORES)
+def test_the_first_scan_after_a_restart_begins_with_the_store_that_was_written_last(
+    tmp_path: Path, written: str
+) -> None:
+    with pyesdb.open(tmp_path) as db:
+        for store_id in STORES:
+            db.create_store(store_id)
+    for file in tmp_path.glob("stores/t-*/store.db*"):
+        os.utime(file, (1, 1))
+    with pyesdb.open(tmp_path) as db:
+        db.store(written).append("s", NewEvent("E"))
+        report = backend_of(db).administer(ChangedStores("t-", (), b""))
+    assert report.stores[-1].store_id == written
 
 
 def test_an_event_just_after_the_summary_is_not_missed(
