@@ -92,4 +92,5 @@ def compare(
             outcomes = {verdict.outcome for verdict in verdicts()}
             if Outcome.WORSE in outcomes or outcomes == {Outcome.PASSED}:
                 break
+            print(f"  so far: {verdicts()[0].line}", file=sys.stderr, flush=True)
     return verdicts()
