@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from contextlib import closing
 from pathlib import Path
 
 import msgspec
@@ -11,6 +12,7 @@ import pytest
 import pyesdb
 from tests.support.cli.command_tree import ANSWERS
 from tests.support.cli.fixtures import run_here
+from tests.support.contract.remote import Serving
 
 
 def test_a_new_key_is_printed() -> None:
@@ -41,3 +43,17 @@ def test_rekey_uses_the_keys_listed_in_the_key_file(tmp_path: Path) -> None:
     assert denied.code != 0
     assert "wrong key" in denied.err
     assert not {old, new} & set(denied.err.split())
+
+
+@pytest.mark.encryption
+def test_doctor_fails_for_a_server_that_lacks_a_key(tmp_path: Path) -> None:
+    data = tmp_path / "data"
+    (tmp_path / "x.key").write_text(run_here("key", "new").out)
+    config = {"encryption": {"key_file": f"{tmp_path}/{{store}}.key", "required": False}}
+    with closing(Serving(pyesdb.open(data, config=config))) as server:
+        server.database.create_store("x")
+        assert run_here("doctor", "--url", server.url).code == 0
+    with closing(Serving(pyesdb.open(data))) as server:
+        answer = run_here("doctor", "--url", server.url)
+    assert (answer.code, "start the server" in answer.out) == (1, True)
+    assert "x is encrypted and was not checked" in run_here("doctor", str(data)).out

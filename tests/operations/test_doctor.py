@@ -355,6 +355,12 @@ def test_an_open_database_is_not_healthy_without_a_store_or_after_its_end(data: 
         assert not doctor(db).ok
 
 
+def test_a_database_that_is_closed_during_the_check_is_not_healthy(data: Path) -> None:
+    with pyesdb.open(data) as db:
+        db.create_store("second")
+        assert not doctor(db, on_progress=lambda *_: db.close()).ok
+
+
 def test_a_server_is_not_reported_as_broken(monkeypatch: pytest.MonkeyPatch) -> None:
     address = "pyesdb://secret@127.0.0.1:1"
     monkeypatch.delattr(pyesdb, "open")

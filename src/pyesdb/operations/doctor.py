@@ -187,7 +187,7 @@ def _check_stores(
 ) -> Iterator[Finding]:
     healthy_count = 0
     for done, (store_id, info) in enumerate(stores.items(), 1):
-        findings = list(_check_store(db, info)) if store_id[0] != "$" else []
+        findings = list(_check_store(db, info, is_in_use=not base)) if store_id[0] != "$" else []
         findings += _check_wal_size(base, store_id) if base else []
         healthy_count += not findings
         yield from findings
@@ -266,20 +266,22 @@ def _check_spellings(stores: Iterable[str]) -> Iterator[Finding]:
             )  # fmt: skip
 
 
-def _check_store(db: pyesdb.Database, info: pyesdb.StoreInfo) -> Iterator[Finding]:
+def _check_store(
+    db: pyesdb.Database, info: pyesdb.StoreInfo, *, is_in_use: bool
+) -> Iterator[Finding]:
     """Check whether one store can be opened, and how close it is to its limits."""
     store_id = info.store_id
     has_failed = info.status is pyesdb.StoreStatus.FAILED
     if has_failed or info.status in (pyesdb.StoreStatus.RUNNING, pyesdb.StoreStatus.FROZEN):
         try:
             stats = db.store_stats(store_id)
-        except (pyesdb.Ended, pyesdb.NotFound):
+        except (pyesdb.StoreRemoved, pyesdb.NotFound):
             return  # removed meanwhile
         except pyesdb.PyesdbError as error:
-            yield _report_open_failure(store_id, to_message(error))
+            yield _report_open_failure(store_id, to_message(error), is_in_use=is_in_use)
             return
         if has_failed:  # the damage is in a part of the file that this check did not read
-            yield _report_open_failure(store_id, to_message(info.reason))
+            yield _report_open_failure(store_id, to_message(info.reason), is_in_use=is_in_use)
         if stats.needs_rewrite:
             yield Finding(
                 "stores", "hint", f"{store_id}: removed data waits for a rewrite of its file",
@@ -297,8 +299,14 @@ def _check_store(db: pyesdb.Database, info: pyesdb.StoreInfo) -> Iterator[Findin
         yield Finding("stores", "hint", f"{store_id} is {info.status}: {info.reason}", "run again")
 
 
-def _report_open_failure(store_id: str, reason: Message) -> Finding:
-    """Report a store that cannot be opened. A missing key may be intended, so it is a hint."""
+def _report_open_failure(store_id: str, reason: Message, *, is_in_use: bool) -> Finding:
+    """Report a store that cannot be opened.
+
+    `doctor` may be run without the keys on purpose, but a database that is in use needs them.
+    """
+    if reason.get("give_key") and is_in_use:
+        what = f"{store_id} is encrypted, and the database was opened without its key"
+        return Finding("stores", "problem", what, "start the server or the program with that key")
     if reason.get("give_key"):
         what = f"{store_id} is encrypted and was not checked: no key was given for it"
         return Finding(
