@@ -175,6 +175,28 @@ def test_a_copy_needs_a_rewrite_if_its_source_has_not_erased_the_names_yet(
     assert db.store_stats("copy").needs_rewrite
 
 
+@pytest.mark.not_on("processes", reason="it patches the engine in this process")
+def test_a_copy_of_the_past_does_not_rely_on_a_later_rewrite_of_its_source(
+    db: Any, shop: Any, data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The source was rewritten after three removals. The copy removes two events and a name."""
+    shop.append("customer", [NewEvent("T", {"scan": MARKER * 2000}), NewEvent("T")])
+    shop.append("early", NewEvent("T"))
+    shop.append("late", [NewEvent("T") for _ in range(4)])
+    shop.truncate_stream("late", before_version=3)
+    assert is_clean(shop.scavenge())
+    shop.delete_stream("early")
+    with monkeypatch.context() as patch:
+        patch.setattr(scavenging, "_erase_names", lambda *_: None)  # as after an interruption
+        shop.scavenge(rewrite=False)
+    db.copy_store("shop", "copy", as_of=3)
+    copy = db.store("copy")
+    copy.truncate_stream("customer", before_version=1)
+    assert not is_clean(copy.scavenge(rewrite=False))
+    assert is_clean(copy.scavenge())
+    assert found(data_dir / "stores" / "copy") == {}
+
+
 def test_files_shrink_by_the_reported_number_of_bytes(shop: Any, data_dir: Path) -> None:
     def size() -> int:
         return sum(p.stat().st_size for p in (data_dir / "stores" / "shop").glob("store.db*[bl]"))

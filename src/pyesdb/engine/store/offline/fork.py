@@ -9,6 +9,8 @@ Invariants:
 - All events after the position are removed, and all other events are kept.
 - If the fork splits an append, the remaining part gets a new digest.
 - No removed content stays in free pages.
+- The removal count does not fall. If it later equalled the count at the source's last rewrite, a
+  scavenge would report `erased` without a rewrite.
 """
 
 from pathlib import Path
@@ -16,6 +18,7 @@ from pathlib import Path
 from pyesdb.engine.machine import Tx
 from pyesdb.engine.machine.deferred_counts import drop_deferred_count
 from pyesdb.engine.machine.expiry import DUE_EXPIRY_SINCE, restart_expiry
+from pyesdb.engine.machine.forgetting import record_removals
 from pyesdb.engine.machine.removed_types import RECORDS_REMOVED_TYPES_SINCE
 from pyesdb.engine.machine.state import (
     DELETED,
@@ -136,6 +139,7 @@ def _count_tail_bytes(tx: Tx, kept_count: int, after: int) -> int:
 def _truncate_streams(tx: Tx) -> int:
     """Remove the streams that began after the fork, and return their count. Truncate the rest."""
     after = removed = 0
+    scavenged_count = tx.all("reclaimed")[0][0]
     states = [decode_state(row[0]).streams for row in tx.all("cut_state")]
     last_stream_id = max([tx.all("cut_last_stream")[0][0], *states])
     while rows := tx.all("cut_streams", after, _PAGE):
@@ -152,6 +156,8 @@ def _truncate_streams(tx: Tx) -> int:
         after = rows[-1][0]
     if tx.meta["machine"] >= REVISIONS_SINCE:
         tx.run("cut_revisions", last_stream_id)
+    if uncounted := scavenged_count - tx.all("reclaimed")[0][0]:
+        record_removals(tx, uncounted)
     return removed
 
 
