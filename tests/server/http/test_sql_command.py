@@ -40,6 +40,9 @@ def test_a_truncated_result_has_a_warning(shell: Shell) -> None:
     numbers = "WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM r) SELECT n FROM r"
     answer = shell("sql", numbers, "--csv")
     assert (len(answer.lines), "Only the first 1,000 rows" in answer.err) == (1001, True)
+    assert "--max-rows" in answer.err
+    too_large = shell("sql", f"SELECT zeroblob(1000000) FROM ({numbers})").err
+    assert ("smaller values" in too_large, "--max-rows" in too_large) == (True, False)
 
 
 def test_bad_input_is_a_usage_error(shell: Shell) -> None:

@@ -104,9 +104,11 @@ def sql(
             )
         printer.add(result := run(settings.store))
     if result.truncated:
+        is_row_limit = len(result.rows) == (max_rows or SQL_ROWS_MAX)
+        remedy = "raise --max-rows" if is_row_limit else "select smaller values"
         warnings.warn(
             f"Only the first {text.plural(len(result.rows), 'row')} fit in a result: aggregate, "
-            "raise --max-rows, or run it again with `ORDER BY position`, and then continue after "
+            f"{remedy}, or run it again with `ORDER BY position`, and then continue after "
             "the last position with `WHERE position > N`.",
             stacklevel=1,
         )
