@@ -59,8 +59,13 @@ class AsyncEvents(AsyncIterator[RecordedEvent]):
     async def to_list(self) -> list[RecordedEvent]:
         """Return the remaining events as a list."""
         events = self._page[self._next_index :]
-        while await self._fetch_next_page():
-            events += self._page
+        try:
+            while await self._fetch_next_page():
+                events += self._page
+        except BaseException:
+            if not self._is_closed:  # the next call returns the events that were collected
+                self._page, self._next_index = events, 0
+            raise
         return events
 
     async def first(self) -> RecordedEvent | None:

@@ -11,11 +11,23 @@ from pyesdb.model.results import Snapshot
 from pyesdb.model.states import StreamVersion
 
 
-def _pages(read: Read, page: list[RecordedEvent], _owner: object) -> Iterator[list[RecordedEvent]]:
-    """Yield pages. `_owner` keeps the database open when a loop holds only this generator."""
-    while page:
-        yield page
-        page = read.next_page()
+def _iter_events(read: Read, page: list[RecordedEvent], owner: object) -> Iterator[RecordedEvent]:
+    """Iterate over all pages. `owner` keeps the database open while pages remain."""
+    is_complete = False
+
+    def pages(page: list[RecordedEvent], _owner: object) -> Iterator[list[RecordedEvent]]:
+        nonlocal is_complete
+        while page:
+            yield page
+            page = read.next_page()
+        is_complete = True
+
+    def check_complete() -> None:
+        # A generator also ends after an exception, which must not look like the end of the read.
+        if not is_complete:
+            raise RuntimeError("This read has failed before its last event. Start a new read.")
+
+    return chain(chain.from_iterable(pages(page, owner)), iter(check_complete, None))
 
 
 def describe_read(read: ReadPosition) -> str:
@@ -35,9 +47,7 @@ class Events(Iterator[RecordedEvent]):
         """`owner` is the `Database`. This reference keeps the database open until the last page."""
         self._read = read
         page = read.open()
-        self._events = (
-            iter(page) if read.is_done else chain.from_iterable(_pages(read, page, owner))
-        )
+        self._events = iter(page) if read.is_done else _iter_events(read, page, owner)
 
     def __repr__(self) -> str:
         return f"<Events {describe_read(self._read)}: iterate, or call to_list()>"
