@@ -1,11 +1,12 @@
 """The rates of imports and exports, in the working tree and in the latest release.
 
-    .venv/bin/python -m benchmarks.transfers [EVENTS] [TENANTS]
+    .venv/bin/python -m benchmarks.transfers [EVENTS] [TENANTS] [--tables]
 
 Every fifth event belongs to one busy stream, and the others to short streams. Each side runs once,
 in its own process. Linux only, because it reads /proc.
 """
 
+import argparse
 import csv
 import json
 import os
@@ -62,6 +63,11 @@ def measure_imports(db: pyesdb.Database, folder: Path, count: int, tenants: int)
             print(json.dumps({"stream": stream, "type": "Placed", "data": {"total": n}}), file=file)
     with measure("import of JSON Lines", count):
         assert transfer.import_events(db.create_store("lines"), path).events == count
+    measure_tables(db, folder, count, tenants)
+
+
+def measure_tables(db: pyesdb.Database, folder: Path, count: int, tenants: int) -> None:
+    """Import a table into one store, and into a store for each tenant."""
     path = write_table(folder / "one.csv", count, 0)
     with measure("import of CSV with versions", count):
         assert transfer.import_events(db.create_store("table"), path).events == count
@@ -91,7 +97,7 @@ def run_side(count: int, tenants: int) -> None:
                 server.terminate()
 
 
-def main(count: int = 1_000_000, tenants: int = 500) -> None:
+def compare_releases(count: int, tenants: int) -> None:
     """Run both sides."""
     program = f"from benchmarks.transfers import run_side; run_side({count}, {tenants})"
     with tempfile.TemporaryDirectory() as folder:
@@ -104,5 +110,19 @@ def main(count: int = 1_000_000, tenants: int = 500) -> None:
             )
 
 
+def main() -> None:
+    """Run what the command line asks for."""
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.transfers", description=__doc__)
+    parser.add_argument("events", type=int, nargs="?", default=1_000_000)
+    parser.add_argument("tenants", type=int, nargs="?", default=500)
+    parser.add_argument("--tables", action="store_true", help="only the working tree's CSV imports")
+    options = parser.parse_args()
+    if options.tables:
+        with tempfile.TemporaryDirectory() as folder, pyesdb.open(f"{folder}/data") as db:
+            measure_tables(db, Path(folder), options.events, options.tenants)
+    else:
+        compare_releases(options.events, options.tenants)
+
+
 if __name__ == "__main__":
-    main(*map(int, sys.argv[1:]))
+    main()

@@ -1,7 +1,7 @@
 """Compares a shop's store at two sizes, and with the last release. Linux only.
 
-It also prints the time of each long operation for a million events, and the server's memory.
-It exits with 1 if a required figure is missed.
+All ratios compare CPU times, which a busy machine changes least. At the default sizes, the costs
+of the long operations are written into the manual. It exits with 1 if a required figure is missed.
 """
 
 import argparse
@@ -11,11 +11,9 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import time
-from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor, wait
+from collections.abc import Generator, Sequence
+from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
-from functools import partial
 from itertools import islice
 from pathlib import Path
 from statistics import median
@@ -23,11 +21,9 @@ from typing import Any
 from unittest.mock import patch
 
 import pyesdb
-from benchmarks.contestants.served import server_process
-from benchmarks.large_store import shop, side
-from benchmarks.measuring.processes import memory
+from benchmarks.large_store import long_operations, shop, side
 from benchmarks.measuring.releases import CURRENT, LATEST, ROOT, extract
-from pyesdb import operations, transfer
+from pyesdb import operations
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.shipping import bases
 from pyesdb.engine.store.reading.answers import hidden_events
@@ -96,8 +92,27 @@ def fill(folder: Path, events: int, checks: int) -> None:
         shop.add_snapshots_and_deadlines(store)
 
 
-def compare_short_calls(report: Report, folders: Sequence[Path], rounds: int) -> None:
-    """Run each call on both stores in turns."""
+def prepare(options: argparse.Namespace, events: int) -> Path:
+    """Return the folder of a filled store. It gets its name only when it is complete."""
+    folder: Path = options.prepared / f"{events}-{options.checks}"
+    if not folder.exists():
+        unfinished = folder.with_suffix(".part")
+        shutil.rmtree(unfinished, ignore_errors=True)
+        fill(unfinished, events, options.checks)
+        unfinished.rename(folder)
+    return folder
+
+
+@contextmanager
+def copy_filled(options: argparse.Namespace, events: int) -> Generator[Path]:
+    """Yield a temporary copy of a filled store, because every part changes its store."""
+    with tempfile.TemporaryDirectory(dir=options.folder) as name:
+        shutil.copytree(prepare(options, events) / "data", Path(name, "data"))
+        yield Path(name).absolute()
+
+
+def compare_short_calls(report: Report, folders: Sequence[Path], checks: int, rounds: int) -> None:
+    """Run each call, and then the checks of `max_age`, on both stores in turns."""
     with (
         frozen_clock(START + MAX_AGE),
         pyesdb.open(folders[0] / "data", durability="os") as small_db,
@@ -110,37 +125,49 @@ def compare_short_calls(report: Report, folders: Sequence[Path], rounds: int) ->
             ]
             small, large = map(median, zip(*samples, strict=True))
             report.at_most(name, f"{small:.3f} and {large:.3f} ms", large / small, 2, 1.2)
+        small, large = run_checks([small_db, large_db], checks)
+        report.at_most(
+            "a check of max_age", f"{small:.3f} and {large:.3f} ms", large / small, 2, 1.2
+        )
 
 
-def run_checks(folder: Path, checks: int) -> float:
-    """Ship the store before and after its checks of `max_age`. Return a check's CPU time in ms."""
-    url, times = (folder / "with").as_uri(), list[float]()
+def run_checks(databases: Sequence[pyesdb.Database], checks: int) -> list[float]:
+    """Check `max_age` in the databases in turns. Return the CPU time of a check in each, in ms."""
+    runtimes, samples = [node_of(db).runtime("default") for db in databases], list[list[float]]()
+    with frozen_clock(START + MAX_AGE + INTERVAL / 2) as clock:
+        for db in databases:
+            node_of(db).periodic_tasks.stop()
+            db.update_store("default", max_age=MAX_AGE)
+        for _ in range(checks):
+            samples.append([shop.measure_cpu_ms(runtime.expiry.check, 1) for runtime in runtimes])
+            clock.move(seconds=INTERVAL.total_seconds())
+        for db, runtime in zip(databases, runtimes, strict=True):
+            db.update_store("default", max_age=None)  # pyright: ignore[reportArgumentType]
+            if (hidden := runtime.peek(hidden_events)) != checks * EXPIRING:
+                raise RuntimeError(f"{checks} checks have hidden {hidden} events.")
+    return [median(times) for times in zip(*samples, strict=True)]
+
+
+def compare_restores(report: Report, folder: Path, checks: int, rounds: int) -> None:
+    """Ship the store before and after its checks of `max_age`, and restore from both buckets."""
     with (
-        frozen_clock(START + MAX_AGE + INTERVAL / 2) as clock,
+        frozen_clock(START + MAX_AGE) as clock,
         pyesdb.open(folder / "data", durability="os") as db,
         patch.object(bases, "is_due", return_value=False),
     ):
-        node = node_of(db)
-        node.periodic_tasks.stop()
-        operations.ship(db, url)
+        operations.ship(db, url := (folder / "with").as_uri())
         shutil.copytree(folder / "with", folder / "without")
-        db.update_store("default", max_age=MAX_AGE)
-        for _ in range(checks):
-            times.append(shop.measure_cpu_ms(node.runtime("default").expiry.check, 1))
-            clock.move(seconds=INTERVAL.total_seconds())
-        db.update_store("default", max_age=None)  # pyright: ignore[reportArgumentType]
-        if (hidden := node.runtime("default").peek(hidden_events)) != checks * EXPIRING:
-            raise RuntimeError(f"{checks} checks have hidden {hidden} events.")
+        run_checks([db], checks)
+        clock.move(seconds=(checks + 1) * INTERVAL.total_seconds())
         operations.ship(db, url)
-    return median(times)
-
-
-def compare_restores(report: Report, folder: Path, rounds: int) -> None:
-    """Restore from both buckets of `run_checks`."""
 
     def restore(bucket: str) -> list[float]:
+        before = os.times()
         with tempfile.TemporaryDirectory(dir=folder) as target:
-            return run_module(CURRENT, _RESTORE, "restore", target, (folder / bucket).as_uri())[1:]
+            answer = run_module(CURRENT, _RESTORE, "restore", target, (folder / bucket).as_uri())
+        after = os.times()
+        user_s = after.children_user - before.children_user
+        return [user_s + after.children_system - before.children_system, answer[2]]
 
     samples = [restore("without") + restore("with") for _ in range(rounds)]
     without_s, _, with_s, peak_mb = map(median, zip(*samples, strict=True))
@@ -149,49 +176,17 @@ def compare_restores(report: Report, folder: Path, rounds: int) -> None:
     report.at_most("memory of that restore", "MB", peak_mb, MEMORY_MB, MEMORY_MB)
 
 
-def expire_everything(db: pyesdb.Database) -> None:
-    """Set a limit that nearly all events exceed, and remove them."""
-    db.store().remove_subscription("remind")
-    db.update_store("default", max_age=MAX_AGE)
-    db.store().scavenge()
-
-
-def measure_long_operations(report: Report, folder: Path, events: int) -> None:
-    """Run each long operation once through a server, and sample the server's memory."""
-    file, backup = folder / "events.jsonl", folder / "backup"
-    with (
-        server_process(folder) as (url, pid),
-        pyesdb.open(url, timeout=120) as db,
-        ThreadPoolExecutor(1) as pool,
-    ):
-        store = db.store()
-        for call in shop.build_short_calls(store).values():
-            call()
-        report.at_most("after the short calls", "MB", memory(pid), MEMORY_MB, MEMORY_MB)
-        long_operations: dict[str, Callable[[], object]] = {
-            "read all events": lambda: sum(1 for _ in store.read_all()),
-            "count by type in SQL": partial(
-                store.sql, "SELECT type, count(*) FROM events GROUP BY type", cpu_time=120
-            ),
-            "verify": store.verify,
-            "export": partial(transfer.export_events, store, file),
-            "import": lambda: transfer.import_events(db.create_store("other"), file),
-            "back up": partial(db.backup_store, "default", backup),
-            "restore a backup": partial(db.restore_backup, backup, as_="other"),
-            "copy": partial(db.copy_store, "default", "other"),
-            "scavenge with a rewrite": partial(store.scavenge, rewrite=True),
-            "expire and scavenge all events": partial(expire_everything, db),
-        }
-        for name, operation in long_operations.items():
-            began, peak_mb = time.perf_counter(), memory(pid)
-            running = pool.submit(operation)
-            while wait([running], timeout=0.02).not_done:
-                peak_mb = max(peak_mb, memory(pid))
-            running.result()
-            details = f"{(time.perf_counter() - began) * 1e6 / events:.1f} s a million; MB"
-            report.at_most(name, details, peak_mb, MEMORY_MB, MEMORY_MB)
-            if "other" in db.list_stores():
-                db.remove_store("other", purge=True)
+def measure_long_operations(
+    report: Report, options: argparse.Namespace, events: int, *only: str
+) -> None:
+    """Print and publish the costs of all long operations, or of the named ones."""
+    print(f"== {events:,} events: elapsed time, the server's and the client's CPU time, and memory")
+    costs: dict[str, long_operations.Cost] = {}
+    with copy_filled(options, events) as folder:
+        for name, cost in long_operations.measure(folder, only):
+            costs[name], details = cost, "{:.1f}, {:.1f} and {:.1f} s; MB".format(*cost)
+            report.at_most(name, details, cost.memory_mb, MEMORY_MB, MEMORY_MB)
+    long_operations.publish(costs, events, prepare(options, events))
 
 
 def compare_small_stores(report: Report, folder: Path, release: Path, rounds: int) -> None:
@@ -228,23 +223,21 @@ def compare_transfers(
     for name, (required, goal) in limits.items():
         details = f"{then[name]:,.0f} and {now[name]:,.0f} /s"
         report.at_least(name, details, now[name] / then[name], required, goal)
+        elapsed = name + side.ELAPSED
+        print(f"{elapsed}: {then[elapsed]:,.0f} and {now[elapsed]:,.0f} /s")
 
 
 def parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
     """Parse and check the command line."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.large_store", description=__doc__)
-    parts = ["calls", "expiry", "long", "small", "transfer"]
+    parts = ["calls", "restore", "long", "largest", "small", "transfer"]
     add = parser.add_argument
     add("--events", type=int, nargs=2, default=[1_000_000, 10_000_000], help="both stores' sizes")
     add("--checks", type=int, default=1000, help="the checks of max_age in the restored log")
     add("--transferred", type=int, default=50_000, help="the events that each release imports")
     add("--rounds", type=int, default=3)
     add("--parts", nargs="+", choices=parts, default=parts)
-    add(
-        "--long-in-both",
-        action="store_true",
-        help="run the long operations in the large store, too",
-    )
+    add("--prepared", type=Path, help="keep the filled stores in this folder, for later runs")
     add("--folder", type=Path, help="where to put the temporary files")
     options = parser.parse_args(arguments)
     if min(options.checks, options.rounds) < 1:
@@ -262,26 +255,26 @@ def main(arguments: Sequence[str] | None = None) -> int:
     with tempfile.TemporaryDirectory(dir=options.folder) as name:
         root = Path(name).absolute()
         release = extract(LATEST, root)
-        folders = root / "small", root / "large"
-        stores = list(zip(folders, options.events, strict=True))
-        for folder, events in stores if {"calls", "expiry", "long"} & {*options.parts} else ():
-            fill(folder, events, options.checks)
+        options.prepared = options.prepared or root
+        smaller, larger = options.events
         if "calls" in options.parts:
-            print("== CPU time with {:,} and {:,} events".format(*options.events))
-            compare_short_calls(report, folders, options.rounds)
-        if "expiry" in options.parts:
-            print(f"== {options.checks:,} checks of max_age; restores of the smaller store")
-            small, large = (run_checks(folder, options.checks) for folder in folders)
-            report.at_most("one check", f"{small:.3f} and {large:.3f} ms", large / small, 2, 1.2)
-            compare_restores(report, folders[0], options.rounds)
-        for folder, events in stores[: 1 + options.long_in_both] if "long" in options.parts else ():
-            print(f"== long operations with {events:,} events, and the server's memory")
-            measure_long_operations(report, folder, events)
+            print(f"== CPU time with {smaller:,} and {larger:,} events")
+            with copy_filled(options, smaller) as small, copy_filled(options, larger) as large:
+                compare_short_calls(report, [small, large], options.checks, options.rounds)
+        if "restore" in options.parts:
+            print(f"== restores of {smaller:,} events, and {options.checks:,} checks of max_age")
+            with copy_filled(options, smaller) as folder:
+                compare_restores(report, folder, options.checks, options.rounds)
+        if "long" in options.parts:
+            measure_long_operations(report, options, smaller)
+        if "largest" in options.parts:
+            names = long_operations.SHORT_CALLS, long_operations.READ, long_operations.REWRITE
+            measure_long_operations(report, options, larger, *names)
         if "small" in options.parts:
             print(f"== a store of {shop.EVENTS_MIN:,} events, with {LATEST} and the working tree")
             compare_small_stores(report, root, release, options.rounds)
         if "transfer" in options.parts:
-            print(f"== events per second, with {LATEST} and the working tree")
+            print(f"== events per second of CPU time, with {LATEST} and the working tree")
             compare_transfers(report, root, release, options.transferred, options.rounds)
     return int(report.is_short)
 

@@ -11,12 +11,14 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pyesdb
-from benchmarks.contestants.served import serving
+from benchmarks.contestants.served import server_process
 from benchmarks.large_store import shop
+from benchmarks.measuring.processes import processor
 from pyesdb import transfer
 
 APPENDS, IMPORT = "batched appends", "import of interleaved streams"
 READ, EXPORT = "read through a server", "export through a server"
+ELAPSED = ", by elapsed time"
 
 
 def serve_small_store(folder: Path) -> None:
@@ -32,15 +34,16 @@ def serve_small_store(folder: Path) -> None:
 
 
 def measure_transfers(folder: Path, events: int) -> dict[str, float]:
-    """Return events per second."""
+    """Return events per second of the client's and the server's CPU time, and of elapsed time."""
     rates: dict[str, float] = {}
 
     def measure(name: str, operation: Callable[[], object]) -> None:
-        began = time.perf_counter()
+        began, cpu_s = time.perf_counter(), time.process_time() + processor(pid)
         operation()
-        rates[name] = events / (time.perf_counter() - began)
+        rates[name] = events / (time.process_time() + processor(pid) - cpu_s)
+        rates[name + ELAPSED] = events / (time.perf_counter() - began)
 
-    with serving(folder) as url, pyesdb.open(url) as db:
+    with server_process(folder) as (url, pid), pyesdb.open(url) as db:
         source, target, file = db.store(), db.create_store("target"), folder / "events.jsonl"
         measure(APPENDS, lambda: shop.append_all(source, shop.generate(events)))
         measure(READ, lambda: sum(1 for _ in source.read_all()))
