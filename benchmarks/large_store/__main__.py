@@ -268,7 +268,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if "long" in options.parts:
             measure_long_operations(report, options, smaller)
         if "largest" in options.parts:
-            names = long_operations.SHORT_CALLS, long_operations.READ, long_operations.REWRITE
+            names = long_operations.SHORT_CALLS, long_operations.READ
             measure_long_operations(report, options, larger, *names)
         if "small" in options.parts:
             print(f"== a store of {shop.EVENTS_MIN:,} events, with {LATEST} and the working tree")

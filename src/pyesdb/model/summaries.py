@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from pyesdb.model.results import RecoveryResult, RedactionResult
 from pyesdb.model.wording import plural, printable
 
-REWRITE_BYTES_PER_S = 64 << 20
-"""The usual speed of a rewrite on a small server."""
+REWRITE_BYTES_PER_S = 50 << 20
+"""A rewrite's bytes per second of CPU time in `benchmarks.large_store`, rounded down."""
 _PREVIEW_BYTES = 2000
 
 
@@ -15,7 +15,7 @@ def describe_rewrite(file_bytes: int) -> str:
     pause_s, megabytes = 1 + file_bytes // REWRITE_BYTES_PER_S, 10 * (1 + 2 * file_bytes // 10**7)
     return (
         f"A rewrite stops the store's writes for about {plural(pause_s, 'second')}, and needs up "
-        f"to {megabytes:,} MB of free disk space."
+        f"to {megabytes:,} MB of free disk space. On a busy machine, it takes longer."
     )
 
 
