@@ -9,7 +9,7 @@ Invariants:
 
 from collections import OrderedDict
 from collections.abc import Callable, Collection
-from itertools import takewhile
+from itertools import islice, takewhile
 
 from pyesdb.model.name_hashes import Hashes, NewNames
 from pyesdb.platform.mutexes import new_rlock
@@ -64,11 +64,16 @@ class RecentNames:
         with self._mutex:
             if new.after > self.position:
                 self._after = new.after
+            # A delayed notice has hundreds of new names, so no Python code runs for each of them.
+            positions, added = self._last_positions, dict.fromkeys(new.hashes, new.position)
+            self._new_count += len(added)
+            for name in filter(positions.__contains__, added):
+                self._new_count -= positions[name] > self._trimmed_at
+                positions[name] = new.position
+                positions.move_to_end(name)
+            positions.update(added)
             woken: set[Waiter] = set()
-            for name in new.hashes:
-                self._new_count += self._last_positions.get(name, 0) <= self._trimmed_at
-                self._last_positions[name] = new.position
-                self._last_positions.move_to_end(name)
+            for name in self._waiters_by_name.keys() & added.keys():
                 woken.update(self._waiters_by_name.get(name, ()))
             self.position, self._last_id = new.position, new.last_id
             if self._trim() or new.after > self._notified_position:
@@ -84,7 +89,7 @@ class RecentNames:
         if self._new_count <= min(limit, NAMES_MAX):
             return False
         self._after = max(self._after, self._trimmed_at)
-        while positions and next(iter(positions.values())) <= self._after:
+        for _ in list(takewhile(self._after.__ge__, positions.values())):
             positions.popitem(last=False)
         self._trimmed_at, self._new_count = self.position, 0
         return True
@@ -112,5 +117,6 @@ class RecentNames:
         """Return the recorded part of the names past a position, if there is any."""
         with self._mutex:
             after, positions = max(after, self._after), self._last_positions
-            hashes = tuple(takewhile(lambda name: positions[name] > after, reversed(positions)))
+            count = len(list(takewhile(after.__lt__, reversed(positions.values()))))
+            hashes = tuple(islice(reversed(positions), count))
             return NewNames(after, self.position, hashes, self._last_id) if hashes else None

@@ -370,7 +370,10 @@ class _SelectiveWatcher(Watcher):
             count = 0 if is_relayed else len(self.store.changes.names.waiting)
             # Spread the notices, so that they do not occupy the loop all at once.
             delay_s = min(DELAY_S * count, DELAY_MAX_S) * uniform(0.8, 1.0)
-            self._timer = self._client.loop.call_later(delay_s, self.wake)
+            due = self._client.loop.time() + delay_s
+            if delay_s > 1:  # a few notices share each wake-up of the loop
+                due -= due % 0.25
+            self._timer = self._client.loop.call_at(due, self.wake)
 
     def report(self, redact_error: Callable[[BaseException], PyesdbError]) -> m.Changed:
         if self._timer is not None and self._woken:  # only then is the waiter registered again

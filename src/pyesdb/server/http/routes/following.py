@@ -46,6 +46,7 @@ routes = Routes("Reading")
 _END_OR_CURSOR = {"type": "string", "pattern": f"^(end|{CURSOR_PATTERN})$"}
 PROGRESS_S = 15.0
 """The time between two `progress` messages. They keep proxies from closing the connection."""
+_WAKE_UPS = 60
 
 
 @add_filter_fields
@@ -114,7 +115,7 @@ async def _stream_messages(
 ) -> AsyncGenerator[bytes]:
     now = time.monotonic
     started_at = now()
-    has_caught_up, progress_at = False, now() + PROGRESS_S
+    has_caught_up, progress_at = False, _plan_progress()
     unsent: list[bytes] = []
     try:
         async with follower:
@@ -123,7 +124,7 @@ async def _stream_messages(
                     has_caught_up = True
                     yield _encode_progress("caught_up", follower)
                 if now() >= progress_at:
-                    progress_at = now() + PROGRESS_S
+                    progress_at = _plan_progress()
                     yield _encode_progress("progress", follower)
                 wait_s = progress_at - now() if has_caught_up else CATCHING_UP_S
                 async with request.handle.health.cancel_on_outage(started_at):
@@ -136,6 +137,12 @@ async def _stream_messages(
                     await request.handle.yield_to_others()
     except Exception as error:  # noqa: BLE001  (the status is already sent)
         yield b"".join(unsent) + encode_sse("problem", to_problem(error))
+
+
+def _plan_progress() -> float:
+    """Return the time of the next `progress`. It is rounded, so that streams share a wake-up."""
+    due = time.monotonic() + PROGRESS_S
+    return due - due % (PROGRESS_S / _WAKE_UPS)
 
 
 def _encode_message(event: RecordedEvent, form: Format) -> bytes:
