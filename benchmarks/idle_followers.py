@@ -6,6 +6,8 @@ Prints a line for each kind of follower, for the working tree and for the latest
 its own client. Exits with 1 if the working tree misses a required ratio. Linux only.
 
 A phase appends 20 times a second to new streams. It must last 30 s to include the delayed notices.
+Followers also cost CPU time without any append, mainly for their heartbeats. That share of a core
+is printed, and the ratio is given with and without it. The required ratio applies without it.
 """
 
 import asyncio
@@ -34,9 +36,9 @@ SETTLE_S = 20.0
 """The uncounted start of a phase, in which the watches of closed followers end."""
 
 
-async def time_appends(store: pyesdb.AsyncStore, pid: int, seconds: float) -> float:
-    """Return the server's CPU milliseconds for each append. The first appends are not counted."""
-    cost_ms = 0.0
+async def time_appends(store: pyesdb.AsyncStore, pid: int, seconds: float) -> tuple[float, int]:
+    """Return the server's CPU milliseconds for each append, and the number of counted appends."""
+    cost_ms, count = 0.0, 0
     for duration_s in min(seconds, SETTLE_S), seconds:
         pids, count, end = with_children(pid), 0, time.monotonic() + duration_s
         before = sum(map(processor, pids))
@@ -45,7 +47,15 @@ async def time_appends(store: pyesdb.AsyncStore, pid: int, seconds: float) -> fl
             await asyncio.sleep(PAUSE_S)
             count += 1
         cost_ms = 1000 * (sum(map(processor, pids)) - before) / count
-    return cost_ms
+    return cost_ms, count
+
+
+async def time_silence(pid: int, seconds: float) -> float:
+    """Return the server's CPU milliseconds in so many seconds without an append."""
+    await asyncio.sleep(min(seconds, SETTLE_S))
+    before = sum(map(processor, pids := with_children(pid)))
+    await asyncio.sleep(seconds)
+    return 1000 * (sum(map(processor, pids)) - before)
 
 
 async def follow_natively(db: pyesdb.AsyncDatabase, stream: str, stack: AsyncExitStack) -> None:
@@ -74,7 +84,7 @@ async def time_phases(kind: str, url: str, pid: int, count: int, seconds: float)
             for _ in range(1 + client_count)
         ]
         store = await writer.create_store("shop")
-        alone = await time_appends(store, pid, seconds)
+        alone, _ = await time_appends(store, pid, seconds)
         async with AsyncExitStack() as followers:
             for n in range(count):
                 if kind.startswith("native"):
@@ -82,12 +92,14 @@ async def time_phases(kind: str, url: str, pid: int, count: int, seconds: float)
                 else:
                     host = f"127.1.{n // 250}.{n % 250 + 1}" if "each" in kind else "127.0.0.1"
                     await follow_by_http(url, f"cart-{n}", host, followers)
-            beside = await time_appends(store, pid, seconds)
-        return [alone, beside, await time_appends(store, pid, seconds)]
+            silence_ms = await time_silence(pid, seconds)
+            total, appends = await time_appends(store, pid, seconds)
+        after, _ = await time_appends(store, pid, seconds)
+        return [alone, total - silence_ms / appends, total, silence_ms / 1000 / seconds, after]
 
 
 def measure(kind: str, count: int, seconds: float, processes: int) -> None:
-    """In a process with one side's source: print the three costs as JSON."""
+    """In a process with one side's source: print the costs as JSON."""
     files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     with (
@@ -110,10 +122,11 @@ def main(count: int = 1000, seconds: float = 30, processes: int = 1) -> int:
                 output = subprocess.check_output(
                     [sys.executable, "-c", code], cwd=ROOT, env=variables
                 )
-                alone, beside, after = json.loads(output)
+                alone, beside, total, silence, after = json.loads(output)
                 print(
                     f"{kind:<22} {name:<9} {alone:5.2f} ms alone, {beside / alone:6.2f} times "
-                    f"beside {count:,} followers, {after / alone:6.2f} times after their end",
+                    f"beside {count:,} followers ({total / alone:.2f} with their {silence:.1%} of a "
+                    f"core), {after / alone:6.2f} times after their end",
                     flush=True,
                 )
                 if source == CURRENT:
