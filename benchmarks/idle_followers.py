@@ -125,8 +125,8 @@ def main(count: int = 1000, seconds: float = 30, processes: int = 1) -> int:
                 alone, beside, total, silence, after = json.loads(output)
                 print(
                     f"{kind:<22} {name:<9} {alone:5.2f} ms alone, {beside / alone:6.2f} times "
-                    f"beside {count:,} followers ({total / alone:.2f} with their {silence:.1%} of a "
-                    f"core), {after / alone:6.2f} times after their end",
+                    f"beside {count:,} followers ({total / alone:.2f} with their {silence:.1%} "
+                    f"of a core), {after / alone:6.2f} times after their end",
                     flush=True,
                 )
                 if source == CURRENT:
