@@ -1,5 +1,7 @@
 """The first read after a pause applies `max_age`, but never fails because of it."""
 
+import subprocess
+import sys
 from collections.abc import Callable
 from datetime import timedelta
 from pathlib import Path
@@ -93,6 +95,21 @@ def test_the_event_loop_leaves_the_check_of_a_limit_to_a_thread(folder: Path) ->
         with pytest.raises(WouldBlockError):
             limited.ask_nowait(head, 8192)
         assert limited.ask_short(head) == limited.ask_nowait(head, 8192)
+
+
+def test_a_quick_read_queries_for_a_limit_only_after_another_writer(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(expiry, "VALID_S", -1)
+    with pyesdb.open(tmp_path, durability="os") as db:
+        (store := db.create_store("shop")).append("s", NewEvent("E"))
+        with monkeypatch.context() as patch:
+            patch.delattr(expiry.Expiry, "detect_limit")
+            assert runtime_of(store).ask_nowait(head, 8192) == 1
+        limit = "pyesdb.open(sys.argv[1]).store('shop').set_stream_metadata('s', max_age=60)"
+        subprocess.run([sys.executable, "-c", f"import sys, pyesdb; {limit}", tmp_path], check=True)
+        with pytest.raises(WouldBlockError):
+            runtime_of(store).ask_nowait(head, 8192)
 
 
 def test_new_events_expire_in_a_copy_of_an_earlier_state(folder: Path, clock: Any) -> None:

@@ -122,6 +122,16 @@ class Expiry:
         self._renew()
         return False
 
+    def detect_limit_after_read(self, reader: Reader) -> bool:
+        """Like `detect_limit`, but needs no query if the read has found the file unchanged.
+
+        With many tenants, most reads follow a pause, and a second query would double their cost.
+        """
+        applier = self._store.applier
+        if applier.knows_last_read(reader) and applier.machine_version >= DUE_EXPIRY_SINCE:
+            return self.has_limit
+        return self.detect_limit(reader)
+
     def check(self) -> None:
         """Hide the expired events, if there are any. In a frozen store, nothing expires."""
         if self._store.end_error is None and self._store.peek(self.detect_limit, is_brief=True):
