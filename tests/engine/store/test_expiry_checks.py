@@ -12,6 +12,7 @@ import pytest
 import pyesdb
 from pyesdb import Append, NewEvent, Store
 from pyesdb.engine.store import expiry
+from pyesdb.engine.store.cache_sizes import SMALL
 from pyesdb.engine.store.reading.answers import head
 from pyesdb.engine.store.reading.connections import WouldBlockError
 from pyesdb.runtime.concurrency.periodic import PeriodicTasks
@@ -103,6 +104,7 @@ def test_a_quick_read_queries_for_a_limit_only_after_another_writer(
     monkeypatch.setattr(expiry, "VALID_S", -1)
     with pyesdb.open(tmp_path, durability="os") as db:
         (store := db.create_store("shop")).append("s", NewEvent("E"))
+        runtime_of(store).files.set_sizes(SMALL)  # it then reads with its write connection
         with monkeypatch.context() as patch:
             patch.delattr(expiry.Expiry, "detect_limit")
             assert runtime_of(store).ask_nowait(head, 8192) == 1
