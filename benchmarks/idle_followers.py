@@ -7,7 +7,7 @@ its own client. Exits with 1 if the working tree misses a required ratio. Linux 
 
 A phase appends 20 times a second to new streams. It must last 30 s to include the delayed notices.
 Followers also cost CPU time without any append, mainly for their heartbeats. That share of a core
-is printed, and the ratio is given with and without it. The required ratio applies without it.
+is printed, and the ratio is given with and without it. The required ratio includes it.
 """
 
 import asyncio
@@ -130,7 +130,7 @@ def main(count: int = 1000, seconds: float = 30, processes: int = 1) -> int:
                     flush=True,
                 )
                 if source == CURRENT:
-                    is_met &= beside <= IDLE_MAX * alone and after <= CLOSED_MAX * alone
+                    is_met &= total <= IDLE_MAX * alone and after <= CLOSED_MAX * alone
     print(f"{'met' if is_met else 'SHORT'}: the required ratios are {IDLE_MAX} and {CLOSED_MAX}")
     return 0 if is_met else 1
 
