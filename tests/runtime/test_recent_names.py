@@ -43,7 +43,7 @@ def test_gaps_and_trims_hide_no_event(seed_number: int, monkeypatch: pytest.Monk
             end = record.skip(after, wanted)
             assert 0 not in events[after:end]
             skips += end > after
-        assert len(server._last_positions) <= 10
+        assert len(server._newer) + len(server._older) <= 10
     assert skips > 1000
 
 

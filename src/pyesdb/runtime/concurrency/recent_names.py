@@ -7,7 +7,6 @@ Invariants:
 - Events with unknown names wake all waiters.
 """
 
-from collections import OrderedDict
 from collections.abc import Callable, Collection
 from itertools import islice, takewhile
 
@@ -33,12 +32,14 @@ class RecentNames:
         self.advanced = Signal(on_wait)
         """Notified of all new names."""
         self._waiters_by_name: dict[int, set[Waiter]] = {}
-        self._last_positions: OrderedDict[int, int] = OrderedDict()
-        """For each name, a position past which it does not occur. Sorted by that position."""
+        self._newer: dict[int, int] = {}
+        """For each name since the last trim, a position past which it does not occur. Sorted by
+        that position."""
+        self._older: dict[int, int] = {}
+        """The same for the names between the last two trims."""
         self._after = self.position = self._notified_position = 0
         self._last_id = b""
-        self._trimmed_at = self._new_count = 0
-        """The position at the last trim, and the number of different names since."""
+        self._trimmed_at = 0
 
     def add(self, waiter: Waiter, hashes: Hashes) -> None:
         """Wake `waiter` at each event that may have one of these names, until `discard`."""
@@ -65,13 +66,12 @@ class RecentNames:
             if new.after > self.position:
                 self._after = new.after
             # A delayed notice has hundreds of new names, so no Python code runs for each of them.
-            positions, added = self._last_positions, dict.fromkeys(new.hashes, new.position)
-            self._new_count += len(added)
-            for name in filter(positions.__contains__, added):
-                self._new_count -= positions[name] > self._trimmed_at
-                positions[name] = new.position
-                positions.move_to_end(name)
-            positions.update(added)
+            added = dict.fromkeys(new.hashes, new.position)
+            after, self._after = self._after, new.position  # covers nothing if it is interrupted
+            for name in self._newer.keys() & added.keys():
+                del self._newer[name]
+            self._newer.update(added)
+            self._after = after
             woken: set[Waiter] = set()
             for name in self._waiters_by_name.keys() & added.keys():
                 woken.update(self._waiters_by_name.get(name, ()))
@@ -85,13 +85,10 @@ class RecentNames:
     def _trim(self) -> bool:
         """Drop the older names. If True, waiters must pass the others before the next trim."""
         limit = NAMES_PER_FOLLOWER * len(self.followers) if self._is_remote else NAMES_MAX
-        positions = self._last_positions
-        if self._new_count <= min(limit, NAMES_MAX):
+        if len(self._newer) <= min(limit, NAMES_MAX):
             return False
         self._after = max(self._after, self._trimmed_at)
-        for _ in list(takewhile(self._after.__ge__, positions.values())):
-            positions.popitem(last=False)
-        self._trimmed_at, self._new_count = self.position, 0
+        self._older, self._newer, self._trimmed_at = self._newer, {}, self.position
         return True
 
     def on_head(self, position: int) -> None:
@@ -110,13 +107,18 @@ class RecentNames:
         with self._mutex:
             if not self._after <= after < self.position:
                 return after
-            may_match = any(self._last_positions.get(name, 0) > after for name in hashes)
+            newer, older = self._newer, self._older
+            may_match = any((newer.get(name) or older.get(name, 0)) > after for name in hashes)
             return after if may_match else self.position
 
     def list_after(self, after: int) -> NewNames | None:
         """Return the recorded part of the names past a position, if there is any."""
         with self._mutex:
-            after, positions = max(after, self._after), self._last_positions
-            count = len(list(takewhile(after.__lt__, reversed(positions.values()))))
-            hashes = tuple(islice(reversed(positions), count))
+            after = max(after, self._after)
+            hashes = _list_names(self._newer, after) + _list_names(self._older, after)
             return NewNames(after, self.position, hashes, self._last_id) if hashes else None
+
+
+def _list_names(positions: dict[int, int], after: int) -> tuple[int, ...]:
+    count = len(list(takewhile(after.__lt__, reversed(positions.values()))))
+    return tuple(islice(reversed(positions), count))

@@ -131,6 +131,18 @@ def test_a_busy_store_is_polled_more_often(lab: Lab) -> None:
     assert lab.poller.poll(11) == pytest.approx(BUSY_POLL_S)
 
 
+def test_a_process_that_is_alone_polls_a_busy_store_slowly(lab: Lab) -> None:
+    lab.poller.database_lock = lock = Mock(holder=lambda: None)
+    lab.watch()
+    lab.run(5)
+    lab.write()
+    lab.queries.clear()
+    assert lab.poller.poll(11) == pytest.approx(commit_detector.ROTATION_S)
+    assert lab.queries  # the writer may have been a process that has exited
+    lock.holder = lambda: 4711
+    assert lab.poller.poll(11.5) == pytest.approx(BUSY_POLL_S)
+
+
 def test_the_number_of_polls_per_second_is_limited_for_thousands_of_idle_stores(
     lab: Lab, stamps: Mock, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -12,7 +12,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 
 from pyesdb.engine.node.upkeep.commit_detector import (
     BUSY_S,
@@ -20,12 +20,15 @@ from pyesdb.engine.node.upkeep.commit_detector import (
     ROTATION_S,
     CommitDetector,
 )
+from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.errors import PyesdbError, Unavailable
+from pyesdb.platform import IS_WINDOWS
 from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.telemetry.log import store_logger as logger
 
 BUSY_POLL_S = 0.02
+"""How often a store that has just changed is polled, if another process has the database open."""
 POLL_ALL_S = 60.0
 """How often all watched stores are polled, because some file systems miss notifications."""
 LINGER_S = 10.0
@@ -40,6 +43,7 @@ class StorePoller:
 
     def __init__(self, *, needed: bool, visit: Visit = nullcontext) -> None:
         self._visit = visit
+        self.database_lock: LockFile | None = None
         self._is_needed = needed
         self._watched: set[StoreRuntime] = set()
         self._added: set[StoreRuntime] = set()
@@ -102,7 +106,15 @@ class StorePoller:
         return self._next_poll_at() - now if self._watched else LINGER_S
 
     def _next_poll_at(self) -> float:
-        return self._polled_at + (BUSY_POLL_S if self._detector.busy else ROTATION_S)
+        is_urgent = self._detector.busy and not self._is_alone()
+        return self._polled_at + (BUSY_POLL_S if is_urgent else ROTATION_S)
+
+    def _is_alone(self) -> bool:
+        """True if no other process has the database open. Windows cannot tell that cheaply."""
+        if self.database_lock is not None and not IS_WINDOWS:
+            with suppress(PyesdbError, OSError):
+                return self.database_lock.holder() is None
+        return False
 
     def query(self, runtime: StoreRuntime) -> None:
         """Query a store's position, which wakes its waiting calls. A closed store stays closed."""
