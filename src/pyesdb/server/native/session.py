@@ -217,7 +217,9 @@ async def _reject_handshake(
     await send(
         {"type": "websocket.http.response.start", "status": status_of(error), "headers": headers}
     )
-    await send({"type": "websocket.http.response.body", "body": str(error).encode()})
+    # websockets raises this if a stopping uvicorn has already answered, and TLS delays the close.
+    with suppress(AssertionError):
+        await send({"type": "websocket.http.response.body", "body": str(error).encode()})
     with suppress(TimeoutError):  # uvicorn reports an error unless the connection has ended
         async with asyncio.timeout(_FINAL_ERROR_S):
             while (await receive())["type"] != "websocket.disconnect":
