@@ -6,8 +6,6 @@ Sixteen patient callers measure the capacity. Then calls arrive at three times t
 the server answers, and each gives up after its timeout. The figure is the answers in time for each
 second of the server's CPU, as a share of the patient callers' figure. Exits with 1 if the working
 tree's share is below one half, or if the load was not reached. Linux only.
-
-`http-append-1` misses that share, for the reason in server/DESIGN.md.
 """
 
 import argparse
@@ -32,6 +30,7 @@ from benchmarks.contestants.nodes import nodes
 from benchmarks.contestants.served import server_process
 from benchmarks.measuring.processes import processor, with_children
 from benchmarks.measuring.releases import CURRENT, LATEST, extract
+from pyesdb import operations
 from pyesdb.api import appending
 from pyesdb.client.calls import call_async
 from pyesdb.model.calls.queries import ContinueRead, ReadStream
@@ -86,17 +85,21 @@ def run_cluster(folder: Path, source: Path) -> Generator[tuple[str, list[int]]]:
     """Yield the address of one of three nodes, and the ids of all their processes."""
     with nodes(folder, source) as cluster:
         pids = [pid for node in cluster.nodes for pid in with_children(node.process.pid)]
-        yield cluster.nodes[0].url, pids
+        with pyesdb.open(cluster.url) as db:
+            token = operations.add_token(db, "load", stores=["*"], may=["admin"])
+        yield cluster.nodes[0].url.replace("//", f"//{token}@"), pids
 
 
 @asynccontextmanager
-async def call_http(port: int, events: int = 0) -> AsyncGenerator[Call]:
+async def call_http(url: str, events: int = 0) -> AsyncGenerator[Call]:
     """A client with an unlimited pool of connections. A library would be slower than the server."""
     batch = {"events": [{"type": "Booked", "data": {"cents": n}} for n in range(events)]}
     body = json.dumps(batch) if events else ""
     method, query = (
         ("POST", "stream=new") if events else ("GET", f"stream=page&limit={PAGE_EVENTS}")
     )
+    port, token = urlsplit(url).port, urlsplit(url).username
+    bearer = f"Authorization: Bearer {token}\r\n" if token else ""
     idle: list[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = []
 
     async def call(timeout_s: float) -> str:
@@ -105,7 +108,7 @@ async def call_http(port: int, events: int = 0) -> AsyncGenerator[Call]:
             writer.write(
                 f"{method} /api/v1/stores/default/stream/events?{query}&timeout={timeout_s} "
                 "HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Type: application/json\r\n"
-                f"Content-Length: {len(body)}\r\n\r\n{body}".encode()
+                f"{bearer}Content-Length: {len(body)}\r\n\r\n{body}".encode()
             )
             head = (await reader.readuntil(b"\r\n\r\n")).decode().lower()
             await reader.readexactly(int(head.partition("content-length:")[2].split()[0]))
@@ -125,12 +128,12 @@ async def call_http(port: int, events: int = 0) -> AsyncGenerator[Call]:
 
 
 @asynccontextmanager
-async def call_native(port: int, events: int = 0) -> AsyncGenerator[Call]:
+async def call_native(url: str, events: int = 0) -> AsyncGenerator[Call]:
     """Eight Python clients that neither build nor decode events, so they outrun the server."""
     first_page = ReadStream("page")
     parts = [pyesdb.Append("new", build_events(events or 1))]
     async with AsyncExitStack() as stack:
-        openings = [pyesdb.open_async(f"pyesdb://127.0.0.1:{port}") for _ in range(8)]
+        openings = [pyesdb.open_async(url) for _ in range(8)]
         stores: list[Any] = [(await stack.enter_async_context(db)).store() for db in openings]
         turns = cycle([await store._store() for store in stores])
         [part] = appending.append_many(stores[0]._place, parts, None, None, None).appends
@@ -154,7 +157,7 @@ async def call_native(port: int, events: int = 0) -> AsyncGenerator[Call]:
 
 
 @asynccontextmanager
-async def call_kurrent(port: int) -> AsyncGenerator[Call]:
+async def call_kurrent(url: str) -> AsyncGenerator[Call]:
     """A gRPC client that reads a stream. It finds the status without decoding the events."""
     from h2 import events
     from h2.connection import H2Connection
@@ -168,7 +171,7 @@ async def call_kurrent(port: int) -> AsyncGenerator[Call]:
         ":method": "POST", ":scheme": "http", ":authority": "127.0.0.1",
         ":path": "/event_store.client.streams.Streams/Read", "content-type": "application/grpc",
     }  # fmt: skip
-    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+    reader, writer = await asyncio.open_connection("127.0.0.1", urlsplit(url).port)
     h2, statuses = H2Connection(), dict[Any, asyncio.Future[str]]()
     h2.initiate_connection()
     h2.increment_flow_control_window(1 << 30)
@@ -221,7 +224,7 @@ async def measure(call: Call, pids: list[int], seconds: float, patience_s: int) 
             await asyncio.sleep(0.005)
         return calls / elapsed_s
 
-    assert await call(PATIENT_S) == "ok"
+    assert (first := await call(PATIENT_S)) == "ok", first
     began, cpu_s = time.monotonic(), sum(map(processor, pids))
     await asyncio.gather(*(repeat(began + seconds / 2) for _ in range(CALLERS)))
     capacity = outcomes["ok"] / (time.monotonic() - began)
@@ -241,7 +244,7 @@ async def run_load(load: str, url: str, pids: list[int], seconds: float, timeout
         await db.store().append("page", build_events(PAGE_EVENTS))
     protocol, _, *events = load.split("-")
     connect: Any = {"http": call_http, "native": call_native, "kurrent": call_kurrent}[protocol]
-    async with connect(urlsplit(url).port, *map(int, events)) as call:
+    async with connect(url, *map(int, events)) as call:
         return await measure(call, pids, seconds, timeout_s)
 
 

@@ -21,7 +21,7 @@ from pyesdb.engine.sqlite.descriptor_locks import rule_out_other_code
 from pyesdb.platform.signals import HANGUP, TERMINATE, DeferredSignal
 from pyesdb.server.app import App
 from pyesdb.server.calls.shared import ServiceOptions
-from pyesdb.server.gateway.connection import KEEP_ALIVE_S, ServerLoop
+from pyesdb.server.gateway.connection import ServerLoop
 from pyesdb.server.listening import Listener
 from pyesdb.server.native.websocket import build_protocol_class
 from pyesdb.wire.messages import FRAME_BYTES_MAX
@@ -204,6 +204,7 @@ class _Uvicorn(uvicorn.Server):
         if self._kurrent is not None:
             cast(ServerLoop, asyncio.get_running_loop()).first_protocol = None
             await self._kurrent.close()
+        cast(ServerLoop, asyncio.get_running_loop()).parse_queued_requests()
         closing = asyncio.create_task(super().shutdown(sockets))
         while not closing.done():
             await asyncio.wait([closing], timeout=CLOSE_CHECK_S)
@@ -237,7 +238,7 @@ def build_uvicorn_config(application: App, listener: Listener) -> uvicorn.Config
         loop=f"{ServerLoop.__module__}:{ServerLoop.__name__}",
         http="h11",
         reset_contextvars=False,  # a request finds its connection in a context variable
-        timeout_keep_alive=KEEP_ALIVE_S,
+        timeout_keep_alive=86_400,  # `HttpConnection` has the limit, because it sees all requests
         lifespan="off",
         proxy_headers="FORWARDED_ALLOW_IPS" in os.environ,  # or clients could forge addresses
         timeout_graceful_shutdown=10,

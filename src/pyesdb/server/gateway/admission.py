@@ -30,6 +30,15 @@ RUNNING_MIN, RUNNING_MAX = 4, 256
 LATE_STORES_MAX = 10_000
 
 
+def overload_error() -> Unavailable:
+    """Return the error of a refused request."""
+    return Unavailable(
+        "The server is overloaded: this token sends more requests than it can answer in time. "
+        "This attempt has stored nothing. Try again later, and send fewer at once.",
+        retry_after=1.0,
+    )
+
+
 class Admission:
     """The requests of one token. `start` waits until the event loop has time for a request."""
 
@@ -69,6 +78,8 @@ class Ticket:
 
     async def wait(self, store_id: str, *, writes: bool) -> None:
         """Wait until the request may start. Raises Unavailable if it belongs to the surplus."""
+        if self._has_started:  # the request has waited before it was parsed
+            return
         admission, self._target = self._admission, (store_id, writes)
         admission.in_flight += 1
         if admission.queued or admission.overload.is_active:
@@ -77,12 +88,7 @@ class Ticket:
             if self._timeout_s:
                 admission.overload.record_decision(is_refused=self._is_refused)
             if self._is_refused:
-                raise Unavailable(
-                    "The server is overloaded: this token sends more requests than it can answer "
-                    "in time. This attempt has stored nothing. Try again later, and send fewer at "
-                    "once.",
-                    retry_after=1.0,
-                )
+                raise overload_error()
             self.queued_s = monotonic() - self.arrived_at
         await admission.start()
         self._has_started = True

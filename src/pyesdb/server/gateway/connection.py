@@ -17,11 +17,13 @@ from typing import TYPE_CHECKING, Any, cast
 from pyesdb.platform.sockets import limit_unsent
 from pyesdb.server.calls.loop import StandbyLoop
 from pyesdb.server.gateway.exchange import CONNECTION, PART_BYTES
+from pyesdb.server.gateway.unparsed import EarlyAdmission, UnparsedRequest
 from pyesdb.wire import transports
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from pyesdb.server.gateway.admission import Ticket
     from pyesdb.server.gateway.exchange import Exchange
     from pyesdb.server.gateway.throttling import Traffic
     from pyesdb.server.health import HealthMonitor
@@ -54,6 +56,12 @@ class ServerLoop(StandbyLoop):
     def __init__(self) -> None:
         super().__init__()
         self.tls_sockets = weakref.WeakKeyDictionary[asyncio.Transport, socket.socket]()
+        self.unparsed: dict[HttpConnection, UnparsedRequest] = {}
+
+    def parse_queued_requests(self) -> None:
+        """Before a stop: show all requests to uvicorn, which closes connections that seem idle."""
+        for connection in list(self.unparsed):
+            connection.parse_queued_request()
 
     def end_closed_tls_connections(self) -> None:
         """Stop waiting for the clients of closed TLS connections that have nothing left to send.
@@ -107,6 +115,12 @@ class HttpConnection(asyncio.BufferedProtocol):
 
         Tracked because uvicorn does not limit its read-ahead for pipelined requests.
         """
+        self.punctuation = 0
+        """The part of `backlog` that belongs to earlier heads. Any other part is a request."""
+        self.early_admission: EarlyAdmission | None = None
+        self._unparsed = cast("ServerLoop", asyncio.get_running_loop()).unparsed
+        self._ticket: Ticket | None = None
+        """The ticket of a request that has passed its queue, until its exchange begins."""
         self.is_writable = True
         """False while a send must wait for the client to read."""
         self._traffic: Traffic | None = None
@@ -143,13 +157,11 @@ class HttpConnection(asyncio.BufferedProtocol):
         return self._buffer
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Parse the bytes that have arrived."""
-        self.backlog += nbytes
-        started_at = time.perf_counter()
-        if not self._is_discarding:
-            # Use a weak reference: tasks inherit this context and may outlive the connection.
-            CONNECTION.set(weakref.ref(self))
-            self.protocol.data_received(bytes(self._buffer[:nbytes]))
+        """Parse the bytes that have arrived, unless they must wait in an overload."""
+        started_at, data = time.perf_counter(), bytes(self._buffer[:nbytes])
+        self.parse_queued_request()  # the client is pipelining
+        if not self._queue_unparsed(data):
+            self._parse(data)
         if self._is_websocket():
             self._release_resources()
         elif nbytes == READ_BYTES:
@@ -158,6 +170,36 @@ class HttpConnection(asyncio.BufferedProtocol):
             if self._parsed_s >= STEP_S and self._transport.is_reading():
                 self._transport.pause_reading()
                 self._resume_task = asyncio.create_task(self._resume_in_turn())
+
+    def _parse(self, data: bytes) -> None:
+        self.backlog += len(data)
+        if not self._is_discarding:
+            # Use a weak reference: tasks inherit this context and may outlive the connection.
+            CONNECTION.set(weakref.ref(self))
+            self.protocol.data_received(data)
+
+    def _queue_unparsed(self, data: bytes) -> bool:
+        early = self.early_admission
+        is_idle = self._exchange is None and self.backlog == self.punctuation and self.is_writable
+        if early is None or not is_idle or (target := early.match(data)) is None:
+            return False
+        self._unparsed[self] = UnparsedRequest(data, target, early, self._start, self._refuse)
+        return True
+
+    def _start(self, ticket: Ticket) -> None:
+        self._ticket = ticket
+        self._parse(self._unparsed.pop(self).data)
+
+    def _refuse(self, response: bytes) -> None:
+        del self._unparsed[self]
+        self._transport.write(response)
+        self._abort_after(KEEP_ALIVE_S)
+
+    def parse_queued_request(self) -> None:
+        """Give an unparsed request to uvicorn now. It then joins its queue again."""
+        if request := self._unparsed.pop(self, None):
+            request.withdraw(has_left=False)
+            self._parse(request.data)
 
     async def _resume_in_turn(self) -> None:
         parsed_s, self._parsed_s = self._parsed_s, 0.0
@@ -192,6 +234,10 @@ class HttpConnection(asyncio.BufferedProtocol):
         self.protocol.connection_lost(exc)
         if self._exchange is not None:
             self._exchange.cancel()
+        if request := self._unparsed.pop(self, None):
+            request.withdraw(has_left=True)
+        if self._ticket is not None:
+            self._ticket.end(asyncio.CancelledError())
         self._release_resources()
 
     def _is_websocket(self) -> bool:
@@ -225,7 +271,10 @@ class HttpConnection(asyncio.BufferedProtocol):
 
     def request_began(self, exchange: Exchange) -> None:
         """Track the active request, which suspends the idle timeout."""
-        self._exchange = exchange
+        self._exchange, self.early_admission = exchange, None
+        exchange.ticket, self._ticket = self._ticket, None
+        if exchange.ticket is not None:  # the request may fail before it uses its ticket
+            exchange.at_end.append(partial(exchange.ticket.end, None))
         if self._disconnected.is_set():
             asyncio.get_running_loop().call_soon(exchange.cancel)
         elif self._stop_listening is None:
@@ -234,8 +283,16 @@ class HttpConnection(asyncio.BufferedProtocol):
 
     def _close_in_outage(self, health: HealthMonitor) -> None:
         """Close an idle connection in an outage, because its next request would only time out."""
-        if health.record.outage and self._exchange is None:
+        if not health.record.outage:
+            return
+        if self in self._unparsed:
+            self.parse_queued_request()  # its response closes the connection
+        elif not self._has_request:
             self._transport.close()
+
+    @property
+    def _has_request(self) -> bool:
+        return self._exchange is not None or self._ticket is not None or self in self._unparsed
 
     def request_ended(self, exchange: Exchange) -> None:
         """Start the keep-alive timeout, which also covers reading the rest of the response."""
@@ -260,11 +317,12 @@ class HttpConnection(asyncio.BufferedProtocol):
 
     def _check_deadline(self) -> None:
         self._timer = None
-        if self._exchange is not None:
+        if self._has_request:
             return
         if (remaining_s := self._deadline - asyncio.get_running_loop().time()) > 0:
             self._abort_after(remaining_s)
         else:
+            self._transport.close()  # announces the end of TLS
             transports.abort(self._transport)
 
     async def linger(self) -> None:

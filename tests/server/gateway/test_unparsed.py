@@ -1,0 +1,192 @@
+"""In an overload, a small HTTP request waits before it is parsed. Clients cannot tell."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Iterator
+from contextlib import ExitStack
+from http.client import HTTPResponse
+from typing import Any
+
+import pytest
+
+from pyesdb import operations
+from pyesdb.model.members import NodeHealth
+from pyesdb.server.calls.overload import MODEST_CALLS
+from pyesdb.server.gateway.unparsed import split_request
+from tests.support.crash.faults import Gate
+from tests.support.server.fixtures import database, own_state
+from tests.support.server.http import head, read_to_end
+from tests.support.server.overload import PATIENCE_S, StoppedClock, begin_overload, stopped
+from tests.support.server.tools import Serving, serving
+from tests.support.waiting import equals, until
+
+__all__ = ["database", "own_state", "stopped"]
+BODY = b'{"events": [{"type": "E"}]}'
+LENGTH = f"Content-Length: {len(BODY)}"
+
+
+def read_response(connection: socket.socket) -> tuple[int, dict[str, str], bytes]:
+    with HTTPResponse(connection) as response:
+        response.begin()
+        headers = {name: value for name, value in response.getheaders() if name != "date"}
+        return response.status, headers, response.read()
+
+
+class Overloaded:
+    """A server whose queue of appends is full, and a connection that it has already served."""
+
+    def __init__(self, server: Serving, stack: ExitStack, monkeypatch: Any) -> None:
+        self.server, self._stack, self.database = server, stack, server.app.database
+        self.database.create_store("mail")
+        self.token, self.other = (
+            operations.add_token(self.database, name, stores=["*"], may=["admin"])
+            for name in ("app", "other")
+        )
+        self.known = self.connect(self.build_append("first"))
+        read_response(self.known)
+        self.admission = server.app.handles._traffic["app"].admission
+        begin_overload(self.admission.overload)
+        self.known.sendall(head("GET /api/v1/stores/%6Dail", self.token))
+        assert read_response(self.known)[0] == 200
+        self.loop: Any = server._server.servers[0].get_loop()
+        self.gate = Gate(monkeypatch)
+        stack.callback(self.gate.go_on.set)
+        for _ in range(MODEST_CALLS):
+            self.connect(self.build_append("crowd"))
+        until(lambda: equals(self.admission.in_flight, MODEST_CALLS) and self.gate.entered.is_set())
+
+    def connect(self, request: bytes) -> socket.socket:
+        connection = socket.create_connection(("127.0.0.1", self.server.port), 60)
+        connection.sendall(request)
+        return self._stack.enter_context(connection)
+
+    def build_append(self, stream: str, *headers: str, store: str = "default") -> bytes:
+        line = f"POST /api/v1/stores/{store}/stream/events?stream={stream}&timeout={PATIENCE_S}"
+        return head(line, self.token, "Content-Type: application/json", LENGTH, *headers) + BODY
+
+    def queue(self, request: bytes) -> None:
+        self.known.sendall(request)
+        until(lambda: self.admission.queued and self.loop.unparsed)
+
+    def finish(self) -> list[str]:
+        """Let all requests end, and return the streams of the test's own appends."""
+        self.gate.go_on.set()
+        until(lambda: equals(self.admission.in_flight, 0))
+        streams = [event.stream for event in self.database.store().read_all()]
+        return [stream for stream in streams if stream not in ("first", "crowd")]
+
+
+@pytest.fixture
+def busy(database: Any, stopped: StoppedClock, monkeypatch: Any) -> Iterator[Overloaded]:
+    with serving(database) as server, ExitStack() as stack:
+        yield Overloaded(server, stack, monkeypatch)
+
+
+@pytest.mark.slow
+def test_both_ways_refuse_alike(busy: Overloaded, stopped: StoppedClock) -> None:
+    busy.queue(busy.build_append("unparsed"))
+    parsed = busy.connect(busy.build_append("parsed"))
+    until(lambda: equals(busy.admission.queued, 2))
+    stopped.now += 0.6 * PATIENCE_S
+    begin_overload(busy.admission.overload)
+    busy.connect(busy.build_append("crowd"))
+    assert (refusal := read_response(busy.known)) == read_response(parsed)
+    assert refusal[0] == 503
+    assert busy.server.app.service.shared.shares.rejections.totals["overload"] == 2
+    busy.queue(busy.build_append("again"))
+    assert busy.finish() == ["again"]
+    assert read_response(busy.known)[0] == 200
+
+
+@pytest.mark.slow
+def test_an_invalid_request_frees_its_place(busy: Overloaded) -> None:
+    busy.queue(busy.build_append("s", "Content-Encoding: gzip"))
+    assert busy.finish() == []
+    assert read_response(busy.known)[0] == 415
+
+
+@pytest.mark.slow
+def test_an_abandoned_request_is_dropped(busy: Overloaded) -> None:
+    busy.queue(busy.build_append("s"))
+    busy.known.close()
+    until(lambda: equals(busy.admission.in_flight, MODEST_CALLS))
+    assert busy.finish() == []
+
+
+@pytest.mark.slow
+def test_pipelined_requests_keep_their_order(busy: Overloaded) -> None:
+    busy.queue(busy.build_append("a"))
+    busy.known.sendall(busy.build_append("b", "Connection: close"))
+    until(lambda: not busy.loop.unparsed)
+    busy.gate.go_on.set()
+    assert read_to_end(busy.known).count(b"HTTP/1.1 200") == 2
+    assert busy.finish() == ["a", "b"]
+
+
+@pytest.mark.slow
+def test_the_rest_of_a_head_is_not_taken_for_a_request(busy: Overloaded) -> None:
+    start = b"GET /health/live HTTP/1.1\r\nComment: "
+    busy.known.sendall(head("GET /api/v1/stores", busy.token) + start)
+    read_response(busy.known)
+    busy.known.sendall(busy.build_append("s"))
+    assert read_response(busy.known)[2] == b"ok\n"
+
+
+@pytest.mark.slow
+def test_consumers_and_other_tokens_do_not_wait(busy: Overloaded) -> None:
+    line = "POST /api/v1/stores/mail/subscription/settle?name=n"
+    busy.known.sendall(head(line, busy.token, "Content-Type: application/json", LENGTH) + BODY)
+    assert read_response(busy.known)[0] == 400
+    busy.token = busy.other
+    busy.known.sendall(busy.build_append("s", store="mail"))
+    assert read_response(busy.known)[0] == 200
+
+
+@pytest.mark.slow
+def test_an_outage_does_not_close_a_waiting_connection(busy: Overloaded) -> None:
+    busy.queue(busy.build_append("s"))
+    busy.server.app.handles.health.update(NodeHealth(is_cut_off=True))
+    until(lambda: not busy.loop.unparsed)
+    busy.gate.go_on.set()
+    assert read_response(busy.known)[1]["connection"] == "close"
+
+
+@pytest.mark.slow
+def test_a_stopping_server_answers(busy: Overloaded) -> None:
+    busy.queue(busy.build_append("s"))
+    asyncio.run_coroutine_threadsafe(
+        busy.server.app.service.drain(lambda: True), busy.loop
+    ).result()
+    busy.loop.call_soon_threadsafe(busy.loop.parse_queued_requests)
+    until(lambda: not busy.loop.unparsed)
+    busy.gate.go_on.set()
+    assert read_response(busy.known)[0] == 503
+
+
+def test_a_plain_request_is_split() -> None:
+    data = head("POST /a/b?c=%20", "t", LENGTH, "Connection: Keep-Alive") + BODY
+    assert split_request(data) == ("POST", "/a/b", b"c=%20", b"Bearer t")
+    assert not any(split_request(data[:end]) for end in range(len(data)))
+    assert split_request(data + b"\r\n") is split_request(data * 2) is None
+    assert split_request(data.replace(b"HTTP/1.1", b"HTTP/1.0")) is None
+
+
+@pytest.mark.parametrize(
+    "header",
+    [
+        LENGTH.upper(),
+        "Authorization: Bearer other",
+        "Transfer-Encoding: chunked",
+        "Transfer-Encoding : chunked",
+        "A: b\nTransfer-Encoding: chunked",
+        " folded: line",
+        "Expect: 100-continue",
+        "Upgrade: h2c",
+        "Connection: close",
+        "Origin: http://shop.example",
+    ],
+)
+def test_any_other_form_is_left_to_uvicorn(header: str) -> None:
+    assert split_request(head("POST /", "t", LENGTH, header) + BODY) is None
