@@ -101,6 +101,26 @@ def test_both_ways_refuse_alike(busy: Overloaded, stopped: StoppedClock) -> None
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("is_late", [False, True])
+def test_a_body_may_follow_its_head(busy: Overloaded, stopped: StoppedClock, is_late: bool) -> None:
+    busy.queue(busy.build_append("refused").removesuffix(BODY))
+    if not is_late:
+        [request] = busy.loop.unparsed.values()
+        busy.known.sendall(BODY)
+        until(lambda: equals(request.missing, 0))
+    stopped.now += 0.6 * PATIENCE_S
+    begin_overload(busy.admission.overload)
+    busy.connect(busy.build_append("crowd"))
+    until(lambda: not busy.loop.unparsed)
+    if is_late:
+        busy.known.sendall(BODY)
+    assert read_response(busy.known)[0] == 503
+    busy.queue(busy.build_append("again").removesuffix(BODY))
+    busy.known.sendall(BODY)
+    assert busy.finish() == ["again"]
+
+
+@pytest.mark.slow
 def test_an_invalid_request_frees_its_place(busy: Overloaded) -> None:
     busy.queue(busy.build_append("s", "Content-Encoding: gzip"))
     assert busy.finish() == []
@@ -167,8 +187,8 @@ def test_a_stopping_server_answers(busy: Overloaded) -> None:
 
 def test_a_plain_request_is_split() -> None:
     data = head("POST /a/b?c=%20", "t", LENGTH, "Connection: Keep-Alive") + BODY
-    assert split_request(data) == ("POST", "/a/b", b"c=%20", b"Bearer t")
-    assert not any(split_request(data[:end]) for end in range(len(data)))
+    assert split_request(data) == ("POST", "/a/b", b"c=%20", b"Bearer t", len(data))
+    assert not any(split_request(data[:end]) for end in range(len(data) - len(BODY)))
     assert split_request(data + b"\r\n") is split_request(data * 2) is None
     assert split_request(data.replace(b"HTTP/1.1", b"HTTP/1.0")) is None
 

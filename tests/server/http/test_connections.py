@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import socket
+import struct
 import threading
+import weakref
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from http.client import HTTPConnection, HTTPResponse
@@ -124,6 +127,20 @@ def test_slow_headers_close_a_keep_alive_connection(
             slow.sendall(b"GET /name HTTP/1.1\r\nHost")
         assert read_to_end(slow) == b""
     until(lambda: equals(shop.traffic.share.connections, 1))
+
+
+def test_a_connection_that_was_reset_leaves_memory(shop: Shop) -> None:
+    with shop.request("GET /name") as reset:
+        answer(reset)
+        served, address = shop.server._server.server_state.connections, reset.getsockname()
+        [protocol] = [weakref.ref(one) for one in list(served) if one.client == address]
+        reset.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+
+    def is_freed() -> bool:
+        gc.collect()
+        return protocol() is None
+
+    until(is_freed)
 
 
 def test_many_headers_are_refused_before_they_are_parsed(shop: Shop) -> None:

@@ -78,7 +78,9 @@ class Ticket:
 
     async def wait(self, store_id: str, *, writes: bool) -> None:
         """Wait until the request may start. Raises Unavailable if it belongs to the surplus."""
-        if self._has_started:  # the request has waited before it was parsed
+        if self._target is not None:  # the request has waited before it was parsed
+            if self._is_refused:
+                raise overload_error()
             return
         admission, self._target = self._admission, (store_id, writes)
         admission.in_flight += 1

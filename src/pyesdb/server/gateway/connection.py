@@ -120,7 +120,7 @@ class HttpConnection(asyncio.BufferedProtocol):
         self.early_admission: EarlyAdmission | None = None
         self._unparsed = cast("ServerLoop", asyncio.get_running_loop()).unparsed
         self._ticket: Ticket | None = None
-        """The ticket of a request that has passed its queue, until its exchange begins."""
+        """The ticket of a request that has left its queue, until its exchange begins."""
         self.is_writable = True
         """False while a send must wait for the client to read."""
         self._traffic: Traffic | None = None
@@ -159,8 +159,8 @@ class HttpConnection(asyncio.BufferedProtocol):
     def buffer_updated(self, nbytes: int) -> None:
         """Parse the bytes that have arrived, unless they must wait in an overload."""
         started_at, data = time.perf_counter(), bytes(self._buffer[:nbytes])
-        self.parse_queued_request()  # the client is pipelining
         if not self._queue_unparsed(data):
+            self.parse_queued_request()  # the client may be pipelining
             self._parse(data)
         if self._is_websocket():
             self._release_resources()
@@ -179,11 +179,16 @@ class HttpConnection(asyncio.BufferedProtocol):
             self.protocol.data_received(data)
 
     def _queue_unparsed(self, data: bytes) -> bool:
+        if request := self._unparsed.get(self):
+            if is_body := len(data) <= request.missing:
+                request.data += data
+            return is_body
         early = self.early_admission
         is_idle = self._exchange is None and self.backlog == self.punctuation and self.is_writable
-        if early is None or not is_idle or (target := early.match(data)) is None:
+        if early is None or not is_idle or (request := early.match(data)) is None:
             return False
-        self._unparsed[self] = UnparsedRequest(data, target, early, self._start, self._refuse)
+        self._unparsed[self] = request
+        request.queue(self._start, self._refuse)
         return True
 
     def _start(self, ticket: Ticket) -> None:
@@ -231,7 +236,7 @@ class HttpConnection(asyncio.BufferedProtocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Cancel the request, and stop counting the connection in its token's share."""
-        self.protocol.connection_lost(exc)
+        self.protocol.connection_lost(None)  # after an error, uvicorn would keep its idle timer
         if self._exchange is not None:
             self._exchange.cancel()
         if request := self._unparsed.pop(self, None):
@@ -322,7 +327,8 @@ class HttpConnection(asyncio.BufferedProtocol):
         if (remaining_s := self._deadline - asyncio.get_running_loop().time()) > 0:
             self._abort_after(remaining_s)
         else:
-            self._transport.close()  # announces the end of TLS
+            if not self._transport.is_closing():
+                self._transport.close()  # announces the end of TLS
             transports.abort(self._transport)
 
     async def linger(self) -> None:

@@ -4,7 +4,7 @@ A refusal through uvicorn costs a third of a small append, so refusals alone wou
 
 Invariants:
 - This module can only delay or refuse. A request that starts is parsed and checked as usual.
-- It takes only bytes that are exactly one request, in a form that every parser reads alike.
+- It takes only bytes that belong to one request, in a form that every parser reads alike.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ _HEAD = re.compile(
 )
 _SPECIAL_HEADERS = frozenset([b"transfer-encoding", b"expect", b"upgrade", b"origin"])
 """These headers change how a request is read or answered."""
+_SMALL_LENGTH = re.compile(rb"[0-9]{1,4}")
 
 
 class PlainRequest(NamedTuple):
@@ -31,6 +32,8 @@ class PlainRequest(NamedTuple):
     path: str
     query: bytes
     authorization: bytes | None
+    size: int
+    """The bytes of the head and the body. Many clients send the body a moment later."""
 
 
 class Target(NamedTuple):
@@ -51,53 +54,58 @@ class EarlyAdmission(NamedTuple):
     refusal: bytes
     """The whole response to a refused request."""
 
-    def match(self, data: bytes) -> Target | None:
-        """Return the target of these bytes, or None if uvicorn must get them at once."""
+    def match(self, data: bytes) -> UnparsedRequest | None:
+        """Return the request that these bytes begin, or None if uvicorn must get them at once."""
         request = split_request(data) if self.admission.overload.is_active else None
         if request is None or request.authorization != self.authorization:
             return None
-        return self.find_target(request)
+        target = self.find_target(request)
+        return target and UnparsedRequest(data, request.size, target, self)
 
 
 def split_request(data: bytes) -> PlainRequest | None:
-    """Return None unless the bytes are one whole request that keeps its connection open."""
+    """Return None unless the bytes begin a small request that keeps its connection open."""
     if (head := _HEAD.match(data)) is None:
         return None
     fields = [line.partition(b": ") for line in head[4].splitlines()]
     headers = {name.lower(): value for name, _, value in fields}
+    length = headers.get(b"content-length", b"0")
     if (
         len(headers) != len(fields)
         or not _SPECIAL_HEADERS.isdisjoint(headers)
         or headers.get(b"connection", b"keep-alive").lower() != b"keep-alive"
-        or headers.get(b"content-length", b"0") != b"%d" % (len(data) - head.end())
+        or not _SMALL_LENGTH.fullmatch(length)
+        or (size := head.end() + int(length)) < len(data)
     ):
         return None
     authorization = headers.get(b"authorization")
-    return PlainRequest(head[1].decode(), head[2].decode(), head[3] or b"", authorization)
+    return PlainRequest(head[1].decode(), head[2].decode(), head[3] or b"", authorization, size)
 
 
 class UnparsedRequest:
-    """Waits in the queue, then calls `start`, or `refuse` with the response."""
+    """The bytes of a request, while it waits in its queue."""
 
-    def __init__(
-        self,
-        data: bytes,
-        target: Target,
-        early: EarlyAdmission,
-        start: Callable[[Ticket], None],
-        refuse: Callable[[bytes], None],
-    ) -> None:
-        self.data = data
-        self._ticket = ticket = Ticket(early.admission, target.timeout_s)
+    def __init__(self, data: bytes, size: int, target: Target, early: EarlyAdmission) -> None:
+        self.data, self._size, self._target, self._refusal = data, size, target, early.refusal
+        self._ticket = Ticket(early.admission, target.timeout_s)
+
+    @property
+    def missing(self) -> int:
+        """The number of the body's bytes that have not arrived."""
+        return self._size - len(self.data)
+
+    def queue(self, parse: Callable[[Ticket], None], refuse: Callable[[bytes], None]) -> None:
+        """Wait for the decision, then call `parse`, or `refuse` with the response."""
 
         async def wait() -> None:
             try:
-                await ticket.wait(target.store_id, writes=target.writes)
+                await self._ticket.wait(self._target.store_id, writes=self._target.writes)
             except Unavailable as error:
-                ticket.end(error)
-                refuse(early.refusal)
-            else:
-                start(ticket)
+                if not self.missing:  # otherwise, uvicorn reads the rest before the refusal
+                    self._ticket.end(error)
+                    refuse(self._refusal)
+                    return
+            parse(self._ticket)
 
         self._task = asyncio.create_task(wait())
 
