@@ -55,6 +55,7 @@ def _measure_creation(side: Side, tenants: int) -> Figures:
 
 
 def _measure_idle(side: Side, scrapes: int) -> Figures:
+    side.wait_until_closed()
     for _ in range(_WARM_UPS_MAX):  # until a scrape has had the time to read all changed stores
         began = time.monotonic()
         side.scrape()
@@ -129,7 +130,8 @@ def render(figures: dict[str, dict[str, float]], tenants: int, setup: str) -> st
     return (
         f"{table}\n\n`python -m benchmarks.idle_tenants --tenants {tenants}` wrote these figures "
         f"in one run ({setup}).\nEach tenant has one event, and the worker has a consumer and a "
-        "projection into one SQLite file. CPU times are the server's."
+        "projection into one SQLite file. CPU times are the server's. It counts as idle once "
+        "it has closed the unused stores."
     )
 
 
@@ -139,6 +141,7 @@ def main() -> int:
     parser.add_argument("--tenants", type=int, default=10_000, help="default: 10000")
     parser.add_argument("--scrapes", type=int, default=8, help="of the idle server; default: 8")
     parser.add_argument("--alone", action="store_true", help="skip 0.4.0, and write no figures")
+    parser.add_argument("--busy", action="store_true", help="state that other programs were busy")
     arguments = parser.parse_args()
     if arguments.tenants < 10 or arguments.scrapes < 1:
         parser.error("at least 10 tenants and one scrape are needed")
@@ -146,7 +149,10 @@ def main() -> int:
     with tempfile.TemporaryDirectory(prefix="bench-") as scratch, limit_of_descriptors() as limit:
         about, sources = machine.describe(Path(scratch)), {"PyESDB": releases.CURRENT}
         if not arguments.alone:
-            sources["0.4.0"] = releases.extract(releases.LATEST, Path(scratch, "release"))
+            sources = {
+                "0.4.0": releases.extract(releases.LATEST, Path(scratch, "release")),
+                **sources,
+            }
         for name, source in sources.items():
             side, figures[name] = Side(Path(scratch, name), source, limit), {}
             for title, value in measure(side, arguments.tenants, arguments.scrapes):
@@ -154,6 +160,7 @@ def main() -> int:
                 print(f"{name}: {title}: {_format(value)}", flush=True)
     if not arguments.alone:
         setup = f"{about['cpu']}, {about['cores']} cores, {limit:,} open files"
+        setup += ", busy with other programs" if arguments.busy else ""
         text = render(figures, arguments.tenants, setup)
         head, _, rest = PAGE.read_text("utf-8").partition(START)
         PAGE.write_text(f"{head}{START}\n{text}\n{END}{rest.partition(END)[2]}", "utf-8")

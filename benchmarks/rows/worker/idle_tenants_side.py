@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import resource
 import sqlite3
 import subprocess
@@ -136,12 +137,18 @@ class Side:
         self._opens.write_text("")
         return sum(name.startswith("tenant-") for name in names)
 
-    def scrape(self) -> None:
-        """Fetch the server's metrics."""
+    def wait_until_closed(self) -> None:
+        """Wait until the server has closed nearly all stores, because they are idle."""
+        _wait(lambda: self.scrape() <= 2 + self.tenants // 100, 15)
+
+    def scrape(self) -> int:
+        """Fetch the server's metrics, and return the number of open stores."""
         with closing(HTTPConnection("127.0.0.1", urlsplit(self._url).port, timeout=120)) as http:
             http.request("GET", "/metrics")
-            if b"pyesdb_stores" not in (text := http.getresponse().read()):
-                raise RuntimeError(f"the scrape has failed: {text[:200]!r}")
+            text = http.getresponse().read()
+        if (count := re.search(rb"\npyesdb_stores_open (\d+)", text)) is None:
+            raise RuntimeError(f"the scrape has failed: {text[:200]!r}")
+        return int(count[1])
 
 
 def _read_line(process: "subprocess.Popen[bytes]") -> bytes:
