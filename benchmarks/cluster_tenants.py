@@ -43,14 +43,14 @@ def measure_calls(folder: Path, sources: Sources, rounds: int, tenants: int = 15
     def rate(who: str, application: sides.Application) -> float:
         measured[who].append(costs := application.measure(sides.JOURNEY, _ROUND_S))
         kind = "warm-up" if len(measured[who]) <= WARM_UP else "round"
-        event = (
-            f"{costs.calls:.2f} calls and {sum(costs.cpu_us.values()) / 1000:.1f} ms of CPU time"
-        )
+        calls = "unknown" if costs.calls is None else f"{costs.calls:.2f}"
+        event = f"{calls} calls and {sum(costs.cpu_us.values()) / 1000:.1f} ms of CPU time"
         report(f"{who}, {kind}: {costs.rate:.1f} events/s, each with {event}")
         return costs.rate
 
-    def to_case(name: str, unit: str, cost: Callable[[sides.Round], float]) -> Case:
-        return Case(name, unit, {w: [*map(cost, measured[w][WARM_UP:])] for w in rates.samples})
+    def to_case(name: str, unit: str, cost: Callable[[sides.Round], float | None]) -> Case:
+        known = {w: [*filter(None, map(cost, measured[w][WARM_UP:]))] for w in rates.samples}
+        return Case(name, unit, {who: values for who, values in known.items() if values})
 
     rates = Case(f"{tenants:,} tenants", "events/s")
     for who, source in sources.items():
@@ -63,7 +63,7 @@ def measure_calls(folder: Path, sources: Sources, rounds: int, tenants: int = 15
             report(f"{who}: {rates.absent.get(who, 'all events and rows are exact')}")
     return [
         rates,
-        to_case("calls for an event", "calls", lambda costs: costs.calls or 0.0),
+        to_case("calls for an event", "calls", lambda costs: costs.calls),
         to_case("CPU time for an event", "us", lambda costs: sum(costs.cpu_us.values())),
     ]
 

@@ -141,7 +141,7 @@ class Journey:
             delay.samples[who] = [delay_ms for _, delay_ms in measured]
             cpu.samples[who] = [sum(cost.cpu_us.values()) for cost in costs]
             if who != PEER:
-                calls.samples[who] = [cost.calls or 0.0 for cost in costs]
+                calls.samples[who] = [cost.calls for cost in costs if cost.calls is not None]
             if syncs.can_count():
                 synced.samples[who] = [sum(cost.syncs.values()) for cost in costs]
             else:

@@ -68,6 +68,7 @@ class Round:
 
     rate: float
     calls: float | None
+    """None without a server, or if a connection has ended, and has taken its count along."""
     syncs: dict[str, float]
     cpu_us: dict[str, float]
     busiest_us: float
@@ -176,23 +177,25 @@ class Application:
         try:
             for role in roles:
                 counters[role] = syncs.SyncCounter(self.pids[role]())
-            calls, cpu_s = self._count_calls(), self.cpu_s()
+            before, cpu_s = self._count_calls(), self.cpu_s()
             events, elapsed_s = self._ask(load, seconds)
             self.settle()
-            calls, cpu_s = self._count_calls() - calls - len(self.servers), self.cpu_s(cpu_s)
+            after, cpu_s = self._count_calls(), self.cpu_s(cpu_s)
+            calls = sum(after.values()) - sum(before.values()) - len(self.servers)
         finally:
             synced = {role: counter.stop() for role, counter in counters.items()}
         return Round(
             events / elapsed_s,
-            calls / events if self.servers else None,
+            calls / events if self.servers and before.keys() <= after.keys() else None,
             {role: count / events for role, count in synced.items()},
             {role: 1e6 * sum(used.values()) / events for role, used in cpu_s.items()},
             1e6 * max(cpu_s[SERVER].values()) / events,
         )
 
-    def _count_calls(self) -> int:
+    def _count_calls(self) -> dict[object, int]:
+        """The calls of each connection."""
         lists = [backend_of(server).administer(ListClients()) for server in self.servers]
-        return sum(client.calls for clients in lists for client in clients)
+        return {(one.address, one.connected): one.calls for clients in lists for one in clients}
 
     def cpu_s(
         self, since: dict[str, dict[int, float]] | None = None
