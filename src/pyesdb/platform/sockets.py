@@ -3,6 +3,7 @@
 import os
 import selectors
 import socket
+import struct
 import sys
 import time
 from collections.abc import Callable, Sequence
@@ -163,3 +164,12 @@ def send_datagram(path: str, message: bytes) -> None:
         raise OSError("Windows has no Unix sockets for datagrams.")
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
         sender.sendto(message, path)
+
+
+def seconds_since_data(connection: socket.socket | None) -> float:
+    """Return how long ago the system received this connection's last bytes; 0 except on Linux."""
+    if sys.platform == "linux" and connection is not None:
+        with suppress(OSError, struct.error):
+            info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 56)
+            return struct.unpack_from("I", info, 52)[0] / 1000  # tcpi_last_data_recv
+    return 0.0

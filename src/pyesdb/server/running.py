@@ -198,13 +198,13 @@ class _Uvicorn(uvicorn.Server):
 
     async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
         """Answer the calls in flight, then close all connections."""
+        cast(ServerLoop, asyncio.get_running_loop()).parse_queued_requests()
         if self._kurrent is not None:
             await self._kurrent.stop()
         await self._application.service.drain(lambda: self.force_exit)
         if self._kurrent is not None:
             cast(ServerLoop, asyncio.get_running_loop()).first_protocol = None
             await self._kurrent.close()
-        cast(ServerLoop, asyncio.get_running_loop()).parse_queued_requests()
         closing = asyncio.create_task(super().shutdown(sockets))
         while not closing.done():
             await asyncio.wait([closing], timeout=CLOSE_CHECK_S)

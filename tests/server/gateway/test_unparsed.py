@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import sys
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 from http.client import HTTPResponse
@@ -13,7 +15,9 @@ import pytest
 
 from pyesdb import operations
 from pyesdb.model.members import NodeHealth
+from pyesdb.platform.sockets import seconds_since_data
 from pyesdb.server.calls.overload import MODEST_CALLS
+from pyesdb.server.gateway import connection as gateway
 from pyesdb.server.gateway.unparsed import split_request
 from tests.support.crash.faults import Gate
 from tests.support.server.fixtures import database, own_state
@@ -56,6 +60,7 @@ class Overloaded:
         for _ in range(MODEST_CALLS):
             self.connect(self.build_append("crowd"))
         until(lambda: equals(self.admission.in_flight, MODEST_CALLS) and self.gate.entered.is_set())
+        until(lambda: not self.loop.unparsed)
 
     def connect(self, request: bytes) -> socket.socket:
         connection = socket.create_connection(("127.0.0.1", self.server.port), 60)
@@ -68,7 +73,11 @@ class Overloaded:
 
     def queue(self, request: bytes) -> None:
         self.known.sendall(request)
-        until(lambda: self.admission.queued and self.loop.unparsed)
+        until(lambda: self.admission.queued and self.is_unparsed)
+
+    @property
+    def is_unparsed(self) -> bool:
+        return any(b"crowd" not in request.data for request in list(self.loop.unparsed.values()))
 
     def finish(self) -> list[str]:
         """Let all requests end, and return the streams of the test's own appends."""
@@ -87,7 +96,7 @@ def busy(database: Any, stopped: StoppedClock, monkeypatch: Any) -> Iterator[Ove
 @pytest.mark.slow
 def test_both_ways_refuse_alike(busy: Overloaded, stopped: StoppedClock) -> None:
     busy.queue(busy.build_append("unparsed"))
-    parsed = busy.connect(busy.build_append("parsed"))
+    parsed = busy.connect(busy.build_append("parsed", "Connection: keep-alive, te"))
     until(lambda: equals(busy.admission.queued, 2))
     stopped.now += 0.6 * PATIENCE_S
     begin_overload(busy.admission.overload)
@@ -111,13 +120,42 @@ def test_a_body_may_follow_its_head(busy: Overloaded, stopped: StoppedClock, is_
     stopped.now += 0.6 * PATIENCE_S
     begin_overload(busy.admission.overload)
     busy.connect(busy.build_append("crowd"))
-    until(lambda: not busy.loop.unparsed)
+    until(lambda: not busy.is_unparsed)
     if is_late:
         busy.known.sendall(BODY)
     assert read_response(busy.known)[0] == 503
     busy.queue(busy.build_append("again").removesuffix(BODY))
     busy.known.sendall(BODY)
     assert busy.finish() == ["again"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("header", ["Connection: keep-alive", "Connection: close"])
+def test_the_wait_for_a_connection_counts(busy: Overloaded, monkeypatch: Any, header: str) -> None:
+    monkeypatch.setattr(gateway, "seconds_since_data", lambda _: 0.6 * PATIENCE_S)
+    busy.queue(busy.build_append("connected"))
+    assert read_response(busy.connect(busy.build_append("late", header)))[0] == 503
+    assert busy.finish() == ["connected"]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports it")
+def test_the_system_reports_the_age_of_unread_bytes() -> None:
+    began = time.monotonic()
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        socket.create_connection(listener.getsockname()) as client,
+    ):
+        client.sendall(b"x")
+        with listener.accept()[0] as served:
+            until(lambda: served.send(b"y") and seconds_since_data(served) > 0.05)
+            assert seconds_since_data(served) < time.monotonic() - began + 0.02
+
+
+@pytest.mark.slow
+def test_the_limit_on_connections_applies(busy: Overloaded) -> None:
+    (shares := busy.server.app.service.shared.shares).connections_max = 2
+    assert b"connection limit" in read_response(busy.connect(busy.build_append("s")))[2]
+    assert +shares.rejections.totals == {"connections": 1}
 
 
 @pytest.mark.slow
@@ -139,7 +177,7 @@ def test_an_abandoned_request_is_dropped(busy: Overloaded) -> None:
 def test_pipelined_requests_keep_their_order(busy: Overloaded) -> None:
     busy.queue(busy.build_append("a"))
     busy.known.sendall(busy.build_append("b", "Connection: close"))
-    until(lambda: not busy.loop.unparsed)
+    until(lambda: not busy.is_unparsed)
     busy.gate.go_on.set()
     assert read_to_end(busy.known).count(b"HTTP/1.1 200") == 2
     assert busy.finish() == ["a", "b"]
@@ -168,7 +206,7 @@ def test_consumers_and_other_tokens_do_not_wait(busy: Overloaded) -> None:
 def test_an_outage_does_not_close_a_waiting_connection(busy: Overloaded) -> None:
     busy.queue(busy.build_append("s"))
     busy.server.app.handles.health.update(NodeHealth(is_cut_off=True))
-    until(lambda: not busy.loop.unparsed)
+    until(lambda: not busy.is_unparsed)
     busy.gate.go_on.set()
     assert read_response(busy.known)[1]["connection"] == "close"
 
@@ -180,7 +218,7 @@ def test_a_stopping_server_answers(busy: Overloaded) -> None:
         busy.server.app.service.drain(lambda: True), busy.loop
     ).result()
     busy.loop.call_soon_threadsafe(busy.loop.parse_queued_requests)
-    until(lambda: not busy.loop.unparsed)
+    until(lambda: not busy.is_unparsed)
     busy.gate.go_on.set()
     assert read_response(busy.known)[0] == 503
 

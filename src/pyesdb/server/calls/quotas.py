@@ -370,20 +370,25 @@ class TokenShares:
             overload = OverloadDetector(self.rejections, identity.name)
             share = Share(self._pool, recent, self._sql.put, overload)
             self._by_name[identity.name] = share
-        if self._connections >= self.connections_max:
+        if reason := self.find_connection_limit(share, identity):
             share.overload.count("connections")
-            raise Unavailable("The server has reached its connection limit: try again later.")
-        if share.connections >= max(1, self.connections_max // 2):
-            share.overload.count("connections")
-            raise Unavailable(
-                f"The clients of {identity.name!r} have {share.connections:,} connections, half of "
-                "the server's limit: close unused connections, and share one database object "
-                "among the threads of a process. The server's `ulimit -n` sets this limit."
-            )
+            raise Unavailable(reason)
         share.calls_per_second = identity.calls_per_second
         share.connections += 1
         self._connections += 1
         return share
+
+    def find_connection_limit(self, share: Share, identity: Identity) -> str:
+        """Return why a token may not have another connection, or ""."""
+        if self._connections >= self.connections_max:
+            return "The server has reached its connection limit: try again later."
+        if share.connections >= max(1, self.connections_max // 2):
+            return (
+                f"The clients of {identity.name!r} have {share.connections:,} connections, half of "
+                "the server's limit: close unused connections, and share one database object "
+                "among the threads of a process. The server's `ulimit -n` sets this limit."
+            )
+        return ""
 
     def leave(self, share: Share) -> None:
         """Stop counting a connection."""

@@ -61,9 +61,9 @@ class Admission:
 class Ticket:
     """Measures one request, from its arrival until `end` or the end of a `with` block."""
 
-    def __init__(self, admission: Admission, timeout_s: float | None) -> None:
+    def __init__(self, admission: Admission, timeout_s: float | None, age_s: float = 0) -> None:
         self._admission, self._timeout_s = admission, timeout_s
-        self.arrived_at = monotonic()
+        self.arrived_at = monotonic() - age_s
         self.queued_s = 0.0
         self.may_leave = False
         """True if the caller may leave early for its own reasons, as during a long read."""
@@ -140,6 +140,8 @@ class _RequestQueue:
 
     async def wait(self, ticket: Ticket, timeout_s: float) -> bool:
         """Return True once the request may start, or False if it is refused."""
+        if self._is_surplus(ticket):  # it has waited in the listener's backlog
+            return False
         self._waiting[ticket] = decision = asyncio.get_running_loop().create_future()
         self._admission.queued += 1
         try:
@@ -163,22 +165,25 @@ class _RequestQueue:
                 self._running_max = min(RUNNING_MAX, self._running_max + 0.25)
         self._advance()
 
+    def _is_surplus(self, ticket: Ticket) -> bool:
+        admission = self._admission
+        is_overdue = monotonic() > ticket.arrived_at + WAIT_SHARE * ticket.patience_s
+        return is_overdue and admission.overload.is_active and admission.in_flight > MODEST_CALLS
+
     def _advance(self) -> None:
         """Refuse the requests that have waited too long, and start the next ones."""
-        now, is_overloaded = monotonic(), self._admission.overload.is_active
         is_modest = self._admission.in_flight <= MODEST_CALLS
         while self._waiting:
             ticket, decision = next(iter(self._waiting.items()))
-            wait_max_s = WAIT_SHARE * ticket.patience_s
             if decision.cancelled():
                 pass
-            elif is_overloaded and not is_modest and now > ticket.arrived_at + wait_max_s:
+            elif self._is_surplus(ticket):
                 decision.set_result(False)
             elif is_modest or len(self._running) < self._running_max:
                 # A request that waits for a slow client must not keep its place.
                 place_s = min(ticket.patience_s, self._admission.overload.patience_s)
                 timer = decision.get_loop().call_later(place_s, self.release, ticket)
-                self._running[ticket] = now, timer
+                self._running[ticket] = monotonic(), timer
                 decision.set_result(True)
             else:
                 return

@@ -14,10 +14,10 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
-from pyesdb.platform.sockets import limit_unsent
+from pyesdb.platform.sockets import limit_unsent, seconds_since_data
 from pyesdb.server.calls.loop import StandbyLoop
 from pyesdb.server.gateway.exchange import CONNECTION, PART_BYTES
-from pyesdb.server.gateway.unparsed import EarlyAdmission, UnparsedRequest
+from pyesdb.server.gateway.unparsed import OverloadedTokens, UnparsedRequest
 from pyesdb.wire import transports
 
 if TYPE_CHECKING:
@@ -56,10 +56,12 @@ class ServerLoop(StandbyLoop):
     def __init__(self) -> None:
         super().__init__()
         self.tls_sockets = weakref.WeakKeyDictionary[asyncio.Transport, socket.socket]()
+        self.overloaded = OverloadedTokens()
         self.unparsed: dict[HttpConnection, UnparsedRequest] = {}
 
     def parse_queued_requests(self) -> None:
         """Before a stop: show all requests to uvicorn, which closes connections that seem idle."""
+        self.overloaded.is_stopped = True
         for connection in list(self.unparsed):
             connection.parse_queued_request()
 
@@ -117,8 +119,8 @@ class HttpConnection(asyncio.BufferedProtocol):
         """
         self.punctuation = 0
         """The part of `backlog` that belongs to earlier heads. Any other part is a request."""
-        self.early_admission: EarlyAdmission | None = None
-        self._unparsed = cast("ServerLoop", asyncio.get_running_loop()).unparsed
+        loop = cast("ServerLoop", asyncio.get_running_loop())
+        self.overloaded, self._unparsed = loop.overloaded, loop.unparsed
         self._ticket: Ticket | None = None
         """The ticket of a request that has left its queue, until its exchange begins."""
         self.is_writable = True
@@ -183,13 +185,20 @@ class HttpConnection(asyncio.BufferedProtocol):
             if is_body := len(data) <= request.missing:
                 request.data += data
             return is_body
-        early = self.early_admission
         is_idle = self._exchange is None and self.backlog == self.punctuation and self.is_writable
-        if early is None or not is_idle or (request := early.match(data)) is None:
+        if not is_idle or (request := self.overloaded.match(data)) is None:
             return False
+        if request.traffic is not self._traffic and not request.traffic.may_join:
+            return False  # the HTTP API explains the limit on connections
+        age_s = self._measure_age()
+        self.admit(request.traffic)
         self._unparsed[self] = request
-        request.queue(self._start, self._refuse)
+        request.queue(age_s, self._start, self._refuse)
         return True
+
+    def _measure_age(self) -> float:
+        """Return how long a connection's first request has waited in the listener's backlog."""
+        return 0 if self._traffic else seconds_since_data(self._transport.get_extra_info("socket"))
 
     def _start(self, ticket: Ticket) -> None:
         self._ticket = ticket
@@ -276,7 +285,7 @@ class HttpConnection(asyncio.BufferedProtocol):
 
     def request_began(self, exchange: Exchange) -> None:
         """Track the active request, which suspends the idle timeout."""
-        self._exchange, self.early_admission = exchange, None
+        self._exchange, exchange.age_s = exchange, self._measure_age()
         exchange.ticket, self._ticket = self._ticket, None
         if exchange.ticket is not None:  # the request may fail before it uses its ticket
             exchange.at_end.append(partial(exchange.ticket.end, None))

@@ -38,6 +38,11 @@ class Traffic:
         start = partial(self._start_in_turn, asyncio.Lock())
         self.admission = Admission(self.share.overload, shares.processes, start)
 
+    @property
+    def may_join(self) -> bool:
+        """True if `join` would succeed."""
+        return not self._shares.find_connection_limit(self.share, self.identity)
+
     def join(self) -> None:
         """Count a connection. Raises Unavailable if there are too many."""
         self._shares.join(self.identity)

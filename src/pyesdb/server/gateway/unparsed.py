@@ -12,10 +12,12 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Callable
+from hmac import compare_digest
 from typing import NamedTuple
 
 from pyesdb.model.errors import Unavailable
-from pyesdb.server.gateway.admission import Admission, Ticket
+from pyesdb.server.gateway.admission import Ticket
+from pyesdb.server.gateway.throttling import Traffic
 
 _HEAD = re.compile(
     rb"(GET|POST) (/[\w./-]*+)(?:\?([!-~]*+))? HTTP/1\.1\r\n((?:[\w-]++: [ -~]*+\r\n)++)\r\n"
@@ -31,7 +33,7 @@ class PlainRequest(NamedTuple):
     method: str
     path: str
     query: bytes
-    authorization: bytes | None
+    authorization: bytes
     size: int
     """The bytes of the head and the body. Many clients send the body a moment later."""
 
@@ -44,23 +46,38 @@ class Target(NamedTuple):
     timeout_s: float | None
 
 
-class EarlyAdmission(NamedTuple):
-    """How a connection queues its next requests. The HTTP API provides it during an overload."""
+class OverloadedToken(NamedTuple):
+    """How to queue a token's requests. The HTTP API provides it, once it has accepted the token."""
 
-    admission: Admission
-    authorization: bytes | None
-    """The header of the overloaded token. A proxy's connection also carries other tokens."""
+    traffic: Traffic
+    authorization: bytes
     find_target: Callable[[PlainRequest], Target | None]
     refusal: bytes
     """The whole response to a refused request."""
 
+
+class OverloadedTokens:
+    """Recognizes the requests of a server's overloaded tokens."""
+
+    def __init__(self) -> None:
+        self._tokens: dict[Traffic, OverloadedToken] = {}
+        self.is_stopped = False
+
+    def add(self, token: OverloadedToken) -> None:
+        """Recognize a token until its overload ends."""
+        self._tokens[token.traffic] = token
+
     def match(self, data: bytes) -> UnparsedRequest | None:
         """Return the request that these bytes begin, or None if uvicorn must get them at once."""
-        request = split_request(data) if self.admission.overload.is_active else None
-        if request is None or request.authorization != self.authorization:
+        if not self._tokens or self.is_stopped or (request := split_request(data)) is None:
             return None
-        target = self.find_target(request)
-        return target and UnparsedRequest(data, request.size, target, self)
+        for traffic, token in list(self._tokens.items()):
+            if not traffic.admission.overload.is_active:
+                del self._tokens[traffic]
+            elif compare_digest(request.authorization, token.authorization):
+                target = token.find_target(request)
+                return target and UnparsedRequest(data, request.size, target, token)
+        return None
 
 
 def split_request(data: bytes) -> PlainRequest | None:
@@ -78,24 +95,27 @@ def split_request(data: bytes) -> PlainRequest | None:
         or (size := head.end() + int(length)) < len(data)
     ):
         return None
-    authorization = headers.get(b"authorization")
+    authorization = headers.get(b"authorization", b"")
     return PlainRequest(head[1].decode(), head[2].decode(), head[3] or b"", authorization, size)
 
 
 class UnparsedRequest:
     """The bytes of a request, while it waits in its queue."""
 
-    def __init__(self, data: bytes, size: int, target: Target, early: EarlyAdmission) -> None:
-        self.data, self._size, self._target, self._refusal = data, size, target, early.refusal
-        self._ticket = Ticket(early.admission, target.timeout_s)
+    def __init__(self, data: bytes, size: int, target: Target, token: OverloadedToken) -> None:
+        self.data, self._size, self._target, self._refusal = data, size, target, token.refusal
+        self.traffic = token.traffic
 
     @property
     def missing(self) -> int:
         """The number of the body's bytes that have not arrived."""
         return self._size - len(self.data)
 
-    def queue(self, parse: Callable[[Ticket], None], refuse: Callable[[bytes], None]) -> None:
+    def queue(
+        self, age_s: float, parse: Callable[[Ticket], None], refuse: Callable[[bytes], None]
+    ) -> None:
         """Wait for the decision, then call `parse`, or `refuse` with the response."""
+        self._ticket = Ticket(self.traffic.admission, self._target.timeout_s, age_s)
 
         async def wait() -> None:
             try:
