@@ -26,6 +26,7 @@ from tests.support.server.overload import PATIENCE_S, StoppedClock, begin_overlo
 from tests.support.server.tools import Serving, serving
 from tests.support.waiting import equals, until
 
+pytestmark = pytest.mark.not_on("siblings", reason="the tests hold a commit of this process")
 __all__ = ["database", "own_state", "stopped"]
 BODY = b'{"events": [{"type": "E"}]}'
 LENGTH = f"Content-Length: {len(BODY)}"
@@ -178,6 +179,7 @@ def test_pipelined_requests_keep_their_order(busy: Overloaded) -> None:
     busy.queue(busy.build_append("a"))
     busy.known.sendall(busy.build_append("b", "Connection: close"))
     until(lambda: not busy.is_unparsed)
+    assert busy.admission.in_flight >= MODEST_CALLS
     busy.gate.go_on.set()
     assert read_to_end(busy.known).count(b"HTTP/1.1 200") == 2
     assert busy.finish() == ["a", "b"]
@@ -190,6 +192,7 @@ def test_the_rest_of_a_head_is_not_taken_for_a_request(busy: Overloaded) -> None
     read_response(busy.known)
     busy.known.sendall(busy.build_append("s"))
     assert read_response(busy.known)[2] == b"ok\n"
+    assert busy.admission.in_flight == MODEST_CALLS
 
 
 @pytest.mark.slow
@@ -200,13 +203,26 @@ def test_consumers_and_other_tokens_do_not_wait(busy: Overloaded) -> None:
     busy.token = busy.other
     busy.known.sendall(busy.build_append("s", store="mail"))
     assert read_response(busy.known)[0] == 200
+    assert busy.admission.in_flight == MODEST_CALLS
+
+
+@pytest.mark.slow
+def test_a_removed_token_is_forgotten(busy: Overloaded) -> None:
+    busy.finish()
+    operations.remove_token(busy.database, "app")
+    request = busy.build_append("s")
+    assert busy.loop.overloaded.match(request)
+    assert read_response(busy.connect(request))[0] == 401
+    until(lambda: not busy.loop.overloaded.match(request))
 
 
 @pytest.mark.slow
 def test_an_outage_does_not_close_a_waiting_connection(busy: Overloaded) -> None:
+    busy.known = busy.connect(b"")
     busy.queue(busy.build_append("s"))
     busy.server.app.handles.health.update(NodeHealth(is_cut_off=True))
     until(lambda: not busy.is_unparsed)
+    assert busy.admission.in_flight >= MODEST_CALLS
     busy.gate.go_on.set()
     assert read_response(busy.known)[1]["connection"] == "close"
 
@@ -214,11 +230,14 @@ def test_an_outage_does_not_close_a_waiting_connection(busy: Overloaded) -> None
 @pytest.mark.slow
 def test_a_stopping_server_answers(busy: Overloaded) -> None:
     busy.queue(busy.build_append("s"))
-    asyncio.run_coroutine_threadsafe(
-        busy.server.app.service.drain(lambda: True), busy.loop
-    ).result()
-    busy.loop.call_soon_threadsafe(busy.loop.parse_queued_requests)
-    until(lambda: not busy.is_unparsed)
+
+    async def stop() -> None:
+        busy.loop.parse_queued_requests()
+        await busy.server.app.service.drain(lambda: True)
+
+    asyncio.run_coroutine_threadsafe(stop(), busy.loop).result()
+    assert not busy.is_unparsed
+    assert not busy.loop.overloaded.match(busy.build_append("later"))
     busy.gate.go_on.set()
     assert read_response(busy.known)[0] == 503
 

@@ -192,6 +192,7 @@ class HttpConnection(asyncio.BufferedProtocol):
             return False  # the HTTP API explains the limit on connections
         age_s = self._measure_age()
         self.admit(request.traffic)
+        self._listen_for_outages(request.health)
         self._unparsed[self] = request
         request.queue(age_s, self._start, self._refuse)
         return True
@@ -291,8 +292,11 @@ class HttpConnection(asyncio.BufferedProtocol):
             exchange.at_end.append(partial(exchange.ticket.end, None))
         if self._disconnected.is_set():
             asyncio.get_running_loop().call_soon(exchange.cancel)
-        elif self._stop_listening is None:
-            health = exchange.health
+        else:
+            self._listen_for_outages(exchange.health)
+
+    def _listen_for_outages(self, health: HealthMonitor) -> None:
+        if self._stop_listening is None:
             self._stop_listening = health.listen(partial(self._close_in_outage, health))
 
     def _close_in_outage(self, health: HealthMonitor) -> None:
@@ -310,6 +314,8 @@ class HttpConnection(asyncio.BufferedProtocol):
 
     def request_ended(self, exchange: Exchange) -> None:
         """Start the keep-alive timeout, which also covers reading the rest of the response."""
+        if exchange.ticket and self._traffic and exchange.traffic is None:
+            self.overloaded.discard(self._traffic)
         if exchange is not self._exchange:  # the next request has begun
             return
         self._exchange = None

@@ -18,6 +18,7 @@ from typing import NamedTuple
 from pyesdb.model.errors import Unavailable
 from pyesdb.server.gateway.admission import Ticket
 from pyesdb.server.gateway.throttling import Traffic
+from pyesdb.server.health import HealthMonitor
 
 _HEAD = re.compile(
     rb"(GET|POST) (/[\w./-]*+)(?:\?([!-~]*+))? HTTP/1\.1\r\n((?:[\w-]++: [ -~]*+\r\n)++)\r\n"
@@ -50,6 +51,7 @@ class OverloadedToken(NamedTuple):
     """How to queue a token's requests. The HTTP API provides it, once it has accepted the token."""
 
     traffic: Traffic
+    health: HealthMonitor
     authorization: bytes
     find_target: Callable[[PlainRequest], Target | None]
     refusal: bytes
@@ -67,12 +69,16 @@ class OverloadedTokens:
         """Recognize a token until its overload ends."""
         self._tokens[token.traffic] = token
 
+    def discard(self, traffic: Traffic) -> None:
+        """Forget a token's secret, because the server no longer accepts it."""
+        self._tokens.pop(traffic, None)
+
     def match(self, data: bytes) -> UnparsedRequest | None:
         """Return the request that these bytes begin, or None if uvicorn must get them at once."""
         if not self._tokens or self.is_stopped or (request := split_request(data)) is None:
             return None
         for traffic, token in list(self._tokens.items()):
-            if not traffic.admission.overload.is_active:
+            if token.health.record.outage or not traffic.admission.overload.is_active:
                 del self._tokens[traffic]
             elif compare_digest(request.authorization, token.authorization):
                 target = token.find_target(request)
@@ -104,7 +110,7 @@ class UnparsedRequest:
 
     def __init__(self, data: bytes, size: int, target: Target, token: OverloadedToken) -> None:
         self.data, self._size, self._target, self._refusal = data, size, target, token.refusal
-        self.traffic = token.traffic
+        self.traffic, self.health = token.traffic, token.health
 
     @property
     def missing(self) -> int:
