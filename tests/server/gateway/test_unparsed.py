@@ -123,6 +123,7 @@ def test_a_body_may_follow_its_head(busy: Overloaded, stopped: StoppedClock, is_
     busy.connect(busy.build_append("crowd"))
     until(lambda: not busy.is_unparsed)
     if is_late:
+        assert busy.admission.in_flight == MODEST_CALLS + 2  # it waits for its body
         busy.known.sendall(BODY)
     assert read_response(busy.known)[0] == 503
     busy.queue(busy.build_append("again").removesuffix(BODY))
