@@ -6,7 +6,7 @@ import errno
 import os
 import subprocess
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -103,7 +103,8 @@ def closing(scene: Scene) -> None:
         scene.close()
 
 
-def failing_write(code: int, *, after: int = 0) -> AbstractContextManager[None]:
+@contextmanager
+def failing_write(code: int, *, after: int = 0) -> Iterator[None]:
     """Let the write of a new store's file fail with an errno, after so many bytes."""
     real = os.write
 
@@ -114,7 +115,9 @@ def failing_write(code: int, *, after: int = 0) -> AbstractContextManager[None]:
             return real(descriptor, data[:room])
         raise OSError(code, os.strerror(code))
 
-    return patched(os, "write", write)
+    result = FULL if code == errno.ENOSPC else apsw.SQLITE_IOERR_WRITE
+    with patched(os, "write", write), faults(Fault("xWrite", NEW, result, skip=after // PAGE)):
+        yield
 
 
 def create(scene: Scene) -> None:
@@ -133,7 +136,7 @@ def create_again(scene: Scene) -> None:
 
 @entry("The disk is full when a store's file is created", FREE)
 def create_file(scene: Scene) -> None:
-    with no_room("more.4.new/store.db", "/store.db"):
+    with no_room("/store.db"), faults(Fault("xOpen", NEW, apsw.SQLITE_CANTOPEN)):
         create(scene)
     create_again(scene)
 
