@@ -141,7 +141,10 @@ class Journey:
             delay.samples[who] = [delay_ms for _, delay_ms in measured]
             cpu.samples[who] = [sum(cost.cpu_us.values()) for cost in costs]
             if who != PEER:
-                calls.samples[who] = [cost.calls for cost in costs if cost.calls is not None]
+                if counts := [cost.calls for cost in costs if cost.calls is not None]:
+                    calls.samples[who] = counts
+                else:
+                    calls.absent[who] = "a connection ended in each round"
             if syncs.can_count():
                 synced.samples[who] = [sum(cost.syncs.values()) for cost in costs]
             else:
