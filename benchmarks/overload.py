@@ -1,6 +1,6 @@
 """How much useful work a server does at three times its capacity, beside the latest release.
 
-    .venv/bin/python -m benchmarks.overload [--processes N | --cluster] [--only-current] [LOAD ...]
+    .venv/bin/python -m benchmarks.overload [--processes N | --cluster | --tls] [--only-current] [LOAD ...]
 
 Sixteen patient callers measure the capacity. Then calls arrive at three times that rate, whatever
 the server answers, and each gives up after its timeout. The figure is the answers in time for each
@@ -11,17 +11,19 @@ tree's share is below one half, or if the load was not reached. Linux only.
 import argparse
 import asyncio
 import json
+import ssl
 import sys
 import tempfile
 import time
 from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from itertools import cycle
 from pathlib import Path
 from typing import Any, NamedTuple
-from urllib.parse import urlsplit
+from urllib.parse import parse_qs, urlsplit
 
 from msgspec.structs import replace
 
@@ -33,6 +35,7 @@ from benchmarks.measuring.releases import CURRENT, LATEST, extract
 from pyesdb import operations
 from pyesdb.api import appending
 from pyesdb.client.calls import call_async
+from pyesdb.cluster import certificate_authority as ca
 from pyesdb.model.calls.queries import ContinueRead, ReadStream
 from pyesdb.model.commands import append_events
 from pyesdb.model.ids import uuid7_bytes
@@ -81,6 +84,19 @@ def run_server(folder: Path, source: Path, processes: int) -> Generator[tuple[st
 
 
 @contextmanager
+def run_tls_server(folder: Path, source: Path) -> Generator[tuple[str, list[int]]]:
+    """Like `run_server`, with one process and a new certificate."""
+    until, key = datetime.now(UTC) + timedelta(days=90), ca.generate_key()
+    authority = ca.Authority.create(ca.generate_key(), "load", until)
+    certificate = authority.sign(key, "load", "server", ["127.0.0.1"], until)
+    for name, value in {"ca": authority.certificate, "cert": certificate, "key": key}.items():
+        (folder / name).write_text(ca.to_pem(value), "ascii")
+    options = "--insecure", f"--tls-cert={folder / 'cert'}", f"--tls-key={folder / 'key'}"
+    with server_process(folder, *options, prefix=["env", f"PYTHONPATH={source}"]) as (url, pid):
+        yield f"pyesdb://127.0.0.1:{urlsplit(url).port}?tls_ca={folder / 'ca'}", [pid]
+
+
+@contextmanager
 def run_cluster(folder: Path, source: Path) -> Generator[tuple[str, list[int]]]:
     """Yield the address of one of three nodes, and the ids of all their processes."""
     with nodes(folder, source) as cluster:
@@ -100,10 +116,13 @@ async def call_http(url: str, events: int = 0) -> AsyncGenerator[Call]:
     )
     port, token = urlsplit(url).port, urlsplit(url).username
     bearer = f"Authorization: Bearer {token}\r\n" if token else ""
+    [authority] = parse_qs(urlsplit(url).query).get("tls_ca", [None])
+    tls = ssl.create_default_context(cafile=authority) if authority else None
+    connect = partial(asyncio.open_connection, "127.0.0.1", port, ssl=tls)
     idle: list[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = []
 
     async def call(timeout_s: float) -> str:
-        reader, writer = idle.pop() if idle else await asyncio.open_connection("127.0.0.1", port)
+        reader, writer = idle.pop() if idle else await connect()
         try:
             writer.write(
                 f"{method} /api/v1/stores/default/stream/events?{query}&timeout={timeout_s} "
@@ -258,12 +277,15 @@ def main() -> int:
     deployment = parser.add_mutually_exclusive_group()
     deployment.add_argument("--processes", type=int, default=1)
     deployment.add_argument("--cluster", action="store_true", help="load one of three nodes")
+    deployment.add_argument("--tls", action="store_true", help="load one process through TLS")
     options, is_met = parser.parse_args(), True
     if unknown := set(options.loads) - set(LOADS):
         parser.error(f"Unknown loads: {', '.join(sorted(unknown))}")
-    if options.cluster and "kurrent-read" in options.loads:
-        parser.error("With --cluster, name the loads. Its nodes cannot serve kurrent-read.")
-    serve = run_cluster if options.cluster else partial(run_server, processes=options.processes)
+    serve = partial(run_server, processes=options.processes)
+    if options.cluster or options.tls:
+        serve = run_cluster if options.cluster else run_tls_server
+        if "kurrent-read" in options.loads:
+            parser.error("With --cluster or --tls, name the loads, and leave out kurrent-read.")
     raise_descriptor_limit()
     with tempfile.TemporaryDirectory() as folder:
         sources = {} if options.only_current else {LATEST: extract(LATEST, Path(folder))}
