@@ -23,6 +23,9 @@ SELECTABLE_MAX = 500 if sys.platform == "win32" else None
 _NOTSENT_LOWAT = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "linux" else None)
 """Some builds of Python for Linux, such as conda-forge's, lack this constant."""
 
+_TCP_INFO_BYTES, _TCP_CLOSE, _TCP_CLOSE_WAIT = 56, 7, 8
+"""The part of Linux's `struct tcp_info` that is read, and two of its states."""
+
 NEXT_ADDRESS_S = 0.25
 """How long a connection attempt runs before the next address is tried in parallel (RFC 8305)."""
 
@@ -168,8 +171,28 @@ def send_datagram(path: str, message: bytes) -> None:
 
 def seconds_since_data(connection: socket.socket | None) -> float:
     """Return how long ago the system received this connection's last bytes; 0 except on Linux."""
+    info = _read_tcp_info(connection)
+    return struct.unpack_from("I", info, 52)[0] / 1000 if info else 0.0  # tcpi_last_data_recv
+
+
+def has_peer_closed(connection: socket.socket) -> bool:
+    """True if the other end has closed or reset a connection, even if its bytes are still unread.
+
+    Only Linux reports that.
+    """
+    info = _read_tcp_info(connection)
+    return info is not None and info[0] in (_TCP_CLOSE, _TCP_CLOSE_WAIT)  # tcpi_state
+
+
+def count_unaccepted(listener: socket.socket) -> int:
+    """Return the number of connections in a listener's backlog; 0 except on Linux."""
+    info = _read_tcp_info(listener)
+    return struct.unpack_from("I", info, 24)[0] if info else 0  # tcpi_unacked
+
+
+def _read_tcp_info(connection: socket.socket | None) -> bytes | None:
     if sys.platform == "linux" and connection is not None:
-        with suppress(OSError, struct.error):
-            info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 56)
-            return struct.unpack_from("I", info, 52)[0] / 1000  # tcpi_last_data_recv
-    return 0.0
+        with suppress(OSError):
+            info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO_BYTES)
+            return info if len(info) == _TCP_INFO_BYTES else None
+    return None

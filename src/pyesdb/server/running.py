@@ -10,7 +10,6 @@ import socket
 import sys
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from functools import partial
 from queue import Empty, SimpleQueue
 from types import FrameType
 from typing import TYPE_CHECKING, cast
@@ -20,6 +19,7 @@ import uvicorn
 from pyesdb.engine.sqlite.descriptor_locks import rule_out_other_code
 from pyesdb.platform.signals import HANGUP, TERMINATE, DeferredSignal
 from pyesdb.server.app import App
+from pyesdb.server.backlog import Backlog
 from pyesdb.server.calls.shared import ServiceOptions
 from pyesdb.server.gateway.connection import ServerLoop
 from pyesdb.server.listening import Listener
@@ -81,8 +81,7 @@ class Server:
         listener.unauthenticated_max = max(
             1, min(listener.unauthenticated_max, options.connections_max // 4)
         )
-        rejections = self._application.service.shared.shares.rejections
-        listener.on_refused = partial(rejections.add, "connections")
+        listener.backlog = Backlog(self._application.service.shared.shares.rejections)
         self._kurrent: KurrentService | None = None
         if kurrent:
             from pyesdb.server.kurrent import service

@@ -187,6 +187,20 @@ def test_pipelined_requests_keep_their_order(busy: Overloaded) -> None:
 
 
 @pytest.mark.slow
+def test_a_request_that_is_parsed_early_keeps_its_deadline(
+    busy: Overloaded, stopped: StoppedClock
+) -> None:
+    busy.queue(busy.build_append("late"))
+    stopped.now += 0.6 * PATIENCE_S
+    begin_overload(busy.admission.overload)
+    busy.known.sendall(busy.build_append("new", "Connection: close"))
+    until(lambda: equals(busy.server.app.service.shared.shares.rejections.totals["overload"], 1))
+    busy.gate.go_on.set()
+    assert read_to_end(busy.known).startswith(b"HTTP/1.1 503")
+    assert busy.finish() == ["new"]
+
+
+@pytest.mark.slow
 def test_the_rest_of_a_head_is_not_taken_for_a_request(busy: Overloaded) -> None:
     start = b"GET /health/live HTTP/1.1\r\nComment: "
     busy.known.sendall(head("GET /api/v1/stores", busy.token) + start)

@@ -23,6 +23,8 @@ MISS_GAP_S = 0.25
 """Closer misses count as one, because a pause or a client's crash ends many calls at once."""
 SURPLUS = 64
 """An overload is prolonged whenever this many more calls have been refused than started."""
+WAIT_SHARE = 0.5
+"""The share of its timeout that a call may spend in a queue during an overload."""
 PATIENCE_MIN_S = 0.5
 """A caller that leaves sooner, and before its deadline, has not left because the server is slow."""
 DELIVERY_S = 0.05
@@ -68,9 +70,12 @@ class _AppendBacklog:
 
 
 class OverloadDetector:
-    """Keeps the waiting times of one token's calls. Only the event loop records them."""
+    """Keeps the waiting times of one token's calls. Only the event loop records them.
 
-    def __init__(self, rejections: RejectionCounter, token: str) -> None:
+    With None as its token, it keeps those of the connections that have not been accepted yet.
+    """
+
+    def __init__(self, rejections: RejectionCounter, token: str | None) -> None:
         self._rejections, self._token = rejections, token
         self._misses: deque[tuple[float, float]] = deque(maxlen=MISSES)
         """When each of the last missed calls ended, and how long it had waited."""

@@ -18,11 +18,17 @@ from time import monotonic
 from typing import Self
 
 from pyesdb.model.errors import OutcomeUnknown, Unavailable
-from pyesdb.server.calls.overload import MODEST_CALLS, OverloadDetector, is_missed, was_dropped
+from pyesdb.server.calls.overload import (
+    MODEST_CALLS,
+    WAIT_SHARE,
+    OverloadDetector,
+    is_missed,
+    was_dropped,
+)
 from pyesdb.wire.processes import find_owner
 
-WAIT_SHARE, RUN_SHARE = 0.5, 0.2
-"""The shares of its timeout that a request may spend in the queue, and should spend running."""
+RUN_SHARE = 0.2
+"""The share of its timeout that a request should spend running."""
 WAIT_MAX_S = 15.0
 """How long a request without a timeout can be queued. It is the default of the setting."""
 RUNNING_MIN, RUNNING_MAX = 4, 256
@@ -76,6 +82,11 @@ class Ticket:
         """How long the caller probably waits for the answer."""
         return self._timeout_s or self._admission.overload.patience_s
 
+    @property
+    def waited_s(self) -> float:
+        """The time since the request has arrived."""
+        return monotonic() - self.arrived_at
+
     async def wait(self, store_id: str, *, writes: bool) -> None:
         """Wait until the request may start. Raises Unavailable if it belongs to the surplus."""
         if self._target is not None:  # the request has waited before it was parsed
@@ -91,7 +102,7 @@ class Ticket:
                 admission.overload.record_decision(is_refused=self._is_refused)
             if self._is_refused:
                 raise overload_error()
-            self.queued_s = monotonic() - self.arrived_at
+            self.queued_s = self.waited_s
         await admission.start()
         self._has_started = True
 
@@ -106,7 +117,7 @@ class Ticket:
         if self._has_ended:
             return
         self._has_ended = True
-        admission, waited_s = self._admission, monotonic() - self.arrived_at
+        admission, waited_s = self._admission, self.waited_s
         is_satisfied = self.may_leave and waited_s < WAIT_SHARE * (self._timeout_s or inf)
         has_left = isinstance(error, asyncio.CancelledError) and not is_satisfied
         is_late = isinstance(error, (TimeoutError, OutcomeUnknown)) or is_missed(

@@ -91,6 +91,7 @@ class ServerLoop(StandbyLoop):
 
         if sock.is_internal:
             options["ssl"] = None
+        sock.backlog.uses_tls = options.get("ssl") is not None
         return await super().create_server(create_protocol, sock=sock, **options)
 
 
@@ -123,6 +124,8 @@ class HttpConnection(asyncio.BufferedProtocol):
         self.overloaded, self._unparsed = loop.overloaded, loop.unparsed
         self._ticket: Ticket | None = None
         """The ticket of a request that has left its queue, until its exchange begins."""
+        self._withdrawn_s = 0.0
+        """How long a request had waited when it was parsed before the end of its wait."""
         self.is_writable = True
         """False while a send must wait for the client to read."""
         self._traffic: Traffic | None = None
@@ -198,8 +201,12 @@ class HttpConnection(asyncio.BufferedProtocol):
         return True
 
     def _measure_age(self) -> float:
-        """Return how long a connection's first request has waited in the listener's backlog."""
-        return 0 if self._traffic else seconds_since_data(self._transport.get_extra_info("socket"))
+        """Return how long a request has waited in the listener's backlog, or unparsed."""
+        age_s, self._withdrawn_s = self._withdrawn_s, 0.0
+        if self._traffic is None:
+            age_s += self._listener.get_handshake_wait(self._transport)
+            age_s += seconds_since_data(self._transport.get_extra_info("socket"))
+        return age_s
 
     def _start(self, ticket: Ticket) -> None:
         self._ticket = ticket
@@ -213,6 +220,7 @@ class HttpConnection(asyncio.BufferedProtocol):
     def parse_queued_request(self) -> None:
         """Give an unparsed request to uvicorn now. It then joins its queue again."""
         if request := self._unparsed.pop(self, None):
+            self._withdrawn_s = request.waited_s
             request.withdraw(has_left=False)
             self._parse(request.data)
 

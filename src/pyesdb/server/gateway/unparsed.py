@@ -117,6 +117,11 @@ class UnparsedRequest:
         """The number of the body's bytes that have not arrived."""
         return self._size - len(self.data)
 
+    @property
+    def waited_s(self) -> float:
+        """The time since a queued request has arrived."""
+        return self._ticket.waited_s
+
     def queue(
         self, age_s: float, parse: Callable[[Ticket], None], refuse: Callable[[bytes], None]
     ) -> None:
