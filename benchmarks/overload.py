@@ -1,6 +1,6 @@
 """How much useful work a server does at three times its capacity, beside the latest release.
 
-    .venv/bin/python -m benchmarks.overload [--processes N | --cluster | --tls] [--only-current] [LOAD ...]
+    .venv/bin/python -m benchmarks.overload [--processes N | --cluster | --tls] [LOAD ...]
 
 Sixteen patient callers measure the capacity. Then calls arrive at three times that rate, whatever
 the server answers, and each gives up after its timeout. The figure is the answers in time for each
