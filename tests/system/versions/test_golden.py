@@ -27,7 +27,7 @@ from tests.support.verify.tools import told
 FORMATS = [int(path.stem.removeprefix("format-")) for path in sorted(HERE.glob("format-*.json"))]
 
 
-UNRELEASED: list[int] = [6]
+UNRELEASED: list[int] = []
 """A format that may still change. Its last change writes its fixture, and empties this list."""
 
 
