@@ -14,10 +14,14 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.model import limits
+from pyesdb.server.access.rights import Identity
 from pyesdb.server.calls import quotas
 from pyesdb.server.calls.quotas import RecentTokens, Share
 from pyesdb.server.gateway import throttling
+from tests.support.server.overload import StoppedClock, begin_overload, stopped
 from tests.support.server.tools import Serving
+
+__all__ = ["stopped"]
 
 
 class Clock:
@@ -190,7 +194,7 @@ def test_requests_of_a_token_that_converts_many_pages_are_throttled(
 ) -> None:
     monkeypatch.setattr(throttling, "time", clock)
     everyone = quotas.TokenShares(ThreadPoolExecutor(1), 10)
-    noisy, quiet = (throttling.Traffic(everyone, Mock()) for _ in range(2))
+    noisy, quiet = (throttling.Traffic(everyone, Identity(name)) for name in ("noisy", "quiet"))
     quiet.share.on_calls_started(300)
     quiet.share.on_call_ended(300)
 
@@ -203,3 +207,31 @@ def test_requests_of_a_token_that_converts_many_pages_are_throttled(
     noisy.charge_conversion(1 << 20)
     assert asyncio.run(finished_together()) == 1
     assert not quiet.share.is_expensive()
+
+
+@pytest.mark.parametrize("is_peer", [False, True])
+def test_a_busy_token_does_not_yield_to_another_node(clock: Clock, is_peer: bool) -> None:
+    everyone = quotas.TokenShares(ThreadPoolExecutor(1), 10)
+    busy, other = everyone.join(Identity("app")), everyone.join(Identity("other", is_peer=is_peer))
+    busy.on_calls_started(1 << 20)
+    other.on_calls_started(300)
+    assert busy.is_expensive() is not is_peer
+    other.on_calls_started(8 << 20)
+    assert other.is_expensive()
+
+
+@pytest.mark.parametrize(("is_overloaded", "writes"), [(True, True), (True, False), (False, True)])
+def test_only_the_writes_of_an_overloaded_token_start_together(
+    is_overloaded: bool, writes: bool, stopped: StoppedClock
+) -> None:
+    traffic = throttling.Traffic(quotas.TokenShares(ThreadPoolExecutor(1), 10), Identity("app"))
+    if is_overloaded:
+        begin_overload(traffic.share.overload)
+
+    async def count_started_together() -> int:
+        starts = [asyncio.create_task(traffic.admission.start(writes=writes)) for _ in range(20)]
+        await starts[0]
+        return sum(start.done() for start in starts)
+
+    expected = throttling.WRITES_PER_TURN if is_overloaded and writes else 1
+    assert asyncio.run(count_started_together()) == expected

@@ -19,6 +19,7 @@ from pyesdb.platform.sockets import seconds_since_data
 from pyesdb.server.calls.overload import MODEST_CALLS
 from pyesdb.server.gateway import connection as gateway
 from pyesdb.server.gateway.unparsed import split_request
+from pyesdb.server.http.application import Api
 from tests.support.crash.faults import Gate
 from tests.support.server.fixtures import database, own_state
 from tests.support.server.http import head, read_to_end
@@ -255,6 +256,25 @@ def test_a_stopping_server_answers(busy: Overloaded) -> None:
     assert not busy.loop.overloaded.match(busy.build_append("later"))
     busy.gate.go_on.set()
     assert read_response(busy.known)[0] == 503
+
+
+@pytest.mark.parametrize(
+    ("request_line", "target"),
+    [
+        ("POST stream/events?stream=s&timeout=1.5", ("mail", True, 1.5)),
+        ("GET stream/events?timeout=2&stream=a%26timeout=9", ("mail", False, 2)),
+        ("GET events", ("mail", False, None)),
+        ("GET events?at_least=7.token", ("mail", False, None)),
+        ("GET events?at_least=7", None),
+        ("GET events?timeout=1e3", None),
+        ("GET events?%74imeout=1", None),
+        ("GET follow?timeout=1", None),
+    ],
+)
+def test_the_target_of_an_unparsed_request(request_line: str, target: object) -> None:
+    method, rest = request_line.split()
+    request = split_request(head(f"{method} /api/v1/stores/mail/{rest}", "t"))
+    assert Api(handles=None)._find_target(request) == target
 
 
 def test_a_plain_request_is_split() -> None:

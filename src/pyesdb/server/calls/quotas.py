@@ -197,6 +197,8 @@ class Share:
         overload: OverloadDetector | None = None,
     ) -> None:
         self._recent = recent
+        self.is_background = False
+        """True if no token yields to this share. It still yields to them."""
         self.overload = overload or OverloadDetector(RejectionCounter(), "")
         self.queries = _WorkQueue(self._max_concurrent_queries, pool.submit, STEP_S)
         self.opening_queries = _WorkQueue(
@@ -249,7 +251,8 @@ class Share:
     def on_calls_started(self, *sizes: int, written: str | None = None) -> None:
         """Account for new calls of these sizes. If all write to one store, `written` is its id."""
         now, total = time.monotonic(), sum(sizes)
-        self._recent.record_call(self, now)
+        if not self.is_background:
+            self._recent.record_call(self, now)
         self.add_cost(now, len(sizes) * CALL_S + total * BYTE_S)
         self.calls_in_flight += len(sizes)
         self._serial_calls = self._serial_calls + 1 if self.calls_in_flight == 1 else 0
@@ -365,10 +368,12 @@ class TokenShares:
     def join(self, identity: Identity) -> Share:
         """Count a new connection; raises Unavailable if there are too many."""
         if (share := self._by_name.get(identity.name)) is None:
-            # The periodic requests of another process must not make a token share its threads.
-            recent = RecentTokens() if identity.is_peer and self.processes > 1 else self._recent
             overload = OverloadDetector(self.rejections, identity.name)
+            # The periodic requests of peers must not slow a busy token down. A node also copies
+            # replicas, so its requests still yield to the tokens. A process's requests do not.
+            recent = RecentTokens() if identity.is_peer and self.processes > 1 else self._recent
             share = Share(self._pool, recent, self._sql.put, overload)
+            share.is_background = identity.is_peer
             self._by_name[identity.name] = share
         if reason := self.find_connection_limit(share, identity):
             share.overload.count("connections")

@@ -46,10 +46,10 @@ def overload_error() -> Unavailable:
 
 
 class Admission:
-    """The requests of one token. `start` waits until the event loop has time for a request."""
+    """The requests of one token. `start(writes=)` waits until the event loop has time for one."""
 
     def __init__(
-        self, overload: OverloadDetector, processes: int, start: Callable[[], Awaitable[None]]
+        self, overload: OverloadDetector, processes: int, start: Callable[..., Awaitable[None]]
     ) -> None:
         self.overload, self._processes, self.start = overload, processes, start
         self.in_flight = self.queued = 0
@@ -103,7 +103,7 @@ class Ticket:
             if self._is_refused:
                 raise overload_error()
             self.queued_s = self.waited_s
-        await admission.start()
+        await admission.start(writes=writes)
         self._has_started = True
 
     def __enter__(self) -> Self:
@@ -140,6 +140,11 @@ class Ticket:
             self._queue.release(self)
 
 
+def _refuse(decision: asyncio.Future[bool]) -> None:
+    if not decision.done():
+        decision.set_result(False)
+
+
 class _RequestQueue:
     """Starts requests in their order, as many at once as can finish quickly."""
 
@@ -153,15 +158,15 @@ class _RequestQueue:
         """Return True once the request may start, or False if it is refused."""
         if self._is_surplus(ticket):  # it has waited in the listener's backlog
             return False
-        self._waiting[ticket] = decision = asyncio.get_running_loop().create_future()
+        loop = asyncio.get_running_loop()
+        self._waiting[ticket] = decision = loop.create_future()
+        timer = loop.call_later(timeout_s, _refuse, decision)  # cheaper than `asyncio.timeout`
         self._admission.queued += 1
         try:
             self._advance()
-            async with asyncio.timeout(timeout_s):
-                return await decision
-        except TimeoutError:
-            return False
+            return await decision
         finally:
+            timer.cancel()
             self._admission.queued -= 1
             self._waiting.pop(ticket, None)
 
@@ -186,7 +191,7 @@ class _RequestQueue:
         is_modest = self._admission.in_flight <= MODEST_CALLS
         while self._waiting:
             ticket, decision = next(iter(self._waiting.items()))
-            if decision.cancelled():
+            if decision.done():
                 pass
             elif self._is_surplus(ticket):
                 decision.set_result(False)

@@ -6,7 +6,6 @@ import asyncio
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextvars import ContextVar
-from functools import partial
 from typing import TypeVar
 
 from pyesdb.model import limits
@@ -18,6 +17,9 @@ _CHECK_S = 0.02
 REQUEST_S, BYTE_S = 5e-4, 1e-7
 """The cost of a request in seconds, in addition to its calls: a fixed cost, and a cost per byte of
 JSON or protobuf that is converted."""
+WRITES_PER_TURN = 8
+"""In an overload, this many writes start in one turn, so that they share a commit. The refusals
+lengthen each turn, and a write that starts alone would often be committed alone."""
 T = TypeVar("T")
 STEP_ITEMS = 20
 """Decoding this many events takes about as long as one step of a native client's call."""
@@ -35,8 +37,9 @@ class Traffic:
         """The size in bytes of the responses that are being sent."""
         self._start_lock, self._step_lock = asyncio.Lock(), asyncio.Lock()
         # Reads and appends have their own lock, so that an ack does not wait for a flood of them.
-        start = partial(self._start_in_turn, asyncio.Lock())
-        self.admission = Admission(self.share.overload, shares.processes, start)
+        self._admission_lock = asyncio.Lock()
+        self._write_places = asyncio.Semaphore(WRITES_PER_TURN)
+        self.admission = Admission(self.share.overload, shares.processes, self._start_admitted)
 
     @property
     def may_join(self) -> bool:
@@ -55,7 +58,11 @@ class Traffic:
         """Wait to start a request. One request starts per turn of the loop, so turns stay short."""
         await self._start_in_turn(self._start_lock)
 
-    async def _start_in_turn(self, lock: asyncio.Lock) -> None:
+    async def _start_admitted(self, *, writes: bool) -> None:
+        is_grouped = writes and self.share.overload.is_active
+        await self._start_in_turn(self._write_places if is_grouped else self._admission_lock)
+
+    async def _start_in_turn(self, lock: asyncio.Lock | asyncio.Semaphore) -> None:
         await lock.acquire()
         asyncio.get_running_loop().call_soon(lock.release)
         self.share.add_cost(time.monotonic(), REQUEST_S)
