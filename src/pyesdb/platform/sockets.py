@@ -23,7 +23,7 @@ SELECTABLE_MAX = 500 if sys.platform == "win32" else None
 _NOTSENT_LOWAT = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "linux" else None)
 """Some builds of Python for Linux, such as conda-forge's, lack this constant."""
 
-_TCP_INFO_BYTES, _TCP_CLOSE, _TCP_CLOSE_WAIT = 56, 7, 8
+_TCP_INFO_BYTES, _TCP_CLOSE, _TCP_CLOSE_WAIT = 60, 7, 8
 """The part of Linux's `struct tcp_info` that is read, and two of its states."""
 
 NEXT_ADDRESS_S = 0.25
@@ -175,13 +175,18 @@ def seconds_since_data(connection: socket.socket | None) -> float:
     return struct.unpack_from("I", info, 52)[0] / 1000 if info else 0.0  # tcpi_last_data_recv
 
 
-def has_peer_closed(connection: socket.socket) -> bool:
-    """True if the other end has closed or reset a connection, even if its bytes are still unread.
+def measure_patience(connection: socket.socket) -> float | None:
+    """Return how long a peer has waited after its last bytes before it closed the connection.
 
-    Only Linux reports that.
+    Returns None if it has not closed it, and on systems other than Linux. The bytes may be unread.
     """
     info = _read_tcp_info(connection)
-    return info is not None and info[0] in (_TCP_CLOSE, _TCP_CLOSE_WAIT)  # tcpi_state
+    if info is None or info[0] not in (_TCP_CLOSE, _TCP_CLOSE_WAIT):  # tcpi_state
+        return None
+    since_data_ms, since_ack_ms = struct.unpack_from("2I", info, 52)  # tcpi_last_data_recv
+    if info[0] == _TCP_CLOSE:  # a reset has no recorded time, so this is an upper bound
+        return since_data_ms / 1000
+    return (since_data_ms - since_ack_ms) / 1000  # the closing packet is the last ack
 
 
 def count_unaccepted(listener: socket.socket) -> int:

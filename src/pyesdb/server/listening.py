@@ -17,31 +17,27 @@ from typing import Any, NamedTuple
 from pyesdb.model.errors import RequestError
 from pyesdb.model.limits import CONNECTIONS_MAX
 from pyesdb.platform.resources import raise_descriptor_limit
-from pyesdb.platform.sockets import (
-    SELECTABLE_MAX,
-    count_unaccepted,
-    prepare_to_listen,
-    seconds_since_data,
-)
+from pyesdb.platform.sockets import SELECTABLE_MAX, prepare_to_listen
 from pyesdb.server.backlog import Backlog
-from pyesdb.server.monitoring.rejections import RejectionCounter
 
 UNAUTHENTICATED_MAX = 1000
 ACCEPTS_PER_TURN = 4
 """At most this many connections are accepted in one turn of the event loop."""
-TURNS_PER_HANDSHAKE = 8
+ACCEPTS_IN_OVERLOAD = 32
+"""The limit while clients give up in the backlog. It must drain, even if the turns are long."""
+TURNS_PER_HANDSHAKE = 7
 """In an overload, a TLS connection is accepted only once in this many turns. A turn starts only one
 request of a token, and a handshake costs as much as two small requests."""
-SKIPS_PER_TURN = 64
-"""After it has skipped this many connections in a row, the event loop first serves its clients."""
+HANDSHAKE_S = 1.0
+"""A request that arrives this soon after its connection was accepted has waited for it."""
 UNAUTHENTICATED_S = 30.0
 """A new connection displaces any connection that has been unauthenticated for this long."""
 
 
-class _Arrival(NamedTuple):
+class _Accepted(NamedTuple):
     connection: socket.socket
     accepted_at: float
-    handshake_wait_s: float
+    arrived_at: float
 
 
 class Listener(socket.socket):
@@ -52,10 +48,10 @@ class Listener(socket.socket):
         super().__init__(family, socket.SOCK_STREAM, socket.IPPROTO_TCP, descriptor)
         self.hand_over: Callable[[socket.socket], bool] = lambda _: False
         """Returns True if another process of this server has taken a new connection."""
-        self.backlog = Backlog(RejectionCounter())
+        self.backlog = Backlog(self, self.next_connection)
         self.is_internal = False
         """True if only this server's processes can connect. They need neither TLS nor a limit."""
-        self._unauthenticated: dict[int, _Arrival] = {}
+        self._unauthenticated: dict[int, _Accepted] = {}
         """The unauthenticated connections by descriptor, the oldest first."""
         self.unauthenticated_max = UNAUTHENTICATED_MAX
         self._attempts = 0
@@ -64,14 +60,12 @@ class Listener(socket.socket):
 
     def accept(self) -> tuple[socket.socket, Any]:
         """Accept a connection. If too many are unauthenticated, close the oldest of them."""
-        self._attempts += 1
-        if self.backlog.limits_handshakes:
-            must_yield = self._attempts % TURNS_PER_HANDSHAKE != 0
-        else:
-            must_yield = self._attempts % (ACCEPTS_PER_TURN + 1) == 0
-        if must_yield:
+        if self._must_yield():
             raise BlockingIOError  # the event loop serves the clients, then calls again
-        connection, address = self._skip_late_connections()
+        room = self.unauthenticated_max - len(self._unauthenticated)
+        connection, address, arrived_at = self.backlog.take(postponed_max=room)
+        if self.hand_over(connection):
+            raise BlockingIOError
         if self.is_internal:
             return connection, address
         if SELECTABLE_MAX is not None:
@@ -82,9 +76,8 @@ class Listener(socket.socket):
                 raise BlockingIOError
             self._connections.append(connection)
         now = time.monotonic()
-        wait_s = seconds_since_data(connection) if self.backlog.uses_tls else 0
         self._unauthenticated.pop(connection.fileno(), None)  # the descriptor may be reused
-        self._unauthenticated[connection.fileno()] = _Arrival(connection, now, wait_s)
+        self._unauthenticated[connection.fileno()] = _Accepted(connection, now, arrived_at)
         while self._unauthenticated:
             descriptor, (oldest, since, _) = next(iter(self._unauthenticated.items()))
             if oldest.fileno() == descriptor:
@@ -98,33 +91,37 @@ class Listener(socket.socket):
             del self._unauthenticated[descriptor]
         return connection, address
 
-    def _skip_late_connections(self) -> tuple[socket.socket, Any]:
-        for _ in range(SKIPS_PER_TURN):
-            connection, address = self.next_connection()
-            host = address[0] if address else ""  # a socket pair has no address
-            if not self.backlog.decide_to_skip(connection, host, count_unaccepted(self)):
-                return connection, address
-            connection.close()
-        raise BlockingIOError
+    def _must_yield(self) -> bool:
+        """Count a call of `accept`. The event loop calls it until it fails, once in each turn."""
+        self._attempts += 1
+        if self.backlog.limits_handshakes:
+            return self._attempts % (TURNS_PER_HANDSHAKE + 1) != 0
+        limit = ACCEPTS_IN_OVERLOAD if self.backlog.overload.is_active else ACCEPTS_PER_TURN
+        return self._attempts % (limit + 1) == 0
 
     def next_connection(self) -> tuple[socket.socket, Any]:
-        """Return a new connection for this process. Raises BlockingIOError if there is none."""
-        connection, address = super().accept()
-        if self.hand_over(connection):
-            raise BlockingIOError
-        return connection, address
+        """Return the system's next connection. Raises BlockingIOError if there is none."""
+        return super().accept()
 
     def get_handshake_wait(self, transport: BaseTransport) -> float:
-        """Return how long an unauthenticated connection's TLS handshake waited in the backlog."""
+        """Return how long a request on a new TLS connection has waited for the connection."""
         connection = transport.get_extra_info("socket")
-        arrival = connection and self._unauthenticated.get(connection.fileno())
-        return arrival.handshake_wait_s if arrival else 0
+        accepted = connection and self._unauthenticated.get(connection.fileno())
+        if self.backlog.uses_tls and accepted:
+            is_recent = time.monotonic() < accepted.accepted_at + HANDSHAKE_S
+            return accepted.accepted_at - accepted.arrived_at if is_recent else 0
+        return 0
 
     def admit(self, transport: BaseTransport) -> None:
         """Mark a connection as authenticated, so that new connections cannot displace it."""
         connection = transport.get_extra_info("socket")
         if connection is not None:
             self._unauthenticated.pop(connection.fileno(), None)
+
+    def close(self) -> None:
+        """Stop listening, and close the connections that have not been accepted."""
+        self.backlog.close()
+        super().close()
 
 
 def listen(host: str, port: int) -> Listener:

@@ -19,7 +19,7 @@ import uvicorn
 from pyesdb.engine.sqlite.descriptor_locks import rule_out_other_code
 from pyesdb.platform.signals import HANGUP, TERMINATE, DeferredSignal
 from pyesdb.server.app import App
-from pyesdb.server.backlog import Backlog
+from pyesdb.server.calls.overload import OverloadDetector
 from pyesdb.server.calls.shared import ServiceOptions
 from pyesdb.server.gateway.connection import ServerLoop
 from pyesdb.server.listening import Listener
@@ -81,7 +81,8 @@ class Server:
         listener.unauthenticated_max = max(
             1, min(listener.unauthenticated_max, options.connections_max // 4)
         )
-        listener.backlog = Backlog(self._application.service.shared.shares.rejections)
+        rejections = self._application.service.shared.shares.rejections
+        listener.backlog.overload = OverloadDetector(rejections, None)
         self._kurrent: KurrentService | None = None
         if kurrent:
             from pyesdb.server.kurrent import service

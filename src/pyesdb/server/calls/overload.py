@@ -72,7 +72,7 @@ class _AppendBacklog:
 class OverloadDetector:
     """Keeps the waiting times of one token's calls. Only the event loop records them.
 
-    With None as its token, it keeps those of the connections that have not been accepted yet.
+    With None as its token, it keeps the waiting times of connections in a listener's backlog.
     """
 
     def __init__(self, rejections: RejectionCounter, token: str | None) -> None:
