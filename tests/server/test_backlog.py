@@ -74,9 +74,11 @@ class Port:
 
     def drain(self, remaining: int = 0) -> list[Address]:
         addresses = []
-        while count_unaccepted(self.listener) > remaining:
+        for _ in range(10_000):
+            if count_unaccepted(self.listener) <= remaining:
+                return addresses
             addresses += self.run_turn()
-        return addresses
+        pytest.fail("The backlog does not drain.")
 
     def limit_handshakes(self) -> None:
         self.listener.backlog.uses_tls = True
@@ -116,7 +118,7 @@ def test_the_system_reports_how_long_a_client_has_waited(port: Port, resets: boo
         patience_s = measure_patience(served) or 0
         assert 0.05 <= patience_s <= seconds_since_data(served)
         until(lambda: seconds_since_data(served) > patience_s + 0.05)
-        assert (measure_patience(served) == patience_s) is not resets
+        assert ((measure_patience(served) or 0) > patience_s + 0.04) is resets
 
 
 def test_abandoned_connections_are_closed_and_counted(port: Port) -> None:
@@ -155,12 +157,16 @@ def test_an_overload_leaves_turns_without_a_handshake(
     assert [client for turn in turns for client in turn] == (crowd[:3] if uses_tls else crowd)
 
 
-def test_an_overload_without_tls_accepts_more_in_each_turn(port: Port) -> None:
+@pytest.mark.parametrize(("unauthenticated_max", "accepts"), [(1000, 32), (64, 8), (8, 4)])
+def test_an_overload_without_tls_accepts_more_in_each_turn(
+    port: Port, unauthenticated_max: int, accepts: int
+) -> None:
+    port.listener.unauthenticated_max = unauthenticated_max
     port.add_crowd(3 * listening.ACCEPTS_IN_OVERLOAD)
     assert len(port.run_turn()) == listening.ACCEPTS_PER_TURN
     begin_overload(port.overload)
     port.run_turn()
-    assert len(port.run_turn()) == listening.ACCEPTS_IN_OVERLOAD
+    assert len(port.run_turn()) == accepts
 
 
 def test_clients_that_give_up_do_not_prolong_the_limit_on_handshakes(
@@ -196,15 +202,29 @@ def test_postponed_connections_count_as_unauthenticated(port: Port) -> None:
     port.limit_handshakes()
     port.listener.unauthenticated_max = 2
     clients = [port.connect(0.6 * TIMEOUT_S) for _ in range(2 * MODEST_CALLS)]
-    while not (accepted := port.run_turn()):
-        pass
+    accepted = port.drain(remaining=len(clients) - 1)
     assert (accepted, count_unaccepted(port.listener)) == (clients[:1], len(clients) - 2)
 
 
+def test_closing_the_listener_closes_postponed_connections(port: Port) -> None:
+    port.limit_handshakes()
+    late = port.open()
+    port.ages[late.getsockname()] = 0.6 * TIMEOUT_S
+    crowd = port.add_crowd(2 * MODEST_CALLS)
+    assert port.drain(remaining=len(crowd) - 1) == crowd[:1]
+    port.listener.close()
+    with pytest.raises(ConnectionResetError):
+        late.recv(1)
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("is_prompt", [False, True])
-def test_the_wait_for_a_handshake_counts_for_a_prompt_first_request(
-    database: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_prompt: bool
+@pytest.mark.parametrize(("is_prompt", "is_limited"), [(True, True), (True, False), (False, True)])
+def test_in_an_overload_the_wait_for_a_handshake_counts_for_a_prompt_first_request(
+    database: Any,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    is_prompt: bool,
+    is_limited: bool,
 ) -> None:
     ages, create_ticket = [], Exchange.create_ticket
 
@@ -215,6 +235,7 @@ def test_the_wait_for_a_handshake_counts_for_a_prompt_first_request(
     monkeypatch.setattr(Exchange, "create_ticket", record_age)
     monkeypatch.setattr(backlog, "seconds_since_data", lambda _: 3600)
     monkeypatch.setattr(listening, "HANDSHAKE_S", 3600 if is_prompt else 0)
+    monkeypatch.setattr(backlog.Backlog, "limits_handshakes", is_limited)
     token = operations.add_token(database, "app", stores=["*"], may=["admin"])
     files = make_certificate(tmp_path, "server")
     context = ssl.create_default_context(cafile=files[0])
@@ -229,5 +250,5 @@ def test_the_wait_for_a_handshake_counts_for_a_prompt_first_request(
                 response.begin()
                 response.read()
                 assert response.status == 200
-    assert (ages[0] >= 3600) == is_prompt
+    assert (ages[0] >= 3600) == (is_prompt and is_limited)
     assert ages[1:] == [0]

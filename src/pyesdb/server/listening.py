@@ -96,7 +96,10 @@ class Listener(socket.socket):
         self._attempts += 1
         if self.backlog.limits_handshakes:
             return self._attempts % (TURNS_PER_HANDSHAKE + 1) != 0
-        limit = ACCEPTS_IN_OVERLOAD if self.backlog.overload.is_active else ACCEPTS_PER_TURN
+        limit = ACCEPTS_PER_TURN
+        if self.backlog.overload.is_active:
+            # A connection needs several turns to authenticate, and must not be displaced meanwhile.
+            limit = max(limit, min(ACCEPTS_IN_OVERLOAD, self.unauthenticated_max // 8))
         return self._attempts % (limit + 1) == 0
 
     def next_connection(self) -> tuple[socket.socket, Any]:
@@ -104,10 +107,14 @@ class Listener(socket.socket):
         return super().accept()
 
     def get_handshake_wait(self, transport: BaseTransport) -> float:
-        """Return how long a request on a new TLS connection has waited for the connection."""
+        """Return how long a request on a new TLS connection has waited for the connection.
+
+        Many clients begin a request's timeout only after the handshake. So this wait counts only
+        while clients give up in the backlog.
+        """
         connection = transport.get_extra_info("socket")
         accepted = connection and self._unauthenticated.get(connection.fileno())
-        if self.backlog.uses_tls and accepted:
+        if self.backlog.limits_handshakes and accepted:
             is_recent = time.monotonic() < accepted.accepted_at + HANDSHAKE_S
             return accepted.accepted_at - accepted.arrived_at if is_recent else 0
         return 0

@@ -198,7 +198,7 @@ class Share:
     ) -> None:
         self._recent = recent
         self.is_background = False
-        """True if no token yields to this share. It still yields to them."""
+        """True if this share's calls do not count as those of an active token."""
         self.overload = overload or OverloadDetector(RejectionCounter(), "")
         self.queries = _WorkQueue(self._max_concurrent_queries, pool.submit, STEP_S)
         self.opening_queries = _WorkQueue(

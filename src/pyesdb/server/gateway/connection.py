@@ -125,7 +125,7 @@ class HttpConnection(asyncio.BufferedProtocol):
         self._ticket: Ticket | None = None
         """The ticket of a request that has left its queue, until its exchange begins."""
         self._withdrawn_s = 0.0
-        """How long a request had waited when it was parsed before the end of its wait."""
+        """How long a request had been queued before it was parsed early."""
         self.is_writable = True
         """False while a send must wait for the client to read."""
         self._traffic: Traffic | None = None
