@@ -11,7 +11,9 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.cluster.nats.process import find_program
+from pyesdb.operations.backup_catalog import identity_of
 from pyesdb.operations.cluster import describe
+from tests.support.cli.fixtures import run_here
 from tests.support.cluster.serving import Cluster, wait_until_healthy
 from tests.support.shipping import bucket_content, journal_content, texts_in
 from tests.support.waiting import equals, until
@@ -86,3 +88,27 @@ def test_a_node_with_other_settings_fails_both_statuses(cluster: Cluster, tmp_pa
         until(lambda: not operations.backup_status(db).error)
         assert texts_in(db.store()) == ["before"]
         assert {node.nats_version for node in describe(db).nodes} == {find_program()[1]}
+
+
+@pytest.mark.long
+def test_a_new_cluster_restores_the_end_of_the_chain(cluster: Cluster, tmp_path: Path) -> None:
+    url, settings = (tmp_path / "bucket").as_uri(), tmp_path / "pyesdb.toml"
+    for name in "first", "second":
+        with pyesdb.open(tmp_path / name, durability="os") as db:
+            if name == "second":
+                operations.restore_database(db, url)
+            db.create_store(name).append("s", NewEvent("E", name.encode()))
+            operations.ship(db, url)
+    settings.write_text('backup_round = "0.5s"\n')
+    options = "--config", str(settings), "--backup-to", url
+    for node in [cluster.begin(name, *options) for name in "abc"]:
+        node.wait_until_ready()
+    wait_until_healthy(cluster.url("a"))
+    restore = "store", "restore", "--from", url, "--url", cluster.url("a")
+    with pyesdb.open(cluster.url("a"), timeout=60) as db:
+        until(lambda: any(window.since for window in operations.backup_windows(db)))
+        refused = run_here(*restore, "--database", identity_of(db))
+        assert (refused.code, "its backup is empty" in refused.err) == (2, True), refused
+        for answer in run_here(*restore, "--dry-run"), run_here(*restore):
+            assert (answer.code, "second" in answer.out) == (0, True), answer
+        assert texts_in(db.store("second")) == ["second"]

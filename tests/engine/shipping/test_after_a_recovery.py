@@ -15,7 +15,7 @@ import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.operations.backup_catalog import identity_of
 from pyesdb.operations.bucket_restore import plan_store
-from tests.support.cli.fixtures import Shell, run_here
+from tests.support.cli.fixtures import Answer, Shell, run_here
 from tests.support.fake_s3 import FakeS3
 from tests.support.server.tools import serving
 from tests.support.shipping import Site, bucket_content, files_in, texts_in
@@ -337,3 +337,76 @@ def test_an_earlier_folder_is_deleted_through_a_server(new: Recovery) -> None:
     with serving(new.db) as server, pyesdb.open(server.url(token)) as db:
         assert operations.delete_earlier_backup(db, new.site.url, new.former) == ["gone"]
     assert not (new.site.bucket / new.former).exists()
+
+
+@pytest.fixture
+def empty(site: Site, tmp_path: Path) -> Iterator[pyesdb.Database]:
+    """A database without events whose default store has an entry, like that of a new cluster."""
+    with pyesdb.open(tmp_path / "empty", durability="os") as db:
+        with pytest.raises(pyesdb.WrongExpectedVersion):
+            db.store().append("s", NewEvent("E"), expected=7)
+        operations.ship(db, site.url)
+        assert not any(folder.empty for folder in operations.backup_databases(site.url)[-1:])
+        yield db
+
+
+def restore_through_a_server(db: pyesdb.Database, url: str, *options: str) -> Answer:
+    token = operations.add_token(db, "operator", stores=["*"], may=["admin"])
+    with serving(db) as server:
+        return run_here("store", "restore", "--from", url, "--url", server.url(token), *options)
+
+
+@pytest.mark.parametrize("options", [(), ("--dry-run",)])
+def test_an_empty_server_restores_the_end_of_the_chain(
+    new: Recovery, empty: pyesdb.Database, options: tuple[str, ...]
+) -> None:
+    new.db.create_store("later").append("s", NewEvent("E"))
+    new.ship()
+    answer = restore_through_a_server(empty, new.site.url, *options)
+    assert (answer.code, "later" in answer.out) == (0, True), answer
+    assert ("later" in empty.list_stores()) == (not options)
+
+
+@pytest.mark.parametrize("reason", ["the source has diverged", "the server has a store"])
+def test_a_server_does_not_guess_its_source(
+    new: Recovery, empty: pyesdb.Database, reason: str
+) -> None:
+    if reason == "the source has diverged":
+        new.site.write("acme", "c")
+    else:
+        empty.create_store("own")
+    answer = restore_through_a_server(empty, new.site.url)
+    assert (answer.code, "several databases" in answer.err) == (2, True), answer
+    assert "acme" not in empty.list_stores()
+
+
+def test_a_restore_of_the_own_empty_backup_is_refused(
+    new: Recovery, empty: pyesdb.Database
+) -> None:
+    with pytest.raises(pyesdb.RequestError, match="its backup is empty"):
+        operations.restore_database(empty, new.site.url, database=identity_of(empty))
+
+
+def test_a_restore_warns_if_the_url_has_only_the_own_empty_backup(tmp_path: Path) -> None:
+    with pyesdb.open(tmp_path / "data", durability="os") as db:
+        operations.ship(db, url := (tmp_path / "bucket").as_uri())
+        (warning,) = operations.restore_database(db, url).catalog.warnings
+    assert "check the URL" in warning
+
+
+@pytest.mark.parametrize("change", ["event", "token"])
+def test_an_empty_snapshot_is_restored_from_its_own_backup(
+    new: Recovery, tmp_path: Path, change: str
+) -> None:
+    url = new.site.url
+    pyesdb.open(tmp_path / "own").close()
+    shutil.copytree(tmp_path / "own", tmp_path / "snapshot")
+    with pyesdb.open(tmp_path / "own", durability="os") as db:
+        if change == "event":
+            db.store().append("s", NewEvent("E"))
+        else:
+            operations.add_token(db, "reader", stores=["*"], may=["read"])
+        operations.ship(db, url)
+    with pyesdb.open(tmp_path / "snapshot", durability="os") as db:
+        assert not operations.restore_database(db, url, database=identity_of(db)).errors
+        assert len(texts_in(db.store())) + len(operations.tokens(db)) == 1

@@ -58,12 +58,20 @@ def choose_database(url: str, wanted: str | None) -> str:
     raise ambiguous_url_error(url, problem, read_folders(url))
 
 
-def choose_source(url: str, wanted: str | None, *, unused: str = "", resuming: str = "") -> str:
+def choose_source(
+    url: str,
+    wanted: str | None,
+    *,
+    unused: str = "",
+    resuming: str = "",
+    follows_chain: bool = False,
+) -> str:
     """Like `choose_database`, but skip the folders of databases that still await their restore.
 
     `unused` is the database to restore into, if its default store has no events. Its folder cannot
     show that, because a cluster writes entries even to an unused store. `resuming` is the target
     of a restore of everything, which may continue an unfinished restore from the same source.
+    With `follows_chain`, `choose_latest` decides among several remaining databases.
     """
 
     def awaits_restore(folder: Folder) -> bool:
@@ -85,6 +93,15 @@ def choose_source(url: str, wanted: str | None, *, unused: str = "", resuming: s
                 "Reading database %s. The other databases at the URL are empty or unfinished.",
                 describe(sources[0]),
             )
+        elif follows_chain and any(folder.lineage.ancestors for folder in folders):
+            skipped = resuming if all(map(awaits_restore, targets)) else ""
+            latest = choose_latest(url, read_folders(url, skip=skipped), None)
+            if latest and (not own or latest.summary.database in own):
+                wanted = latest.summary.database
+                logger.warning(
+                    "Reading database %s, the last in the URL's chain of restores.",
+                    describe(latest),
+                )
     return choose_database(url, wanted)
 
 
