@@ -303,3 +303,21 @@ def test_the_error_for_a_missing_package_names_the_extra(
 ) -> None:
     monkeypatch.setitem(sys.modules, "cryptography", None)
     assert "pyesdb[cluster-init]" in refusal(tmp_path / "shop", "--nodes", THREE)
+
+
+@pytest.mark.parametrize(
+    ("options", "restart", "reload"),
+    [
+        ((THREE.replace("192.0.2.2", "192.0.2.9"),), False, False),
+        ((THREE.replace("3115", "4115"),), False, False),
+        ((THREE.replace("192.0.2.2", "192.0.2.9"), "--renew"), False, True),
+        ((THREE.replace("192.0.2.2", "192.0.2.9").replace("::3", "::9"),), True, False),
+        ((FIVE,), True, False),
+    ],
+)
+def test_the_other_nodes_need_no_restart_for_the_new_address_of_a_minority(
+    shop: Path, options: tuple[str, ...], restart: bool, reload: bool
+) -> None:
+    output = run_here("cluster", "init", str(shop), "--nodes", *options).out
+    assert ("restart these nodes" in output, "SIGHUP" in output) == (restart, reload)
+    assert ("folder of node b" in output and "need no restart" in output) != restart

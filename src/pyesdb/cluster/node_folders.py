@@ -98,6 +98,8 @@ class ClusterFolder(NamedTuple):
     """The address of the cluster, without the authority's file."""
     nodes: list[NodeFolder]
     warnings: list[str]
+    moved: tuple[str, ...] = ()
+    """The nodes with a new address, if they are a minority and no node was added or removed."""
 
 
 class PlannedChange(NamedTuple):
@@ -137,7 +139,16 @@ def write_folders(
         if name.lower() not in kept
     )
     result.warnings.extend(filter(None, [describe_even_size(len(result.nodes))]))
-    return result
+    return result._replace(moved=_find_moved(previous, record))
+
+
+def _find_moved(previous: _Record | None, record: _Record) -> tuple[str, ...]:
+    """See `ClusterFolder.moved`. Only a running majority can record a new address."""
+    before, after = parse_members((previous or record).nodes), parse_members(record.nodes)
+    if {member.name for member in before} != {member.name for member in after}:
+        return ()
+    moved = tuple(member.name for member in after if member not in before)
+    return moved if 2 * len(moved) < len(after) else ()
 
 
 def plan_members(
