@@ -7,6 +7,7 @@ import io
 import json
 from collections.abc import Iterator
 from datetime import UTC, datetime
+from itertools import accumulate
 from typing import Any
 
 import pytest
@@ -249,3 +250,29 @@ def test_one_store_refuses_a_dump_that_only_looks_new(store: pyesdb.Store, table
     with pytest.raises(SourceConflict, match="already has the file's first event"):
         load_one(table)
     assert load_one(rows(5, payload={"n": 3})) == 1
+
+
+def test_the_advice_for_an_early_time_allows_a_later_partial_dump(
+    database: pyesdb.Database,
+) -> None:
+    early = rows(3, aggregate_id=8, created_at="2021-03-04 10:00:00")
+    table = rows(1, 2) + early + rows(4, 5, 6)
+    advice = r"order of id, select max\(created_at\) OVER \(ORDER BY id\) AS created, and"
+    with pytest.raises(InvalidExport, match=advice):
+        load(database, table[:4], keep_created=True)
+    maximums = accumulate((row["created_at"] for row in table), max)
+    table = [row | {"created": time} for row, time in zip(table, maximums, strict=True)]
+    columns = OPTIONS["columns"] | {"time": "created_at"}
+    del columns["created"]
+    for dump in table[:4], table[3:]:
+        load(database, dump, columns=columns, keep_created=True)
+    assert contents(database) == SIX
+    (event,) = database.store("tenant-b").read("8")
+    assert (event.time.hour, event.created.hour) == (10, 12)
+
+
+def test_a_table_without_positions_is_still_sorted_by_time(database: pyesdb.Database) -> None:
+    early = rows(3, aggregate_id=8, created_at="2021-03-04 10:00:00")
+    with pytest.raises(InvalidExport, match=r"sort the events.+ORDER BY max\(created_at\)"):
+        load(database, rows(1) + early, keep_created=True, **WITHOUT_POSITIONS)
+    assert load(database, early + rows(1), keep_created=True, **WITHOUT_POSITIONS).events == 2

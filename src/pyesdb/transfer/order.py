@@ -159,11 +159,20 @@ class OrderCheck:
     def _check_time(self, row: Row, times: CreatedTimes) -> None:
         if row.created_problem:
             raise pyesdb.InvalidEvent(row.created_problem)
-        if times.assign(row.recorded) is None:
-            raise _unsorted_error(
-                f"the time {row.recorded} comes after {times.last}, but `created` never decreases",
-                self._order_by(row, self._layout.column_of(row.time_field)),
-            )
+        if times.assign(row.recorded) is not None:
+            return
+        problem = f"the time {row.recorded} comes after {times.last}, but `created` never decreases"
+        time = self._layout.column_of(row.time_field)
+        if not self._layout.store_by or row.numbers.position is None or row.numbers.are_unique:
+            raise _unsorted_error(problem, self._order_by(row, time))
+        # A later, partial dump needs increasing positions, so it could not follow a sort by time.
+        position = self._layout.column_of(row.numbers.fields[2])
+        remedy = (
+            f"keep the rows in the order of {position}, select max({time}) OVER (ORDER BY "
+            f"{position}) AS created, and import {time} as the field `time`. That maximum needs "
+            "all rows, also in a later dump"
+        )
+        raise pyesdb.InvalidEvent(f"{problem}: " + named("has_remedy", remedy))
 
     def _order_by(self, row: Row, column: str) -> str:
         """Return the order that follows a column, except where the versions contradict it."""
