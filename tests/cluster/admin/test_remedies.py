@@ -561,6 +561,18 @@ def restart(shop: Shop, names: str) -> None:
 
 @pytest.mark.long
 @pytest.mark.timeout(280)
+def test_the_status_advises_a_recovery_once_the_empty_nodes_run(cluster: Cluster) -> None:
+    shop, url = Shop(cluster), cluster.url("a")
+    shop.lose("bc")
+    said = status_when(url, Remedy.START_ALL)
+    assert (said.count(Remedy.START_NODE), Remedy.RECOVER in said) == (2, False)
+    shop.start("bc")
+    said = status_when(url, f"the logs are lost: {Remedy.RECOVER}")
+    assert (said.count("its log server runs"), Remedy.START_NODE in said) == (2, False)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(280)
 def test_starting_or_restarting_a_node_as_advised_resolves_its_problem(cluster: Cluster) -> None:
     """Node c answers while its log server hangs, so no other node may be stopped."""
     shop, url = Shop(cluster), cluster.url("a")
