@@ -6,6 +6,7 @@ import re
 import shlex
 import shutil
 from collections.abc import Iterator
+from contextlib import closing
 from datetime import datetime
 from pathlib import Path
 
@@ -13,6 +14,8 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
+from pyesdb.embedded.database import node_of
+from pyesdb.engine.shipping.shipper import Shipper
 from pyesdb.operations.backup_catalog import identity_of
 from pyesdb.operations.bucket_restore import plan_store
 from tests.support.cli.fixtures import Answer, Shell, run_here
@@ -410,3 +413,16 @@ def test_an_empty_snapshot_is_restored_from_its_own_backup(
     with pyesdb.open(tmp_path / "snapshot", durability="os") as db:
         assert not operations.restore_database(db, url, database=identity_of(db)).errors
         assert len(texts_in(db.store())) + len(operations.tokens(db)) == 1
+
+
+def test_the_advice_to_restore_ends_before_the_next_round(site: Site, tmp_path: Path) -> None:
+    site.write("acme", "a")
+    with (
+        pyesdb.open(tmp_path / "new", durability="os") as db,
+        closing(Shipper(node_of(db), site.url, is_empty=True)) as shipper,
+    ):
+        shipper.ship()
+        (notice,) = operations.backup_status(db).notices
+        assert "has started with an empty database" in notice
+        operations.restore_database(db, site.url)
+        assert operations.backup_status(db).notices == ()

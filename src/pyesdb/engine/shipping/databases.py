@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from pyesdb.engine.shipping.bucket import open_bucket
 from pyesdb.engine.shipping.objects import Index
+from pyesdb.engine.shipping.report import STARTED_EMPTY
 from pyesdb.engine.shipping.view import LOST_LOG, BucketView, has_lost_log
 from pyesdb.engine.shipping.windows import format_second
 from pyesdb.model.backup_folders import DATABASE_ID, BackedUpDatabase, BackupFolder, Lineage
@@ -272,8 +273,8 @@ def describe_neighbour(own: BackupFolder, *, is_node: bool) -> str:
             if is_node:
                 remedy = "run `pyesdb store restore --from URL` against this cluster"
             return (
-                "This server has started with an empty database, but its bucket has the backup of "
-                f"database {describe(other)}. If a disk was lost, {remedy}."
+                f"{STARTED_EMPTY}, but its bucket has the backup of database {describe(other)}. "
+                f"If a disk was lost, {remedy}."
             )
     return ""
 

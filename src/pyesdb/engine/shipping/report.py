@@ -15,6 +15,8 @@ from pyesdb.platform.processes import get_boot_id
 FILE_NAME = ".pyesdb.backup"
 FOLD = -1
 """The key of a running fold among the uploads. No store has this incarnation."""
+STARTED_EMPTY = "This server has started with an empty database"
+"""Begins the notice that advises a restore. A finished restore makes that notice obsolete."""
 _INTERVALS_MAX = 9
 
 
