@@ -47,7 +47,7 @@ public class Scenario {
     restore(restored, backup);
     for (Long asOf : new Long[] {null, 1L}) {
       var page = reading.readStream(
-          restored, stream, null, null, null, null, null, null, asOf, null, null, null, null);
+          restored, stream, null, null, null, null, null, null, null, asOf, null, null, null, null);
       var data = (Map<?, ?>) page.getEvents().get(0).getData();
       System.out.println("read " + page.getEvents().size() + " " + data.get("total"));
     }
