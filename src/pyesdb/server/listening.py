@@ -26,8 +26,8 @@ ACCEPTS_PER_TURN = 4
 ACCEPTS_IN_OVERLOAD = 32
 """The limit while clients give up in the backlog. It must drain, even if the turns are long."""
 TURNS_PER_HANDSHAKE = 7
-"""In an overload, a TLS connection is accepted only once in this many turns. A turn starts only one
-request of a token, and a handshake costs as much as two small requests."""
+"""In an overload, a TLS connection is accepted only once in this many turns. A handshake costs as
+much as two small requests, so more handshakes would leave little time for the requests."""
 HANDSHAKE_S = 1.0
 """A request that arrives this soon after its connection was accepted has waited for it."""
 UNAUTHENTICATED_S = 30.0

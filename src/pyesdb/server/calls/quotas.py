@@ -198,7 +198,7 @@ class Share:
     ) -> None:
         self._recent = recent
         self.is_background = False
-        """True if this share's calls do not count as those of an active token."""
+        """True if other tokens ignore this share's calls when they decide whether to yield."""
         self.overload = overload or OverloadDetector(RejectionCounter(), "")
         self.queries = _WorkQueue(self._max_concurrent_queries, pool.submit, STEP_S)
         self.opening_queries = _WorkQueue(
