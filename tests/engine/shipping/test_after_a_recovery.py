@@ -383,11 +383,12 @@ def test_a_server_does_not_guess_its_source(
     assert "acme" not in empty.list_stores()
 
 
-def test_a_restore_of_the_own_empty_backup_is_refused(
-    new: Recovery, empty: pyesdb.Database
-) -> None:
-    with pytest.raises(pyesdb.RequestError, match="its backup is empty"):
-        operations.restore_database(empty, new.site.url, database=identity_of(empty))
+def test_a_restore_of_the_own_empty_backup_warns(new: Recovery, empty: pyesdb.Database) -> None:
+    report = operations.restore_database(empty, new.site.url, database=identity_of(empty))
+    assert ["its backup is empty" in warning for warning in report.catalog.warnings] == [True]
+    operations.ship(empty, new.site.url)
+    answer = restore_through_a_server(empty, new.site.url)
+    assert (answer.code, "acme" in empty.list_stores()) == (0, True), answer
 
 
 def test_a_restore_warns_if_the_url_has_only_the_own_empty_backup(tmp_path: Path) -> None:
@@ -411,7 +412,9 @@ def test_an_empty_snapshot_is_restored_from_its_own_backup(
             operations.add_token(db, "reader", stores=["*"], may=["read"])
         operations.ship(db, url)
     with pyesdb.open(tmp_path / "snapshot", durability="os") as db:
-        assert not operations.restore_database(db, url, database=identity_of(db)).errors
+        report = operations.restore_database(db, url, database=identity_of(db))
+        assert not report.errors
+        assert not any("its backup is empty" in warning for warning in report.catalog.warnings)
         assert len(texts_in(db.store())) + len(operations.tokens(db)) == 1
 
 
