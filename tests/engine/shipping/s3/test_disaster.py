@@ -37,7 +37,9 @@ def commands_in(heading: str) -> list[list[str]]:
     """The commands of a section of the manual, without `pyesdb`."""
     page = (ROOT / "docs/howto/backup.md").read_text("utf-8")
     section = page.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
-    return [line.split() for line in re.findall(r"^pyesdb (.*)", section, re.MULTILINE)]
+    lines = re.findall(r"^ *pyesdb (.*)", section, re.MULTILINE)
+    assert lines, f"The section {heading!r} has no commands."
+    return [line.split() for line in lines]
 
 
 class Shop:
