@@ -131,6 +131,11 @@ def _has_only_unset_fields(case: Any) -> bool:
     return body != case.body and jsonschema_rs.is_valid(schema, body)
 
 
+def _has_tiny_cpu_time(case: Any) -> bool:
+    """True if a request allows so little CPU time that even an empty statement may exceed it."""
+    return isinstance(case.body, dict) and (case.body.get("cpu_time") or 1) < 0.01
+
+
 @schemathesis.hook
 def filter_failure(context: Any, failure: Any, case: Any, response: Any) -> bool:
     """Return False if the server was right to refuse or accept the request."""
@@ -148,5 +153,7 @@ def filter_failure(context: Any, failure: Any, case: Any, response: Any) -> bool
     if code in STATES or response.status_code == 412:
         return False
     if code == "invalid_sql":  # a schema cannot describe SQL
+        return False
+    if code == "deadline_exceeded" and _has_tiny_cpu_time(case):
         return False
     return not re.search("|".join(RULES), problem["detail"])
