@@ -268,7 +268,7 @@ def test_a_cluster_and_its_backups_can_be_downgraded_to_a_release(
 def test_nodes_are_upgraded_one_by_one_and_one_is_downgraded(cluster: Mixed, release: str) -> None:
     for version, name in ("today", "a"), ("today", "b"), ("today", "c"), (release, "b"):
         cluster.run(version, name)
-        cluster.write(f"{version}-{name}")
+        cluster.write(f"on-{version}-{name}")
         (cluster.folder / name / file_states.FILE).touch()  # a cache that a22f5762 does not know
         if (release, name) == ("a22f5762", "a"):
             forward_to_a_released_node(cluster)
