@@ -76,7 +76,7 @@ class Turns:
     def finish(self, *changes: StoreChange) -> None:
         """Run a turn that must bring every store to its head."""
         results = self.run(*changes)
-        assert [(r.error, r.wait_s) for r in results] == [(None, inf)] * len(changes)
+        assert [(r.error, r.wait_s) for r in results] == [(None, inf)] * len(changes), results
 
     def start(self, store_ids: Iterable[str]) -> None:
         """Create stores and their checkpoints."""
