@@ -107,8 +107,8 @@ def test_a_new_cluster_restores_the_end_of_the_chain(cluster: Cluster, tmp_path:
     restore = "store", "restore", "--from", url, "--url", cluster.url("a")
     with pyesdb.open(cluster.url("a"), timeout=60) as db:
         until(lambda: any(window.since for window in operations.backup_windows(db)))
-        own = run_here(*restore, "--database", identity_of(db))
-        assert (own.code, "its backup is empty" in own.err) == (0, True), own
+        own = run_here(*restore, "--database", identity_of(db), "--dry-run")
+        assert (own.code, "its backup has no events" in own.err) == (0, True), own
         for answer in run_here(*restore, "--dry-run"), run_here(*restore):
             assert (answer.code, "second" in answer.out) == (0, True), answer
         assert texts_in(db.store("second")) == ["second"]

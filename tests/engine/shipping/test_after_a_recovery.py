@@ -385,10 +385,13 @@ def test_a_server_does_not_guess_its_source(
 
 def test_a_restore_of_the_own_empty_backup_warns(new: Recovery, empty: pyesdb.Database) -> None:
     report = operations.restore_database(empty, new.site.url, database=identity_of(empty))
-    assert ["its backup is empty" in warning for warning in report.catalog.warnings] == [True]
+    assert ["has no events" in warning for warning in report.catalog.warnings] == [True]
     operations.ship(empty, new.site.url)
-    answer = restore_through_a_server(empty, new.site.url)
+    answer = restore_through_a_server(empty, new.site.url, "--database", identity_of(new.db))
     assert (answer.code, "acme" in empty.list_stores()) == (0, True), answer
+    operations.ship(empty, new.site.url)
+    folders = operations.backup_databases(new.site.url)
+    assert [f.database for f in folders if not f.continued_by] == [identity_of(empty)]
 
 
 def test_a_restore_warns_if_the_url_has_only_the_own_empty_backup(tmp_path: Path) -> None:
@@ -414,8 +417,22 @@ def test_an_empty_snapshot_is_restored_from_its_own_backup(
     with pyesdb.open(tmp_path / "snapshot", durability="os") as db:
         report = operations.restore_database(db, url, database=identity_of(db))
         assert not report.errors
-        assert not any("its backup is empty" in warning for warning in report.catalog.warnings)
+        assert not any("has no events" in warning for warning in report.catalog.warnings)
         assert len(texts_in(db.store())) + len(operations.tokens(db)) == 1
+
+
+def test_the_own_backup_restores_a_default_store_without_events(tmp_path: Path) -> None:
+    pyesdb.open(tmp_path / "own").close()
+    shutil.copytree(tmp_path / "own", tmp_path / "snapshot")
+    with pyesdb.open(tmp_path / "own", durability="os") as db:
+        db.update_store("default", timeout=77)
+        db.store().save_subscription("mails", pyesdb.select.everything)
+        operations.ship(db, url := (tmp_path / "bucket").as_uri())
+    with pyesdb.open(tmp_path / "snapshot", durability="os") as db:
+        report = operations.restore_database(db, url)
+        assert ([store.store_id for store in report.stores], report.errors) == (["default"], {})
+        assert db.get_store_config("default").timeout == 77
+        assert [subscription.name for subscription in db.store().subscriptions()] == ["mails"]
 
 
 def test_the_advice_to_restore_ends_before_the_next_round(site: Site, tmp_path: Path) -> None:
