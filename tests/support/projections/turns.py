@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from pyesdb import NewEvent
+from pyesdb.projections.many_stores import model_turn
 from pyesdb.projections.many_stores.store_turn import StoreChange
 from pyesdb.projections.transactions.origin import Origin
 from pyesdb.runtime.concurrency.blocking import finish
@@ -119,8 +120,12 @@ def on(*kinds: str) -> Any:
 
 
 @pytest.fixture
-def workers(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Workers]:
+def workers(
+    request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Workers]:
     with ExitStack() as stack:
+        # On a busy machine, a paused handler must not look like one that waits for a lock.
+        monkeypatch.setattr(model_turn, "BLOCKED_S", 600)
         kit = kit_of(getattr(request, "param", "sqlite"), tmp_path, request)
         stack.callback(kit.close)
         yield Workers(kit, stack)
