@@ -76,6 +76,25 @@ def test_the_state_of_a_stream_with_max_count_survives_a_redaction(
             store.redact(select.stream(stream), **MASK)
 
 
+@pytest.mark.parametrize("interval", [1, 2, 3])
+def test_the_state_survives_a_redaction_during_the_decision_that_hides_an_event(
+    database: pyesdb.Database, interval: int
+) -> None:
+    """With the two shorter intervals, the load stores a snapshot, which the redaction drops."""
+    store = database.create_store("capped", allow_redaction=True, max_count=5)
+    store.append("a", [NewEvent("Named", {"name": MARKER}) for _ in range(5)])
+
+    def decide(_: str) -> NewEvent:
+        store.redact(select.everything, **MASK)
+        return NewEvent("Named", {"name": "new"})
+
+    names = Decider(initial=str, evolve=lambda state, named: state + named.json()["name"])
+    store.handle(names, "a", decide, snapshot_every=interval)
+    assert (
+        store.handle(names, "a", lambda _: [], snapshot_every=interval).state == "***" * 5 + "new"
+    )
+
+
 def test_a_file_with_a_deciders_snapshot_can_be_repaired(
     database: pyesdb.Database, shop: pyesdb.Store, tmp_path: Path
 ) -> None:
