@@ -109,6 +109,7 @@ def test_an_event_just_after_the_summary_is_not_missed(
         local.until(lambda: reaches((len(local.handled), local.count("t-a")), (1, 2)))
 
 
+@pytest.mark.usefixtures("visited")  # so that only the deadline causes a poll
 @pytest.mark.parametrize("remaining_s", [-1, 0.3])
 def test_a_deadline_in_a_closed_store_comes_due(
     local: Harness, clock: Any, remaining_s: float
