@@ -368,6 +368,17 @@ def test_an_empty_server_restores_the_end_of_the_chain(
     answer = restore_through_a_server(empty, new.site.url, *options)
     assert (answer.code, "later" in answer.out) == (0, True), answer
     assert ("later" in empty.list_stores()) == (not options)
+    assert answer.err.count(f"Reading database {identity_of(new.db)}") == 1
+
+
+def test_a_restore_into_a_directory_prints_which_database_it_has_chosen(
+    site: Site, tmp_path: Path
+) -> None:
+    site.write("acme", "a")
+    with pyesdb.open(tmp_path / "unused", durability="os") as db:
+        operations.ship(db, site.url)
+    answer = run_here("store", "restore", "--from", site.url, "--data", str(tmp_path / "new"))
+    assert (answer.code, answer.err.count(f"Reading database {identity_of(site.db)}")) == (0, 1)
 
 
 @pytest.mark.parametrize("reason", ["the source has diverged", "the server has a store"])

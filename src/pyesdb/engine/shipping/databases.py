@@ -4,7 +4,7 @@ A database *continues* its source if it was restored from the source's last stat
 written a pack since, the two have diverged, and an operator must choose one.
 """
 
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -19,7 +19,6 @@ from pyesdb.model.backup_folders import DATABASE_ID, BackedUpDatabase, BackupFol
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.error_text import named
 from pyesdb.model.errors import Corrupt, DatabaseNotFound, PyesdbError, RequestError
-from pyesdb.runtime.telemetry.log import backup_logger as logger
 
 _STORES_SHOWN = 3
 
@@ -62,6 +61,7 @@ def choose_database(url: str, wanted: str | None) -> str:
 def choose_source(
     url: str,
     wanted: str | None,
+    on_choice: Callable[[str], None],
     *,
     unused: str = "",
     resuming: str = "",
@@ -72,7 +72,8 @@ def choose_source(
     `unused` is the database to restore into, if its default store has no events. Its folder cannot
     show that, because a cluster writes entries even to an unused store. `resuming` is the target
     of a restore of everything, which may continue an unfinished restore from the same source.
-    With `follows_chain`, `choose_latest` decides among several remaining databases.
+    With `follows_chain`, `choose_latest` decides among several remaining databases. `on_choice`
+    gets a warning for the operator if a database was chosen among several.
     """
 
     def awaits_restore(folder: Folder) -> bool:
@@ -90,18 +91,17 @@ def choose_source(
         own = [name for folder in targets for name in folder.lineage.ancestors]
         if len(sources) == 1 and (not own or sources[0].summary.database in (resuming, *own)):
             wanted = sources[0].summary.database
-            logger.warning(
-                "Reading database %s. The other databases at the URL are empty or unfinished.",
-                describe(sources[0]),
+            on_choice(
+                f"Reading database {describe(sources[0])}. The other databases at the URL are "
+                "empty or unfinished."
             )
         elif follows_chain and any(folder.lineage.ancestors for folder in folders):
             skipped = resuming if all(map(awaits_restore, targets)) else ""
             latest = choose_latest(url, read_folders(url, skip=skipped), None)
             if latest and (not own or latest.summary.database in own):
                 wanted = latest.summary.database
-                logger.warning(
-                    "Reading database %s, the last in the URL's chain of restores.",
-                    describe(latest),
+                on_choice(
+                    f"Reading database {describe(latest)}, the last in the URL's chain of restores."
                 )
     return choose_database(url, wanted)
 
