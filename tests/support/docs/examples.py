@@ -55,10 +55,14 @@ NEEDS = {
 """Packages that requirements/check.txt installs and requirements/test.txt does not, by page."""
 
 
+_FORKS = "default:This process:DeprecationWarning:__main__"
+"""Python warns if a page forks beside the database's threads. Python 3.15 can raise this."""
+
+
 def run(script: Path) -> None:
     """Run a page, in a session of its own: what it started ends with it, also when it hangs."""
     process = subprocess.Popen(
-        [sys.executable, "-W", "error", str(script)], cwd=script.parent, text=True,
+        [sys.executable, "-W", "error", "-W", _FORKS, str(script)], cwd=script.parent, text=True,
         stdout=subprocess.PIPE, stderr=subprocess.STDOUT, start_new_session=True,
         env={k: v for k, v in os.environ.items() if not k.startswith("PYESDB_")}
         | {"SHOPS": str(ROOT / "examples/shops")},

@@ -33,6 +33,8 @@ OLDER = "1a16b51", "a22f5762", "4356f45f", "c22b414e", "efccb35e"
 LATEST = "11d2fca5"
 """Version 0.4.0. It writes format 5."""
 RELEASES = *OLDER, LATEST
+UNSUPPORTED = OLDER[:2] if sys.version_info >= (3, 14) else ()
+"""The releases that cannot run on this Python. The first two support only Python 3.11 to 3.13."""
 
 
 def slow(*values: str) -> Any:
@@ -117,6 +119,8 @@ def sources(tmp_path_factory: pytest.TempPathFactory) -> Sources:
     def of(version: str) -> Path:
         if version == "today":
             return TODAY
+        if version in UNSUPPORTED:
+            pytest.skip(f"release {version} does not run on this Python")
         paths = "src", "docs", "README.md", "pyproject.toml", "tests/__init__.py"
         support = "tests/support" if version in RELEASES[3:] else surface_of(version)
         command = ["git", "archive", version, *paths, support]

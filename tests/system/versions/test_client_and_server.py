@@ -32,6 +32,7 @@ from tests.support.server.serve_command import SERVE
 from tests.support.versions.fixtures import (
     LATEST,
     OLDER,
+    UNSUPPORTED,
     Process,
     Raised,
     Sources,
@@ -96,7 +97,8 @@ class Server:
 
 @pytest.fixture
 def server(data_dir: Path, sources: Sources, start: Start) -> Iterator[Server]:
-    made = Server(data_dir, sources, start("a22f5762"))
+    oldest = "4356f45f" if "a22f5762" in UNSUPPORTED else "a22f5762"
+    made = Server(data_dir, sources, start(oldest))
     yield made
     made.kill()
 
