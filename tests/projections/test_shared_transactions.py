@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 import threading
+import traceback
 from contextlib import closing
 from dataclasses import replace
 from math import inf
@@ -87,9 +88,15 @@ def test_a_turn_starts_no_thread_and_no_task(
     worker.start("a")
     changes = [worker.append("a", 1) for _ in range(20)]
 
+    def create_task(_: object, coroutine: Any, **options: Any) -> asyncio.Task[Any]:
+        callers = {frame.f_globals["__name__"] for frame, _ in traceback.walk_stack(None)}
+        if "psycopg.waiting" not in callers:  # older releases of psycopg start a task for each wait
+            tasks.append(coroutine)
+        return asyncio.Task(coroutine, **options)
+
     async def project() -> None:
         loop = asyncio.get_running_loop()
-        loop.set_task_factory(lambda _, c, **k: tasks.append(c) or asyncio.Task(c, **k))
+        loop.set_task_factory(create_task)
         for change in changes:
             await worker.turns.run(worker.plan, [change], LONGEST_S)
         loop.set_task_factory(None)
