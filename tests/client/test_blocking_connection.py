@@ -6,9 +6,11 @@ import os
 import signal
 import threading
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any
 
 import pytest
+from websockets.exceptions import ConnectionClosed
 from websockets.sync.server import ServerConnection, serve
 
 import pyesdb
@@ -151,7 +153,11 @@ def test_pings_are_answered_while_a_call_waits() -> None:
                 found = m.Found(1, 5.0) if call.kind == "find" else 7
                 client.send(m.frame([m.encode(m.Answer(call.n, codec.encode_answer(found)))]))
 
-    with serve(answer, "127.0.0.1", 0, compression=None) as server:
+    def answer_until_closed(client: ServerConnection) -> None:
+        with suppress(ConnectionClosed):  # this thread would log the error during a later test
+            answer(client)
+
+    with serve(answer_until_closed, "127.0.0.1", 0, compression=None) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         with pyesdb.open(f"pyesdb://127.0.0.1:{server.socket.getsockname()[1]}") as db:
             store = db.store()

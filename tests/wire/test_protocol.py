@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from collections import defaultdict
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import datetime
 from typing import Any
 
@@ -139,7 +139,11 @@ def old_server(recorded: Recorded) -> Iterator[str]:
                     found = known.pop(0) if len(known) > 1 else known[0]
                     socket.send(encode([[found[0], message[1], *found[2:]]]))
 
-    with serve(answer, "127.0.0.1", 0, compression=None) as server:
+    def answer_until_closed(socket: Any) -> None:
+        with suppress(ConnectionClosed):  # this thread would log the error during a later test
+            answer(socket)
+
+    with serve(answer_until_closed, "127.0.0.1", 0, compression=None) as server:
         thread = threading.Thread(target=server.serve_forever)
         thread.start()
         yield f"pyesdb://127.0.0.1:{server.socket.getsockname()[1]}"

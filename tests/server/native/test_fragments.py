@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import threading
+from contextlib import suppress
 
+from websockets.exceptions import ConnectionClosed
 from websockets.sync.server import ServerConnection, serve
 
 import pyesdb
@@ -26,7 +28,8 @@ def test_the_parts_of_an_answer_keep_their_order() -> None:
         last = m.frame([m.encode(m.Answer(call.n, value[1000:]))])
         client.send([part[:500], part[500:]])
         client.send(last)
-        client.recv()
+        with suppress(ConnectionClosed):  # this thread would log the error during a later test
+            client.recv()
 
     with serve(answer, "127.0.0.1", 0, compression=None) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
