@@ -43,6 +43,7 @@ def test_a_long_read_lets_writes_continue(quiet: Any) -> None:
 def test_a_read_neither_waits_for_a_commit_nor_sees_it_early(quiet: Any, monkeypatch: Any) -> None:
     applier, prepared, go_on = runtime_of(quiet).applier, threading.Event(), threading.Event()
     commit = applier.run_commit
+    assert quiet.version("s") == 0  # only the first read begins with a query for `max_age`
     monkeypatch.setattr(applier, "run_commit", lambda: (prepared.set(), go_on.wait(), commit()))
     with ThreadPoolExecutor(1) as pool:
         appended = pool.submit(quiet.append, "s", NewEvent("E"))
