@@ -53,7 +53,7 @@ def year_ahead(scene: Scene) -> None:
     repeated(scene, 0, YEAR, 0, -HOUR)
 
 
-@entry("The clock of another process is a year ahead; streams with `max_age` and a dedup window")
+@entry("Another process only appends, with a clock a year ahead; `max_age` and a dedup window")
 def other_process(scene: Scene) -> None:
     scene.db.create_store("aged", max_age=24 * HOUR)
     scene.note("store", "aged")

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pyesdb
+from pyesdb.engine.store import expiry
 from tests.support.crash.lab import content, places
 from tests.support.crash.lab.ledger import Ledger
 from tests.support.crash.lab.load import SCRIPTS, Load
@@ -108,6 +109,7 @@ def _run(
     jump = plan.jumps.get(str(process), 0.0)
     if jump > 0:  # in a local log its own expiry has no other clock to ask: the others' must wait
         load.weights["scavenge"] = 0
+        expiry.READ_WAIT_S = 0  # so the check before a store's first read commits nothing
     count = 0
     while not shared[STOP]:
         if jump and thread == 0 and count == JUMP_BEHIND:
