@@ -118,17 +118,18 @@ def test_any_row_factory_works(tmp_path: Path, request: pytest.FixtureRequest) -
 def test_a_handler_still_cannot_commit_after_the_status_was_read(
     tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
-    """Behind it a handler's commit was let through."""
+    """Only the type's second event commits, because a new type installs the guard again."""
     kit = kit_of("sqlite-connection", tmp_path, request)
     counting = kit.projection(batch=1)
 
-    def ending(tx: Any, _: object) -> None:
-        tx.execute("UPDATE totals SET n = -1")
-        tx.commit()
+    def ending(tx: Any, event: Any) -> None:
+        if event.json()["n"]:
+            tx.execute("UPDATE totals SET n = -1")
+            tx.commit()
 
     counting.on("Ending")(ending)
     kit.append("a", 1, 2)
-    kit.append("a", 0, type="Ending")
+    kit.append("a", 0, 1, type="Ending")
 
     def looked(*_: int) -> None:
         counting.status(kit.store, kit.target)
