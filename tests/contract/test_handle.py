@@ -857,8 +857,10 @@ def test_the_state_of_a_deleted_stream_is_not_used_after_a_new_append(own_store:
 @pytest.mark.not_on("cluster", reason="it changes or compares files while no server has them open")
 @pytest.mark.parametrize("kept", [True, False])
 def test_no_snapshot_is_stored_for_a_stream_that_was_deleted_during_the_decision(
-    own_store: Any, rival: Any, kept: bool
+    own_store: Any, rival: Any, kept: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # The machine of an older server leaves the check for a deletion to the client.
+    monkeypatch.setattr("pyesdb.engine.machine.snapshots._precedes_deletion", lambda *_: False)
     own_store.append("s", [sold(0), sold(1)])
     if kept:
         own_store.handle(SEATS, "s", lambda seats: None, snapshot_every=1)

@@ -128,3 +128,28 @@ def test_a_deletion_just_before_a_snapshot_discards_it(
     assert ledger.list_snapshots() == []
     assert book(ledger)[0] == 8
     assert len(ledger.list_snapshots()) == 1, "the new state still gets its snapshot"
+
+
+@pytest.mark.parametrize("count", [2, 3], ids=["short load", "long load"])
+def test_a_decision_that_refills_a_deleted_stream_does_not_restore_its_state(
+    own_store: Any, rival: Any, count: int
+) -> None:
+    """Afterwards the stream looks as if `max_count` had hidden the deleted events."""
+    counter = Decider(initial=int, evolve=lambda state, _: state + 1)
+
+    def handle(appended: int, *, deletes: bool = False) -> int:
+        def decide(_: int) -> list[pyesdb.NewEvent]:
+            if deletes:
+                rival.delete_stream("s")
+            return [pyesdb.NewEvent("E") for _ in range(appended)]
+
+        return own_store.handle(counter, "s", decide, snapshot_every=1).state
+
+    own_store.append("s", [pyesdb.NewEvent("E") for _ in range(count)])
+    own_store.set_stream_metadata("s", max_count=3)
+    handle(3, deletes=True)
+    assert [handle(1), handle(0)] == [4, 4]
+    for appended in 1, 5:  # a state that is loaded after the deletion gets its snapshot
+        own_store.delete_stream("s")
+        handle(appended)
+        assert (len(own_store.list_snapshots()), handle(0)) == (1, appended)

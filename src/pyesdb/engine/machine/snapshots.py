@@ -21,7 +21,7 @@ def record(tx: Tx, command: RecordSnapshot) -> Done | Refused:
         return refuse(
             "request_error", stream=command.stream, version=command.version, last=stream.last
         )
-    if command.loaded_at and _precedes_deletion(tx, stream, command.version):
+    if command.loaded_at and _precedes_deletion(tx, stream, command):
         return Done(0)  # skip the snapshot, without a retry: the revived stream has a new state
     if command.loaded_at and command.loaded_at <= tx.meta.get(RECOVERED_AT, 0):
         return Done(0)  # skip the snapshot, without a retry: it may lack truncated events
@@ -41,11 +41,20 @@ def record(tx: Tx, command: RecordSnapshot) -> Done | Refused:
     return Done(tx.now)
 
 
-def _precedes_deletion(tx: Tx, stream: Stream, version: int) -> bool:
-    if version >= stream.first or tx.meta["machine"] < SKIPS_DELETED_STATES_SINCE:
+def _precedes_deletion(tx: Tx, stream: Stream, command: RecordSnapshot) -> bool:
+    """Whether a decider loaded the snapshot's state before the stream's last deletion."""
+    if not stream.first or tx.meta["machine"] < SKIPS_DELETED_STATES_SINCE:
         return False
     hiding = find_last_hiding(tx, stream)
-    return hiding is not None and bool(hiding.deleted) and version < hiding.until
+    if hiding is None or not hiding.deleted:
+        return False
+    if command.version < hiding.until:
+        return True
+    # The decision's own append may have revived the stream. If the load found no stream,
+    # `loaded_at` is the position of that append.
+    tx.flush()
+    revival = tx.all("stored_ids", stream.id, hiding.until, hiding.until)
+    return any(position > command.loaded_at for _, _, position in revival)
 
 
 def delete(tx: Tx, command: DeleteSnapshot) -> Done | Refused:
