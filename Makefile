@@ -66,7 +66,7 @@ release-check: installed $(VENV)/.demo .venv-$(NEWEST)/.made .venv-deploy/.made 
 	$(MAKE) combinations MARKS='smoke and $(UP_TO_SLOW)'
 	$(PYTEST) -m timed -n 0
 	$(MAKE) -k lowest python-$(NEWEST) MARKS='$(UP_TO_SMOKE)'
-	$(MAKE) -k windows stress MINUTES=1 OPTIONS=--stores=300 ON_WINDOWS=tests/system/windows
+	$(MAKE) -k windows stress MINUTES=1 ON_WINDOWS=tests/system/windows
 
 matrix: ## all mutants, the other Pythons, Wine, and the remaining combinations; takes hours
 	$(MAKE) -k python-3.12 python-3.13 python-3.14 MARKS='$(UP_TO_SMOKE)'

@@ -2,6 +2,9 @@
 
 `--stores` says how many. Idle costs no processor time, memory and descriptors stay level,
 every event is handled, and the nightly backup has every store.
+
+The limit on idle CPU time needs over 500 stores. Fewer are polled instead of watched with inotify,
+which costs 1 to 2 % of a core (`commit_detector.ROTATION_MAX`).
 """
 
 from __future__ import annotations
