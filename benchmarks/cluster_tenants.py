@@ -41,7 +41,7 @@ def measure_calls(folder: Path, sources: Sources, rounds: int, tenants: int = 15
     measured: dict[str, list[sides.Round]] = {who: [] for who in sources}
 
     def rate(who: str, application: sides.Application) -> float:
-        measured[who].append(costs := application.measure(sides.JOURNEY, _ROUND_S))
+        measured[who].append(costs := application.measure(_ROUND_S))
         kind = "warm-up" if len(measured[who]) <= WARM_UP else "round"
         calls = "unknown" if costs.calls is None else f"{costs.calls:.2f}"
         event = f"{calls} calls and {sum(costs.cpu_us.values()) / 1000:.1f} ms of CPU time"

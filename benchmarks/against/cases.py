@@ -339,7 +339,7 @@ def _application(
 
 def _journey(application: journey_sides.Application) -> Round:
     def measure(seconds: float) -> float:
-        rate = application.rate(journey_sides.JOURNEY, seconds)
+        rate = application.rate(seconds)
         application.settle()  # the remaining acks would slow the other tree's round
         return rate
 

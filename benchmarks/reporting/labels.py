@@ -44,7 +44,6 @@ LABELS = {
     "pyesdb 50 shared": "PyESDB, 50 stores in a shared stream",
     "pyesdb postgres": "PyESDB, one read model in PostgreSQL",
     "pyesdb 0.2.0": "PyESDB 0.2.0",
-    "pyesdb 0.3.0": "PyESDB 0.3.0",
     "pyesdb 0.4.0": "PyESDB 0.4.0",
     "pyesdb three processes": "PyESDB, three processes",
     "pyesdb two workers": "PyESDB, two workers",

@@ -66,16 +66,16 @@ def test_each_published_round_lasts_a_minute(
     application = Mock(pids={})
     application.measure.return_value = journey_sides.Round(1, 1, {}, {journey_sides.SERVER: 1}, 1)
     start = Mock(return_value=nullcontext(application))
-    for name in "ours", "peer", "unserved":
+    for name in "ours", "peer":
         monkeypatch.setattr(journey_sides, name, start)
     monkeypatch.setattr(journey_scale, "_start", start)
-    for name in "_released_source", "_record_costs", "_measure_idle", "quiet":
+    for name in "_record_costs", "_measure_idle", "quiet":
         monkeypatch.setattr(journey.Journey, name, Mock())
     monkeypatch.setattr("benchmarks.measuring.rounds.gc", Mock())
     for row in journey, journey_scale:
         assert not any(case.absent for case in row.run(plan.full(tmp_path)))
     for method in application.rate, application.measure:
-        assert {call.args[1] for call in method.call_args_list} == {60}
+        assert {call.args[0] for call in method.call_args_list} == {60}
 
 
 @pytest.mark.parametrize(("beside_ms", "is_met"), [(2.9, True), (3.1, False)])

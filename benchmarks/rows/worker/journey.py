@@ -5,10 +5,10 @@ from collections.abc import Callable, Generator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass
-from functools import cached_property, partial
+from functools import partial
 from pathlib import Path
 
-from benchmarks.measuring import releases, syncs
+from benchmarks.measuring import syncs
 from benchmarks.measuring.callers import WARM_UP
 from benchmarks.measuring.plan import Plan
 from benchmarks.measuring.processes import memory
@@ -19,14 +19,13 @@ from benchmarks.rows.worker import journey_sides as sides
 from benchmarks.rows.worker.journey_sides import Application, Deployment, Round
 
 TITLE = "From a command to the read model"
-RELEASE = "c22b414e"
-OURS, POSTGRES, RELEASED, PEER = "pyesdb", "pyesdb postgres", "pyesdb 0.2.0", "eventsourcing pg"
-APPENDING, TWO_WORKERS = "pyesdb append", "pyesdb two workers"
+OURS, POSTGRES, PEER = "pyesdb", "pyesdb postgres", "eventsourcing pg"
+TWO_WORKERS = "pyesdb two workers"
 ALONE, BESIDE = "pyesdb alone", "pyesdb beside"
 
 MANY, CLUSTER = "many tenants", "three nodes"
 CALLS, SYNCS, DELAY = "calls for an event", "syncs for an event", "delay of a lone command"
-IDLE_CPU, IDLE_MEMORY = "CPU time of an idle worker", "memory of an idle worker"
+IDLE_MEMORY = "memory of an idle worker"
 WAITING = "a consumer that waits 20 ms"
 QUIET = "99th percentile of a quiet tenant"
 _WAIT_S, _WAITING_TENANTS_MAX = 0.02, 100
@@ -76,49 +75,37 @@ class Journey:
         self._folder, self._sizes = folder, sizes
         self.cases: list[Case] = []
 
-    @cached_property
-    def _released_source(self) -> Path:
-        return releases.extract(RELEASE, self._folder / RELEASE)
-
     def _ours(self, name: str, deployment: Deployment) -> Starter:
         return partial(sides.ours, self._folder / name, deployment)
-
-    def _released(self, name: str, tenants: int) -> Starter:
-        folder = self._folder / f"{name}-{RELEASE}"
-        return lambda: sides.ours(folder, Deployment(tenants, self._released_source))
 
     def _add_case(self, name: str, unit: str, absent: dict[str, str] | None = None) -> Case:
         self.cases.append(case := Case(name, unit, absent=dict(absent or {})))
         return case
 
-    def _compare(self, case: Case, loads: dict[str, tuple[Application, str]]) -> None:
-        def rate(application: Application, load: str) -> float:
-            application.warm_up(load)  # idle files close while the others have their turns
-            return application.rate(load, max(self._sizes.journey_s, self._sizes.seconds / 2))
+    def _compare_rates(self, name: str, starters: dict[str, Starter]) -> None:
+        sizes, case = self._sizes, self._add_case(name, "events/s")
 
-        measures = {who: partial(rate, app, load) for who, (app, load) in loads.items()}
-        alternate(case, dict(measures), self._sizes.rounds)
+        def rate(application: Application) -> float:
+            application.warm_up()  # idle files close while the others have their turns
+            return application.rate(max(sizes.journey_s, sizes.seconds / 2))
 
-    def _compare_journeys(self, name: str, starters: dict[str, Starter]) -> None:
-        case = self._add_case(name, "events/s")
         with started(case, starters) as running:
-            self._compare(case, {who: (app, sides.JOURNEY) for who, app in running.items()})
+            alternate(case, {who: partial(rate, running[who]) for who in running}, sizes.rounds)
 
     def many(self) -> None:
-        """Rates, costs and delays with many tenants; then the same workers while they are idle."""
+        """Rates, costs and delays with many tenants; then the same worker while it is idle."""
         sizes, case = self._sizes, self._add_case(MANY, "events/s")
         starters = {
             OURS: self._ours("many", Deployment(sizes.tenants)),
             POSTGRES: self._ours("postgres", Deployment(sizes.tenants, has_postgres=True)),
             PEER: partial(sides.peer, self._folder / "peer", sizes.tenants),
-            RELEASED: self._released("many", sizes.tenants),
         }
         rounds: dict[str, list[tuple[Round, float]]] = {who: [] for who in starters}
 
         def rate(who: str, application: Application) -> float:
             if who != PEER:  # idle stores and read models close while the others have their turns
                 application.warm_up()
-            measured = application.measure(sides.JOURNEY, max(sizes.journey_s, sizes.seconds))
+            measured = application.measure(max(sizes.journey_s, sizes.seconds))
             rounds[who].append((measured, application.delay_ms(1 + int(4 * sizes.seconds))))
             return measured.rate
 
@@ -127,8 +114,8 @@ class Journey:
                 case, {who: partial(rate, who, running[who]) for who in running}, sizes.rounds
             )
             self._record_costs({who: rounds[who][WARM_UP:] for who in case.samples}, case.absent)
-            idle = {who: running[who] for who in (OURS, RELEASED) if who in case.samples}
-            self._measure_idle(idle, {w: why for w, why in case.absent.items() if w == RELEASED})
+            if OURS in case.samples:
+                self._measure_idle(running[OURS])
 
     def _record_costs(
         self, rounds: dict[str, list[tuple[Round, float]]], absent: dict[str, str]
@@ -150,18 +137,10 @@ class Journey:
             else:
                 synced.absent[who] = syncs.UNAVAILABLE
 
-    def _measure_idle(self, running: dict[str, Application], absent: dict[str, str]) -> None:
-        cpu = self._add_case(IDLE_CPU, "ms in a second", absent)
-        resident, seconds = self._add_case(IDLE_MEMORY, "MB", absent), self._sizes.seconds
+    def _measure_idle(self, application: Application) -> None:
         time.sleep(self._sizes.idle_after_s)
-        for _ in range(self._sizes.rounds):
-            before = {who: application.cpu_s() for who, application in running.items()}
-            time.sleep(seconds)
-            for who, application in running.items():
-                [(pid, used_s)] = application.cpu_s(before[who])[sides.WORKER].items()
-                # at least 0.1 % of a core: a ratio of two figures near 0 would say nothing
-                cpu.samples.setdefault(who, []).append(max(1.0, 1000 * used_s / seconds))
-                resident.samples.setdefault(who, []).append(memory(pid))
+        [worker] = application.pids[sides.WORKER]()
+        self._add_case(IDLE_MEMORY, "MB").samples[OURS] = [memory(worker)]
 
     def workers(self) -> None:
         """Two workers beside one, with a consumer that waits for another service."""
@@ -170,17 +149,12 @@ class Journey:
             who: self._ours(f"workers-{count}", Deployment(tenants, workers=count, wait_s=_WAIT_S))
             for who, count in {OURS: 1, TWO_WORKERS: 2}.items()
         }
-        self._compare_journeys(WAITING, starters)
+        self._compare_rates(WAITING, starters)
 
     def cluster(self) -> None:
-        """The journey on three nodes, beside plain appends to as many other stores there."""
-        tenants, case = max(1, self._sizes.tenants // 2), self._add_case(CLUSTER, "events/s")
-        start = self._ours("cluster", Deployment(tenants, is_cluster=True))
-        with started(case, {OURS: start}) as running:
-            if application := running.get(OURS):
-                with sides.unserved(self._folder / "unserved", application.url, tenants) as other:
-                    loads = {OURS: (application, sides.JOURNEY), APPENDING: (other, sides.APPEND)}
-                    self._compare(case, loads)
+        """The journey on three nodes."""
+        deployment = Deployment(max(1, self._sizes.tenants // 2), is_cluster=True)
+        self._compare_rates(CLUSTER, {OURS: self._ours("cluster", deployment)})
 
     def quiet(self) -> None:
         """A quiet tenant, alone and beside one that keeps the HTTP API busy."""

@@ -1,6 +1,6 @@
 """The callers of the journey: 64 tasks that run commands on the stores of random tenants.
 
-    python -m benchmarks.rows.worker.journey_callers URL PREFIX TENANTS
+    python -m benchmarks.rows.worker.journey_callers URL TENANTS
 
 It creates the stores that are missing, and then answers requests (`journey_sides.Application`).
 It uses only the public API, so that it runs with every release that has a worker.
@@ -101,9 +101,9 @@ class Shop:
         return self.ledger.begun - before, time.perf_counter() - start
 
 
-async def main(url: str, prefix: str, count: str) -> None:
+async def main(url: str, count: str) -> None:
     """Answer requests until the input ends. A thread waits for them, so pings are answered."""
-    tenants, loop = [f"{prefix}{n}" for n in range(int(count))], asyncio.get_running_loop()
+    tenants, loop = [f"tenant-{n}" for n in range(int(count))], asyncio.get_running_loop()
 
     def run(call: Coroutine[None, None, T]) -> T:
         return asyncio.run_coroutine_threadsafe(call, loop).result()
@@ -113,7 +113,6 @@ async def main(url: str, prefix: str, count: str) -> None:
         await shop.create_stores()
         requests: dict[str, Callable[[float], object]] = {
             "journey": lambda seconds: run(shop.run(shop.journey, seconds)),
-            "append": lambda seconds: run(shop.run(shop.append, seconds)),
             "delay": lambda probes: shop.ledger.delay_ms(
                 random.choices(tenants, k=int(probes)), lambda tenant: run(shop.handle(tenant))
             ),

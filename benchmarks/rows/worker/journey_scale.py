@@ -4,7 +4,7 @@ from contextlib import AbstractContextManager
 from dataclasses import replace
 from functools import partial
 
-from benchmarks.measuring import prepared, releases
+from benchmarks.measuring import prepared
 from benchmarks.measuring.plan import Plan
 from benchmarks.measuring.rounds import Case
 from benchmarks.rows.worker import journey_sides as sides
@@ -12,7 +12,7 @@ from benchmarks.rows.worker.journey import PEER, POSTGRES, Starter, started
 from benchmarks.rows.worker.journey_sides import Application, Deployment
 
 TITLE = "Ten thousand active tenants"
-ONE, THREE, RELEASED = POSTGRES, "pyesdb three processes", "pyesdb 0.4.0"
+ONE, THREE = POSTGRES, "pyesdb three processes"
 LARGE = "10,000 tenants"
 _TENANTS, _DESCRIPTORS = 10_000, 20_000
 _ROUND = 6
@@ -27,7 +27,6 @@ def _start(plan: Plan, who: str) -> AbstractContextManager[Application]:
     prepared.copy_tenants(plan.cache or plan.prepared, tenants, folder)
     deployment = Deployment(
         tenants,
-        releases.extract(releases.LATEST, folder) if who == RELEASED else releases.CURRENT,
         has_postgres=True,
         processes=3 if who == THREE else 1,
         descriptors=_DESCRIPTORS,
@@ -39,9 +38,7 @@ def _start(plan: Plan, who: str) -> AbstractContextManager[Application]:
 
 def run(plan: Plan) -> list[Case]:
     """The rates, and the CPU time of an event."""
-    starters: dict[str, Starter] = {
-        who: partial(_start, plan, who) for who in (RELEASED, ONE, THREE, PEER)
-    }
+    starters: dict[str, Starter] = {who: partial(_start, plan, who) for who in (ONE, THREE, PEER)}
     rates = Case(LARGE, "events/s")
     seconds = max(plan.journey_s, _ROUND * plan.seconds)
     with started(rates, starters) as running:

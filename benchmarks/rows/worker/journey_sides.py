@@ -28,8 +28,6 @@ from pyesdb.api.sync.database import backend_of
 from pyesdb.model.calls.administration import ListClients
 
 CALLERS, SERVER, WORKER, READ_MODEL = "callers", "server", "worker", "read model"
-JOURNEY, APPEND = "journey", "append"
-"""The loads. `APPEND` is for a contestant without workers."""
 _CALLERS = "benchmarks.rows.worker.journey_callers"
 _WORKER = "benchmarks.rows.worker.journey_worker:worker"
 WORK = sys.executable, "-m", "pyesdb.cli", "work", _WORKER, "--url"
@@ -138,9 +136,9 @@ class Application:
         print(request, number, file=self._callers.stdin, flush=True)
         return self._read_answer()
 
-    def warm_up(self, load: str = JOURNEY) -> None:
+    def warm_up(self) -> None:
         """Run one command for each tenant, which opens its store and its read model."""
-        self._ask(load, 0)
+        self._ask("journey", 0)
 
     def settle(self, patience_s: float = _SETTLE_MAX_S, idle_s: float = _IDLE_S) -> None:
         """Wait until the work that a load has left is done, such as its acks."""
@@ -164,12 +162,12 @@ class Application:
                 with suppress(driver.errors.UndefinedTable):
                     count = connection.execute("SELECT FROM pyesdb_checkpoint").rowcount
 
-    def rate(self, load: str, seconds: float) -> float:
+    def rate(self, seconds: float) -> float:
         """Events per second."""
-        events, elapsed_s = self._ask(load, seconds)
+        events, elapsed_s = self._ask("journey", seconds)
         return events / elapsed_s
 
-    def measure(self, load: str, seconds: float) -> Round:
+    def measure(self, seconds: float) -> Round:
         """Like `rate`, with the costs."""
         self.settle()  # so that the acks of a warm-up do not count
         roles = [role for role in self.pids if role != CALLERS and syncs.can_count()]
@@ -178,7 +176,7 @@ class Application:
             for role in roles:
                 counters[role] = syncs.SyncCounter(self.pids[role]())
             before, cpu_s = self._count_calls(), self.cpu_s()
-            events, elapsed_s = self._ask(load, seconds)
+            events, elapsed_s = self._ask("journey", seconds)
             self.settle()
             after, cpu_s = self._count_calls(), self.cpu_s(cpu_s)
             calls = sum(after.values()) - sum(before.values()) - len(self.servers)
@@ -224,7 +222,7 @@ def compare(
     measured: dict[str, list[Round]] = {who: [] for who in running}
 
     def rate(who: str) -> float:
-        measured[who].append(running[who].measure(JOURNEY, seconds))
+        measured[who].append(running[who].measure(seconds))
         return measured[who][-1].rate
 
     alternate(rates, {who: partial(rate, who) for who in running}, rounds)
@@ -284,7 +282,7 @@ def ours(folder: Path, deployment: Deployment) -> Generator[Application]:
             urls, application.pids[SERVER] = [url], partial(with_children, pid)
         application.url = url
         application.servers = [stack.enter_context(pyesdb.open(address)) for address in urls]
-        application.start_callers(_CALLERS, url, "tenant-", str(deployment.tenants))
+        application.start_callers(_CALLERS, url, str(deployment.tenants))
         application.start_workers(deployment.workers, [*limited, *WORK, url])
         if deployment.has_closed_stores:
             application.wait_for_checkpoints(deployment.tenants)
@@ -292,16 +290,6 @@ def ours(folder: Path, deployment: Deployment) -> Generator[Application]:
             application.warm_up()
         if deployment.keeps_idle_files:  # the consumer's start may outlast the projection's
             application.settle(_START_MAX_S, 4 * _IDLE_S)
-        yield application
-
-
-@contextmanager
-def unserved(folder: Path, url: str, tenants: int) -> Generator[Application]:
-    """Run more callers for a running PyESDB, with stores that its workers do not serve."""
-    with ExitStack() as stack:
-        application = Application(stack, folder)
-        application.start_callers(_CALLERS, url, "unserved-", str(tenants))
-        application.warm_up(APPEND)
         yield application
 
 
