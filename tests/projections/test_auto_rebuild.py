@@ -14,6 +14,7 @@ from pyesdb.projections import (
     ProjectionSuperseded,
     RebuildRefused,
 )
+from pyesdb.projections.drivers.postgres import PostgresModel
 from pyesdb.projections.transactions.checks import CheckpointChecks
 from pyesdb.worker import AsyncWorker, Worker
 from tests.support.projections.incidents import (
@@ -362,3 +363,23 @@ def test_without_the_option_existing_rows_give_one_warning(
     turns = workers.new(kit.projection("renamed"))
     turns.finish(turns.change("s"), turns.change("s2"))
     assert caplog.text.count("finds rows in table totals") == 1
+
+
+@on("psycopg")
+def test_the_rows_of_a_concurrent_first_batch_give_no_warning(
+    workers: Workers, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    kit, slow, quick = workers.kit, workers.new(), workers.new()
+    slow.start("ab")
+    overtaking, fetch_all = [quick.append("b", 1)], PostgresModel.fetch_all
+
+    async def overtake(model: PostgresModel, statement: str, **values: object) -> Any:
+        if "pg_stat_get_live_tuples" in statement and overtaking:
+            quick.finish(overtaking.pop())
+            kit.change("ANALYZE totals")
+        return await fetch_all(model, statement, **values)
+
+    monkeypatch.setattr(PostgresModel, "fetch_all", overtake)
+    slow.finish(slow.append("a", 7))
+    assert kit.totals() == {"a": (7, 1), "b": (1, 1)}
+    assert "finds rows" not in caplog.text

@@ -30,7 +30,9 @@ async def find_filled_tables(declared: BaseProjection, model: ReadModel) -> set[
         return set()
     if model.dialect is SQLITE:
         return await Marker(model).list_filled_in_file()
-    return {name for (name,) in await model.fetch_all(_WITH_LIVE_ROWS)}
+    filled = {name for (name,) in await model.fetch_all(_WITH_LIVE_ROWS)}
+    # Another store's first batch may have committed these rows since the query above.
+    return set() if await model.fetch(_HAS_STARTED, name=declared.name) else filled
 
 
 async def warn_if_written(declared: BaseProjection, model: ReadModel, filled: set[str]) -> None:
