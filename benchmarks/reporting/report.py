@@ -78,7 +78,7 @@ make bench BENCH="--quick --row server"
 Run these commands in a clone. The first takes several hours, stores every sample in
 `benchmarks/results`, and writes this page. The second only prints the figures of one benchmark.
 `benchmarks/DESIGN.md` has the details of the method. To test your own disk, see
-[](../howto/measuring.md).
+[Measure the speed](../howto/measuring.md).
 """
 _EMULATED = f"""
 **The cloud volume is emulated.** A library delays the syncs of both servers as a volume would
@@ -190,12 +190,18 @@ def machine(used: dict[str, Result]) -> str:
         f"Python {distinct('python')}. One `fdatasync` took {syncs[0]:.0f} to {syncs[-1]:.0f} us. "
         "Clients, servers and nodes all share these cores and one disk."
     )
-    rows_by_cpu: dict[object, list[str]] = {}
+    return "\n".join([text, *_exceptions(used, "cpu"), *_exceptions(used, "system")])
+
+
+def _exceptions(used: dict[str, Result], key: str) -> list[str]:
+    """Name the rows whose machine differs from the usual one in this key."""
+    rows: dict[object, list[str]] = {}
     for result in used.values():
-        rows_by_cpu.setdefault(result.machine["cpu"], []).append(f'"{result.title}"')
-    for cpu, titles in sorted(rows_by_cpu.items(), key=lambda item: -len(item[1]))[1:]:
-        text += f"\nOnly {' and '.join(titles)} ran on the {cpu}."
-    return text
+        rows.setdefault(result.machine[key], []).append(f"`{result.row}`")
+    most_used_first = sorted(rows.items(), key=lambda item: -len(item[1]))
+    return [
+        f"Only these ran on {value}: {', '.join(names)}." for value, names in most_used_first[1:]
+    ]
 
 
 def _goals(stored: dict[str, Result]) -> str:

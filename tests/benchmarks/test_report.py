@@ -136,13 +136,14 @@ def test_every_note_refers_to_an_existing_goal_or_row() -> None:
     assert report.methods().keys() == set(ROWS)
 
 
-def test_the_pages_name_the_benchmarks_that_ran_on_another_processor() -> None:
+@pytest.mark.parametrize("key", ["cpu", "system"])
+def test_the_pages_name_the_benchmarks_that_ran_on_another_machine(key: str) -> None:
     machine = results.load(results.KEPT)[ROW].machine
     used = {
-        title: replace(result(), title=title, machine=machine | {"cpu": cpu})
-        for title, cpu in {"A": "slow CPU", "B": "fast CPU", "C": "fast CPU"}.items()
+        row: replace(result(), row=row, machine=machine | {key: value})
+        for row, value in {"A": "Slow", "B": "Fast", "C": "Fast"}.items()
     }
-    assert report.machine(used).splitlines()[1:] == ['Only "A" ran on the slow CPU.']
+    assert report.machine(used).splitlines()[1:] == ["Only these ran on Slow: `A`."]
     del used["A"]
     assert "Only" not in report.machine(used)
 
