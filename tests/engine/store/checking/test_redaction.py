@@ -95,6 +95,27 @@ def test_the_state_survives_a_redaction_during_the_decision_that_hides_an_event(
     )
 
 
+@pytest.mark.parametrize("changes_metadata", [False, True])
+def test_the_state_survives_a_redaction_that_drops_the_only_kept_snapshot(
+    database: pyesdb.Database, changes_metadata: bool
+) -> None:
+    """The snapshot of the long load replaces the one from which that load started."""
+    store = database.create_store("capped", allow_redaction=True, max_count=5, snapshots_keep=1)
+    names = Decider(initial=str, evolve=lambda state, named: state + named.json()["name"])
+    store.handle(names, "a", lambda _: NewEvent("Named", {"name": "old"}), snapshot_every=1)
+    store.append("a", [NewEvent("Named", {"name": MARKER}) for _ in range(4)])
+
+    def decide(_: str) -> NewEvent:
+        store.redact(5, **MASK)
+        if changes_metadata:
+            store.set_stream_metadata("a", max_count=5)
+        return NewEvent("Named", {"name": "new"})
+
+    store.handle(names, "a", decide, snapshot_every=1)
+    state = store.handle(names, "a", lambda _: [], snapshot_every=1).state
+    assert state == "old" + MARKER * 3 + "***new"
+
+
 def test_a_file_with_a_deciders_snapshot_can_be_repaired(
     database: pyesdb.Database, shop: pyesdb.Store, tmp_path: Path
 ) -> None:
