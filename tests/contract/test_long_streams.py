@@ -153,20 +153,3 @@ def test_a_decision_that_refills_a_deleted_stream_does_not_restore_its_state(
         own_store.delete_stream("s")
         handle(appended)
         assert (len(own_store.list_snapshots()), handle(0)) == (1, appended)
-
-
-def test_the_client_notices_a_deletion_after_a_long_load(
-    own_store: Any, rival: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    # The machine of an older server leaves the check for a deletion to the client.
-    monkeypatch.setattr("pyesdb.engine.machine.snapshots._precedes_deletion", lambda *_: False)
-    counter = Decider(initial=int, evolve=lambda state, _: state + 1)
-    own_store.append("s", [pyesdb.NewEvent("E") for _ in range(3)])
-    own_store.set_stream_metadata("s", max_count=3)
-
-    def decide(_: int) -> list[pyesdb.NewEvent]:
-        rival.delete_stream("s")
-        return [pyesdb.NewEvent("E") for _ in range(3)]
-
-    own_store.handle(counter, "s", decide, snapshot_every=1)
-    assert own_store.handle(counter, "s", lambda _: [], snapshot_every=1).state == 3

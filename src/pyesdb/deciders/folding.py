@@ -38,8 +38,7 @@ class Fold(Generic[S]):
         self._first_version: int | None = None
         self._next_version: int | None = None
         self._has_gap = False
-        self.revision: int | None = None
-        """The stream's revision before `rebase`, or None if the fold was not rebased."""
+        self._before_rebase: tuple[str, int, int | None, int | None] | None = None
         self.has_reported_loss = False
         """Whether a warning has said that the stream's first events are missing."""
 
@@ -61,17 +60,22 @@ class Fold(Generic[S]):
         self._snapshot_types = set(types) if is_array(types) else None
         return True
 
-    def rebase(self, source: str, version: int, revision: int) -> None:
+    def rebase(self, source: str, version: int) -> None:
         """Continue as if the state had been loaded from the snapshot that now holds it."""
-        self.source, self.base, self.revision = source, version, revision
+        self._before_rebase = self.source, self.base, self._first_version, self._next_version
+        self.source, self.base = source, version
         self._first_version = self._next_version = None
 
-    def drop_base(self) -> None:
-        """Continue as if all events had been loaded, because the snapshot of `rebase` is gone.
+    @property
+    def is_rebased(self) -> bool:
+        """Whether `base` is a snapshot that was stored after the load."""
+        return self._before_rebase is not None
 
-        The snapshot before it is no alternative, because `snapshots_keep` may have removed it.
-        """
-        self.base, self._first_version, self._next_version = -1, 0, self.base + 1
+    def undo_rebase(self) -> None:
+        """Refer to the loaded snapshot and events again, because the new snapshot is gone."""
+        if self._before_rebase is not None:
+            self.source, self.base, self._first_version, self._next_version = self._before_rebase
+            self._before_rebase = None
 
     def find_substitute(self, snapshots: list[Snapshot], first: int) -> str | None:
         """Return the source of a substitute snapshot, for a stream that starts at version `first`.

@@ -18,6 +18,7 @@ from tests.support.machine.lab import Lab, event, value
 
 pytestmark = pytest.mark.slow
 MASK: dict[str, Any] = {"data": {"name": "***"}, "reason": "ticket 7"}
+NAMES = Decider(initial=str, evolve=lambda state, named: state + named.json()["name"])
 
 
 @pytest.fixture
@@ -88,32 +89,64 @@ def test_the_state_survives_a_redaction_during_the_decision_that_hides_an_event(
         store.redact(select.everything, **MASK)
         return NewEvent("Named", {"name": "new"})
 
-    names = Decider(initial=str, evolve=lambda state, named: state + named.json()["name"])
-    store.handle(names, "a", decide, snapshot_every=interval)
+    store.handle(NAMES, "a", decide, snapshot_every=interval)
     assert (
-        store.handle(names, "a", lambda _: [], snapshot_every=interval).state == "***" * 5 + "new"
+        store.handle(NAMES, "a", lambda _: [], snapshot_every=interval).state == "***" * 5 + "new"
     )
 
 
-@pytest.mark.parametrize("changes_metadata", [False, True])
-def test_the_state_survives_a_redaction_that_drops_the_only_kept_snapshot(
-    database: pyesdb.Database, changes_metadata: bool
+def build_named(names: str) -> list[NewEvent]:
+    return [NewEvent("Named", {"name": name}) for name in names]
+
+
+@pytest.mark.parametrize("kept", [1, 2])
+def test_the_state_survives_a_redaction_after_a_long_load_from_a_snapshot(
+    database: pyesdb.Database, kept: int
 ) -> None:
-    """The snapshot of the long load replaces the one from which that load started."""
-    store = database.create_store("capped", allow_redaction=True, max_count=5, snapshots_keep=1)
-    names = Decider(initial=str, evolve=lambda state, named: state + named.json()["name"])
-    store.handle(names, "a", lambda _: NewEvent("Named", {"name": "old"}), snapshot_every=1)
-    store.append("a", [NewEvent("Named", {"name": MARKER}) for _ in range(4)])
+    """The redaction drops every snapshot that is newer than the loaded one."""
+    store = database.create_store("capped", allow_redaction=True, max_count=5, snapshots_keep=kept)
+    store.handle(NAMES, "a", lambda _: build_named("a"), snapshot_every=1)
+    store.append("a", build_named("bcde"))
 
-    def decide(_: str) -> NewEvent:
+    def decide(_: str) -> list[NewEvent]:
         store.redact(5, **MASK)
-        if changes_metadata:
-            store.set_stream_metadata("a", max_count=5)
-        return NewEvent("Named", {"name": "new"})
+        return build_named("f")
 
-    store.handle(names, "a", decide, snapshot_every=1)
-    state = store.handle(names, "a", lambda _: [], snapshot_every=1).state
-    assert state == "old" + MARKER * 3 + "***new"
+    store.handle(NAMES, "a", decide, snapshot_every=1)
+    assert store.handle(NAMES, "a", lambda _: [], snapshot_every=1).state == "abcd***f"
+
+
+@pytest.mark.parametrize(("redacts", "kept", "newest"), [(True, 1, 0), (True, 2, 4), (False, 1, 4)])
+def test_a_long_load_keeps_the_snapshot_that_a_redaction_would_need(
+    database: pyesdb.Database, redacts: bool, kept: int, newest: int
+) -> None:
+    store = database.create_store("kept", allow_redaction=redacts, snapshots_keep=kept)
+    store.handle(NAMES, "a", lambda _: build_named("a"), snapshot_every=1)
+    store.append("a", build_named("bcde"))
+
+    def decide(_: str) -> None:
+        assert max(snapshot.version for snapshot in store.list_snapshots()) == newest
+
+    assert store.handle(NAMES, "a", decide, snapshot_every=1).state == "abcde"
+
+
+@pytest.mark.parametrize("change", ["metadata", "truncation"])
+def test_a_change_of_the_stream_beside_a_redaction_is_not_taken_for_a_deletion(
+    database: pyesdb.Database, change: str
+) -> None:
+    store = database.create_store("capped", allow_redaction=True, max_count=3)
+    store.append("a", build_named("abc"))
+
+    def decide(_: str) -> list[NewEvent]:
+        store.redact(1, **MASK)
+        if change == "metadata":
+            store.set_stream_metadata("a", max_count=3)
+        else:
+            store.truncate_stream("a", before_version=1)
+        return build_named("def")
+
+    store.handle(NAMES, "a", decide, snapshot_every=1)
+    assert store.handle(NAMES, "a", lambda _: [], snapshot_every=1).state == "***bcdef"
 
 
 def test_a_file_with_a_deciders_snapshot_can_be_repaired(
