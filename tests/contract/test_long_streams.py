@@ -153,3 +153,19 @@ def test_a_decision_that_refills_a_deleted_stream_does_not_restore_its_state(
         own_store.delete_stream("s")
         handle(appended)
         assert (len(own_store.list_snapshots()), handle(0)) == (1, appended)
+
+
+def test_the_state_survives_the_removal_of_a_long_loads_snapshot(
+    own_store: Any, rival: Any
+) -> None:
+    counter = Decider(initial=int, evolve=lambda state, _: state + 1)
+    own_store.append("s", [pyesdb.NewEvent("E") for _ in range(3)])
+    own_store.set_stream_metadata("s", max_count=3)
+
+    def decide(_: int) -> pyesdb.NewEvent:
+        (snapshot,) = rival.list_snapshots()
+        rival.delete_snapshot(snapshot.source, "s")
+        return pyesdb.NewEvent("E")
+
+    own_store.handle(counter, "s", decide, snapshot_every=1)
+    assert own_store.handle(counter, "s", lambda _: [], snapshot_every=1).state == 4

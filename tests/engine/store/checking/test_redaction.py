@@ -81,7 +81,7 @@ def test_the_state_of_a_stream_with_max_count_survives_a_redaction(
 def test_the_state_survives_a_redaction_during_the_decision_that_hides_an_event(
     database: pyesdb.Database, interval: int
 ) -> None:
-    """With the two shorter intervals, the load stores a snapshot, which the redaction drops."""
+    """With the two shorter intervals, the load counts as long."""
     store = database.create_store("capped", allow_redaction=True, max_count=5)
     store.append("a", [NewEvent("Named", {"name": MARKER}) for _ in range(5)])
 
@@ -116,18 +116,47 @@ def test_the_state_survives_a_redaction_after_a_long_load_from_a_snapshot(
     assert store.handle(NAMES, "a", lambda _: [], snapshot_every=1).state == "abcd***f"
 
 
-@pytest.mark.parametrize(("redacts", "kept", "newest"), [(True, 1, 0), (True, 2, 4), (False, 1, 4)])
-def test_a_long_load_keeps_the_snapshot_that_a_redaction_would_need(
-    database: pyesdb.Database, redacts: bool, kept: int, newest: int
+@pytest.mark.parametrize("kept", [0, 1, 2])
+def test_the_state_survives_a_redaction_in_the_retry_after_a_long_load(
+    database: pyesdb.Database, kept: int
 ) -> None:
-    store = database.create_store("kept", allow_redaction=redacts, snapshots_keep=kept)
-    store.handle(NAMES, "a", lambda _: build_named("a"), snapshot_every=1)
-    store.append("a", build_named("bcde"))
+    store = database.create_store("capped", allow_redaction=True, max_count=5, snapshots_keep=kept)
+    store.append("a", build_named("abcd"))
+
+    def decide(state: str) -> list[NewEvent]:
+        if state == "abcd":
+            store.append("a", build_named("e"))
+        else:
+            store.redact(3, **MASK)
+        return build_named("f")
+
+    store.handle(NAMES, "a", decide, snapshot_every=1)
+    assert store.handle(NAMES, "a", lambda _: [], snapshot_every=1).state == "ab***def"
+
+
+@pytest.mark.parametrize(
+    ("of_store", "of_stream", "stored"),
+    [
+        ({"allow_redaction": True}, {}, 1),
+        ({"max_count": 9}, {"max_age": 3600}, 1),
+        ({"allow_redaction": True, "max_count": 9}, {}, 0),
+        ({"allow_redaction": True, "max_age": 3600}, {}, 0),
+        ({"allow_redaction": True}, {"max_count": 9}, 0),
+        ({"allow_redaction": True}, {"max_age": 3600}, 0),
+    ],
+)
+def test_only_redaction_with_retention_postpones_the_snapshot_of_a_long_load(
+    database: pyesdb.Database, of_store: dict[str, Any], of_stream: dict[str, Any], stored: int
+) -> None:
+    store = database.create_store("long", **of_store)
+    store.append("a", build_named("abcde"))
+    store.set_stream_metadata("a", **of_stream)
 
     def decide(_: str) -> None:
-        assert max(snapshot.version for snapshot in store.list_snapshots()) == newest
+        assert len(store.list_snapshots()) == stored
 
-    assert store.handle(NAMES, "a", decide, snapshot_every=1).state == "abcde"
+    store.handle(NAMES, "a", decide, snapshot_every=1)
+    assert len(store.list_snapshots()) == 1
 
 
 @pytest.mark.parametrize("change", ["metadata", "truncation"])
