@@ -96,10 +96,12 @@ class Operations(RuleBasedStateMachine):
 
     def teardown(self) -> None:
         if hasattr(self, "performers"):
-            for process in self.processes:
-                self.compare_everything(process)
-            for performer in self.performers.values():
-                performer.close()
+            try:
+                for process in self.processes:
+                    self.compare_everything(process)
+            finally:  # an open database would fail the next test with a ResourceWarning
+                for performer in self.performers.values():
+                    performer.close()
             for path in self.directory.glob("stores/*/store.db"):
                 assert told(verify_file(path)) == []
         shutil.rmtree(self.directory.parent, ignore_errors=True)

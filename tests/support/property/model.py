@@ -332,7 +332,8 @@ class Model:
         removed = len(store.events) - len(kept)
         store.events = kept
         for stream in store.streams.values():
-            stream.is_name_erased = stream.state != "active"
+            if stream.state != "active":
+                stream.is_name_erased, stream.custom = True, {}
         return removed
 
     # -- snapshots
