@@ -16,8 +16,12 @@ async function consume(group, count, settle) {
   return seen;
 }
 
+// The server may have lost what the check waits for, so the number of attempts is limited.
 async function until(check) {
-  while (!(await check())) await new Promise((resolve) => setTimeout(resolve, 50));
+  for (let attempts = 0; !(await check()); attempts++) {
+    if (attempts === 1000) throw new Error(`The check never passed: ${check}`);
+    await new Promise((resolve) => setTimeout(resolve, 50));
+  }
 }
 
 async function main() {
