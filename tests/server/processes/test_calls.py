@@ -333,10 +333,11 @@ def test_a_list_of_changed_stores_waits_for_a_paused_process(
     ids, url = create(db, "paused"), f"{server.url}?spread=off"
     request = ChangedStores("paused", (), b"")
     with pyesdb.open(url, timeout=120) as patient, ThreadPoolExecutor(1) as pool:
-        with server.paused(2), pyesdb.open(url, timeout=3 * CONNECT_S) as hasty:
+        with server.paused(2), pyesdb.open(url, timeout=2 * CONNECT_S) as hasty:
             report = pool.submit(ask, patient, request)
-            with pytest.raises(pyesdb.Unavailable):
-                ask(hasty, request)
+            for _ in range(2):  # the first call may reach the server before the patient one
+                with pytest.raises(pyesdb.Unavailable):
+                    ask(hasty, request)
         assert sorted(store.store_id for store in report.result().stores) == sorted(ids)
 
 
