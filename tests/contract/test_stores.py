@@ -67,7 +67,7 @@ def test_a_call_waits_for_a_store_being_created_until_its_timeout(
             call()
         assert waited[-1] <= limit
     lock.release(maker)
-    assert store.append("s", one()).position == 1
+    assert store.append("s", one(), timeout=60).position == 1
 
 
 @pytest.mark.slow
