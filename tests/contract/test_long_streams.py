@@ -160,12 +160,51 @@ def test_the_state_survives_the_removal_of_a_long_loads_snapshot(
 ) -> None:
     counter = Decider(initial=int, evolve=lambda state, _: state + 1)
     own_store.append("s", [pyesdb.NewEvent("E") for _ in range(3)])
-    own_store.set_stream_metadata("s", max_count=3)
 
     def decide(_: int) -> pyesdb.NewEvent:
         (snapshot,) = rival.list_snapshots()
         rival.delete_snapshot(snapshot.source, "s")
+        rival.set_stream_metadata("s", max_count=3)
         return pyesdb.NewEvent("E")
 
     own_store.handle(counter, "s", decide, snapshot_every=1)
     assert own_store.handle(counter, "s", lambda _: [], snapshot_every=1).state == 4
+
+
+@pytest.mark.parametrize("change", ["snapshots deleted", "stream recovered"])
+def test_a_refused_long_load_does_not_put_the_oldest_event_at_risk(
+    own_store: Any, rival: Any, change: str
+) -> None:
+    """The next decision would start from a snapshot of that load, and lose it meanwhile."""
+    counter = Decider(initial=int, evolve=lambda state, _: state + 1)
+    own_store.append("s", [pyesdb.NewEvent("E") for _ in range(3)])
+    own_store.set_stream_metadata("s", max_count=3)
+
+    def decide(_: int) -> pyesdb.NewEvent:
+        if change == "snapshots deleted":
+            for snapshot in rival.list_snapshots():
+                rival.delete_snapshot(snapshot.source, "s")
+        else:
+            rival.delete_stream("s")
+            rival.recover_stream("s")
+        return pyesdb.NewEvent("E")
+
+    with pytest.raises(ZeroDivisionError):
+        own_store.handle(counter, "s", lambda _: 1 / 0, snapshot_every=1)
+    own_store.handle(counter, "s", decide, snapshot_every=1)
+    assert own_store.handle(counter, "s", lambda _: [], snapshot_every=1).state == 4
+
+
+@pytest.mark.parametrize("limit", ["max_count", "max_age"])
+@pytest.mark.parametrize("owner", ["store", "stream"])
+def test_a_retention_limit_postpones_the_snapshot_of_a_long_load(
+    db: Any, ledger: Any, owner: str, limit: str
+) -> None:
+    if owner == "store":
+        db.update_store(ledger.id, **{limit: 3600})
+    else:
+        ledger.set_stream_metadata("ledger", **{limit: 3600})
+    with pytest.raises(ZeroDivisionError):
+        book(ledger, lambda _: 1 / 0)
+    assert ledger.list_snapshots() == []
+    assert [book(ledger), book(ledger)] == [(101, 101), (102, 1)]

@@ -134,31 +134,6 @@ def test_the_state_survives_a_redaction_in_the_retry_after_a_long_load(
     assert store.handle(NAMES, "a", lambda _: [], snapshot_every=1).state == "ab***def"
 
 
-@pytest.mark.parametrize(
-    ("of_store", "of_stream", "stored"),
-    [
-        ({"allow_redaction": True}, {}, 1),
-        ({"max_count": 9}, {"max_age": 3600}, 1),
-        ({"allow_redaction": True, "max_count": 9}, {}, 0),
-        ({"allow_redaction": True, "max_age": 3600}, {}, 0),
-        ({"allow_redaction": True}, {"max_count": 9}, 0),
-        ({"allow_redaction": True}, {"max_age": 3600}, 0),
-    ],
-)
-def test_only_redaction_with_retention_postpones_the_snapshot_of_a_long_load(
-    database: pyesdb.Database, of_store: dict[str, Any], of_stream: dict[str, Any], stored: int
-) -> None:
-    store = database.create_store("long", **of_store)
-    store.append("a", build_named("abcde"))
-    store.set_stream_metadata("a", **of_stream)
-
-    def decide(_: str) -> None:
-        assert len(store.list_snapshots()) == stored
-
-    store.handle(NAMES, "a", decide, snapshot_every=1)
-    assert len(store.list_snapshots()) == 1
-
-
 @pytest.mark.parametrize("change", ["metadata", "truncation"])
 def test_a_change_of_the_stream_beside_a_redaction_is_not_taken_for_a_deletion(
     database: pyesdb.Database, change: str
