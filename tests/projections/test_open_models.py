@@ -51,7 +51,7 @@ def test_a_file_closes_when_it_is_idle_or_its_store_is_removed(
     assert opened("abc") == "abc"
     worker.call(worker.turns.models.close_idle)
     assert opened("abc") == "bc"
-    worker.call(worker.turns.drop_store, "b")
+    worker.call(worker.turns.drop_store, worker.plan.name, "b")
     assert (opened("abc"), worker.turns.models.next_close_time() < inf) == ("c", True)
     worker.close()
     assert (opened("abc"), worker.turns.models.next_close_time()) == ("", inf)
@@ -73,7 +73,10 @@ def test_memory_is_returned_after_many_idle_files_have_closed(
 
 
 def test_a_store_that_is_removed_during_its_turn_is_closed_afterwards(workers: Workers) -> None:
-    worker = workers.new(workers.calling(lambda *_: worker.call(worker.turns.drop_store, "a")))
+    def drop(*_: object) -> None:
+        worker.call(worker.turns.drop_store, worker.plan.name, "a")
+
+    worker = workers.new(workers.calling(drop))
     worker.start("a")
     worker.finish(worker.append("a", 1))
     assert not is_open(workers.kit.file)
@@ -206,7 +209,7 @@ def test_a_backup_that_takes_the_place_of_a_read_model_is_refused(
     worker, kit = workers.new(), workers.kit
     worker.start("a")
     if is_closed:
-        worker.call(worker.turns.drop_store, "a")
+        worker.call(worker.turns.drop_store, worker.plan.name, "a")
     backup = kit.folder / "backup.db"
     kit.db.backup_store("s", backup)
     content = backup.read_bytes()
@@ -283,7 +286,7 @@ def test_a_removed_file_is_created_again_while_another_process_has_it_open(
         assert other.stdout
         assert other.stdout.readline()
         if not was_read:
-            worker.call(worker.turns.drop_store, "a")
+            worker.call(worker.turns.drop_store, worker.plan.name, "a")
         file.unlink()
         if was_read:  # a reader creates an empty file, and removes only the `-wal` file
             with closing(sqlite3.connect(file)) as reader:
@@ -366,18 +369,3 @@ def test_a_file_needs_a_check_only_after_another_connection_has_written(
     worker.turns.changed.clear()
     assert watch.start_check()
     assert bool(worker.turns.changed) != is_open  # no store is known to go back first
-
-
-def test_a_store_may_be_dropped_while_its_turn_is_being_prepared(workers: Workers) -> None:
-    """The last turn of another projection drops the state of all projections of a removed store."""
-    kit, removed = workers.kit, list[str]()
-
-    def into(store_id: str) -> Any:
-        while store_id == "b" and removed:
-            worker.call(worker.turns.drop_store, removed.pop())
-        return kit.folder / f"{store_id}.db"
-
-    worker = workers.new(into=into)
-    worker.start("ab")
-    removed.append("a")
-    worker.finish(worker.append("a", 1), worker.append("b", 1))

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import shutil
 import sqlite3
+import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
+from threading import Event
 from typing import Any
 
 import pytest
@@ -18,6 +20,7 @@ from pyesdb.projections.many_stores import model_cache
 from pyesdb.worker.jobs.stores import TenantStores
 from pyesdb.worker.projections import model_checks
 from pyesdb.worker.projections.model_checks import ModelChecks
+from pyesdb.worker.projections.turns import JobResult, ProjectionTurns
 from tests.support.waiting import equals
 from tests.support.worker.harness import Harness, counted
 
@@ -187,3 +190,36 @@ def test_an_outdated_history_is_read_again_before_it_is_a_failure(
         local.db.store("t-a").append("s", NewEvent("E"))
         local.until(lambda: equals(counted(local.folder / "read.db", "t-a")[0], 3))
     assert not [text for text in caplog.messages if "rebuild" in text]
+
+
+@pytest.mark.parametrize("change", ["restored", "thawed"])
+def test_a_store_that_has_returned_catches_up_in_a_removed_file(
+    local: Harness, monkeypatch: pytest.MonkeyPatch, change: str
+) -> None:
+    """The job of the removed store has its last turn after its successor has caught up."""
+    last_turns, may_end = spy(monkeypatch, ProjectionTurns, "_drop_store"), Event()
+    run = ProjectionTurns.run
+
+    async def run_or_postpone(turns: ProjectionTurns, jobs: list[Any]) -> list[JobResult]:
+        if not may_end.is_set() and any(job.tenant.is_removed for job in jobs):
+            return [JobResult(time.monotonic() + 0.01)] * len(jobs)
+        return await run(turns, jobs)
+
+    monkeypatch.setattr(ProjectionTurns, "run", run_or_postpone)
+    db, backup = local.db, local.folder / "backup"
+    with projecting(local) as worker:
+        find = worker._run.schedule.find
+        if change == "restored":
+            db.backup_store("t-b", backup)
+        (db.remove_store if change == "restored" else db.freeze_store)("t-b")
+        local.until(lambda: not find("t-b"))
+        if change == "restored":
+            db.restore_backup(backup)
+        else:
+            db.thaw_store("t-b")
+        local.until(lambda: find("t-b") and find("t-b").projections[0].checkpoint == 2)
+        may_end.set()
+        local.until(lambda: last_turns and worker._run.schedule.is_idle())
+        wait_until_closed(local, worker)
+        (local.folder / "read.db").unlink()
+        wait_for_count(local, 2)

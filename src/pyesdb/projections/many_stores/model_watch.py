@@ -42,8 +42,7 @@ class ModelWatch:
 
     def on_advance(self, name: str, store_id: str) -> None:
         """Record that a checkpoint has just moved."""
-        if (name, store_id) in self.stores:  # the store may have been removed during its turn
-            self.sentinels[name], self._has_advanced = store_id, True
+        self.sentinels[name], self._has_advanced = store_id, True
 
     def on_opening(self) -> None:
         """Call this before the file is opened."""
