@@ -353,6 +353,21 @@ def test_a_checkpoint_that_has_gone_back_marks_its_read_model_as_changed(workers
     assert worker.turns.changed
 
 
+def test_a_store_that_was_created_again_is_no_longer_the_one_to_check(workers: Workers) -> None:
+    """Its turns fail before they could notice that its checkpoint has gone back."""
+    worker, kit = workers.new(), workers.kit
+    worker.start("ab")
+    worker.finish(worker.append("a", 1))
+    worker.finish(worker.append("b", 1))
+    [watch] = worker.turns.watches.values()
+    assert list(watch.sentinels.values()) == ["b"]
+    kit.db.remove_store("b")
+    kit.db.create_store("b")
+    [result] = worker.run(worker.change("b"))
+    assert isinstance(result.error, pyesdb.HistoryChanged)
+    assert list(watch.sentinels.values()) == ["a"]
+
+
 @pytest.mark.parametrize("is_open", [False, True])
 def test_a_file_needs_a_check_only_after_another_connection_has_written(
     workers: Workers, is_open: bool

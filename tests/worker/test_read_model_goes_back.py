@@ -201,9 +201,9 @@ def test_a_store_that_has_returned_catches_up_in_a_removed_file(
     run = ProjectionTurns.run
 
     async def run_or_postpone(turns: ProjectionTurns, jobs: list[Any]) -> list[JobResult]:
-        if not may_end.is_set() and any(job.tenant.is_removed for job in jobs):
-            return [JobResult(time.monotonic() + 0.01)] * len(jobs)
-        return await run(turns, jobs)
+        allowed = [job for job in jobs if may_end.is_set() or not job.tenant.is_removed]
+        results = dict(zip(allowed, await run(turns, allowed), strict=True))
+        return [results.get(job) or JobResult(time.monotonic() + 0.01) for job in jobs]
 
     monkeypatch.setattr(ProjectionTurns, "run", run_or_postpone)
     db, backup = local.db, local.folder / "backup"
