@@ -174,6 +174,60 @@ def test_a_thawed_or_recovered_store_gets_pending_acks_without_waiting_for_lease
     ]
 
 
+@pytest.mark.usefixtures("never_detach")
+@pytest.mark.parametrize("change", ["restored", "created again"])
+def test_a_late_ack_in_a_removed_store_does_not_settle_the_event_of_its_successor(
+    rig: Harness, change: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Both events have the same position, subscription and consumer id."""
+    store_settlements = Poller.store_settlements
+
+    async def store_after_the_pull(poller: Poller, job: Any) -> None:
+        """Otherwise the last turn of the removed store often takes its ack first."""
+        if job.tenant.is_removed:
+            until(lambda: job.claims not in state.unsent)
+        await store_settlements(poller, job)
+
+    def fail() -> None:
+        raise RuntimeError("The mail server is down.")
+
+    db, worker, old, new = rig.db, rig.worker(), Gate(rig), Gate(rig, then=fail)
+
+    def dispatch(store: Any, event: Any) -> object:
+        return (old if event.stream == "old" else new)(store, event)
+
+    handler = partial(asyncio.to_thread, dispatch) if rig.is_async else dispatch
+    worker.consumer("notes", E, ack_timeout=3600)(handler)
+    db.create_store("t-1")
+    if not rig.is_async:  # the wait would block the event loop
+        monkeypatch.setattr(Poller, "store_settlements", store_after_the_pull)
+    with rig.running(worker), ExitStack() as stack:
+        stack.callback(old.opened.set)
+        stack.callback(new.opened.set)
+        wait_for_feed(rig, worker, "t-1")
+        find, state = worker._run.schedule.find, worker._run._feed.state
+        [job] = find("t-1").consumers
+        db.backup_store("t-1", rig.folder / "backup")
+        write(db.store("t-1"), "old")
+        rig.until(old.entered.is_set)
+        db.remove_store("t-1")
+        if change == "restored":
+            db.restore_backup(rig.folder / "backup")
+        else:
+            db.create_store("t-1")
+        rig.until(lambda: find("t-1") not in (None, job.tenant) and is_fed(rig, "t-1"))
+        write(db.store("t-1"), "new")
+        rig.until(new.entered.is_set)
+        old.opened.set()
+        rig.until(lambda: old.events and not job.is_running and not state.unsent)
+        write(db.store("t-1"), "new")
+        rig.until(lambda: equals(queued_count(worker), 1))  # so the earlier `Pull` has ended
+        write(db.store("t-1"), "new")  # its entry stores the acks that the node has got
+        new.opened.set()
+        rig.until(lambda: new.events and new.events[-1].position == 3)
+    assert [(event.position, event.attempt) for event in new.events] == [(1, 2), (2, 1), (3, 1)]
+
+
 def test_a_projection_detects_that_its_store_was_replaced_by_an_older_copy(tmp_path: Path) -> None:
     with pyesdb.open(tmp_path / "first", durability="os") as db:
         write(db.create_store("t-1"))

@@ -135,6 +135,11 @@ class FedClaims:
         return self._subscription.index
 
     @property
+    def store_id(self) -> str:
+        """The id of the subscription's store."""
+        return self._subscription.store_id
+
+    @property
     def _lease_s(self) -> float:
         return self.settings.ack_timeout / 1_000_000
 
@@ -342,7 +347,7 @@ class FedClaims:
         positions, self._unsent, holder = self._unsent, [], self._holder
         delay_s = min(ACK_DELAY_MAX_S, self._lease_s / 4, max(0.0, self._unsent_deadline - now))
         self._unsent_deadline = inf
-        fields = self._subscription.store_id, self.index, holder.number, holder.epoch
+        fields = self.store_id, self.index, holder.number, holder.epoch
         return [
             Settlement(*fields, *batch, delay_s) for batch in self._to_batches(holder, positions)
         ]
