@@ -368,6 +368,23 @@ def test_a_store_that_was_created_again_is_no_longer_the_one_to_check(workers: W
     assert list(watch.sentinels.values()) == ["a"]
 
 
+@pytest.mark.parametrize(("removed", "rereads_all"), [("a", False), ("c", True)])
+def test_a_changed_file_is_read_in_full_if_the_store_that_advanced_last_is_gone(
+    workers: Workers, removed: str, *, rereads_all: bool
+) -> None:
+    """In an older copy of the file, any of the other stores may have its current checkpoint."""
+    worker = workers.new()
+    worker.start("abc")
+    worker.finish(worker.append("b", 1))
+    worker.finish(worker.append("c", 1))
+    [watch] = worker.turns.watches.values()
+    worker.call(worker.turns.drop_store, worker.plan.name, removed)
+    workers.kit.change("CREATE TABLE other (n)")
+    worker.turns.changed.clear()
+    assert watch.start_check()
+    assert bool(worker.turns.changed) == rereads_all
+
+
 @pytest.mark.parametrize("is_open", [False, True])
 def test_a_file_needs_a_check_only_after_another_connection_has_written(
     workers: Workers, is_open: bool

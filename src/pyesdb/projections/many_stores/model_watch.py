@@ -8,6 +8,7 @@ store would stay behind. A read model counts as changed if a checkpoint has gone
 import os
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from itertools import islice
 
 
 @dataclass(eq=False, slots=True)
@@ -43,6 +44,14 @@ class ModelWatch:
     def on_advance(self, name: str, store_id: str) -> None:
         """Record that a checkpoint has just moved."""
         self.sentinels[name], self._has_advanced = store_id, True
+
+    def remove_store(self, name: str, store_id: str) -> None:
+        """Remove a store. If it was the sentinel, no store is known to go back first."""
+        self.stores.discard((name, store_id))
+        if self.sentinels.get(name) == store_id:
+            del self.sentinels[name]
+            self.sentinels.update(islice((s for s in self.stores if s[0] == name), 1))
+            self._has_advanced = False
 
     def on_opening(self) -> None:
         """Call this before the file is opened."""
