@@ -223,3 +223,12 @@ def test_a_store_that_has_returned_catches_up_in_a_removed_file(
         wait_until_closed(local, worker)
         (local.folder / "read.db").unlink()
         wait_for_count(local, 2)
+
+
+def test_a_removed_store_is_no_longer_checked(local: Harness) -> None:
+    with projecting(local) as worker:
+        schedule = worker._run.schedule
+        local.db.remove_store("t-b")
+        local.until(lambda: not schedule.find("t-b") and schedule.is_idle())
+        [watch] = worker._run._runner.watches.values()
+        assert watch.stores == {("counts", "t-a"), ("counts", "t-c")}
