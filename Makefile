@@ -20,7 +20,7 @@ export PATH := $(PATH):$(CURDIR)/$(BIN):$(CURDIR)/$(VENV)/minio/bin
 MAKEFLAGS += --no-print-directory
 
 .PHONY: help demo demo-cluster test lint ci check release-check matrix docs wheel suite backends \
-	encryption lowest deploy combinations windows mutants stress chaos bench golden dist format lock clean \
+	encryption lowest deploy combinations windows mutants stress chaos bench golden dist format generated lock clean \
 	installed nats minio s3-servers java
 
 help: ## list the targets
@@ -148,6 +148,9 @@ dist: $(VENV)/.check ## build the source archive and the wheel of this commit in
 format: $(VENV)/.check ## format the code, and apply ruff's automatic fixes
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
+
+generated: $(VENV)/.check ## write the generated files, such as the references of commands and settings
+	$(BIN)/python tools/generated.py
 
 golden: .venv-encryption/.made ## at the release of a new format, write its golden directory and bucket
 	.venv-encryption/bin/python -m tests.support.golden.make

@@ -2,6 +2,8 @@
 
     python tools/generated.py [--check]
 
+It needs the libraries of requirements/check.txt. `make generated` installs them, and runs it.
+
 Add a page: a function that gives its text, and a line in GENERATED.
 """
 
@@ -388,7 +390,7 @@ def main(arguments: list[str]) -> int:
             print(f"current  {name}")
         elif "--check" in arguments:
             stale += 1
-            print(f"STALE    {name}: run tools/generated.py")
+            print(f"STALE    {name}: run make generated")
         else:
             path.parent.mkdir(exist_ok=True)
             path.write_text(text, "utf-8")

@@ -1,7 +1,7 @@
 """Every mutant finds its place in the package, and the tests that must notice it exist.
 
-Whether they notice is for `make mutants`; a change that moves or renames what a mutant names shows
-here, at once.
+`make mutants` checks whether they notice. These tests are marked `slow`, so that a commit can move
+code without editing mutants. `make check` reports them before the feature is done.
 """
 
 import re
@@ -13,6 +13,8 @@ import pytest
 from tests.mutants import mutant as mutants
 
 ROOT = Path(__file__).parents[3]
+
+pytestmark = pytest.mark.slow
 
 
 def test_the_fragment_of_every_mutant_matches_the_source() -> None:

@@ -39,4 +39,4 @@ def test_the_manuals_excerpts_are_current() -> None:
     pages = excerpts.pages(ROOT)
     assert pages
     stale = [name for name, text in pages.items() if (ROOT / name).read_text("utf-8") != text]
-    assert not stale, "Run tools/generated.py."
+    assert not stale, "Run `make generated`."
