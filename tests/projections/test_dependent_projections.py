@@ -90,7 +90,7 @@ def test_a_timeout_raises_the_error_unless_its_event_has_succeeded(
     async def time_out(turns: ProjectionTurns, jobs: list[Any]) -> object:
         if not calls or jobs[0].plan.name != "child":
             return await run_turn(turns, jobs)
-        while is_repeated and not jobs[0].checkpoint:
+        while is_repeated and not jobs[0].progress.checkpoint:
             await run_turn(turns, jobs)
         raise DeadlineExceeded("The run ends in this turn.")
 

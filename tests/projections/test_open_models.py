@@ -51,7 +51,7 @@ def test_a_file_closes_when_it_is_idle_or_its_store_is_removed(
     assert opened("abc") == "abc"
     worker.call(worker.turns.models.close_idle)
     assert opened("abc") == "bc"
-    worker.call(worker.turns.drop_store, worker.plan.name, "b")
+    worker.drop_store("b")
     assert (opened("abc"), worker.turns.models.next_close_time() < inf) == ("c", True)
     worker.close()
     assert (opened("abc"), worker.turns.models.next_close_time()) == ("", inf)
@@ -74,7 +74,7 @@ def test_memory_is_returned_after_many_idle_files_have_closed(
 
 def test_a_store_that_is_removed_during_its_turn_is_closed_afterwards(workers: Workers) -> None:
     def drop(*_: object) -> None:
-        worker.call(worker.turns.drop_store, worker.plan.name, "a")
+        worker.drop_store("a")
 
     worker = workers.new(workers.calling(drop))
     worker.start("a")
@@ -209,7 +209,7 @@ def test_a_backup_that_takes_the_place_of_a_read_model_is_refused(
     worker, kit = workers.new(), workers.kit
     worker.start("a")
     if is_closed:
-        worker.call(worker.turns.drop_store, worker.plan.name, "a")
+        worker.drop_store("a")
     backup = kit.folder / "backup.db"
     kit.db.backup_store("s", backup)
     content = backup.read_bytes()
@@ -286,7 +286,7 @@ def test_a_removed_file_is_created_again_while_another_process_has_it_open(
         assert other.stdout
         assert other.stdout.readline()
         if not was_read:
-            worker.call(worker.turns.drop_store, worker.plan.name, "a")
+            worker.drop_store("a")
         file.unlink()
         if was_read:  # a reader creates an empty file, and removes only the `-wal` file
             with closing(sqlite3.connect(file)) as reader:
@@ -326,7 +326,7 @@ def test_the_stamp_shows_a_failover_or_a_restore_of_postgresql(
     def check() -> bool:
         worker.turns.changed.clear()
         assert watch.start_check()
-        worker.turns.forget_checkpoint("totals", "a")
+        worker.progress("a").must_reread = True
         until(lambda: worker.run(worker.change("a"))[0].error is None)
         return watch in worker.turns.changed
 
@@ -360,12 +360,12 @@ def test_a_store_that_was_created_again_is_no_longer_the_one_to_check(workers: W
     worker.finish(worker.append("a", 1))
     worker.finish(worker.append("b", 1))
     [watch] = worker.turns.watches.values()
-    assert list(watch.sentinels.values()) == ["b"]
+    assert [store.store_id for store in watch.sentinels.values()] == ["b"]
     kit.db.remove_store("b")
     kit.db.create_store("b")
     [result] = worker.run(worker.change("b"))
     assert isinstance(result.error, pyesdb.HistoryChanged)
-    assert list(watch.sentinels.values()) == ["a"]
+    assert [store.store_id for store in watch.sentinels.values()] == ["a"]
 
 
 @pytest.mark.parametrize(("removed", "rereads_all"), [("a", False), ("c", True)])
@@ -378,7 +378,7 @@ def test_a_changed_file_is_read_in_full_if_the_store_that_advanced_last_is_gone(
     worker.finish(worker.append("b", 1))
     worker.finish(worker.append("c", 1))
     [watch] = worker.turns.watches.values()
-    worker.call(worker.turns.drop_store, worker.plan.name, removed)
+    worker.drop_store(removed)
     workers.kit.change("CREATE TABLE other (n)")
     worker.turns.changed.clear()
     assert watch.start_check()

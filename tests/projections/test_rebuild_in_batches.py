@@ -56,7 +56,7 @@ def test_a_running_worker_completes_an_interrupted_rebuild(workers: Workers) -> 
     watch.unchecked.add("totals")
     turns.finish(turns.change("b"))  # the periodic check reads only one store
     assert turns.turns.changed
-    turns.turns.forget_checkpoint("totals", "s")
+    turns.progress("s").must_reread = True
     turns.finish(turns.change("s"))
     assert kit.totals() == {"a": (4, 4)}
 

@@ -164,7 +164,7 @@ def test_a_worker_compares_the_id_only_at_first_and_after_a_reconnect(workers: W
     kit, turns = workers.kit, workers.new()
     turns.finish(turns.append("s", 1))
     kit.change("UPDATE pyesdb_checkpoint SET handled = substr(handled, 1, length(handled) - 1)")
-    turns.turns.forget_checkpoint("totals", "s")
+    turns.progress("s").must_reread = True
     turns.finish(turns.change("s"))
-    turns.turns.forget_checkpoint("totals", "s", verify=True)
+    turns.reconnect("s")
     assert isinstance(turns.run(turns.change("s"))[0].error, pyesdb.HistoryChanged)

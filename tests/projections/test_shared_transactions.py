@@ -98,7 +98,7 @@ def test_a_turn_starts_no_thread_and_no_task(
         loop = asyncio.get_running_loop()
         loop.set_task_factory(create_task)
         for change in changes:
-            await worker.turns.run(worker.plan, [change], LONGEST_S)
+            await worker.turns.run(worker.plan, worker.with_records([change]), LONGEST_S)
         loop.set_task_factory(None)
 
     workers.kit.call(project)
@@ -325,7 +325,9 @@ def test_a_cancelled_turn_leaves_no_lock_and_no_partial_batch(workers: Workers) 
     changes = [worker.append(store_id, 1, 1, 1) for store_id in "ab"]
 
     async def run_and_cancel() -> bool:
-        task = asyncio.create_task(worker.turns.run(worker.plan, changes, LONGEST_S))
+        task = asyncio.create_task(
+            worker.turns.run(worker.plan, worker.with_records(changes), LONGEST_S)
+        )
         running.append(task)
         await asyncio.wait([task])
         return task.cancelled()

@@ -77,6 +77,7 @@ import resource, sys
 resource.setrlimit(resource.RLIMIT_NOFILE, (1024, 1024))
 from pyesdb.projections import Projection
 from pyesdb.projections.checkpoints.checkpoint import History
+from pyesdb.projections.many_stores.store_progress import StoreProgress
 from pyesdb.projections.many_stores.store_turn import StoreChange
 from pyesdb.runtime.concurrency.blocking import finish
 from pyesdb.worker.declaration import ProjectionPlan
@@ -89,7 +90,7 @@ plan = ProjectionPlan("nothing", nothing, "{}.db".format, 0)
 turns = ProjectionRunner(is_async=False, counters=RunCounters(["nothing"]))
 for number in range(int(sys.argv[1])):
     change = StoreChange(f"t-{number}", History(number, "2026-01-01"), 1, 0, (), sys.exit)
-    [result] = finish(turns.run(plan, [change], 600))
+    [result] = finish(turns.run(plan, {StoreProgress("nothing", change.store_id): change}, 600))
     assert (result.error, result.position) == (None, 1), result
 spare = [open(sys.executable, "rb") for _ in range(700)]
 finish(turns.models.close())

@@ -98,7 +98,7 @@ def test_a_restore_is_noticed_if_only_other_stores_have_gone_back(local: Harness
         wait_until_closed(local, worker)
         [watch] = worker._run._runner.watches.values()
         copy(model, old)
-        others = f"store <> '{watch.sentinels['counts']}'"
+        others = f"store <> '{watch.sentinels['counts'].store_id}'"
         change(old, f"UPDATE pyesdb_checkpoint SET position = 0 WHERE {others}")
         change(old, f"DELETE FROM counts WHERE {others}")
         copy(old, model)
@@ -217,7 +217,7 @@ def test_a_store_that_has_returned_catches_up_in_a_removed_file(
             db.restore_backup(backup)
         else:
             db.thaw_store("t-b")
-        local.until(lambda: find("t-b") and find("t-b").projections[0].checkpoint == 2)
+        local.until(lambda: find("t-b") and find("t-b").projections[0].progress.checkpoint == 2)
         may_end.set()
         local.until(lambda: last_turns and worker._run.schedule.is_idle())
         wait_until_closed(local, worker)
@@ -231,4 +231,4 @@ def test_a_removed_store_is_no_longer_checked(local: Harness) -> None:
         local.db.remove_store("t-b")
         local.until(lambda: not schedule.find("t-b") and schedule.is_idle())
         [watch] = worker._run._runner.watches.values()
-        assert watch.stores == {("counts", "t-a"), ("counts", "t-c")}
+        assert sorted(store.store_id for store in watch.stores) == ["t-a", "t-c"]

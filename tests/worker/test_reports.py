@@ -19,6 +19,7 @@ from pyesdb.model.calls import worker_reports as w
 from pyesdb.model.calls.administration import Pull
 from pyesdb.model.calls.feeds import FeedRequest
 from pyesdb.model.results import StoreReport, WatchedStore
+from pyesdb.projections.checkpoints.losses import NO_LOSSES
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.monitoring.workers import WorkerView
 from pyesdb.wire import codec
@@ -48,7 +49,7 @@ class Reporting:
     def end_turn(self, store_id: str, checkpoint: int, error: Exception | None = None) -> None:
         tenant: Any = self.schedule.find(store_id)
         (job,) = tenant.projections
-        job.checkpoint = checkpoint
+        job.progress.checkpoint = checkpoint
         if error:
             record_failure(job, error)
         self.reporter.on_turn_end(job)
@@ -110,12 +111,12 @@ def test_a_loss_is_in_the_reports_the_status_and_the_metrics_until_it_ends() -> 
 
     worker = Reporting("a")
     tenant: Any = worker.schedule.find("a")
-    tenant.projections[0].loss = "table"
+    tenant.projections[0].progress.losses = NO_LOSSES.with_tables(["counts"])
     loss, line = Loss("a", "counts", "table"), 'incomplete_stores{name="counts",loss="table"} 1'
     assert observe(0) == ("table", (loss,), [f"pyesdb_worker_{line}"])
     assert "--rebuild counts --outdated" in loss.remedy
     assert len(worker.reporter.first_report().stores) == 1
-    tenant.projections[0].loss = None
+    tenant.projections[0].progress.losses = NO_LOSSES
     assert observe(1) == (None, (), [])
 
 

@@ -84,5 +84,5 @@ def _has_new_events(tenant: Tenant, summary: StoreSummary) -> bool:
     """Whether a consumer lags, or a projection whose checkpoint the worker knows."""
     subscriptions = [(summary.subscriptions or {}).get(job.plan.name) for job in tenant.consumers]
     return any(subscription and subscription.pending for subscription in subscriptions) or any(
-        job.checkpoint not in (None, summary.position) for job in tenant.projections
+        job.progress.checkpoint not in (None, summary.position) for job in tenant.projections
     )

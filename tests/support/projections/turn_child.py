@@ -10,6 +10,7 @@ import os
 import signal
 import sys
 import warnings
+from functools import cache
 from math import inf
 from typing import Any
 
@@ -17,6 +18,7 @@ import pyesdb
 from pyesdb.projections import Projection
 from pyesdb.projections.checkpoints.checkpoint import History
 from pyesdb.projections.many_stores import model_turn
+from pyesdb.projections.many_stores.store_progress import StoreProgress
 from pyesdb.projections.many_stores.store_turn import StoreChange
 from pyesdb.runtime.concurrency.blocking import finish
 from pyesdb.worker.declaration import ProjectionPlan
@@ -24,9 +26,15 @@ from pyesdb.worker.projections.runner import ProjectionRunner
 from pyesdb.worker.reports.metrics import RunCounters
 
 
-def change_of(store: pyesdb.Store, head: int) -> StoreChange:
+@cache
+def read_history(store: pyesdb.Store) -> History:
+    """Once for each store, like a worker that stays connected."""
     info = store.info()
-    history = History(info.incarnation, info.created.isoformat())
+    return History(info.incarnation, info.created.isoformat())
+
+
+def change_of(store: pyesdb.Store, head: int) -> StoreChange:
+    history = read_history(store)
     return StoreChange(store.id, history, head, 0, store.read_all().to_list(), lambda: store)
 
 
@@ -52,9 +60,11 @@ def main(target: str, action: str) -> None:
     turns = ProjectionRunner(is_async=False, counters=RunCounters(["seen"]))
     with pyesdb.open("data") as db:
         stores = [db.store(store_id) for store_id in db.list_stores(prefix="t-")]
+        records = {StoreProgress("seen", store.id): store for store in stores}
         try:
             for head in 1, 3:
-                results = finish(turns.run(plan, [change_of(s, head) for s in stores], 600))
+                changes = {record: change_of(store, head) for record, store in records.items()}
+                results = finish(turns.run(plan, changes, 600))
                 assert {(r.error, r.wait_s) for r in results} == {(None, inf)}, results
         finally:
             finish(turns.models.close())

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack
+from dataclasses import replace
 from math import inf
 from pathlib import Path
 from typing import Any
@@ -12,6 +13,7 @@ import pytest
 
 from pyesdb import NewEvent
 from pyesdb.projections.many_stores import model_turn
+from pyesdb.projections.many_stores.store_progress import StoreProgress
 from pyesdb.projections.many_stores.store_turn import StoreChange
 from pyesdb.projections.transactions.origin import Origin
 from pyesdb.runtime.concurrency.blocking import finish
@@ -41,6 +43,7 @@ class Turns:
         self.plan = ProjectionPlan(projection.name, projection, into or (lambda _: kit.target), 0)
         self.batches = _Batches([projection.name])
         self.turns = ProjectionRunner(is_async=kit.is_async, counters=self.batches)
+        self._records: dict[str, StoreProgress] = {}
         self.opened: list[str] = []
         """The stores that turns have read."""
 
@@ -72,7 +75,29 @@ class Turns:
         return self.change(store_id, head - len(numbers))
 
     def run(self, *changes: StoreChange, turn_s: float = 600) -> list[TurnResult]:
-        return self.call(self.turns.run, self.plan, changes, turn_s)
+        return self.call(self.turns.run, self.plan, self.with_records(changes), turn_s)
+
+    def progress(self, store_id: str) -> StoreProgress:
+        """The record that the store's job would own."""
+        return self._records.setdefault(store_id, StoreProgress(self.plan.name, store_id))
+
+    def with_records(self, changes: Iterable[StoreChange]) -> dict[StoreProgress, StoreChange]:
+        """As in a worker that stays connected, an unchanged history is the same object."""
+        records: dict[StoreProgress, StoreChange] = {}
+        for change in changes:
+            progress = self.progress(change.store_id)
+            history = progress.history if progress.history == change.history else change.history
+            records[progress] = replace(change, history=history)
+        return records
+
+    def reconnect(self, store_id: str) -> None:
+        """Let the next turn get a history that was read again."""
+        progress = self.progress(store_id)
+        progress.begin_turn(replace(progress.history))
+
+    def drop_store(self, store_id: str) -> None:
+        """Run the last turn of a removed store."""
+        self.call(self.turns.drop_store, self._records.pop(store_id))
 
     def finish(self, *changes: StoreChange) -> None:
         """Run a turn that must bring every store to its head."""

@@ -8,7 +8,8 @@ store would stay behind. A read model counts as changed if a checkpoint has gone
 import os
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from itertools import islice
+
+from pyesdb.projections.many_stores.store_progress import StoreProgress
 
 
 @dataclass(eq=False, slots=True)
@@ -21,9 +22,9 @@ class ModelWatch:
     """The file, if the worker opens it itself."""
     round: int = 0
     """A connection reads the stamp in its first transaction after this number has changed."""
-    stores: set[tuple[str, str]] = field(default_factory=set[tuple[str, str]])
+    stores: set[StoreProgress] = field(default_factory=set[StoreProgress])
     """The projections and stores that use the read model."""
-    sentinels: dict[str, str] = field(default_factory=dict[str, str])
+    sentinels: dict[str, StoreProgress] = field(default_factory=dict[str, StoreProgress])
     """The store that each projection has advanced last, because a restore takes it back first."""
     unchecked: set[str] = field(default_factory=set[str])
     """The projections whose next turn compares the marker with the tables."""
@@ -41,17 +42,27 @@ class ModelWatch:
         if previous is not None and previous != stamp:
             self.on_change(self)
 
-    def on_advance(self, name: str, store_id: str) -> None:
+    def on_advance(self, store: StoreProgress) -> None:
         """Record that a checkpoint has just moved."""
-        self.sentinels[name], self._has_advanced = store_id, True
+        self.sentinels[store.name] = store
+        self._has_advanced = True
 
-    def remove_store(self, name: str, store_id: str) -> None:
+    def add_store(self, store: StoreProgress) -> None:
+        """Add a store. It is its projection's sentinel until another checkpoint moves."""
+        self.stores.add(store)
+        self.sentinels.setdefault(store.name, store)
+
+    def remove_store(self, store: StoreProgress) -> None:
         """Remove a store. If it was the sentinel, no store is known to go back first."""
-        self.stores.discard((name, store_id))
-        if self.sentinels.get(name) == store_id:
-            del self.sentinels[name]
-            self.sentinels.update(islice((s for s in self.stores if s[0] == name), 1))
-            self._has_advanced = False
+        self.stores.discard(store)
+        if self.sentinels.get(store.name) is not store:
+            return
+        del self.sentinels[store.name]
+        self._has_advanced = False
+        for other in self.stores:
+            if other.name == store.name:
+                self.sentinels[store.name] = other
+                return
 
     def on_opening(self) -> None:
         """Call this before the file is opened."""

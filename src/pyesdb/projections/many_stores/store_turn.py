@@ -1,4 +1,32 @@
-"""The state of one store in a worker's projection: between turns, and within one. It has no I/O."""
+"""One store's part of a turn: its steps, and all transitions between them.
+
+Only `StoreTurn` assigns a step. The code that runs a step calls the method for its outcome:
+
+    step             outcome                                 method            next step
+    (a turn begins)                                          begin             1, 2, 3, 4 or DONE
+    1 TAKE_OVER      this release may continue the row       on_taken_over     by the position
+                     a lower version has built the rows      on_outdated       7
+                     a part of a gap is not checked yet                        1
+    2 READ_CHECKPOINT
+                     this release may continue the row       continue_from     by the position
+                     the row is missing or needs checks      require_takeover  1
+                     a table was dropped                     require_setup     1
+    3 READ_BACKLOG   events were read                        on_backlog        4
+                     the node lacks the head                 on_lagging        LAGGING
+    4 PROJECT        the locked row is not as expected       (as in 2)
+                     a new checkpoint's store has rows       on_existing_rows  7
+                     the batch has committed                 continue_at       by the position
+                     its handlers delay other stores         postpone_slow     POSTPONED
+    5 CHECK_HEAD, 6 CHECK_EVENT
+                     the store has the events                on_checked        3, 4 or DONE
+    7 REBUILD        it needs a turn of its own              postpone_rebuild  POSTPONED
+                     it has committed, or was refused        require_setup     1
+    any step         a lock is taken                         on_busy           BUSY
+                     an error                                fail              FAILED
+
+"By the position" is DONE at the head, 5 past the head, 4 if the next events are in memory, and
+else 3. Step 6 comes first if the last handled event is not verified yet.
+"""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -6,10 +34,11 @@ from dataclasses import dataclass
 from enum import Enum, auto
 
 import pyesdb
-from pyesdb.projections.checkpoints.checkpoint import CheckpointRow, History, Release
+from pyesdb.projections.checkpoints.checkpoint import CheckpointRow, History
 from pyesdb.projections.checkpoints.examined_head import HeadSummary, is_confirmed
 from pyesdb.projections.checkpoints.failures import FailureKind, is_worth_recording
-from pyesdb.projections.checkpoints.losses import NO_LOSSES, Losses
+from pyesdb.projections.many_stores.store_progress import StoreProgress
+from pyesdb.projections.transactions.checks import CheckpointChecks
 from pyesdb.projections.transactions.origin import BatchReader, Origin, Window
 
 Error = Exception | asyncio.CancelledError
@@ -31,60 +60,6 @@ class StoreChange:
     """Returns the handle without I/O. Needed only for a backlog, or to check a checkpoint."""
     summary: HeadSummary | None = None
     """The store's summary, until the projection has caught up after a start or a reconnect."""
-
-
-@dataclass(slots=True)
-class StoreProgress:
-    """The state of one projection and store that a worker keeps between turns."""
-
-    history: History
-    is_set_up: bool = False
-    position: int | None = None
-    """The checkpoint's position when this release last validated it."""
-    is_owner: bool = False
-    """Whether this worker wrote `position`. If not, another writer has probably advanced it."""
-    was_busy: bool = False
-    is_slow: bool = False
-    """Whether its last batch in PostgreSQL took a whole turn. If so, it shares no turn."""
-    gap_check: tuple[Release, int] | None = None
-    """Another release in the checkpoint, and the position up to which it has skipped nothing."""
-    served_at: float = 0.0
-    lost_row: CheckpointRow | None = None
-    """A checkpoint that was past the head. It stays invalid when new events reach its position."""
-    built: int | None = None
-    """The version that has built the store's rows, as last read. None: unknown."""
-    losses: Losses = NO_LOSSES
-    """As last read."""
-    highest_position: int = 0
-    """If the checkpoint is lower, the read model has gone back."""
-    is_verified: bool = False
-    """Whether the store still had the last handled event, since the worker last connected."""
-    idle_factor: int = 1
-    """Multiplies `timeouts.IDLE_S` after PostgreSQL has ended a slow handler's transaction."""
-    single_until: int = 0
-    """Up to this position, each event gets its own transaction; see `is_deferred_violation`."""
-    has_yielded: bool = False
-    """Whether its rebuild has waited a turn for the stores that have new events."""
-    refusal: str = ""
-    """Why its rebuild for this version was rolled back. This worker does not try it again."""
-
-    def get_gapless_position(self, release: Release) -> int:
-        """Return the position up to which the gap of a release has been checked."""
-        checked_release, position = self.gap_check or (None, 0)
-        return position if checked_release == release else 0
-
-    def after_failure(self) -> "StoreProgress":
-        """Return the state in which the next turn checks everything."""
-        return StoreProgress(
-            self.history,
-            lost_row=self.lost_row,
-            built=self.built,
-            losses=self.losses,
-            highest_position=self.highest_position,
-            idle_factor=self.idle_factor,
-            has_yielded=self.has_yielded,
-            refusal=self.refusal,
-        )
 
 
 class Step(Enum):
@@ -142,6 +117,11 @@ class StoreTurn:
     _origin: Origin | None = None
 
     @property
+    def id(self) -> str:
+        """The store's id."""
+        return self.change.store_id
+
+    @property
     def origin(self) -> Origin:
         """The store, which is opened at the first use."""
         self._origin = self._origin or Origin(self.change.open_store())
@@ -151,6 +131,42 @@ class StoreTurn:
     def takes_single_events(self) -> bool:
         """Whether the next transaction may have only one event."""
         return self.window.after < self.progress.single_until
+
+    async def check_head(self, checks: CheckpointChecks, position: int) -> None:
+        """Raise HistoryChanged if the store lacks events up to a position."""
+        head = await checks.find_head(self.origin, self.progress.history, position)
+        self.refuse(head if isinstance(head, pyesdb.HistoryChanged) else None)
+
+    def refuse(self, error: pyesdb.HistoryChanged | None) -> None:
+        """Raise the error of a check, if any, and remember that the checkpoint is invalid."""
+        if error is not None:
+            self.progress.lost_row = self.row
+            self.failure_kind = "lost"
+            raise error
+
+    # -- transitions
+
+    def begin(self, handles: Callable[[pyesdb.RecordedEvent], bool], *, is_checked: bool) -> None:
+        """Choose the first step. `is_checked`: the read model's tables need no check."""
+        progress = self.progress
+        position = progress.position
+        after = self.change.after
+        head = self.change.head
+        if after < head:
+            events = [e for e in self.change.events if after < e.position <= head and handles(e)]
+            self.window = Window(after, head, events)
+        if not progress.is_set_up or progress.gap_check:  # a restored row already has this owner
+            self.step = Step.TAKE_OVER
+        elif progress.was_busy:  # try the lock first, to avoid reading a backlog needlessly
+            self.step = Step.PROJECT
+        elif not is_checked or not progress.is_verified:
+            self.step = Step.READ_CHECKPOINT
+        elif position == head:
+            self.step = Step.DONE
+        elif position is not None and position < after and progress.is_owner:
+            self.step = Step.READ_BACKLOG
+        else:
+            self.step = Step.PROJECT if after < head else Step.READ_CHECKPOINT
 
     def continue_at(self, position: int) -> None:
         """Choose the next step for a checkpoint at this position."""
@@ -176,8 +192,77 @@ class StoreTurn:
         elif not self.progress.is_verified and self.step is not Step.CHECK_HEAD:
             self.step = Step.CHECK_EVENT
 
+    def require_takeover(self) -> None:
+        """Continue with a checkpoint that this release has not validated."""
+        self.progress.position = None
+        self.step = Step.TAKE_OVER
+
+    def require_setup(self) -> None:
+        """Like `require_takeover`, and also check whether `setup` must run."""
+        self.progress.is_set_up = False
+        self.require_takeover()
+
+    def on_set_up(self, row: CheckpointRow) -> None:
+        """Record the row that a takeover has committed. A gap check may follow in the same step."""
+        self.row = row
+        self.progress.built = row.built
+        self.progress.losses = row.losses
+        self.progress.is_set_up = True
+        self.progress.was_busy = False
+
+    def on_taken_over(self, row: CheckpointRow, *, is_owner: bool) -> None:
+        """Continue with a checkpoint that records this release."""
+        self.progress.is_owner = is_owner
+        self.progress.gap_check = None
+        self.continue_from(row)
+
+    def on_checked(self, position: int) -> None:
+        """Continue after the store has confirmed a checkpoint, which may be past the known head."""
+        self.continue_at(position)
+        if self.step is Step.CHECK_HEAD:
+            self.step = Step.DONE
+
+    def on_backlog(self, window: Window) -> None:
+        """Continue with events that were read from the store."""
+        self.window = window
+        self.step = Step.PROJECT
+
+    def on_lagging(self) -> None:
+        """End the turn, because the node has returned no event past the checkpoint."""
+        self.step = Step.LAGGING
+
+    def on_outdated(self) -> None:
+        """Rebuild rows that a lower version has built."""
+        self.progress.is_set_up = False
+        self.progress.was_busy = False
+        self.step = Step.REBUILD
+
+    def on_existing_rows(self) -> None:
+        """Rebuild rows that exist before the checkpoint's first batch."""
+        self.progress.was_busy = False
+        self.step = Step.REBUILD
+
+    def postpone_rebuild(self) -> None:
+        """End the turn, and ask for a turn without other stores."""
+        self.is_alone = True
+        self.progress.has_yielded = True
+        self.step = Step.POSTPONED
+
+    def postpone_slow(self) -> None:
+        """End the turn, and share no turn until a batch has been quick."""
+        self.progress.is_slow = True
+        self.step = Step.POSTPONED
+
+    def on_busy(self, row: CheckpointRow | None, now: float) -> None:
+        """End the turn, because another transaction holds a lock."""
+        self.busy_row = row
+        self.progress.was_busy = True
+        self.progress.served_at = now
+        self.step = Step.BUSY
+
     def fail(self, error: Error) -> None:
         """End this store's turn with an error."""
         if is_worth_recording(error):
             self.failure_kind = _FAILURE_KINDS.get(self.step)
-        self.step, self.error = Step.FAILED, error
+        self.error = error
+        self.step = Step.FAILED

@@ -16,6 +16,7 @@ from pyesdb.model.subscriptions import DeliveredEvent
 from pyesdb.projections import HandlerFailed, ProjectionSuperseded
 from pyesdb.projections.checkpoints.checkpoint import History
 from pyesdb.projections.checkpoints.examined_head import HeadSummary
+from pyesdb.projections.many_stores.store_progress import StoreProgress
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.worker.declaration import ConsumerPlan, Defer, ProjectionPlan
 from pyesdb.worker.jobs.batching import BatchHistory
@@ -80,8 +81,6 @@ class _BaseJob:
     is_paused: bool = False
     """True if the last turn failed. The job then waits until `due`, even if its store changes."""
     failure: Failure | None = None
-    loss: LossKind | None = None
-    """Why the job's rows or effects are incomplete, as last read."""
     lagging_turns: int = 0
     """The number of consecutive turns in which the replica lacked the tenant's `entry`."""
     lags_since: float = inf
@@ -98,6 +97,8 @@ class ConsumerJob(_BaseJob):
     index: int
     row: SubscriptionRow | None = None
     """The subscription, once it is known to exist as declared."""
+    loss: LossKind | None = None
+    """Why the job's effects are incomplete, as last read."""
     claims: FedClaims | None = None
     consumer: ConsumerSteps | None = None
     """The polling consumer. It exists until a poll finds no event."""
@@ -158,32 +159,26 @@ class ActiveTurn:
 
 @dataclass(eq=False, slots=True, kw_only=True)
 class ProjectionJob(_BaseJob):
-    """A projection."""
+    """A projection. It has the input of the next turn, and `progress` has all that turns learn."""
 
     plan: ProjectionPlan
+    progress: StoreProgress
     events: FedEvents = field(default_factory=FedEvents)
-    checkpoint: int | None = None
-    """The checkpoint's position when a turn last read it."""
-    built_by: int | None = None
-    """The version that has built the store's rows, as last read."""
-    target_digest: bytes = b""
-    """Identifies the read model of the last turn in the reports."""
-    history: History | None = None
-    """The tenant's `history` in the last turn."""
     summary: HeadSummary | None = None
     """The store's summary, from the scan until the job has caught up or the store is reported."""
-    was_refused: bool = False
-    """Whether the last turn raised HistoryChanged. Only a second one is a failure, because another
-    worker may have moved the checkpoint to a restored store that this one has not seen yet."""
-    must_reread: bool = False
-    """Whether the next turn reads the checkpoint, even if the store has no new event."""
     reported_failure: w.ProjectionFailure | None = None
     """The failure as it is reported to the server. Valid while `failure` is set."""
 
     @property
+    def loss(self) -> LossKind | None:
+        """Why the job's rows are incomplete, as last read."""
+        return self.progress.loss
+
+    @property
     def awaits_operator(self) -> bool:
         """Whether the rows need a rebuild or an acceptance, neither of which changes the store."""
-        is_outdated = self.built_by is not None and self.built_by < self.plan.projection.version
+        built_by = self.progress.built_by
+        is_outdated = built_by is not None and built_by < self.plan.projection.version
         return is_outdated or self.loss is not None
 
 

@@ -11,6 +11,7 @@ from math import inf
 
 from pyesdb.platform.mutexes import new_lock
 from pyesdb.projections.many_stores.model_watch import ModelWatch
+from pyesdb.projections.many_stores.store_progress import StoreProgress
 from pyesdb.worker.projections.runner import ProjectionRunner
 from pyesdb.worker.scheduling.schedule import Schedule
 
@@ -53,20 +54,20 @@ class ModelChecks:
             waiting.extend(list(self._runner.watches.values()))
         for _ in range(min(len(waiting), MODELS_MAX)):
             if (watch := waiting.popleft()).start_check():
-                self._reread(watch, list(watch.sentinels.items()), now)
+                self._reread(watch, list(watch.sentinels.values()), now)
                 # a file that has changed is not idle, so it does not count
                 if (transactions := transactions + (not watch.path)) == TRANSACTIONS_MAX:
                     return
 
-    def _reread(self, watch: ModelWatch, stores: Iterable[tuple[str, str]], now: float) -> None:
+    def _reread(self, watch: ModelWatch, stores: Iterable[StoreProgress], now: float) -> None:
         watch.unchecked.update(list(watch.sentinels))
         jobs = [
             job
-            for name, store_id in stores
-            if (tenant := self._schedule.find(store_id))
+            for progress in stores
+            if (tenant := self._schedule.find(progress.store_id))
             for job in tenant.projections
-            if job.plan.name == name
+            if job.progress is progress
         ]
         for job in jobs:
-            job.must_reread = True
+            job.progress.must_reread = True
         self._schedule.set_due(jobs, now)

@@ -76,6 +76,6 @@ class HeldFailures:
     def check_after_timeout(self) -> None:
         """Like `check`. An error also counts if the run has ended before its event was repeated."""
         for job, error in self._repeated.items():
-            if (job.checkpoint or 0) < error.position:
+            if (job.progress.checkpoint or 0) < error.position:
                 self._errors.setdefault(job, error)
         self.check()

@@ -129,7 +129,8 @@ class Reporter:
         start = self._reread_offset if self._reread_offset < len(outdated) else 0
         jobs, self._reread_offset = outdated[start : start + REREADS_MAX], start + REREADS_MAX
         for job in jobs:
-            job.must_reread = self._has_rereads = True
+            job.progress.must_reread = True
+            self._has_rereads = True
         self._schedule.set_due(jobs, now)
 
     def _compare(self, now: float) -> None:
@@ -160,9 +161,10 @@ def _describe_store(tenant: Tenant, previous: w.ServedStore | None, now: float) 
             if reported and abs(reported - waiting_since) < timedelta(seconds=1):
                 waiting_since = reported  # ignore the jitter of the conversion
         failure = job.reported_failure if job.failure else None
-        read_model = job.built_by, job.loss, job.target_digest
+        progress = job.progress
+        read_model = progress.built_by, progress.loss, progress.target_digest
         projections.append(
-            w.ProjectionProgress(job.checkpoint, waiting_since, failure, *read_model)
+            w.ProjectionProgress(progress.checkpoint, waiting_since, failure, *read_model)
         )
     consumers = tenant.consumers[: w.PLANS_MAX]
     paused = tuple([job.index for job in consumers if job.is_paused])

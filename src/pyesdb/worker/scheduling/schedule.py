@@ -20,6 +20,7 @@ from typing import NamedTuple
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.model.results import StoreReport, WatchedStore
 from pyesdb.platform.mutexes import new_lock
+from pyesdb.projections.many_stores.store_progress import StoreProgress
 from pyesdb.worker.declaration import Plan, ProjectionPlan
 from pyesdb.worker.jobs.state import ActiveTurn, ConsumerJob, Job, ProjectionJob, Tenant
 from pyesdb.worker.scheduling.queues import CONSUMERS, FairQueue, ThreadShares
@@ -173,7 +174,9 @@ class Schedule:
         tenant = Tenant(reported.store_id, reported.incarnation)
         for plan in self._plans:
             if isinstance(plan, ProjectionPlan):
-                tenant.projections.append(ProjectionJob(tenant=tenant, plan=plan))
+                progress = StoreProgress(plan.name, tenant.store_id)
+                job = ProjectionJob(tenant=tenant, plan=plan, progress=progress)
+                tenant.projections.append(job)
             else:
                 index = len(tenant.consumers)
                 tenant.consumers.append(ConsumerJob(tenant=tenant, plan=plan, index=index))

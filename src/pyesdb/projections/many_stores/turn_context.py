@@ -1,0 +1,139 @@
+"""What all steps of a `ModelTurn` need: its transactions, its checkpoints and its time limit."""
+
+import time
+from collections.abc import Callable, Coroutine
+from typing import TypeVar
+
+from pyesdb.projections.checkpoints.checkpoint import Checkpoint, CheckpointRow, Layout
+from pyesdb.projections.checkpoints.losses import NO_LOSSES
+from pyesdb.projections.declaration import Stoppable
+from pyesdb.projections.drivers.target import ModelKey, Target
+from pyesdb.projections.many_stores.model_cache import ModelCache
+from pyesdb.projections.many_stores.model_watch import ModelWatch
+from pyesdb.projections.many_stores.open_model import LockedRows, OpenModel
+from pyesdb.projections.many_stores.store_turn import StoreTurn
+from pyesdb.projections.many_stores.worker_projection import WorkerProjection
+from pyesdb.projections.read_models import timeouts
+from pyesdb.projections.transactions.checks import CheckpointChecks
+from pyesdb.projections.transactions.setups import SetupAttempts
+
+T = TypeVar("T")
+
+
+class TurnContext:
+    """One projection and one read model, for one turn of about `turn_s`."""
+
+    def __init__(
+        self,
+        projection: WorkerProjection,
+        models: ModelCache,
+        key: ModelKey,
+        target: Target,
+        watch: ModelWatch,
+        turn_s: float,
+    ) -> None:
+        self.projection = projection
+        self.declared = projection.declared
+        self.name = projection.declared.name
+        self._models = models
+        self.key = key
+        self.target = target
+        self.watch = watch
+        self.turn_s = turn_s
+        self._deadline = time.monotonic() + turn_s
+        self.opened: OpenModel | None = None
+        """The connection of the current step's last transaction."""
+        self.idle_factor = 1
+        """See `StoreProgress.idle_factor`. It applies to the current step."""
+        self.has_new_losses = False
+        """Whether `setup` has recorded a loss, also in the checkpoints of other stores."""
+        self.has_progressed = False
+        """The time limit applies only after some progress, or a slow store would make none."""
+        self.rebuilder: Stoppable | None = None
+        self._stopped = False
+
+    def stop(self) -> None:
+        """End the turn after its current batch. Safe in any thread or signal handler."""
+        self._stopped = True
+        if self.rebuilder is not None:
+            self.rebuilder.stop()
+
+    def is_stopped(self) -> bool:
+        """Whether the worker is stopping."""
+        return self._stopped
+
+    def is_overdue(self) -> bool:
+        """Whether the worker is stopping, or the turn has used up its time."""
+        return self._stopped or time.monotonic() >= self._deadline
+
+    @property
+    def idle_s(self) -> float:
+        """How long PostgreSQL lets a transaction of the current step be idle."""
+        return timeouts.IDLE_S * self.idle_factor
+
+    @property
+    def setups(self) -> SetupAttempts:
+        """The attempts to run `setup` in this read model."""
+        setups = self.projection.setups
+        return setups.get(self.key) or setups.setdefault(self.key, SetupAttempts())
+
+    async def transact(self, transaction: Callable[[OpenModel], Coroutine[object, None, T]]) -> T:
+        """Run a transaction, which is rolled back unless it commits. Raises ModelInUseError."""
+
+        def start(opened: OpenModel) -> Coroutine[object, None, T]:
+            self.opened = opened
+            opened.watch = self.watch
+            opened.idle_s = self.idle_s
+            return transaction(opened)
+
+        return await self._models.use(self.key, self.target, start, self)
+
+    def open_checkpoint(self, opened: OpenModel, store_id: str) -> Checkpoint:
+        """Return a store's checkpoint in the open transaction."""
+        layout = opened.checkpoints.layout
+        return Checkpoint(opened.model, self.name, store_id, self.projection.owner, layout)
+
+    def record_row(self, store: StoreTurn, row: CheckpointRow | None) -> None:
+        """Cache a checkpoint that was just read, and notice if it has gone back."""
+        progress = store.progress
+        store.row = row
+        progress.built = row.built if row else None
+        progress.losses = row.losses if row else NO_LOSSES
+        if (row.position if row else 0) < progress.highest_position:
+            progress.highest_position = 0
+            self.watch.on_change(self.watch)
+        elif row and row.position > progress.highest_position > 0:  # by another worker
+            self.watch.on_advance(progress)
+
+    def accept(self, store: StoreTurn, locked: LockedRows) -> CheckpointRow | None:
+        """Pass its checkpoint to a store. Return the checkpoint if this release may continue it."""
+        progress = store.progress
+        row = locked.rows.get(store.id)
+        if store.id in locked.busy:
+            store.row = row
+            progress.built = row and row.built
+            self.leave_busy(store, row)
+            return None
+        self.record_row(store, row)
+        progress.was_busy = False
+        progress.is_owner = row is not None and row.owner == self.projection.owner
+        if row is None:
+            progress.is_set_up = False
+        elif row.failure is not None and row.failure.kind in ("setup", "lost"):
+            pass  # another process has recorded a failure that only TAKE_OVER checks again
+        elif row.history == progress.history and (progress.is_owner or self.is_current(row)):
+            store.continue_from(row)
+            return row
+        store.require_takeover()
+        return None
+
+    def is_current(self, row: CheckpointRow) -> bool:
+        """Whether a checkpoint records this release, or cannot record any."""
+        if self.opened is not None and self.opened.checkpoints.layout is Layout.POSITIONS:
+            return True
+        return CheckpointChecks(self.declared, row.release.store).is_current(row.release)
+
+    def leave_busy(self, store: StoreTurn, row: CheckpointRow | None) -> None:
+        """End the turn of a store whose lock is taken."""
+        store.on_busy(row, time.monotonic())
+        self.has_progressed = True
