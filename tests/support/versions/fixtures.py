@@ -28,10 +28,12 @@ from tests.support.unpacking import unpack
 ROOT = Path(__file__).parents[3]
 TODAY = Path(pyesdb.__file__).parents[1]
 """The sources under test, which may be those of a mutant."""
-OLDER = "1a16b51", "a22f5762", "4356f45f", "c22b414e", "efccb35e"
+BEFORE_THIS_FORMAT = "11d2fca5"
+"""Version 0.4.0, the last release with an older format. Tests of the format's upgrade use it."""
+OLDER = "1a16b51", "a22f5762", "4356f45f", "c22b414e", "efccb35e", BEFORE_THIS_FORMAT
 """They write the formats 1 to 5. The second adds the server, the third HTTP, the fourth buckets."""
-LATEST = "11d2fca5"
-"""Version 0.4.0. It writes format 5."""
+LATEST = "de45b318"
+"""Version 0.5.0. It writes format 6, as the current code does."""
 RELEASES = *OLDER, LATEST
 UNSUPPORTED = OLDER[:2] if sys.version_info >= (3, 14) else ()
 """The releases that cannot run on this Python. The first two support only Python 3.11 to 3.13."""

@@ -12,7 +12,7 @@ import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.shipping.shipper import Shipper
-from tests.support.versions.fixtures import LATEST, Process, Raised, Start, rare
+from tests.support.versions.fixtures import BEFORE_THIS_FORMAT, LATEST, Process, Raised, Start, rare
 
 pytestmark = pytest.mark.slow
 
@@ -40,7 +40,7 @@ def url(tmp_path: Path) -> str:
     return (tmp_path / "bucket").as_uri()
 
 
-@pytest.fixture(params=[LATEST, rare("efccb35e"), rare("c22b414e")])
+@pytest.fixture(params=[LATEST, rare(BEFORE_THIS_FORMAT), rare("efccb35e"), rare("c22b414e")])
 def released(request: pytest.FixtureRequest, start: Start, data_dir: Path, url: str) -> Process:
     """It has shipped a base and an entry. A third event is still in the journal."""
     process = start(request.param)
@@ -71,6 +71,20 @@ def test_the_backup_continues_over_the_upgrade_without_a_gap(
     assert not operations.verify_restore(url).errors
 
 
+@pytest.mark.parametrize("released", [LATEST], indirect=True)
+def test_a_release_with_the_same_format_restores_what_the_current_code_has_shipped(
+    released: Process, data_dir: Path, url: str
+) -> None:
+    with pyesdb.open(data_dir, durability="os") as db:
+        db.store("shop").append("s", NewEvent("E", "today"))
+        operations.ship(db, url)
+    released("at = None" + RESTORE)
+    assert released("restored") == ["base", "entry", "journal", "today"]
+
+
+@pytest.mark.parametrize(
+    "released", [BEFORE_THIS_FORMAT, rare("efccb35e"), rare("c22b414e")], indirect=True
+)
 def test_a_release_with_an_older_format_can_restore_only_times_before_the_upgrade(
     released: Process, data_dir: Path, url: str
 ) -> None:

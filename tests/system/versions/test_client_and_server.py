@@ -47,6 +47,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.smoke]
 PAIRS = [
     (LATEST, "today"),
     ("today", LATEST),
+    rare("11d2fca5", "today"),
+    rare("today", "11d2fca5"),
     rare("efccb35e", "today"),
     rare("today", "efccb35e"),
     rare("c22b414e", "today"),
@@ -212,6 +214,8 @@ def test_a_long_read_works_between_releases_with_and_without_columnar_pages(
     [
         (LATEST, LATEST),
         slow(LATEST, "today"),
+        rare("11d2fca5", "11d2fca5"),
+        rare("11d2fca5", "today"),
         rare("c22b414e", "c22b414e"),
         rare("c22b414e", "today"),
         rare("4356f45f", "4356f45f"),
@@ -308,7 +312,7 @@ add_token(db, 'shop', stores=['shop'], may=['read'], expires=datetime(2400, 1, 1
 """
 
 
-@pytest.mark.parametrize(("client_version", "server_version"), PAIRS[:4])
+@pytest.mark.parametrize(("client_version", "server_version"), PAIRS[:6])
 def test_the_calls_that_0_2_0_added_work_between_releases(
     server: Server, connect: Callable[[str], Process], client_version: str, server_version: str
 ) -> None:
@@ -366,6 +370,8 @@ worker.projection(confirmed, into=MODEL)
     [
         (LATEST, "today"),
         slow(LATEST, LATEST),
+        rare("11d2fca5", "today"),
+        rare("11d2fca5", "11d2fca5"),
         rare("c22b414e", "today"),
         rare("c22b414e", "c22b414e"),
     ],
@@ -587,7 +593,7 @@ def test_only_a_current_server_lists_the_retries_of_a_released_consumer(
     assert (info.retrying, [retry.reason for retry in info.retries]) == expected
 
 
-@pytest.mark.parametrize("release", [slow(LATEST), slow("a22f5762")])
+@pytest.mark.parametrize("release", [slow("11d2fca5"), slow("a22f5762")])
 def test_events_are_copied_on_an_older_server(server: Server, release: str) -> None:
     server.start(release)
     with pyesdb.open(server.url(), timeout=60) as db:

@@ -25,7 +25,7 @@ from tests.support.cluster.writer import Writer
 from tests.support.kurrent.overlapping import post_numbers
 from tests.support.server.api import Shop, ok, positions, problem
 from tests.support.server.http import http_client
-from tests.support.versions.fixtures import LATEST, Sources, Start, rare, slow
+from tests.support.versions.fixtures import BEFORE_THIS_FORMAT, LATEST, Sources, Start, rare, slow
 from tests.support.waiting import reaches, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("program"), pytest.mark.timeout(400)]
@@ -91,11 +91,6 @@ class Mixed(Cluster):
 
 
 @pytest.fixture
-def release() -> str:
-    return LATEST
-
-
-@pytest.fixture
 def variables() -> Sequence[str]:
     """The environment of all nodes."""
     return ()
@@ -105,7 +100,7 @@ def variables() -> Sequence[str]:
 def cluster(
     tmp_path: Path, sources: Sources, release: str, variables: Sequence[str]
 ) -> Iterator[Mixed]:
-    """A test overrides `release` and `variables` with parameters."""
+    """Each test has the parameter `release`, and may override `variables`."""
     made = Mixed(tmp_path, sources, variables)
     try:
         made.run(release, "abc")
@@ -163,7 +158,10 @@ def forward_to_a_released_node(cluster: Mixed) -> None:
             assert shop.send("DELETE", "", purge="true").is_success
 
 
-@pytest.mark.parametrize("release", [LATEST, slow("a22f5762"), rare("4356f45f"), rare("c22b414e")])
+@pytest.mark.parametrize(
+    "release",
+    [LATEST, slow("a22f5762"), rare(BEFORE_THIS_FORMAT), rare("4356f45f"), rare("c22b414e")],
+)
 def test_all_nodes_are_stopped_and_upgraded(cluster: Mixed, release: str) -> None:
     with pyesdb.open(cluster.url("a"), timeout=60) as db:
         cursor = db.store("released-a").read("s").to_list()[0].cursor
@@ -197,11 +195,12 @@ def test_all_nodes_are_stopped_and_upgraded(cluster: Mixed, release: str) -> Non
         pytest.param(["PYESDB_MAX_AWAKE_STORES=0"], id="sleeping", marks=pytest.mark.long),
     ],
 )
-@pytest.mark.parametrize("release", [LATEST, rare("c22b414e")])
+@pytest.mark.parametrize("release", [LATEST, rare(BEFORE_THIS_FORMAT), rare("c22b414e")])
 def test_a_release_is_upgraded_node_by_node_under_load(cluster: Mixed, release: str) -> None:
     """Node a is rolled back once. No append fails, and no acknowledged event is lost."""
     before = cluster.machine()
-    assert before < MACHINE_VERSION
+    is_older_format = release != LATEST
+    assert (before < MACHINE_VERSION) == is_older_format
     writer = Writer(cluster.address("abc"))
     try:
         wait_for_appends(writer)
@@ -209,8 +208,8 @@ def test_a_release_is_upgraded_node_by_node_under_load(cluster: Mixed, release: 
             cluster.run(version, name)
             cluster.write(f"with-{version}-{name}")
             wait_for_appends(writer)
-        upgrade = run_here("cluster", "upgrade", "--url", cluster.url("b"))
-        assert upgrade.code == 4
+        if is_older_format:
+            assert run_here("cluster", "upgrade", "--url", cluster.url("b")).code == 4
         cluster.run("today", "a")
         assert cluster.machine() == before
         cluster.wait_for("upgrade")
@@ -222,14 +221,15 @@ def test_a_release_is_upgraded_node_by_node_under_load(cluster: Mixed, release: 
     cluster.check()
     cluster.check_appends_of(writer)
 
-    cluster.running.pop("c").stop()
-    released = cluster.begin("c", wrapper=cluster.wrapper(release))
-    assert released.process.wait() != 0
-    assert "NewerFormat" in released.said
+    if is_older_format:
+        cluster.running.pop("c").stop()
+        released = cluster.begin("c", wrapper=cluster.wrapper(release))
+        assert released.process.wait() != 0
+        assert "NewerFormat" in released.said
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", [LATEST, "c22b414e"])
+@pytest.mark.parametrize("release", [LATEST, BEFORE_THIS_FORMAT, "c22b414e"])
 def test_a_cluster_and_its_backups_can_be_downgraded_to_a_release(
     cluster: Mixed, start: Start, tmp_path: Path, release: str
 ) -> None:
@@ -264,7 +264,7 @@ def test_a_cluster_and_its_backups_can_be_downgraded_to_a_release(
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", [LATEST, "c22b414e", "a22f5762"])
+@pytest.mark.parametrize("release", [LATEST, BEFORE_THIS_FORMAT, "c22b414e", "a22f5762"])
 def test_nodes_are_upgraded_one_by_one_and_one_is_downgraded(cluster: Mixed, release: str) -> None:
     for version, name in ("today", "a"), ("today", "b"), ("today", "c"), (release, "b"):
         cluster.run(version, name)
@@ -414,6 +414,7 @@ def test_stores_share_streams_only_after_the_upgrade(
     cluster.check_appends_of(writer)
 
 
+@pytest.mark.parametrize("release", [BEFORE_THIS_FORMAT])
 def test_replicas_agree_on_expiry_and_conditions_beside_a_released_node(cluster: Mixed) -> None:
     def expire_and_conflict(store_id: str) -> None:
         with pyesdb.open(cluster.url("a"), timeout=60) as db:

@@ -25,20 +25,6 @@ FILES = (
     "tests/support",
 )
 
-NEED_THE_RELEASED_FORMAT = (
-    "test_backup.py::test_a_killed_backup_leaves_no_valid_file",
-    "test_backup.py::test_backups_work_from_several_threads_and_read_only_handles",
-    "test_backup.py::test_the_error_names_a_damaged_store",
-    "test_bad_calls.py::test_a_directory_of_a_newer_format_is_refused_and_left_alone",
-    "test_erasing.py::test_an_erased_tenant_is_in_no_file",
-    "test_restore.py::test_a_backup_taken_during_a_removal_restores_to_a_writable_store",
-    "test_restore.py::test_a_restored_store_keeps_its_frozen_state_and_its_template",
-)
-"""These tests open or edit the server's files with the release, which refuses today's format."""
-
-OPENS_THE_DIRECTORY = 'if (data_dir / "pyesdb.json").exists():'
-"""Without this branch, the second writer in `test_handle.py` is a client of the server too."""
-
 CONFTEST = """
 import pyesdb
 
@@ -56,10 +42,6 @@ def released_contract(sources: Sources, tmp_path_factory: pytest.TempPathFactory
         unpack(tar, folder)
     with (folder / "tests" / "contract" / "conftest.py").open("a", encoding="utf-8") as file:
         file.write(CONFTEST.format(sources=str(sources(LATEST))))
-    handle_tests = folder / "tests" / "contract" / "test_handle.py"
-    text = handle_tests.read_text(encoding="utf-8")
-    assert text.count(OPENS_THE_DIRECTORY) == 1
-    handle_tests.write_text(text.replace(OPENS_THE_DIRECTORY, "if False:"), encoding="utf-8")
     return folder
 
 
@@ -71,8 +53,7 @@ def test_the_contract_of_the_latest_release_passes_through_three_processes(
     files = sorted((released_contract / "tests" / "contract").glob(modules))
     assert files
     target = "--target=processes", "--kind=default", f"--server={TODAY}", "--replay=0"
-    left_out = [f"--deselect=tests/contract/{name}" for name in NEED_THE_RELEASED_FORMAT]
-    selection = "-m", "not stress", "-k", "processes", *left_out
+    selection = "-m", "not stress", "-k", "processes"
     done = subprocess.run(
         [sys.executable, "-m", "pytest", "-q", *target, *selection, *files],
         env={**os.environ, **FEW_PLUGINS, "PYTHONPATH": str(sources(LATEST))},

@@ -34,7 +34,9 @@ def test_both_releases_use_one_checkpoint(start: Start, data_dir: Path, tmp_path
         released("db.close()")
 
 
-@pytest.mark.parametrize("release", [LATEST, rare("efccb35e"), rare("c22b414e"), rare("4356f45f")])
+@pytest.mark.parametrize(
+    "release", [LATEST, rare("11d2fca5"), rare("efccb35e"), rare("c22b414e"), rare("4356f45f")]
+)
 def test_a_released_consumer_ends_when_it_is_replaced(
     start: Start, data_dir: Path, release: str
 ) -> None:

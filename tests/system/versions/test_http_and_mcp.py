@@ -47,7 +47,9 @@ def edit(document: Json, path: str, value: Any) -> Json:
     return document
 
 
-@pytest.mark.parametrize("release", [LATEST, rare("efccb35e"), rare("c22b414e"), "4356f45f"])
+@pytest.mark.parametrize(
+    "release", [LATEST, rare("11d2fca5"), rare("efccb35e"), rare("c22b414e"), "4356f45f"]
+)
 def test_the_openapi_document_breaks_no_client(sources: Sources, release: str) -> None:
     released = json.loads((sources(release).parent / DOCUMENT).read_bytes())
     assert len(released["paths"]) > 30
@@ -110,7 +112,9 @@ def test_the_comparison_allows_an_addition(released: Json, path: str, value: Any
     assert list(find_openapi_breaks(released, edit(released, path, value))) == []
 
 
-@pytest.mark.parametrize("release", [LATEST, rare("efccb35e"), rare("c22b414e"), rare("4356f45f")])
+@pytest.mark.parametrize(
+    "release", [LATEST, rare("11d2fca5"), rare("efccb35e"), rare("c22b414e"), rare("4356f45f")]
+)
 def test_the_mcp_tools_break_no_client(start: Start, release: str) -> None:
     for version in release, "today":
         start(version)(LIST_TOOLS)

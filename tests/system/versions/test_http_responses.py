@@ -126,7 +126,9 @@ def run_reference(document: Any, port: int, token: str) -> dict[str, Any]:
     return summaries
 
 
-@pytest.mark.parametrize("release", [LATEST, rare("efccb35e"), rare("c22b414e"), rare("4356f45f")])
+@pytest.mark.parametrize(
+    "release", [LATEST, rare("11d2fca5"), rare("efccb35e"), rare("c22b414e"), rare("4356f45f")]
+)
 def test_documented_requests_get_the_same_responses(
     sources: Sources, start: Start, tmp_path: Path, release: str
 ) -> None:

@@ -20,7 +20,7 @@ from pyesdb.transfer import export_events, import_events
 from tests.support.cli.fixtures import run_here
 from tests.support.contract.erasing import found
 from tests.support.versions.fixtures import (
-    LATEST,
+    BEFORE_THIS_FORMAT,
     LATEST_FIRST,
     RELEASES,
     Process,
@@ -223,7 +223,7 @@ def test_everything_is_restored_from_older_backups(data_dir: Path) -> None:
         whole(after)
 
 
-@pytest.mark.parametrize("release", [LATEST, rare("a22f5762")])
+@pytest.mark.parametrize("release", [BEFORE_THIS_FORMAT, rare("a22f5762")])
 def test_a_release_refuses_a_directory_after_the_current_code_has_upgraded_it(
     start: Start, data_dir: Path, release: str
 ) -> None:

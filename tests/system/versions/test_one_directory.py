@@ -1,4 +1,4 @@
-"""A release and today's version meet in one directory, which today's upgrades."""
+"""A release and today's version meet in one directory. Today's upgrades an older format."""
 
 from __future__ import annotations
 
@@ -13,19 +13,20 @@ from pyesdb.engine.node.directory import FORMAT
 from pyesdb.engine.store.offline.commit import last_entry
 from pyesdb.operations import verify_catalog
 from tests.support.versions.fixtures import (
+    BEFORE_THIS_FORMAT,
     LATEST,
-    LATEST_FIRST,
-    RELEASES,
+    OLDER,
     TODAY,
     Process,
     Raised,
     Start,
+    rare,
 )
 
 pytestmark = pytest.mark.slow
 
 APPEND = "db.store().append('s', NewEvent('E')).version"
-one_release = pytest.mark.parametrize("older", [LATEST], indirect=True)
+one_release = pytest.mark.parametrize("older", [BEFORE_THIS_FORMAT], indirect=True)
 """For tests that start several processes, and check only today's code."""
 
 
@@ -33,7 +34,7 @@ def marker(data_dir: Path) -> int:
     return json.loads((data_dir / "pyesdb.json").read_text("utf-8"))["format"]
 
 
-@pytest.fixture(params=LATEST_FIRST)
+@pytest.fixture(params=[BEFORE_THIS_FORMAT, *map(rare, OLDER[:-1])])
 def older(request: pytest.FixtureRequest, start: Start, data_dir: Path) -> Process:
     """A process of each release with an older format, with the directory open."""
     process = start(request.param)
@@ -47,6 +48,23 @@ def files(data_dir: Path) -> dict[Path, bytes]:
     """All that is stored; a lock file may be new, and SQLite changes the index of its log."""
     paths = [path for path in data_dir.rglob("*") if path.is_file()]
     return {p: p.read_bytes() for p in paths if p.suffix != ".lock" and p.name != "store.db-shm"}
+
+
+def test_a_release_with_the_same_format_shares_a_directory(start: Start, data_dir: Path) -> None:
+    released = start(LATEST)
+    released(f"db = open({str(data_dir)!r}, durability='os')")
+    assert released(APPEND) == 0
+    with pyesdb.open(data_dir, durability="os") as db:
+        assert db.store().append("s", pyesdb.NewEvent("E")).version == 1
+        assert released(APPEND) == 2
+        db.create_store("new").append("s", pyesdb.NewEvent("E"))
+        assert released("db.store('new').version('s')") == 0
+        released("db.close()")
+        assert db.store().verify().problems == ()
+        assert verify_catalog(db).problems == ()
+    released(f"db = open({str(data_dir)!r}, durability='os')")
+    assert released(APPEND) == 3
+    released("db.close()")
 
 
 def test_a_newer_process_is_refused_while_an_older_one_has_the_directory_open(
@@ -88,7 +106,7 @@ def test_the_refusal_names_all_processes_that_have_the_directory_open(
         older("db.close()")
 
 
-@pytest.mark.parametrize("older", RELEASES, indirect=True)
+@pytest.mark.parametrize("older", OLDER, indirect=True)
 def test_a_closed_directory_is_upgraded_and_the_older_release_refuses_it(
     older: Process, data_dir: Path
 ) -> None:

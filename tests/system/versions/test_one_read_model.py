@@ -1,6 +1,6 @@
-"""Workers and servers of the latest release and of today serve one read model.
+"""Workers and servers of a release and of today serve one read model.
 
-The released worker knows no losses. It must neither cause a false one, nor erase a true one.
+The released worker must neither cause a false loss, nor erase a true one.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from tests.support.projections.fixtures import postgres  # noqa: F401  (a fixture)
-from tests.support.versions.fixtures import LATEST, Process, Raised, Sources, Start
+from tests.support.versions.fixtures import LATEST, Process, Raised, Sources, Start, rare
 from tests.support.waiting import until
 from tests.support.worker.processes import to_url
 from tests.support.worker.seeded.sites import ServerSite
@@ -97,9 +97,9 @@ def into(request: pytest.FixtureRequest, tmp_path: Path) -> str:
     return server.url(server.schema())
 
 
-@pytest.fixture
-def site(start: Start, url: str, into: str) -> Iterator[Deployment]:
-    processes = start(LATEST), start("today")
+@pytest.fixture(params=[LATEST, rare("11d2fca5")])
+def site(request: pytest.FixtureRequest, start: Start, url: str, into: str) -> Iterator[Deployment]:
+    processes = start(request.param), start("today")
     for process in processes:
         process(f"from tally import Tally; app = Tally({url!r}, {into!r}, {process.name!r})")
     with pyesdb.open(url, timeout=60) as db:
@@ -154,7 +154,8 @@ def test_workers_that_run_together_write_exact_rows_and_report_no_loss(site: Dep
         assert worker("[f.error for f in app.status().failures if 'locked' not in f.error]") == []
         worker("app.stop()")
     site.check_exact()
-    assert sorted(site.execute("SELECT DISTINCT worker FROM tally")) == [(LATEST,), ("today",)]
+    writers = sorted(site.execute("SELECT DISTINCT worker FROM tally"))
+    assert writers == [(site.old.name,), ("today",)]
 
 
 def test_a_scavenged_event_stays_a_loss_while_the_released_worker_advances(

@@ -35,7 +35,7 @@ thread.start()
 
 
 @on("sqlite", "psycopg")
-@pytest.mark.parametrize("release", [LATEST, rare("efccb35e"), rare("c22b414e")])
+@pytest.mark.parametrize("release", [LATEST, rare("11d2fca5"), rare("efccb35e"), rare("c22b414e")])
 def test_both_releases_fill_one_read_model(start: Start, workers: Workers, release: str) -> None:  # noqa: F811
     released, today, kit = start(release), workers.new(), workers.kit
     store_ids, upsert = ["t-a", "t-b", "t-c"], UPSERT

@@ -38,6 +38,7 @@ def test_the_interface_has_every_name_of_the_release(sources: Sources, release: 
     ("release", "unlisted"),
     [
         (LATEST, ()),
+        rare("11d2fca5", ()),
         rare("efccb35e", ()),
         rare("c22b414e", ()),
         rare("4356f45f", ("worker",)),

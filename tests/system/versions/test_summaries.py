@@ -16,10 +16,11 @@ from pyesdb.engine.store.reader import open_file
 from pyesdb.projections import Projection
 from tests.support.server.tools import serving
 from tests.support.summaries import run_until_quiet
-from tests.support.versions.fixtures import LATEST, Start
+from tests.support.versions.fixtures import Start
 from tests.support.worker.harness import Harness
 
 pytestmark = pytest.mark.slow
+WITHOUT_SUMMARIES = "11d2fca5"
 RELEASED = """
 from pyesdb.projections import Projection
 from pyesdb.worker import Worker
@@ -35,7 +36,7 @@ def test_a_write_of_the_release_outdates_a_summary_and_its_purge_removes_it(
     start: Start, data_dir: Path
 ) -> None:
     """A cluster node that is rolled back finds such files."""
-    released, path = start(LATEST), data_dir / "stores" / "a" / "store.db"
+    released, path = start(WITHOUT_SUMMARIES), data_dir / "stores" / "a" / "store.db"
     with_database = f"with pyesdb.open({str(data_dir)!r}) as db: "
     released(with_database + "db.create_store('a').append('s', NewEvent('E'))")
     assert (stamp := files.take_stamp(path))
@@ -51,7 +52,7 @@ def test_a_write_of_the_release_outdates_a_summary_and_its_purge_removes_it(
 def test_a_released_worker_continues_a_checkpoint_with_an_examined_head(
     start: Start, data_dir: Path, tmp_path: Path
 ) -> None:
-    released, target, positions = start(LATEST), str(tmp_path / "read.db"), list[int]()
+    released, target, positions = start(WITHOUT_SUMMARIES), str(tmp_path / "read.db"), list[int]()
     projection = Projection("one", select=select.stream("s"))
     projection.on("E")(lambda _, event: positions.append(event.position))
     with pyesdb.open(data_dir) as db, serving(db, open_to_all=True) as server:

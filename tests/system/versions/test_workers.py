@@ -41,7 +41,9 @@ def test_a_released_worker_works_alone_and_beside_a_current_one(
     assert {record.process for record in records if record.kind == "done"} == {released.name}
 
 
-@pytest.mark.parametrize(("release", "has_feed"), [(LATEST, True), rare("c22b414e", False)])
+@pytest.mark.parametrize(
+    ("release", "has_feed"), [(LATEST, True), rare("11d2fca5", True), rare("c22b414e", False)]
+)
 def test_a_running_worker_uses_the_feed_after_its_server_is_upgraded(
     tmp_path: Path,
     server_site: ServerSite,  # noqa: F811
@@ -66,7 +68,9 @@ def test_a_running_worker_uses_the_feed_after_its_server_is_upgraded(
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("release", "has_feed"), [(LATEST, True), ("c22b414e", False)])
+@pytest.mark.parametrize(
+    ("release", "has_feed"), [(LATEST, True), ("11d2fca5", True), ("c22b414e", False)]
+)
 def test_workers_run_while_a_released_cluster_is_upgraded(
     tmp_path: Path,
     cluster: Cluster,  # noqa: F811
