@@ -15,6 +15,7 @@ from weakref import WeakKeyDictionary
 
 import pyesdb
 from pyesdb.projections.drivers import postgres, sqlite, statement_tables
+from pyesdb.projections.drivers.django_aliases import AliasWatch
 from pyesdb.projections.drivers.django_threads import shared_cache_turn
 from pyesdb.projections.drivers.library_model import LibraryModel
 from pyesdb.projections.drivers.tracing import trace_django
@@ -49,6 +50,7 @@ class DjangoModel(LibraryModel):
         self._alias: str = target.alias
         self._db: Any = import_module("django.db")
         self._transactions: Any = import_module("django.db.transaction")
+        self._alias_watch = AliasWatch(self._alias)
         self._connection: Any = None
         self._transaction: ExitStack | None = None
         self._savepoint, self._has_committed = ExitStack(), False
@@ -148,6 +150,8 @@ class DjangoModel(LibraryModel):
     async def _try_begin(self, *, reading: bool) -> None:
         self._transaction = stack = ExitStack()
         try:
+            if not reading:
+                stack.enter_context(self._alias_watch.watching(self._connection))
             if self._has_joined:
                 stack.enter_context(self._transactions.atomic(self._alias))
                 return
@@ -194,6 +198,15 @@ class DjangoModel(LibraryModel):
             for block in self._savepoint, transaction:
                 with suppress(self._db.Error):  # Django closes a connection that it cannot use
                     _abort(block)
+
+    async def begin_call(self) -> None:
+        """See `ReadModel.begin_call`."""
+        self._alias_watch.is_in_call = True
+
+    async def end_call(self, *, has_failed: bool) -> None:
+        """See `ReadModel.end_call`."""
+        del has_failed
+        self._alias_watch.is_in_call = False
 
     async def begin_savepoint(self) -> None:
         """See `ReadModel.begin_savepoint`. Django's own also drops the `on_commit` callbacks."""
