@@ -10,6 +10,7 @@ import pytest
 
 import pyesdb
 from pyesdb.worker import Worker
+from tests.support.django_project import Project
 from tests.support.programs import library
 
 pytestmark = pytest.mark.slow
@@ -61,21 +62,46 @@ def test_a_temporary_database_is_empty_and_has_the_types(app: Any, tmp_path: Pat
     assert bodies == [Placed(1), Placed(2)]
 
 
+@pytest.mark.parametrize(
+    "overrides",
+    [{}, {"ALLOWED_HOSTS": [".example.com"]}, {"ALLOWED_HOSTS": ["*"], "EMAIL_BACKEND": "other"}],
+    ids=["plain", "hosts", "hosts-and-mail"],
+)
 def test_a_test_cannot_reach_the_real_stores_by_mistake(
-    app: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    app: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, overrides: dict[str, object]
 ) -> None:
     monkeypatch.setenv("PYESDB_DATA_DIR", str(tmp_path / "real"))
     utils = library("django.test.utils")
     utils.setup_test_environment()
     try:
-        with pytest.raises(Exception, match="temporary_database"):
-            app.database()
-        for block in app.temporary_database(), setting(tmp_path / "chosen"):
-            with block:
-                app.database().create_store("a")
+        with utils.override_settings(**overrides):
+            with utils.override_settings(ALLOWED_HOSTS=[]):
+                pass
+            with pytest.raises(Exception, match="temporary_database"):
+                app.database()
+            for block in app.temporary_database(), setting(tmp_path / "chosen"):
+                with block:
+                    app.database().create_store("a")
     finally:
         utils.teardown_test_environment()
     assert not (tmp_path / "real").exists()
+
+
+def test_a_program_that_keeps_its_mails_in_memory_is_no_test(project: Project) -> None:
+    project.configure("EMAIL_BACKEND = 'django.core.mail.backends.locmem.EmailBackend'")
+    project.shell("""
+from django.core import mail
+from django.template import Template
+from django.test import override_settings
+from django.test.utils import instrumented_test_render
+
+mail.send_mail("Subject", "Text", "shop@example.org", ["you@example.org"])
+assert len(mail.outbox) == 1
+database().create_store("plain")
+with override_settings(ALLOWED_HOSTS=[".example.com"]):
+    database().create_store("with-other-hosts")
+Template._render = instrumented_test_render  # as a debug toolbar does
+database().create_store("with-a-toolbar")""")
 
 
 def test_without_the_setting_the_environment_names_the_database(

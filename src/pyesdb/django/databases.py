@@ -4,14 +4,13 @@ import os
 from collections.abc import Generator
 from contextlib import contextmanager
 
-from django.conf import settings
-from django.core import mail
 from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
 from django.dispatch import receiver
 from django.utils.module_loading import import_string
 
 import pyesdb
+from pyesdb.django.runners import is_under_test
 from pyesdb.django.settings import read_settings
 from pyesdb.opening import resolve_target
 from pyesdb.platform.mutexes import new_rlock
@@ -60,11 +59,9 @@ def refuse_unprotected_test() -> None:
 
 
 def _is_unprotected_test() -> bool:
-    """Django's test runners create the outbox, and allow the host of the test client."""
     return (
-        hasattr(mail, "outbox")
-        and "testserver" in settings.ALLOWED_HOSTS
-        and not any(state.overridden for state in list(_states.values()))
+        not any(state.overridden for state in list(_states.values()))
+        and is_under_test()
         and read_settings().target != ":memory:"
     )
 
