@@ -1,0 +1,113 @@
+"""`pyesdb work --status`: lists the stores that are not up to date, with their remedies."""
+
+from collections import Counter
+from typing import TYPE_CHECKING
+
+import click
+
+from pyesdb.cli import exits, failures
+from pyesdb.cli.commands.work_failures import report_outages
+from pyesdb.cli.options.settings import current
+from pyesdb.cli.output import show, text
+from pyesdb.cli.output.documents import Document
+from pyesdb.cli.output.progress import progress
+from pyesdb.model.losses import LossKind, explain_loss
+
+if TYPE_CHECKING:
+    from pyesdb.worker import AsyncWorker, Worker
+    from pyesdb.worker import StoreLag as Entry
+    from pyesdb.worker.aio import CommandLoop
+
+_LISTED_STORES_MAX = 10
+_OTHER_REMEDIES = {
+    "table": " If you do not need these rows, use --accept-loss.",
+    "scavenged": " To keep only what the remaining events give, use --rebuild with --store.",
+    "skipped": " To deliver them, use `pyesdb sub reset` with the position above.",
+}
+
+
+class StoreLag(Document):
+    """A store in which a consumer or a projection is not up to date; printed by --status."""
+
+    name: str
+    store: str
+    lag: int | None
+    version: int | None
+    outdated: bool
+    error: str | None
+    loss: LossKind | None
+
+
+def print_status(loop: "CommandLoop", worker: "Worker | AsyncWorker", target: str | None) -> int:
+    """Print the stores that are not up to date, and return the exit code."""
+    count = 0
+
+    def on_progress(done: int, total: int) -> None:
+        nonlocal count
+        count = total
+        bar.at(done, total)
+
+    with report_outages(), progress("checking") as bar:
+        calls = (worker.behind(name, target, on_progress=on_progress) for name in worker.plans)
+        entries = [entry for call in calls for entry in loop.run(call)]
+        frozen = loop.run(worker.frozen_stores(target))
+    if current().json:
+        for entry in entries:
+            show.line(StoreLag.of(entry))
+    elif not entries:
+        if not count:
+            click.echo("this worker has no stores")
+        elif len(frozen) < count:
+            click.echo(f"all stores {'that are not frozen ' * bool(frozen)}are up to date")
+    else:
+        print_entries(worker, entries)
+        _print_remedies(entries, frozen)
+    if frozen:
+        more = ", ..." * (len(frozen) > _LISTED_STORES_MAX)
+        note = (
+            f"The lag of {text.plural(len(frozen), 'frozen store')} was not checked, because no "
+            f"worker serves a frozen store: {', '.join(frozen[:_LISTED_STORES_MAX])}{more}"
+        )
+        failures.print_warnings([note])
+    has_problem = any(entry.error or entry.outdated or entry.loss for entry in entries)
+    return exits.FAILED if has_problem else exits.OK
+
+
+def print_entries(worker: "Worker | AsyncWorker", entries: "list[Entry]") -> None:
+    """Print a table with a row for each entry."""
+    from pyesdb.worker.declaration import ConsumerPlan
+
+    rows: list[tuple[object, ...]] = []
+    for entry in entries:
+        version = "unknown" if entry.version is None else str(entry.version)
+        if isinstance(worker.plans[entry.name], ConsumerPlan):
+            version = ""
+        version += ", outdated" * entry.outdated
+        error = " ".join((entry.error or "").split())
+        rows.append((entry.name, entry.store_id, entry.lag, version, entry.loss or "", error))
+    show.print_table(("name", "store", "lag", "version", "loss", "error"), rows)
+
+
+def _print_remedies(entries: "list[Entry]", frozen: list[str]) -> None:
+    from pyesdb.worker.all_stores.lag import needs_rebuild
+
+    left_out = [e for e in entries if e.loss == "checkpoints" and e.store_id in frozen]
+    for entry in left_out:
+        click.echo(
+            f"--outdated leaves out the frozen store {entry.store_id}. Unless it is a copy of "
+            f"another store, use --rebuild {entry.name} --store {entry.store_id}.",
+            err=True,
+        )
+    entries = [entry for entry in entries if entry not in left_out]
+    rebuilds = Counter(entry.name for entry in entries if needs_rebuild(entry))
+    for name in dict.fromkeys(entry.name for entry in entries if entry.outdated):
+        click.echo(
+            f"--rebuild {name} --outdated rebuilds {text.plural(rebuilds[name], 'store')}, "
+            "whose rows are outdated or have an unknown version.",
+            err=True,
+        )
+    for name, loss in dict.fromkeys((entry.name, entry.loss) for entry in entries if entry.loss):
+        ids = [entry.store_id for entry in entries if (entry.name, entry.loss) == (name, loss)]
+        remedy = explain_loss(loss, name, ids).text + _OTHER_REMEDIES.get(loss, "")
+        line = f'{name} has the loss "{loss}" in {text.plural(len(ids), "store")}. {remedy}'
+        click.echo(line, err=True)
