@@ -2,6 +2,7 @@
 
 import re
 from datetime import datetime
+from typing import Any
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 import msgspec
@@ -87,6 +88,10 @@ class PlannedStore(msgspec.Struct, frozen=True):
     bytes: int
     """The bytes that the restore would read. A restore to an earlier time may read fewer."""
     warnings: tuple[str, ...] = ()
+    undone: int | None = None
+    """With `replace`: how many events of the present store the backup lacks, if that is known."""
+    settings: dict[str, tuple[Any, Any]] = {}
+    """With `replace`: the settings that change, each with its present and its restored value."""
 
 
 class BucketAddress(msgspec.Struct, frozen=True):

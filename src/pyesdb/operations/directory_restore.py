@@ -5,7 +5,7 @@ from contextlib import AbstractContextManager, nullcontext
 from datetime import datetime
 from pathlib import Path
 
-from msgspec.structs import replace
+from msgspec import structs
 
 import pyesdb
 from pyesdb.api.sync.database import backend_of
@@ -13,6 +13,7 @@ from pyesdb.engine.node.keyring import Keyring
 from pyesdb.engine.node.staging import find_new_key
 from pyesdb.engine.sqlite import cipher
 from pyesdb.engine.sqlite.backup_format import Manifest, read_manifest
+from pyesdb.model.calls.administration import PlanReplacement
 from pyesdb.model.continuous_backup import PlannedStore, RestoredStore
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.names import SYSTEM, check_store_id
@@ -25,10 +26,13 @@ from pyesdb.operations.taken_ids import WantedStore, check_unused
 
 
 def plan_file(
-    db: pyesdb.Database, path: Path, as_: str | None, keys: Keyring | None
+    db: pyesdb.Database, path: Path, as_: str | None, keys: Keyring | None, *, replace: bool = False
 ) -> PlannedStore:
     """Plan `Database.restore_backup`. `keys` is None if a server holds the keys."""
     manifest = read_manifest(path)
+    if replace:
+        planned = backend_of(db).administer(PlanReplacement(path, as_))
+        return structs.replace(planned, reached=datetime.fromisoformat(manifest.created))
     wanted = WantedStore.of(manifest)._replace(store_id=check_store_id(as_ or manifest.store_id))
     check_unused(db, wanted)
     return _plan(path, wanted.store_id, keys)
@@ -135,4 +139,4 @@ class DirectorySource:
 
         newest = max(records, key=rank)
         guarded = any(record.catalog.guarded for record in records)
-        return replace(newest, catalog=replace(newest.catalog, guarded=guarded))
+        return structs.replace(newest, catalog=structs.replace(newest.catalog, guarded=guarded))

@@ -11,6 +11,7 @@ from hashlib import sha256
 import msgspec
 
 from pyesdb.model.calls.administration import Request
+from pyesdb.model.continuous_backup import PlannedStore
 from pyesdb.model.errors import Corrupt
 from pyesdb.model.results import BackupInfo
 
@@ -98,12 +99,26 @@ class RestoreSent(Request[str], frozen=True):
     transfer: bytes
     as_: str | None
     name: str
+    replace: bool = False
+    """An older server ignores this field, and refuses a taken id."""
 
 
 class RestoreSentFrozen(RestoreSent, Request[str], frozen=True):
     """Create the store frozen. This is a subclass, because an older server ignores new fields."""
 
     FROZEN = True
+
+
+class PlanSentReplacement(Request[PlannedStore], frozen=True):
+    """A dry run of `RestoreSent` with `replace`."""
+
+    CHANGES = False
+    LONG = True
+    RIGHT = None
+
+    transfer: bytes
+    as_: str | None
+    name: str
 
 
 class EndTransfer(Request[None], frozen=True):
@@ -122,5 +137,6 @@ TransferRequest = (
     | SendPart
     | RestoreSent
     | RestoreSentFrozen
+    | PlanSentReplacement
     | EndTransfer
 )

@@ -22,7 +22,14 @@ SHOWN_IN_PART = {
     "Pull", "DescribeWorkers",
 }  # fmt: skip
 """Their answers have only what the client may see (tests/server/access/test_tenants.py)."""
-OF_A_TRANSFER = {"FetchPart", "EndTransfer", "SendPart", "RestoreSent", "RestoreSentFrozen"}
+OF_A_TRANSFER = {
+    "FetchPart",
+    "EndTransfer",
+    "SendPart",
+    "RestoreSent",
+    "RestoreSentFrozen",
+    "PlanSentReplacement",
+}
 """They concern a file that the same token has begun, or name the store in it."""
 NOBODY = Identity("nobody", (), frozenset())
 

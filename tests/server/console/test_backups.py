@@ -91,6 +91,17 @@ def test_invalid_form_values_restore_nothing(site: Site, operator: Browser) -> N
     assert "acme-before" not in site.db.list_stores()
 
 
+def test_a_store_is_set_back_after_its_id_is_typed(site: Site, operator: Browser) -> None:
+    early = site.write("other", "text").isoformat()
+    site.write("acme", "mistake")
+    address = operator.get(TAB).link("Set back…")
+    assert operator.act(address, at=early).errors
+    page = operator.act(address, at=early, typed_name="acme")
+    assert "consumers repeat" in page.one(".sheet").one(".banner").text
+    assert texts_in(site.db.store("acme")) == ["first"]
+    assert site.db.get_store_status("acme") == "running"
+
+
 def test_a_restore_warns_of_a_later_redaction(site: Site, operator: Browser) -> None:
     site.db.update_store("acme", allow_redaction=True)
     before = site.write("acme", "second")

@@ -360,6 +360,18 @@ def _seal(
     commit.commit_into(path, [command], keys, durability=durability, journals=journals)
 
 
+def unseal_in_place(node: Context, store_id: str, deadline: float) -> None:
+    """Unseal a recovered store whose directory has never reached the trash."""
+
+    def unseal() -> None:
+        record = node.catalog.get(store_id)
+        if record is not None and record.last_event == c.RECOVERED:
+            _seal(node, record, node.layout.file(store_id), node.keys.of(store_id))
+
+    if not node.replication:  # a replica is unsealed through its log
+        run_locked(node, store_id, deadline, unseal)
+
+
 def _move_from_trash(node: Context, record: c.Record) -> None:
     """Unseal the file, then move its directory back: a file in place must be writable."""
     layout, folder = node.layout, node.layout.folder(record.store_id)

@@ -273,7 +273,7 @@ class Transfers:
                         return transfer.read(request.offset)
                 case files.SendPart():
                     return self._receive_part(client, request)
-                case files.RestoreSent():
+                case files.RestoreSent() | files.PlanSentReplacement():
                     return self._restore(client, request, on_step)
                 case files.EndTransfer():
                     return self._end(key)
@@ -342,8 +342,11 @@ class Transfers:
             return transfer.write(request.part, request.total, self.space)
 
     def _restore(
-        self, client: TransferClient, request: files.RestoreSent, on_step: OnProgress
-    ) -> str:
+        self,
+        client: TransferClient,
+        request: files.RestoreSent | files.PlanSentReplacement,
+        on_step: OnProgress,
+    ) -> object:
         node = self._database.node
         with self._lock(client, request) as transfer, _hide_path(transfer.path, request.name):
             transfer.is_restoring = True
@@ -361,10 +364,14 @@ class Transfers:
                 self.space.check()
                 on_step(done, total)
 
-            restore_request = a.RestoreBackup(str(transfer.path), request.as_, request.FROZEN)
-            restored_id = self._database.administer(restore_request, report_progress)
+            path = str(transfer.path)
+            if isinstance(request, files.RestoreSent):
+                operation = a.RestoreBackup(path, request.as_, request.FROZEN, request.replace)
+            else:
+                operation = a.PlanReplacement(path, request.as_)
+            answer = self._database.administer(operation, report_progress)
         self._end((client.identity.name, request.transfer))
-        return restored_id
+        return answer
 
     # -- lifecycle
 

@@ -45,11 +45,16 @@ def suspend_request() -> Generator[None]:
         yield
 
 
-@contextmanager
-def guard_append() -> Generator[None]:
-    """Wrap an append to the catalog, and run the pending check first."""
+def run_check() -> None:
+    """Run the pending check, if there is one."""
     check = _check.get()
     if check is not None:
         check()
+
+
+@contextmanager
+def guard_append() -> Generator[None]:
+    """Wrap an append to the catalog, and run the pending check first."""
+    run_check()
     yield
     _check.set(None)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pyesdb.api.operation_warnings import REPLACEMENT_WARNING
 from pyesdb.model.calls import administration as a
 from pyesdb.model.continuous_backup import BackupStatus, BackupWindow
 from pyesdb.model.errors import Corrupt, InvalidConfig, NewerFormat, RequestError
@@ -17,6 +18,12 @@ FROZEN_FIELD = Field(
     "Freeze the new store",
     value=True,
     hint="Otherwise workers may repeat its deadlines and effects. You can thaw it in its settings.",
+    kind="checkbox",
+)
+REPLACE_FIELD = Field(
+    "replace",
+    "Replace the store that has this id",
+    hint="It moves to the trash, and consumers repeat what they have handled since the backup.",
     kind="checkbox",
 )
 
@@ -60,31 +67,46 @@ async def show_backups(visit: Visit) -> View:
 
 @action("/stores/{store}/backups/restore", needs="manage")
 async def restore_to_time(visit: Visit) -> ActionForm:
-    """Restore this store to a point in time, as a new store."""
+    """Restore this store to a point in time, as a new store or in place of a store."""
 
     async def submit(form: Form) -> View:
         target = check_store_id(form.trimmed("id"))
         kind = a.RestoreToTimeFrozen if form.text("frozen") else a.RestoreToTime
-        request = kind(visit.store_id, form.time("at"), target)
+        request = kind(visit.store_id, form.time("at"), target, bool(form.text("replace")))
         try:
             with report_progress(visit) as report:
                 restored = await visit.handle.administer(request, report)
         except (Corrupt, NewerFormat) as error:  # a proxy may replace a page with a status of 5xx
             raise RequestError(str(error)) from None
-        return View("restored.html", restored=restored, is_frozen=kind.FROZEN)
+        return View(
+            "restored.html", restored=restored, is_frozen=kind.FROZEN, is_replaced=request.replace
+        )
 
+    store_id = visit.store_id
+    back = visit.url("/stores/{store}/backups")
     now = f"{formats.to_zone(formats.now(), visit.zone):%Y-%m-%d %H:%M:%S}"
-    fields = [
-        Field("at", "Time", hint=f"In {visit.zone}. Empty: the latest time.", placeholder=now),
-        Field("id", "Id of the new store", f"{visit.store_id}-before", required=True),
-        FROZEN_FIELD,
-    ]
+    time = Field("at", "Time", hint=f"In {visit.zone}. Empty: the latest time.", placeholder=now)
+    if visit.text("replace"):
+        fields = [
+            time._replace(hint=f"In {visit.zone}.", required=True),
+            Field("id", "", store_id, kind="hidden"),
+            Field("replace", "", "yes", kind="hidden"),
+        ]
+        about = (
+            "The store gets the events and settings of that time. The present store moves to the "
+            f"trash for at least a day. {REPLACEMENT_WARNING}"
+        )
+        title = f"Set {store_id} back to a time?"
+        return ActionForm(
+            title, about, "Set back", submit, back, fields, is_dangerous=True, name_to_type=store_id
+        )
+    target = Field("id", "Id of the new store", f"{store_id}-before", required=True)
     about = (
         "The new store has the events, subscriptions and settings of that time. This store stays "
         "in use and unchanged. A large store can take minutes."
     )
-    title, back = f"Restore {visit.store_id} to a time", visit.url("/stores/{store}/backups")
-    return ActionForm(title, about, "Restore", submit, back, fields)
+    title = f"Restore {store_id} to a time"
+    return ActionForm(title, about, "Restore", submit, back, [time, target, FROZEN_FIELD])
 
 
 @action("/stores/{store}/backups/erase", needs="manage")

@@ -9,7 +9,7 @@ from pyesdb.model.calls import monitoring as m
 from pyesdb.model.errors import Corrupt, NewerFormat, PyesdbError, RequestError
 from pyesdb.model.names import check_store_id
 from pyesdb.server.console import charts
-from pyesdb.server.console.pages.backups import FROZEN_FIELD, backup_status
+from pyesdb.server.console.pages.backups import FROZEN_FIELD, REPLACE_FIELD, backup_status
 from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
 from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
 from pyesdb.server.gateway import backups
@@ -101,18 +101,25 @@ async def restore_upload(visit: Visit) -> ActionForm:
         store_id = check_store_id(form.trimmed("id"))
         if form.file is None:
             raise RequestError("The form has no file, so nothing was restored. Choose a backup.")
-        scope, is_frozen = visit.request.scope, bool(form.text("frozen"))
         try:
-            await backups.upload(scope, visit.handle, store_id, form.file, frozen=is_frozen)
+            await backups.upload(
+                visit.request.scope,
+                visit.handle,
+                store_id,
+                form.file,
+                frozen=bool(form.text("frozen")),
+                replace=bool(form.text("replace")),
+            )
         except (Corrupt, NewerFormat) as error:  # a proxy may replace a page with a status of 5xx
             raise RequestError(str(error)) from None
         address = visit.url("/stores/{store}", store=store_id)
         return ActionResult(f"Restored the backup as the store {store_id}.", address)
 
-    hint = "It must be unused. No existing store is changed."
+    hint = "It must be unused, unless you replace its store."
     fields = [
         Field("id", "Id of the new store", visit.text("id"), hint, required=True),
         FROZEN_FIELD,
+        REPLACE_FIELD,
         Field("file", "Backup file", kind="file", required=True),
     ]
     about = "The backup is checked, and becomes a new store. Keep this page open until it is done."

@@ -134,6 +134,9 @@ class RestoreQuery(Parameters):
     """The query of a restore."""
 
     frozen: Frozen = False
+    replace: Annotated[
+        bool, doc("Set the store with this id back to the backup, and move it to the trash.")
+    ] = False
 
 
 @routes.add(
@@ -142,7 +145,13 @@ class RestoreQuery(Parameters):
     right="manage",
     takes={OCTETS: bytes},
     statuses=[201],
-    errors=[e.InvalidConfig, e.StoreAlreadyExists, (e.Corrupt, 422), (e.NewerFormat, 422)],
+    errors=[
+        e.InvalidConfig,
+        e.StoreAlreadyExists,
+        e.ConflictError,
+        (e.Corrupt, 422),
+        (e.NewerFormat, 422),
+    ],
 )
 async def restore_backup(request: Request, query: RestoreQuery) -> Store:
     """Create a store from a backup. The backup may come from a store with another id.
@@ -152,7 +161,14 @@ async def restore_backup(request: Request, query: RestoreQuery) -> Store:
     store_id = check_store_id(request.store_id)
     try:
         key = None if request.key is None else request.command_id().bytes
-        await backups.upload(request.scope, request.handle, store_id, key=key, frozen=query.frozen)
+        await backups.upload(
+            request.scope,
+            request.handle,
+            store_id,
+            key=key,
+            frozen=query.frozen,
+            replace=query.replace,
+        )
     except (e.Corrupt, e.NewerFormat) as error:
         raise set_status(error, 422) from None
     return await describe_store(request, store_id)

@@ -1,0 +1,141 @@
+"""Decides whether a backup may replace the store that has its id, and what that would undo.
+
+Invariants: a backup replaces only a store whose history it shares, and never undoes a redaction.
+"""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import datetime
+from pathlib import Path
+from typing import NamedTuple
+
+from pyesdb.engine.node.catalog import ancestors
+from pyesdb.engine.node.catalog.catalog import REDACTION_FINISHED, REDACTION_STARTED, Record
+from pyesdb.engine.node.node import Node
+from pyesdb.engine.node.replicas.files import catch_up
+from pyesdb.engine.sqlite.backup_format import Manifest
+from pyesdb.engine.sqlite.cipher import Keys
+from pyesdb.engine.store.reader import open_file
+from pyesdb.engine.store.reading import progress
+from pyesdb.engine.store.reading.read import AllRead
+from pyesdb.model.calls import queries as q
+from pyesdb.model.config import StoreSettings
+from pyesdb.model.console_records import ACTION_PREFIX
+from pyesdb.model.durations import to_us
+from pyesdb.model.errors import ConflictError, Corrupt, StoreFailed, StoreNotFound
+from pyesdb.model.events import RecordedEvent
+from pyesdb.model.selectors import select
+
+_SECOND_US = 1_000_000
+
+
+class BackupContent(NamedTuple):
+    """Which history a verified backup has, and up to which time."""
+
+    continues: ancestors.Ancestors
+    last_change: int
+    """The time (us) of the last entry."""
+    taken_before: int
+    """A time (us) at which the backup already had its final content."""
+
+
+def read_content(manifest: Manifest, path: Path, keys: Keys) -> BackupContent:
+    """Describe an unpacked backup, whose file still has the identity of its source."""
+    with open_file(path, keys) as reader:
+        last_change = progress.read_last_state(reader).clock
+    continues = ancestors.read_draft(path, keys, manifest.store_id)
+    return BackupContent(continues, last_change, _estimate_time(manifest, last_change))
+
+
+def _estimate_time(manifest: Manifest, last_change: int) -> int:
+    """Return the time that a bucket was restored to, or else the end of the backup's second.
+
+    The latest state of a bucket has the `created` of its base, which may be days earlier.
+    """
+    with suppress(ValueError):
+        return _parse_time(manifest.source.rpartition(" at ")[2])
+    created = 0
+    with suppress(ValueError):  # clients upload backups
+        created = _parse_time(manifest.created)
+    return max(created, last_change) + _SECOND_US
+
+
+def _parse_time(text: str) -> int:
+    return round(datetime.fromisoformat(text).timestamp() * _SECOND_US)
+
+
+def find_shared_position(record: Record, content: BackupContent) -> int | None:
+    """The last position up to which a store and a backup have the same events; None if foreign."""
+    positions = {entry.key: entry.position for entry in record.histories}
+    shared = [
+        min(entry.position, positions[entry.key])
+        for entry in content.continues
+        if entry.key in positions
+    ]
+    return max(shared, default=None)
+
+
+def check_allowed(node: Node, record: Record, content: BackupContent) -> None:
+    """Raise ConflictError unless a backup may take the place of an id's last store."""
+    store_id = record.store_id
+    first_steps = "remove the store, restore" if record.exists else "restore"
+    if find_shared_position(record, content) is None:
+        raise ConflictError(
+            f"The backup shares no history with store {store_id!r}, so it may be another "
+            f"tenant's. Nothing was changed. To use it anyway, {first_steps} the backup without "
+            "replacing, and rebuild the read models."
+        )
+    if time := find_missing_redaction(node, store_id, content):
+        raise ConflictError(
+            f"Events of store {store_id!r} were redacted at {time.isoformat(timespec='seconds')}, "
+            "and the backup has their earlier content. Nothing was changed. Use a later backup. "
+            f"Or {first_steps} the backup without replacing, redact again, and rebuild the read "
+            "models."
+        )
+
+
+def find_missing_redaction(node: Node, store_id: str, content: BackupContent) -> datetime | None:
+    """The time of the id's last redaction that a backup lacks, wholly or in part."""
+    limits = {REDACTION_STARTED: content.last_change, REDACTION_FINISHED: content.taken_before}
+    times = [
+        event.created
+        for event in _read_actions(node, store_id)
+        if event.type in limits and to_us(event.created) > limits[event.type]
+    ]
+    return max(times, default=None)
+
+
+def _read_actions(node: Node, store_id: str) -> Iterator[RecordedEvent]:
+    query = q.ReadAll(select=select.stream(ACTION_PREFIX + store_id), system=True)
+    read = AllRead(node.system, query)
+    events = read.open()
+    while events:
+        yield from events
+        events = read.next_page()
+
+
+def count_undone(node: Node, record: Record, content: BackupContent) -> int | None:
+    """Count the events of a store that a backup lacks. None if the store cannot be read."""
+    try:
+        if node.replication is not None:
+            catch_up(node, record)
+        head = node.runtime(record.store_id).peek(progress.head)
+    except (Corrupt, StoreFailed, StoreNotFound):
+        return None
+    finally:
+        if node.reconciler is not None:  # the replica may have been created only for this count
+            node.reconciler.recheck(record.store_id)
+    return max(0, head - (find_shared_position(record, content) or 0))
+
+
+def compare_settings(
+    node: Node, record: Record, restored: Record
+) -> dict[str, tuple[object, object]]:
+    """Return the settings that differ between two stores, each with both values."""
+    now = node.config_of(record)
+    then = node.config_of(restored)
+    values = {
+        name: (getattr(now, name), getattr(then, name)) for name in StoreSettings.__annotations__
+    }
+    values["template"] = record.template, restored.template
+    return {name: pair for name, pair in values.items() if pair[0] != pair[1]}

@@ -1,0 +1,155 @@
+"""Replaces a store with a draft, and moves the old store to the trash.
+
+Outside a cluster, one catalog append records both changes. In a cluster, only a separate removal
+seals the old store's log, so the id is absent for a moment.
+
+Invariants: every acknowledged append is in the new store or in the trash; after an error, the id
+has its old store again, unless it has a new one.
+"""
+
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+from pyesdb.engine.node import reconcile
+from pyesdb.engine.node.catalog import ancestors, first_event
+from pyesdb.engine.node.catalog import catalog as c
+from pyesdb.engine.node.lifecycle import default_store, stores
+from pyesdb.engine.node.lifecycle.handlers import RequestContext
+from pyesdb.engine.node.node import Node
+from pyesdb.engine.node.replicas import files as replica_files
+from pyesdb.model.calls.administration import RecoverStore
+from pyesdb.model.error_text import to_message
+from pyesdb.model.errors import ConflictError, PyesdbError, WrongExpectedVersion
+from pyesdb.runtime.telemetry.log import store_logger as logger
+
+FIELD = "replace"
+"""The field of StoreCreated that says that the store was set back on purpose."""
+TRASH_KEEP_MIN_S = 86_400.0
+_INTRUDERS_MAX = 3
+"""In a cluster, a program may create the id while it is absent. That store is removed, too."""
+_TIMEOUT_S = 15.0
+
+
+class Replacement:
+    """One replacement of the store with an id."""
+
+    def __init__(
+        self, context: RequestContext, store_id: str, check: Callable[[c.Record], None]
+    ) -> None:
+        """`check` raises an error if the id's last store may not be replaced."""
+        self._context = context
+        self._node = context.node
+        self._store_id = store_id
+        self._check = check
+        self._removed: list[c.Record] = []
+        """The stores that this replacement has tried to move to the trash."""
+
+    def run(self, data: dict[str, Any], continues: ancestors.Ancestors) -> None:
+        """Create the store. The arguments are those of `stores.create_from_draft`."""
+        incarnation = None
+        try:
+            while incarnation is None:
+                with suppress(WrongExpectedVersion):  # the id has changed: read the catalog again
+                    incarnation = self._take_step(data, continues)
+            stores.finish_draft(self._node, self._store_id, incarnation)
+        except PyesdbError as error:
+            if not self._recover_old_store():
+                state = (
+                    f" Store {self._store_id!r} was not replaced, and may be in the trash. Repeat "
+                    "the restore, or recover the store."
+                )
+                error.args = (to_message(error) + state,)
+            raise
+
+    def _take_step(self, data: dict[str, Any], continues: ancestors.Ancestors) -> int | None:
+        """Record the new store and return its incarnation, or else prepare for that."""
+        node, store_id = self._node, self._store_id
+        record = node.catalog.get(store_id)
+        if record is not None and not reconcile.matches(node, record):
+            stores.finish_change(node, record)
+            return None
+        old = self._find_old_store(record)
+        if old is not None:
+            self._check(old)
+        if record is not None and record.exists and node.replication is not None:
+            self._remove(record)
+            return None
+        if old is not None:
+            continues = ancestors.add_relatives(continues, old.histories)
+        data = {**data, **ancestors.to_fields(continues), FIELD: True}
+        if old is not None and old.frozen and (old.exists or old.in_trash):
+            data["frozen"] = True
+        creation = stores.build_creation(node, store_id, record, data)
+        if record is not None and record.exists:
+            return self._swap(record, creation)
+        max_stores = None if self._removed else self._context.max_stores
+        return stores.append_new_store(node, store_id, [creation], max_stores)
+
+    def _find_old_store(self, record: c.Record | None) -> c.Record | None:
+        """The store that is set back. It is not one that was created while the id was absent."""
+        for removed in self._node.catalog.trash(self._store_id):
+            if self._removed and removed.incarnation == self._removed[0].incarnation:
+                return removed
+        self._removed.clear()
+        return record
+
+    def _swap(self, record: c.Record, creation: c.Change) -> int | None:
+        node = self._node
+        stores.check_movable(node, record)
+
+        def may_replace() -> bool:
+            self._check(record)  # again under the lock, because a redaction may have begun
+            return True
+
+        keep_s = _choose_trash_keep(node, record)
+        incarnation = default_store.swap(node, record, [creation], _TIMEOUT_S, keep_s, may_replace)
+        if incarnation is not None:
+            self._removed.append(record)
+        return incarnation
+
+    def _remove(self, record: c.Record) -> None:
+        node = self._node
+        if len(self._removed) > _INTRUDERS_MAX:
+            raise ConflictError(
+                f"Another program keeps creating store {record.store_id!r}, so it was not "
+                "replaced. The earlier store is in the trash. Stop that program, remove its store, "
+                "restore the backup without replacing, and rebuild the read models."
+            )
+        stores.check_movable(node, record)
+        replica_files.catch_up(node, record)  # the seal needs a local replica
+        first_event.run_check()  # another node may have created `record` for this very request
+        self._removed.append(record)
+        try:
+            # With the request's id, the removal would count as the success of a resumed request.
+            with first_event.suspend_request():
+                stores.record_removal(node, record, _choose_trash_keep(node, record), purge=False)
+        except WrongExpectedVersion:
+            self._removed.pop()
+            raise
+        node.system.catch_up(_TIMEOUT_S)  # a redaction may have begun before the seal
+
+    def _recover_old_store(self) -> bool:
+        """If the id is left without a store, recover the old one. Returns False if that fails."""
+        node, store_id = self._node, self._store_id
+        if not self._removed:
+            return True
+        try:
+            record = node.catalog.get(store_id)
+            trashed = [removed.incarnation for removed in node.catalog.trash(store_id)]
+            if record and not record.exists and trashed[-1:] == [self._removed[0].incarnation]:
+                is_in_place = node.layout.folder(store_id).exists()
+                with first_event.suspend_request():
+                    context = self._context._replace(max_stores=None)
+                    stores.recover_store(context, RecoverStore(store_id, None))
+                if is_in_place:  # its move has failed, possibly after the seal
+                    reconcile.unseal_in_place(node, store_id, time.monotonic() + _TIMEOUT_S)
+        except PyesdbError as error:
+            logger.error("Store %s cannot be recovered from the trash: %s", store_id, error)
+            return False
+        return True
+
+
+def _choose_trash_keep(node: Node, record: c.Record) -> float:
+    return max(TRASH_KEEP_MIN_S, node.config_of(record).trash_keep)

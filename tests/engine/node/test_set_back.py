@@ -1,0 +1,101 @@
+"""A replacement in a directory: damaged stores, limits, and changes that come in between."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent
+from pyesdb.engine.node import reconcile, redaction
+from pyesdb.engine.node.lifecycle import default_store
+from tests.support.clock import Clock
+
+
+def names(db: pyesdb.Database) -> list[str]:
+    return [event.json()["name"] for event in db.store("shop").read_all()]
+
+
+@pytest.fixture
+def backup(data_dir: Path, tmp_path: Path) -> Path:
+    with pyesdb.open(data_dir, durability="os") as db:
+        shop = db.create_store("shop", allow_redaction=True)
+        shop.append("a", NewEvent("Joined", {"name": "Ada"}))
+        db.backup_store("shop", tmp_path / "shop.backup")
+        shop.append("b", NewEvent("Joined", {"name": "Bob"}))
+    return tmp_path / "shop.backup"
+
+
+@pytest.mark.parametrize("exclusive", [False, True])
+@pytest.mark.parametrize("damage", ["header", "pages", "lost"])
+def test_a_damaged_store_is_replaced(
+    data_dir: Path, backup: Path, damage: str, *, exclusive: bool
+) -> None:
+    file = data_dir / "stores" / "shop" / "store.db"
+    intact = file.read_bytes()[: 4096 if damage == "pages" else 0]
+    file.write_bytes(intact + b"damage" * 20_000)
+    if damage == "lost":
+        shutil.rmtree(file.parent)
+    with pyesdb.open(data_dir, exclusive=exclusive) as db:
+        with pytest.raises((pyesdb.Corrupt, pyesdb.StoreFailed)):
+            names(db)
+        db.restore_backup(backup, replace=True)
+        assert names(db) == ["Ada"]
+        (removed,) = db.trash()
+        assert (removed.bytes > 0) == (damage != "lost")
+
+
+def test_a_replacement_needs_no_room_for_another_store(data_dir: Path, backup: Path) -> None:
+    with pyesdb.open(data_dir, config={"max_stores": 2}) as db:
+        db.restore_backup(backup, replace=True)
+        with pytest.raises(pyesdb.LimitExceeded):
+            db.restore_backup(backup, as_="other", replace=True)
+
+
+def test_a_redaction_just_before_the_lock_is_not_undone(
+    data_dir: Path, backup: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    swap = default_store.swap
+
+    def redact_first(*arguments: Any) -> int | None:
+        db.store("shop").redact(1, data={"name": "***"}, reason="ticket 7")
+        return swap(*arguments)
+
+    monkeypatch.setattr(default_store, "swap", redact_first)
+    with pyesdb.open(data_dir) as db:
+        with pytest.raises(pyesdb.ConflictError, match="redacted"):
+            db.restore_backup(backup, replace=True)
+        assert names(db) == ["***", "Bob"]
+
+
+def test_a_backup_from_the_middle_of_a_redaction_is_refused(
+    data_dir: Path, backup: Path, clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    partial = backup.with_name("partial.backup")
+
+    def back_up(done: int, total: int) -> None:
+        if total / 2 < done < total:
+            db.backup_store("shop", partial)
+            clock.move(seconds=2)
+
+    monkeypatch.setattr(redaction, "STEP_EVENTS", 1)
+    with pyesdb.open(data_dir) as db:
+        shop = db.store("shop")
+        shop.redact(pyesdb.select.everything, data={"name": "***"}, reason="7", on_progress=back_up)
+        with pytest.raises(pyesdb.ConflictError, match="redacted"):
+            db.restore_backup(partial, replace=True)
+
+
+def test_a_freeze_during_the_verification_counts(
+    data_dir: Path, backup: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def freeze(step: str) -> None:
+        if step == "draft proved":
+            db.freeze_store("shop")
+
+    monkeypatch.setattr(reconcile, "hook", freeze)
+    with pyesdb.open(data_dir) as db:
+        assert db.restore_backup(backup, replace=True).info().status == "frozen"

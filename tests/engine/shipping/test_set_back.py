@@ -1,0 +1,112 @@
+"""`restore_store(replace=True)` and `store restore --replace` set a store back to a time."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from datetime import datetime
+
+import pytest
+
+import pyesdb
+from pyesdb import operations
+from pyesdb.engine.node import reconcile
+from pyesdb.server.calls.shared import ServiceOptions
+from tests.support.cli.fixtures import Shell, run_here
+from tests.support.server.tools import Serving
+from tests.support.shipping import Site, texts_in
+
+
+def set_back(site: Site, at: datetime | None, url: str | None = None) -> list[str]:
+    site.clock.move(seconds=10)
+    operations.restore_store(site.db, "acme", at=at, replace=True, url=url)
+    site.shipper.ship()
+    return texts_in(site.db.store("acme"))
+
+
+@pytest.mark.parametrize("has_url", [False, True])
+def test_a_later_time_undoes_the_undo(site: Site, *, has_url: bool) -> None:
+    url = site.url if has_url else None
+    early = site.write("acme", "first")
+    late = site.write("acme", "second")
+    assert set_back(site, early, url) == ["first"]
+    between = site.write("acme", "third")
+    assert set_back(site, late, url) == ["first", "second"]
+    assert set_back(site, between, url) == ["first", "third"]
+
+
+def test_an_append_during_the_restore_reaches_the_bucket(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    early = site.write("acme", "first")
+    times: list[datetime] = []
+
+    def append(step: str) -> None:
+        if step == "draft proved" and not times:
+            times.append(site.write("acme", "second", ship=False))
+            site.clock.move(seconds=10)
+
+    monkeypatch.setattr(reconcile, "hook", append)
+    assert set_back(site, early) == ["first"]
+    assert set_back(site, times[0]) == ["first", "second"]
+
+
+def test_only_a_time_before_a_redaction_is_refused(site: Site) -> None:
+    site.db.create_store("acme", allow_redaction=True)
+    early = site.write("acme", "name")
+    site.clock.move(seconds=10)
+    site.db.store("acme").redact(1, whole_data=b"***", reason="ticket 7")
+    redacted = site.clock.now
+    with pytest.raises(pyesdb.ConflictError, match="redacted"):
+        set_back(site, early)
+    assert site.db.trash() == []
+    assert set_back(site, None) == ["***"]
+    site.write("acme", "later")
+    assert set_back(site, redacted) == ["***"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("target", ["directory", "server"])
+@pytest.mark.parametrize("source", ["own bucket", "url", "file"])
+def test_the_command_counts_the_undone_events(site: Site, source: str, target: str) -> None:
+    early = site.write("acme", "first")
+    site.db.backup_store("acme", file := site.data.with_name("acme.backup"))
+    site.write("acme", "second")
+    site.db.update_store("acme", max_events=7)
+    site.write("acme", "third")
+    words = {
+        "own bucket": ["--store", "acme", "--at", early.isoformat()],
+        "url": ["--store", "acme", "--at", early.isoformat(), "--from", site.url],
+        "file": [str(file)],
+    }[source]
+    token = operations.add_token(site.db, "ops", stores=["*"], may=["admin"])
+    with closing(Serving(site.db, ServiceOptions({}))) as server:
+        url = f"pyesdb://{token}@127.0.0.1:{server.port}"
+        place = ["--url", url] if target == "server" else ["--data", str(site.data)]
+        command = ["store", "restore", *words, "--replace", *place]
+        (plan,) = run_here(*command, "--dry-run", "--json").documents
+        assert (plan["undone"], plan["settings"]) == (2, {"max_events": None})
+        answer = run_here(*command, "--dry-run")
+        assert "undoes 2 events. The setting max_events goes back from 7 to none." in answer.out
+        assert "consumers repeat" in answer.err
+        assert site.db.trash() == []
+        assert not list((site.data / "drafts").iterdir())
+        answer = run_here(*command, "--yes")
+        assert (answer.code, answer.err.count("consumers repeat")) == (0, 1), answer
+        assert texts_in(site.db.store("acme")) == ["first"]
+        (plan,) = run_here(*command, "--dry-run", "--json").documents
+        assert (plan["undone"], plan["settings"]) == (0, {})
+
+
+def test_a_dry_run_is_refused_like_the_restore(site: Site) -> None:
+    site.write("acme", "first")
+    site.write("other", "foreign")
+    command = "store", "restore", "--store", "other", "--as", "acme", "--replace"
+    for option in "--dry-run", "--yes":
+        answer = run_here(*command, option, "--data", str(site.data))
+        assert answer.code != 0
+        assert "shares no history" in answer.err
+
+
+def test_only_one_store_can_be_replaced(site: Site) -> None:
+    answer = Shell(site.data)("store", "restore", "--from", site.url, "--replace", code=2)
+    assert "--replace needs PATH or --store" in answer.err
