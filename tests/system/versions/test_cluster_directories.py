@@ -26,7 +26,7 @@ from tests.support.kurrent.overlapping import post_numbers
 from tests.support.server.api import Shop, ok, positions, problem
 from tests.support.server.http import http_client
 from tests.support.versions.fixtures import BEFORE_THIS_FORMAT, LATEST, Sources, Start, rare, slow
-from tests.support.waiting import reaches, until
+from tests.support.waiting import equals, reaches, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("program"), pytest.mark.timeout(400)]
 
@@ -208,8 +208,9 @@ def test_a_release_is_upgraded_node_by_node_under_load(cluster: Mixed, release: 
             cluster.run(version, name)
             cluster.write(f"with-{version}-{name}")
             wait_for_appends(writer)
-        if is_older_format:
-            assert run_here("cluster", "upgrade", "--url", cluster.url("b")).code == 4
+        if is_older_format:  # the command is unavailable until b has heard from the restarted c
+            upgrade = "cluster", "upgrade", "--url", cluster.url("b")
+            until(lambda: equals(run_here(*upgrade).code, 4))
         cluster.run("today", "a")
         assert cluster.machine() == before
         cluster.wait_for("upgrade")
