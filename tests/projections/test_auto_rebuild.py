@@ -17,6 +17,7 @@ from pyesdb.projections import (
 from pyesdb.projections.drivers.postgres import PostgresModel
 from pyesdb.projections.transactions.checks import CheckpointChecks
 from pyesdb.worker import AsyncWorker, Worker
+from pyesdb.worker.scheduling.rebuild_shares import Rebuild
 from tests.support.projections.incidents import (
     CLEAR_INCIDENTS,
     CLEAR_NOTES,
@@ -76,16 +77,20 @@ def test_without_the_option_a_gap_names_it(lite: Kit) -> None:
     assert count_notes(lite) == 1
 
 
-def test_a_store_with_new_events_goes_first(workers: Workers) -> None:
+def test_a_store_asks_for_its_rebuild_and_is_urgent_if_it_has_new_events(workers: Workers) -> None:
     old, new = workers.new(), workers.new(automatic(workers.kit))
     old.start("ab")
     old.finish(old.append("a", 1), old.append("b", 1))
     built = "SELECT built FROM pyesdb_checkpoint ORDER BY store"
-    assert new.run(new.change("a"))[0].wait_s == 0
-    new.finish(new.append("b", 1))
+    results: Any = new.run(new.change("a"), new.append("b", 1))
+    assert [(result.wait_s, result.model.is_urgent) for result in results] == [
+        (0, False),
+        (0, True),
+    ]
+    assert new.run(new.change("b"), may_rebuild=False)[0].wait_s == 0
+    assert workers.kit.rows(built) == [(0,), (0,)]
+    new.finish(new.change("b"))
     assert workers.kit.rows(built) == [(0,), (2,)]
-    new.finish(new.change("a"))
-    assert workers.kit.rows(built) == [(2,), (2,)]
 
 
 @DATABASES
@@ -344,7 +349,7 @@ def test_only_a_store_with_loaded_rows_leaves_the_shared_turn(workers: Workers) 
     turns.start("ab")
     kit.change("INSERT INTO totals VALUES ('a', 'a', 7, 1)")  # after its checkpoint was created
     loaded, new = turns.run(turns.append("a", 7), turns.append("b", 1))
-    assert (loaded.model, loaded.wait_s, new.position) == (None, 0, 1)
+    assert (type(loaded.model), loaded.wait_s, new.position) == (Rebuild, 0, 1)
     turns.finish(turns.change("a"))
     assert kit.totals() == {"a": (7, 1), "b": (1, 1)}
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack
 from dataclasses import replace
+from functools import partial
 from math import inf
 from pathlib import Path
 from typing import Any
@@ -74,8 +75,12 @@ class Turns:
         head = self.kit.call(store.append, store_id, events).position
         return self.change(store_id, head - len(numbers))
 
-    def run(self, *changes: StoreChange, turn_s: float = 600) -> list[TurnResult]:
-        return self.call(self.turns.run, self.plan, self.with_records(changes), turn_s)
+    def run(
+        self, *changes: StoreChange, turn_s: float = 600, may_rebuild: bool = True
+    ) -> list[TurnResult]:
+        """Run one turn. As in a worker, only a turn of one store may rebuild."""
+        run = partial(self.turns.run, may_rebuild=may_rebuild and len(changes) == 1)
+        return self.call(run, self.plan, self.with_records(changes), turn_s)
 
     def progress(self, store_id: str) -> StoreProgress:
         """The record that the store's job would own."""

@@ -4,7 +4,7 @@ import logging
 from typing import Any, cast
 
 import pyesdb
-from pyesdb.projections.checkpoints.checkpoint import CheckpointRow
+from pyesdb.projections.checkpoints.checkpoint import CheckpointRow, Layout
 from pyesdb.projections.checkpoints.failures import describe_error
 from pyesdb.projections.errors import RebuildRefused
 from pyesdb.projections.many_stores.store_turn import StoreTurn
@@ -17,20 +17,16 @@ log = logging.getLogger(__name__)
 
 
 class RebuildStep:
-    """Rebuilds a store in a turn of its own. Its checkpoint is taken over afterwards."""
+    """Rebuilds a store in a turn of its own."""
 
     def __init__(self, context: TurnContext, store: StoreTurn) -> None:
         self._context = context
         self._store = store
 
-    async def run(self, *, is_shared: bool) -> None:
-        """`is_shared`: the turn has other stores, which must not wait for a rebuild."""
+    async def run(self) -> None:
+        """Run the ordinary atomic rebuild, which checks again under its lock that it is due."""
         store = self._store
         row = cast("CheckpointRow", store.row)
-        is_quiet = row.position >= store.change.head
-        if is_shared or (is_quiet and not store.progress.has_yielded):
-            store.postpone_rebuild()
-            return
         checks = CheckpointChecks(self._context.declared, store.id)
         store.refuse(await checks.find_lost_events(store.origin, row))
         try:
@@ -45,16 +41,28 @@ class RebuildStep:
         except pyesdb.Ended:
             if not self._context.is_stopped():
                 raise
+        else:
+            if self._context.layout is Layout.COMPLETE:  # or the rebuild may have added columns
+                store.on_rebuilt()
+                return
         store.require_setup()
 
     async def _rebuild(self) -> None:
         context = self._context
-        setups = context.setups
-        declared = context.declared.unattended(context.projection.peers)
-        # a Projection or an AsyncProjection, like the store
-        projection: Any = declared.resuming() if setups.done_for else declared
+        peers = context.projection.peers
+        projection: Any  # a Projection or an AsyncProjection, like the store
+        if has_set_up := context.setups.done_for is not None:
+            projection = context.declared.unattended(peers).resuming()
+        else:  # `setup` has failed on the previous tables, which `reset` may replace
+            projection = context.declared.unattended(peers, self._on_set_up)
         projector = projection.projector(self._store.change.open_store(), context.target)
         context.rebuilder = projector
-        if not context.is_stopped():  # checked after the line above, so that no stop is missed
-            await result_of(projector.rebuild())
-            setups.on_success(self._store.id)
+        if context.is_stopped():  # checked after the line above, so that no stop is missed
+            raise RebuildNotDueError
+        await result_of(projector.rebuild())
+        if not has_set_up:
+            self._on_set_up()
+
+    def _on_set_up(self) -> None:
+        """Record a `setup` that the rebuild has committed. Its effects are not known."""
+        self._context.setups.on_success(self._store.id, may_have_written=True)

@@ -70,8 +70,10 @@ class StoreProgress:
     """If the checkpoint is lower, the read model has gone back."""
     idle_factor: int = 1
     """Multiplies `timeouts.IDLE_S` after PostgreSQL has ended a slow handler's transaction."""
-    has_yielded: bool = False
-    """Whether its rebuild has waited a turn for the stores that have new events."""
+    has_skipped_setup: bool = False
+    """Whether its checkpoint was created without `setup`, which a lock had blocked."""
+    awaits_setup: bool = False
+    """Whether a batch has failed after that. The store then continues only after `setup`."""
     refusal: str = ""
     """Why its rebuild for this version was rolled back. This worker does not try it again."""
 
@@ -142,5 +144,6 @@ class StoreProgress:
         self.lost_row = None
         self.highest_position = 0
         self.idle_factor = 1
-        self.has_yielded = False
+        self.has_skipped_setup = False
+        self.awaits_setup = False
         self.refusal = ""

@@ -19,10 +19,12 @@ Only `StoreTurn` assigns a step. The code that runs a step calls the method for 
                      its handlers delay other stores         postpone_slow     POSTPONED
     5 CHECK_HEAD, 6 CHECK_EVENT
                      the store has the events                on_checked        3, 4 or DONE
-    7 REBUILD        it needs a turn of its own              postpone_rebuild  POSTPONED
-                     it has committed, or was refused        require_setup     1
+    7 REBUILD        the schedule has not admitted it        postpone_rebuild  AWAITS_REBUILD
+                     it has committed                        on_rebuilt        2
+                     it was refused, or no longer due        require_setup     1
     any step         a lock is taken                         on_busy           BUSY
                      an error                                fail              FAILED
+                     ... in 4 or 7, after a skipped `setup`  fail              1
 
 "By the position" is DONE at the head, 5 past the head, 4 if the next events are in memory, and
 else 3. Step 6 comes first if the last handled event is not verified yet.
@@ -82,10 +84,11 @@ class Step(Enum):
     """The node that was read does not have the head yet."""
     POSTPONED = auto()
     """The store would delay the other stores, and needs its own turn."""
+    AWAITS_REBUILD = auto()
     FAILED = auto()
 
 
-FINAL_STEPS = Step.DONE, Step.BUSY, Step.LAGGING, Step.POSTPONED, Step.FAILED
+FINAL_STEPS = Step.DONE, Step.BUSY, Step.LAGGING, Step.POSTPONED, Step.AWAITS_REBUILD, Step.FAILED
 _FAILURE_KINDS: dict[Step, FailureKind] = {
     Step.TAKE_OVER: "setup",
     Step.PROJECT: "events",
@@ -243,10 +246,15 @@ class StoreTurn:
         self.step = Step.REBUILD
 
     def postpone_rebuild(self) -> None:
-        """End the turn, and ask for a turn without other stores."""
-        self.is_alone = True
-        self.progress.has_yielded = True
-        self.step = Step.POSTPONED
+        """End the turn, and ask for a turn that may rebuild."""
+        self.step = Step.AWAITS_REBUILD
+
+    def on_rebuilt(self) -> None:
+        """Continue after a rebuild, which has taken over the checkpoint for this release."""
+        self.progress.is_set_up = True
+        self.progress.position = None
+        self.progress.gap_check = None
+        self.step = Step.READ_CHECKPOINT
 
     def postpone_slow(self) -> None:
         """End the turn, and share no turn until a batch has been quick."""
@@ -261,7 +269,12 @@ class StoreTurn:
         self.step = Step.BUSY
 
     def fail(self, error: Error) -> None:
-        """End this store's turn with an error."""
+        """End this store's turn with an error, unless a skipped `setup` may be its cause."""
+        if self.progress.has_skipped_setup and self.step in (Step.PROJECT, Step.REBUILD):
+            self.progress.has_skipped_setup = False
+            self.progress.awaits_setup = True
+            self.require_setup()
+            return
         if is_worth_recording(error):
             self.failure_kind = _FAILURE_KINDS.get(self.step)
         self.error = error

@@ -13,6 +13,7 @@ from pyesdb.projections.many_stores.turn_context import TurnContext
 from pyesdb.projections.read_models.interface import is_lock_timeout, is_retryable_conflict
 from pyesdb.projections.rebuilds.automatic import is_outdated
 from pyesdb.projections.transactions.checks import CheckpointChecks
+from pyesdb.projections.transactions.setups import has_written
 from pyesdb.projections.transactions.takeover import Takeover
 
 
@@ -25,7 +26,10 @@ class TakeoverStep:
         self._checks = CheckpointChecks(context.declared, store.id)
         self._setups = context.setups
         self._needs_setup = False
-        """Whether the open transaction runs `setup`."""
+        """Whether the open transaction must run `setup`."""
+        self._may_skip_setup = False
+        self._skips_setup = False
+        """Whether that transaction may do without `setup`, and whether it does."""
 
     async def run(self) -> None:
         """The gap check holds no lock. If the other release continues, a later step checks more."""
@@ -33,12 +37,33 @@ class TakeoverStep:
         store = self._store
         if self._setups.done_for is None and time.monotonic() < self._setups.not_before:
             context.leave_busy(store, None)
+        elif self._expects_outdated() and await context.transact(self._find_outdated):
+            pass
         elif (row := await self._try_to_take()) is not None:
             if await self._check_gap(row):
                 await self._try_to_take()
             context.has_progressed = True
         elif store.step is Step.DONE:
             context.has_progressed = True
+
+    def _expects_outdated(self) -> bool:
+        """Whether one statement will probably show that the rebuild replaces this step."""
+        is_set_up = self._setups.done_for is not None
+        is_refused = bool(self._store.progress.refusal)
+        return self._context.projection.expects_outdated and is_set_up and not is_refused
+
+    async def _find_outdated(self, opened: OpenModel) -> bool:
+        """Return whether the step has ended, because the store is outdated or locked."""
+        context = self._context
+        store = self._store
+        locked = await opened.lock(context.name, [store.id], context.is_overdue)
+        if locked.busy:
+            context.accept(store, locked)
+            return True
+        if opened.checkpoints.layout is not Layout.COMPLETE:  # columns may have been added since
+            return False
+        context.record_row(store, locked.rows.get(store.id))
+        return self._plan_rebuild()
 
     async def _check_gap(self, row: CheckpointRow) -> bool:
         """Check the events that the other release has passed. Returns False if some remain."""
@@ -59,21 +84,29 @@ class TakeoverStep:
         except Exception as error:
             if not (is_lock_timeout(error) or is_retryable_conflict(error)):
                 raise
-            self._setups.on_timeout(self._context.name)
-            self._context.leave_busy(self._store, None)
-            return None
+        if self._may_skip_setup and not self._skips_setup:
+            self._setups.on_skipped()
+            self._skips_setup = True
+            return await self._try_to_take()
+        self._setups.on_timeout(self._context.name)
+        self._context.leave_busy(self._store, None)
+        return None
 
     async def _lock_and_take(self, opened: OpenModel) -> CheckpointRow | None:
         context = self._context
         store = self._store
         if not await self._lock(opened):
             return None
-        if self._plan_rebuild():  # before `setup`, which may need the new tables
-            return None
         checkpoint = context.open_checkpoint(opened, store.id)
         selection = context.projection.selection
         takeover = Takeover(context.declared, selection, checkpoint, store.progress.history)
+        if self._is_outdated():
+            if self._needs_setup:
+                await self._set_up_for_rebuilds(opened, takeover)
+            self._plan_rebuild()
+            return None
         row = await self._set_up(opened, takeover)
+        may_have_written = await self._may_have_written(opened)
         row = await self._record_refusal(checkpoint, row)
         has_gap = self._may_have_gap(row)
         if not has_gap and not context.is_current(row):
@@ -82,7 +115,7 @@ class TakeoverStep:
             return None
         store.on_set_up(row)
         if self._needs_setup:
-            self._setups.on_success(store.id)
+            self._on_setup_committed(may_have_written=may_have_written)
         if self._plan_rebuild():  # the checkpoint has moved to a restored store's history
             return None
         if has_gap:
@@ -96,6 +129,7 @@ class TakeoverStep:
         store = self._store
         locked = await opened.lock_store(context.name, store.id, context.is_overdue)
         self._needs_setup = False
+        self._may_skip_setup = False
         if not locked.busy:
             if not store.progress.is_set_up:  # before the row's lock: this may alter the table
                 self._needs_setup = await self._prepare_setup(opened)
@@ -121,18 +155,56 @@ class TakeoverStep:
             await checkpoint.lock_schema()
         opened.checkpoints.layout = Layout.POSITIONS  # the table may be gone
         rows = await opened.checkpoints.read(checkpoint.name, [store_id, done_for or store_id])
-        if store_id in rows and done_for in rows:
+        is_new = store_id not in rows or self._store.progress.awaits_setup
+        if not is_new and done_for in rows:
             return False
         await checkpoint.lock_schema()  # another turn may finish its attempt meanwhile
-        if store_id in rows and setups.done_for not in (done_for, None):
+        if not is_new and setups.done_for not in (done_for, None):
             return False
-        if time.monotonic() < setups.not_before:
+        self._may_skip_setup = done_for in rows and self._is_setup_optional()
+        self._skips_setup = self._may_skip_setup and (self._skips_setup or setups.is_blocked())
+        if time.monotonic() < setups.not_before and not self._skips_setup:
             raise ModelInUseError
-        await setups.limit_waits(opened.model)
+        await setups.limit_waits(opened.model, may_skip=self._may_skip_setup)
         await checkpoint.create_table(self._context.declared.version)
         return True
 
-    async def _set_up(self, opened: OpenModel, takeover: Takeover) -> CheckpointRow:
+    def _is_setup_optional(self) -> bool:
+        """Whether a new store may try its batches without a `setup` that has succeeded before."""
+        return not (self._setups.may_have_written or self._store.progress.awaits_setup)
+
+    async def _may_have_written(self, opened: OpenModel) -> bool:
+        """Whether this transaction's `setup` may have changed a row or created a table."""
+        if not self._needs_setup or self._skips_setup:
+            return False
+        if opened.model.dialect.has_one_writer:  # its lock would also block the batches
+            return True
+        if self._context.declared.setup_hook is None:
+            return False
+        return self._setups.may_have_written or await has_written(opened.model)
+
+    def _on_setup_committed(self, *, may_have_written: bool) -> None:
+        progress = self._store.progress
+        progress.has_skipped_setup = self._skips_setup
+        if not self._skips_setup:
+            progress.awaits_setup = False
+            self._setups.on_success(self._store.id, may_have_written=may_have_written)
+
+    async def _set_up_for_rebuilds(self, opened: OpenModel, takeover: Takeover) -> None:
+        """Commit `setup` before any rebuild holds locks, so that no rebuild has to run it.
+
+        If it fails on the previous tables, the rebuild runs it after `reset`.
+        """
+        await self._set_up(opened, takeover, rebuilding=True)
+        if takeover.setup_error is not None:
+            return
+        may_have_written = await self._may_have_written(opened)
+        if await opened.commit(self._context.is_stopped):
+            self._on_setup_committed(may_have_written=may_have_written)
+
+    async def _set_up(
+        self, opened: OpenModel, takeover: Takeover, *, rebuilding: bool = False
+    ) -> CheckpointRow:
         """Run `setup` if it is needed, and create the row or check its history."""
         context = self._context
         store = self._store
@@ -140,7 +212,9 @@ class TakeoverStep:
             store.row,
             store.change.head,
             needs_setup=self._needs_setup,
+            rebuilding=rebuilding,
             lost_row=store.progress.lost_row,
+            skips_hook=self._skips_setup,
         )
         if isinstance(row, CheckpointsLost):
             await opened.commit(context.is_stopped)
@@ -166,12 +240,17 @@ class TakeoverStep:
         after = self._store.progress.get_gapless_position(row.release)
         return bool(self._checks.find_candidates(row.release, after, row.position))
 
+    def _is_outdated(self) -> bool:
+        """Whether a lower version has built the store's rows, and this worker rebuilds them."""
+        progress = self._store.progress
+        if progress.refusal:
+            return False
+        return is_outdated(self._context.declared, self._store.row, progress.history)
+
     def _plan_rebuild(self) -> bool:
-        """Return whether a lower version has built the store's rows, which are rebuilt next."""
-        store = self._store
-        if store.progress.refusal:
-            return False
-        if not is_outdated(self._context.declared, store.row, store.progress.history):
-            return False
-        store.on_outdated()
-        return True
+        """Return whether the store is outdated. If so, it is rebuilt next."""
+        needs_rebuild = self._is_outdated()
+        self._context.projection.expects_outdated = needs_rebuild
+        if needs_rebuild:
+            self._store.on_outdated()
+        return needs_rebuild

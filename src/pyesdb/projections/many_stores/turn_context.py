@@ -43,6 +43,8 @@ class TurnContext:
         self._deadline = time.monotonic() + turn_s
         self.opened: OpenModel | None = None
         """The connection of the current step's last transaction."""
+        self.layout = Layout.POSITIONS
+        """The table's columns when this turn last read a checkpoint."""
         self.idle_factor = 1
         """See `StoreProgress.idle_factor`. It applies to the current step."""
         self.has_new_losses = False
@@ -97,6 +99,8 @@ class TurnContext:
         """Cache a checkpoint that was just read, and notice if it has gone back."""
         progress = store.progress
         store.row = row
+        if self.opened is not None:
+            self.layout = self.opened.checkpoints.layout
         progress.built = row.built if row else None
         progress.losses = row.losses if row else NO_LOSSES
         if (row.position if row else 0) < progress.highest_position:

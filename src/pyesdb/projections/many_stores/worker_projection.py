@@ -25,11 +25,8 @@ class WorkerProjection:
         self.separate_until: dict[ModelKey, float] = {}
         """The read models in which a shared transaction has deadlocked; see `SEPARATE_S`."""
         self.setups: dict[ModelKey, SetupAttempts] = {}
-
-    def leave_model(self, key: ModelKey, store_id: str) -> None:
-        """Forget a read model's `setup` if it ran for this store, which no longer uses it."""
-        if (attempts := self.setups.get(key)) and attempts.done_for in (None, store_id):
-            self.setups.pop(key, None)
+        self.expects_outdated = False
+        """Whether the last store that was taken over needed a rebuild, as after a deploy."""
 
     def handles(self, event: pyesdb.RecordedEvent) -> bool:
         """Whether a follower would return the event, and the event has a handler."""

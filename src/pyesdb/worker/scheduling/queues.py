@@ -9,9 +9,12 @@ from collections.abc import Callable, Hashable, Iterator, Mapping
 from itertools import islice
 from typing import Generic, TypeVar
 
+from pyesdb.worker.scheduling.rebuild_shares import Rebuild, RebuildShares
+
 J = TypeVar("J")
 Model = Hashable | None
-"""Identifies a read model in which several stores can share a turn. None: a job works alone."""
+"""Identifies a read model in which several stores can share a turn. With None or a `Rebuild`, a
+job works alone."""
 
 CONSUMERS = None
 """The group of all consumers. The group of a projection identifies its read model."""
@@ -34,6 +37,8 @@ class ThreadShares:
         self._consumer_count = list(groups.values()).count(CONSUMERS)
         self._consumer_threads: dict[str, int] = {}
         """The threads of each consumer that has any."""
+        reserved = min(len(self._busy_threads) - 1, threads // 2)
+        self._rebuilds = RebuildShares(threads - reserved)
 
     def add(self, name: str, threads: int, model: Model = None) -> None:
         """Record that a plan has taken (1) or released (-1) a thread."""
@@ -42,11 +47,15 @@ class ThreadShares:
             own := self._consumer_threads.pop(name, 0) + threads
         ):
             self._consumer_threads[name] = own
-        if model is not None and (turns := self._model_turns.pop(model, 0) + threads):
+        if isinstance(model, Rebuild):
+            self._rebuilds.add(model, threads)
+        elif model is not None and (turns := self._model_turns.pop(model, 0) + threads):
             self._model_turns[model] = turns
 
     def allows_model(self, model: Model) -> bool:
         """Whether a read model can run another turn. If not, its stores wait and share a turn."""
+        if isinstance(model, Rebuild):
+            return self._rebuilds.allows(model)
         turns = self._model_turns.get(model) if model is not None else None
         return turns is None or turns < self._max_turns(model)
 
@@ -123,7 +132,8 @@ class FairQueue(Generic[J]):
         self._order.remove(name)
         self._order.append(name)
         self._by_plan[name].move_to_end(model)
-        jobs = list(islice(self._by_plan[name][model], 1 if model is None else count))
+        is_alone = model is None or isinstance(model, Rebuild)
+        jobs = list(islice(self._by_plan[name][model], 1 if is_alone else count))
         for job in jobs:
             self.discard(job)
         return jobs

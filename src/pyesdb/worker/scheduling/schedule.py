@@ -12,6 +12,7 @@ Invariants:
 import heapq
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Hashable, Iterable
+from dataclasses import replace
 from datetime import timedelta
 from itertools import count, islice
 from math import inf
@@ -24,6 +25,7 @@ from pyesdb.projections.many_stores.store_progress import StoreProgress
 from pyesdb.worker.declaration import Plan, ProjectionPlan
 from pyesdb.worker.jobs.state import ActiveTurn, ConsumerJob, Job, ProjectionJob, Tenant
 from pyesdb.worker.scheduling.queues import CONSUMERS, FairQueue, ThreadShares
+from pyesdb.worker.scheduling.rebuild_shares import Rebuild
 from pyesdb.worker.status import Loss, Turn, WorkerStatus
 
 TURN_S = 0.1
@@ -193,8 +195,12 @@ class Schedule:
                 del self._unavailable[next(iter(self._unavailable))]
         for job in tenant.jobs:
             job.due, job.has_new_work = inf, True
-            if not job.is_running:
-                self._queue(job, self._fresh)
+            if job.is_running:
+                continue
+            if isinstance(job.model, Rebuild):  # the last turn must not wait for other rebuilds
+                self._fresh.discard(job)
+                job.model = None
+            self._queue(job, self._fresh)
 
     def add_work(self, jobs: Iterable[Job], now: float) -> None:
         """Queue jobs that have new events from the feed, or that must poll."""
@@ -229,6 +235,8 @@ class Schedule:
         self._backlog.discard(job)
         self._scan.discard(job)
         job.is_scanning = queue is self._scan
+        if queue is self._fresh and isinstance(job.model, Rebuild):
+            job.model = replace(job.model, is_urgent=True)
         queue.add(job, job.plan.name, job.model, first=first)
 
     # -- turns
@@ -286,7 +294,9 @@ class Schedule:
                 job.lags_since = start if job.has_new_work else inf
             # A locked read model must not move the whole scan ahead of the changed stores.
             job.is_scanning &= due <= now or blocked
-            if due <= now:
+            if isinstance(job.model, Rebuild) and (job.model.is_urgent or job.has_new_work):
+                self._queue(job, self._fresh)
+            elif due <= now:
                 self._queue(job, self._scan if job.is_scanning else self._backlog)
             elif job.has_new_work and (job.tenant.is_removed or not paused):
                 self._queue(job, self._fresh)
