@@ -16,6 +16,7 @@ import pyesdb
 from pyesdb import Append, Decider, NewEvent, StreamState, select
 from pyesdb.engine.store.reading import answers
 from pyesdb.engine.store.runtime import StoreRuntime
+from pyesdb.model.calls.queries import LoadStream
 from tests.support.contract.shop import SEATS, Seats, Sold, SoldOut, next_seat, seat_types
 from tests.support.contract.tools import everything, named, types, versions
 
@@ -875,6 +876,15 @@ def test_no_snapshot_is_stored_for_a_stream_that_was_deleted_during_the_decision
     assert own_store.handle(SEATS, "s", lambda s: None, snapshot_every=1).state == Seats([2])
 
 
+@pytest.fixture(params=[False, True], ids=["one query", "older server"])
+def is_older_server(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> bool:
+    """If True, the store refuses `LoadStream`."""
+    if request.param:
+        monkeypatch.delitem(answers._ANSWERS, LoadStream)
+        monkeypatch.setattr("pyesdb.api.state_loading._older_until", {})
+    return request.param
+
+
 def behind_the_look(monkeypatch: pytest.MonkeyPatch, meddle: Callable[[], Any]) -> None:
     """Something happens once, when the snapshot of a load is known and its events are not."""
     asked, left = answers.snapshot_to_load, [1]
@@ -895,7 +905,7 @@ def behind_the_look(monkeypatch: pytest.MonkeyPatch, meddle: Callable[[], Any]) 
 )
 @pytest.mark.usefixtures("no_quick_queries")
 def test_a_snapshot_from_before_a_deletion_is_not_combined_with_later_events(
-    own_store: Any, rival: Any, monkeypatch: pytest.MonkeyPatch
+    own_store: Any, rival: Any, monkeypatch: pytest.MonkeyPatch, is_older_server: bool
 ) -> None:
     own_store.append("s", [sold(0), sold(1)])
     own_store.handle(SEATS, "s", lambda seats: None, snapshot_every=1)
@@ -914,31 +924,31 @@ def test_a_snapshot_from_before_a_deletion_is_not_combined_with_later_events(
     reason="it patches or inspects the engine in this process, which does not own the store",
 )
 @pytest.mark.usefixtures("no_quick_queries")
-def test_a_snapshot_is_not_used_if_later_events_are_truncated_during_the_load(
-    own_store: Any, rival: Any, monkeypatch: pytest.MonkeyPatch
+def test_a_truncation_during_the_load_leaves_no_gap_after_the_snapshot(
+    own_store: Any, rival: Any, monkeypatch: pytest.MonkeyPatch, is_older_server: bool
 ) -> None:
     own_store.append("s", [sold(0), sold(1)])
     own_store.handle(SEATS, "s", lambda seats: None, snapshot_every=1)
     own_store.append("s", [sold(n) for n in range(2, 6)])
     behind_the_look(monkeypatch, lambda: rival.truncate_stream("s", before_version=4))
     handled = own_store.handle(SEATS, "s", lambda seats: None, snapshot_every=9)
-    assert handled.state == Seats([4, 5])
+    assert handled.state == Seats([4, 5] if is_older_server else [0, 1, 2, 3, 4, 5])
 
 
 def test_a_load_that_a_scavenge_interrupts_starts_again(own_store: Any, rival: Any) -> None:
-    own_store.append("s", [sold(n) for n in range(300)])
+    own_store.append("s", [sold(n) for n in range(1300)])
     left = [1]
 
     def meddled(seats: Seats, event: Any) -> Seats:
         if left:
             left.pop()
-            rival.truncate_stream("s", before_version=200)
-            assert rival.scavenge().events == 200
+            rival.truncate_stream("s", before_version=1200)
+            assert rival.scavenge().events == 1200
         return SEATS.evolve(seats, event)
 
     decider = Decider(initial=Seats, evolve=meddled)
     handled = own_store.handle(decider, "s", lambda seats: None)
-    assert handled.state == Seats(list(range(200, 300)))
+    assert handled.state == Seats(list(range(1200, 1300)))
 
 
 def hidden_by_count(store: Any) -> None:

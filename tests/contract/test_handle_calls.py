@@ -12,6 +12,8 @@ import pytest
 from pyesdb import Append, Decider, NewEvent, select
 from pyesdb.api.aio.store import AsyncStore
 from pyesdb.api.sync.store import Store
+from pyesdb.client.store import AsyncRemoteStore, SyncRemoteStore
+from pyesdb.embedded.store import EmbeddedStore
 from pyesdb.engine.store.writing import batch, proposer
 from pyesdb.model.commands import AppendEvents
 from tests.support.contract.shop import Renamed, versioned
@@ -69,7 +71,7 @@ def test_handle_needs_one_read_and_one_append_and_returns_the_current_state(
         own_store.append("elsewhere", NewEvent("Other"))
         calls.clear()
         state = own_store.handle(EVENTS, target, lambda _: decision()).state
-        assert calls == ["read" if target == "s" else "read_all", "_submit"]
+        assert calls == ["_ask" if target == "s" else "read_all", "_submit"]
         assert state == own_store.state(EVENTS, target).state
         assert bool(state) == (decision is not list)
 
@@ -80,7 +82,7 @@ def test_context_metadata_costs_no_extra_call(
 ) -> None:
     store = db.store(own_store.id, metadata={"user": "ada", "by": "default"})
     state = store.handle(EVENTS, target, lambda _: interleaved()).state
-    assert calls == ["read" if target == "s" else "read_all", "_submit"]
+    assert calls == ["_ask" if target == "s" else "read_all", "_submit"]
     assert state == own_store.state(EVENTS, target).state
     assert {event.metadata["user"] for event in state} == {"ada"}
 
@@ -90,7 +92,7 @@ def test_registered_types_are_decoded_and_upcast(db: Any, own_store: Any, calls:
     own_store.append("s", NewEvent("Paid", {"amount": 2}))
     calls.clear()
     state = typed.handle(EVENTS, "s", lambda _: [Renamed(5, "EUR"), NewEvent("Unknown")]).state
-    assert calls == ["read", "_submit"]
+    assert calls == ["_ask", "_submit"]
     assert state[:2] == (Renamed(200, "CHF"), Renamed(5, "EUR"))
     assert state == typed.state(EVENTS, "s").state
 
@@ -164,3 +166,41 @@ def test_the_returned_state_includes_the_stored_traceparent(
         state = store.handle(EVENTS, "s", lambda _: various()).state
     assert all("traceparent" in event.metadata for event in state)
     assert state == store.state(EVENTS, "s").state
+
+
+MEGABYTE = 1_048_300
+COUNTER = Decider(initial=int, evolve=lambda count, _: count + 1, complete=True)
+
+
+@pytest.mark.parametrize(
+    ("count", "interval"), [(0, 9), (5, 9), (500, 9), (500, 1000), (500, None)], ids=str
+)
+def test_a_load_is_one_query(
+    own_store: Any, calls: list[str], monkeypatch: pytest.MonkeyPatch, count: int, interval: Any
+) -> None:
+    if count:
+        own_store.append("s", [NewEvent("E", {"n": number}) for number in range(count)])
+        own_store.handle(COUNTER, "s", lambda _: None, snapshot_every=interval)
+    for backend in EmbeddedStore, SyncRemoteStore, AsyncRemoteStore:
+        monkeypatch.delattr(backend, "resume")
+    calls.clear()
+    assert own_store.state(COUNTER, "s").state == count
+    own_store.handle(COUNTER, "s", lambda _: NewEvent("E"), snapshot_every=interval)
+    assert calls == ["_ask", "_ask", "_submit"]
+
+
+@pytest.mark.parametrize(
+    ("state_bytes", "sizes"),
+    [(10, [MEGABYTE] * 9), (10, [10] * 70 + [MEGABYTE] * 9), (4_194_000, [MEGABYTE] * 5)],
+    ids=["large events", "small events first", "large snapshot"],
+)
+def test_a_load_may_exceed_one_message(own_store: Any, state_bytes: int, sizes: list[int]) -> None:
+    def evolve(state: str, event: Any) -> str:
+        return f"{state} {len(event.data)}" if state else "x" * state_bytes
+
+    decider = Decider(initial=str, evolve=evolve)
+    own_store.handle(decider, "s", lambda _: NewEvent("E"), snapshot_every=1)
+    assert len(own_store.list_snapshots()) == 1
+    for size in sizes:
+        own_store.append("s", NewEvent("E", bytes(size)))
+    assert own_store.state(decider, "s").state.split()[1:] == list(map(str, sizes))

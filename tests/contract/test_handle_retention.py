@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from pyesdb import Decider, IncompleteState, RequestError, select
-from pyesdb.api.handling import DecisionRunner
+from pyesdb.api.state_loading import StateLoader
 from pyesdb.deciders.retention import RetentionCheck
 from tests.support.contract.tools import new_events, one
 
@@ -99,7 +99,7 @@ def test_only_a_truncated_stream_is_checked_and_only_once(
     checked: list[object] = []
     monkeypatch.setattr(RetentionCheck, "warn_if_limited", lambda *args: checked.append(args))
     with monkeypatch.context() as patch:
-        patch.delattr(DecisionRunner, "_check_retention")
+        patch.delattr(StateLoader, "_check_retention")
         for _ in range(2):
             own_store.handle(counter, STREAM, lambda _: one())
     own_store.truncate_stream(STREAM, before_version=1)
@@ -174,3 +174,36 @@ def test_a_snapshot_completes_the_current_state_but_no_earlier_one(db: Any) -> N
     assert store.state(complete, STREAM).state == 8
     with pytest.raises(IncompleteState, match="An earlier state"):
         store.state(complete, STREAM, as_of=7)
+
+
+@pytest.mark.parametrize("cause", ["max_count", "truncation", "deletion"])
+@pytest.mark.parametrize("interval", [1, 3], ids=["long load", "short load"])
+def test_a_snapshot_does_not_hide_that_its_state_is_incomplete(
+    own_store: Any, counter: Decider[int], cause: str, interval: int
+) -> None:
+    own_store.append(STREAM, new_events(5))
+    if cause == "max_count":
+        own_store.set_stream_metadata(STREAM, max_count=4)
+    elif cause == "truncation":
+        own_store.truncate_stream(STREAM, before_version=1)
+    else:
+        own_store.delete_stream(STREAM)
+    first_version = own_store.stream_info(STREAM).first_version
+    complete = Decider(initial=int, evolve=count, complete=True)
+    for _ in range(4):  # later snapshots build on the first one
+        handled = own_store.handle(counter, STREAM, lambda _: one(), snapshot_every=interval)
+        assert handled.state == handled.version + 1 - first_version
+        with pytest.raises(IncompleteState) as caught:
+            own_store.handle(complete, STREAM, lambda _: one(), snapshot_every=interval)
+        assert caught.value.first_version == first_version
+
+
+@pytest.mark.parametrize("before_version", [2, 4])
+def test_a_recovery_completes_the_state_of_an_incomplete_snapshot(
+    own_store: Any, counter: Decider[int], before_version: int
+) -> None:
+    own_store.append(STREAM, new_events(4))
+    own_store.truncate_stream(STREAM, before_version=before_version)
+    own_store.handle(counter, STREAM, lambda _: None, snapshot_every=1)
+    own_store.recover_stream(STREAM)
+    assert own_store.state(Decider(initial=int, evolve=count, complete=True), STREAM).state == 4

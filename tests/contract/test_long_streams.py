@@ -55,11 +55,11 @@ def ledger(db: Any, own_store: Any) -> Any:
 
 
 def test_an_unrelated_event_class_keeps_the_newest_snapshot_in_use(db: Any, ledger: Any) -> None:
-    assert book(ledger, lambda _: [Booked(1)] * 10) == (110, 110)
+    assert book(ledger, lambda _: [Booked(1)] * 10) == (110, 110 + 10), "once more for the snapshot"
     deployed = db.store(ledger.id, types=registered(Booked, Subscribed))
     folded.clear()
     assert (deployed.state(LEDGER, "ledger").state, folded) == ([110], [])
-    assert book(deployed) == (111, 1)
+    assert book(deployed) == (111, 1 + 1), "it stores its own snapshot"
     assert book(deployed) == (112, 1)
     assert book(ledger) == (113, 3), "the previous release keeps its own snapshot"
 
@@ -73,7 +73,7 @@ def test_retries_fold_only_the_new_events(own_store: Any, ledger: Any, rival: An
             total[0] = -1  # this must reach no snapshot
         return Booked(1)
 
-    assert book(ledger, decide) == (103, 101 + 2 + 3)
+    assert book(ledger, decide) == (103, 101 + 2 + 1 + 3), "one replay undoes the change"
     assert [snapshot.version for snapshot in own_store.list_snapshots()] == [99]
 
 
@@ -197,7 +197,7 @@ def test_a_refused_long_load_does_not_put_the_oldest_event_at_risk(
 
 @pytest.mark.parametrize("limit", ["max_count", "max_age"])
 @pytest.mark.parametrize("owner", ["store", "stream"])
-def test_a_retention_limit_postpones_the_snapshot_of_a_long_load(
+def test_a_retention_limit_does_not_waste_a_long_load(
     db: Any, ledger: Any, owner: str, limit: str
 ) -> None:
     if owner == "store":
@@ -206,5 +206,21 @@ def test_a_retention_limit_postpones_the_snapshot_of_a_long_load(
         ledger.set_stream_metadata("ledger", **{limit: 3600})
     with pytest.raises(ZeroDivisionError):
         book(ledger, lambda _: 1 / 0)
-    assert ledger.list_snapshots() == []
-    assert [book(ledger), book(ledger)] == [(101, 101), (102, 1)]
+    assert book(ledger) == (101, 1)
+
+
+def test_a_snapshot_that_is_deleted_during_the_decision_is_not_used_for_the_next_one(
+    own_store: Any, rival: Any
+) -> None:
+    counter = Decider(initial=int, evolve=lambda state, _: state + 1)
+    own_store.handle(counter, "s", lambda _: pyesdb.NewEvent("E"), snapshot_every=1)
+    [snapshot] = own_store.list_snapshots()
+    own_store.append("s", pyesdb.NewEvent("E"))
+    own_store.record_snapshot(snapshot.source, "s", 1, {"kind": "int", "state": 77})
+
+    def decide(_: int) -> pyesdb.NewEvent:
+        rival.delete_snapshot(snapshot.source, "s")
+        return pyesdb.NewEvent("E")
+
+    own_store.handle(counter, "s", decide, snapshot_every=1)
+    assert [kept.json()["state"] for kept in own_store.list_snapshots()] == [3]

@@ -227,3 +227,25 @@ def test_evolve_must_accept_the_decided_events_and_gets_a_copy_of_the_state() ->
     first.when(lambda _: Sold(1)).then(Sold(1))
     first.when(lambda _: Append("other", [Sold(0)])).then(Append("other", [Sold(0)]))
     assert first.state == [0]
+
+
+@pytest.mark.parametrize("changes", [True, False])
+def test_a_decision_that_changes_its_state_is_logged_and_fails_no_test(
+    caplog: pytest.LogCaptureFixture, changes: bool
+) -> None:
+    def evolve(seats: set[int], event: object) -> set[int]:
+        assert not seats, "as in handle, evolve gets the state without the change"
+        seats.add(1)
+        return seats
+
+    def decide(seats: set[int]) -> NewEvent:
+        if changes:
+            seats.add(1)
+        return NewEvent("Sold")
+
+    decider = Decider(initial=set[int], evolve=evolve)
+    for _ in range(2):
+        result = given(decider).when(decide)
+        result.then(NewEvent("Sold"))
+        assert result.raised is None
+    assert caplog.text.count("has changed its state, a set") == changes

@@ -157,6 +157,8 @@ class RemoteStore:
         answer = codec.decode_answer(request, value.body, self._origin)
         if isinstance(answer, _WITH_EVENTS):
             self._record_read(answer)
+        elif isinstance(answer, q.LoadedPage):
+            self._record_read(answer.page)
         return answer
 
     def _record_append(self, command: Command, outcome: Appended) -> None:
@@ -210,6 +212,10 @@ class SyncRemoteStore(RemoteStore):
         """Create a read that has not started yet."""
         return PagedRead(self, query, timeout_s)
 
+    def resume(self, query: q.ReadStream, page: q.Page, timeout_s: float | None) -> PagedRead:
+        """Create a read that continues after a page."""
+        return PagedRead(self, query, timeout_s, page)
+
     def run(self, job: Job[T], on_progress: OnProgress | None) -> T:
         """Run a job on the server. If `on_progress` raises an error, the job is cancelled."""
         check_progress(on_progress)
@@ -222,7 +228,13 @@ R = TypeVar("R", SyncRemoteStore, "AsyncRemoteStore")
 class _ReadPosition(Generic[R]):
     """A read's position. Each page is a separate query, so a read survives a lost connection."""
 
-    def __init__(self, store: R, query: q.ReadStream | q.ReadAll, timeout_s: float | None) -> None:
+    def __init__(
+        self,
+        store: R,
+        query: q.ReadStream | q.ReadAll,
+        timeout_s: float | None,
+        page: q.Page | None = None,
+    ) -> None:
         self._timeout_s = timeout_s
         self._store = store
         self._query = query
@@ -230,6 +242,8 @@ class _ReadPosition(Generic[R]):
         self._page_count = 0
         self._read_ahead: ReadAhead | None = None
         self.is_done = query.limit == 0
+        if page is not None:
+            self._accept_page(page)
 
     @property
     def version(self) -> StreamVersion:
@@ -266,10 +280,14 @@ class PagedRead(_ReadPosition[SyncRemoteStore]):
         """Return the next page, or an empty list if the read is over."""
         events: list[RecordedEvent] = []
         while not events and not self.is_done:
-            events = self._accept_page(
-                self._store.ask(self._next_query(), self._timeout_s, ahead=self._read_ahead)
-            )
+            events = self.next_piece()
         return events
+
+    def next_piece(self) -> list[RecordedEvent]:
+        """Return the next page, which may be empty."""
+        return self._accept_page(
+            self._store.ask(self._next_query(), self._timeout_s, ahead=self._read_ahead)
+        )
 
 
 class AsyncPagedRead(_ReadPosition["AsyncRemoteStore"]):
@@ -311,6 +329,10 @@ class AsyncRemoteStore(RemoteStore):
     ) -> AsyncPagedRead:
         """Create a read that has not started yet."""
         return AsyncPagedRead(self, query, timeout_s)
+
+    def resume(self, query: q.ReadStream, page: q.Page, timeout_s: float | None) -> AsyncPagedRead:
+        """Create a read that continues after a page."""
+        return AsyncPagedRead(self, query, timeout_s, page)
 
     async def run(self, job: Job[T], on_progress: OnProgress | None) -> T:
         """Run a job on the server. Cancelling stops the job."""

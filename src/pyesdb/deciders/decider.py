@@ -45,8 +45,8 @@ class Decider(Generic[S]):
     # If `evolve` is a method of a subclass, every slot without two leading underscores is part of
     # the snapshots' digest. A new slot with another name would invalidate stored snapshots.
     __slots__ = (
-        "__complete__", "__has_warned__", "__retention__", "__types_without_class__",
-        "_codecs", "evolve", "initial", "version",
+        "__complete__", "__has_changed_state__", "__has_warned__", "__retention__",
+        "__types_without_class__", "_codecs", "evolve", "initial", "version",
     )  # fmt: skip
     initial: Callable[[], S]
     evolve: Callable[[S, Any], S]
@@ -95,6 +95,13 @@ def is_first_warning(decider: Decider[S]) -> bool:
     has_warned = getattr(decider, "__has_warned__", False)
     object.__setattr__(decider, "__has_warned__", True)  # a subclass may be frozen
     return not has_warned
+
+
+def is_first_state_change(decider: Decider[S]) -> bool:
+    """Record that a decision has changed a decider's state. Return True only the first time."""
+    has_changed = getattr(decider, "__has_changed_state__", False)
+    object.__setattr__(decider, "__has_changed_state__", True)
+    return not has_changed
 
 
 def needs_all_events(decider: Decider[S]) -> bool:

@@ -4,9 +4,9 @@ import logging
 from typing import Generic, TypeVar
 
 from pyesdb.deciders.decider import Decider
-from pyesdb.deciders.snapshots import SnapshotCodec
+from pyesdb.deciders.snapshots import SnapshotCodec, get_first_version
 from pyesdb.model.errors import RequestError
-from pyesdb.model.events import RecordedEvent, to_body_or_event
+from pyesdb.model.events import RecordedEvent, to_bodies_or_events, to_body_or_event
 from pyesdb.model.formats.encoding import is_array
 from pyesdb.model.results import Snapshot
 from pyesdb.model.states import StreamVersion
@@ -22,15 +22,22 @@ class Fold(Generic[S]):
         self._decider = decider
         self._codec = codec
         self.state = decider.initial()
+        self.snapshot: Snapshot | None = None
+        """The snapshot that the fold starts from."""
         self.base = -1
-        """The version of the snapshot that the fold started from, or -1."""
-        self.source = "" if codec is None else codec.source
-        """The source name of the snapshot that the fold started from."""
+        """The version of that snapshot, or -1."""
+        self.source = ""
+        """The source of that snapshot."""
         self._snapshot_types: set[str] | None = set()
         self.seen_types: set[str] = set()
         """The types of the events that this fold has read."""
-        self.stored_count = 0
-        """The number of folded events that the current call appended."""
+        self._loaded: list[RecordedEvent] | None = []
+        """The loaded events, for `replay`. None if they were not a single page of a stream."""
+        self._stored: list[RecordedEvent] = []
+        self.visible_from: int | None = None
+        """The stream's first visible version at the load, if the server has reported it."""
+        self.loaded_after = 0
+        """The loaded events of a stream are after this position."""
         self.loaded_at = 0
         """The store's position when the events of a stream were read."""
         self._count = self.position = 0
@@ -38,7 +45,6 @@ class Fold(Generic[S]):
         self._first_version: int | None = None
         self._next_version: int | None = None
         self._has_gap = False
-        self._before_rebase: tuple[str, int, int | None, int | None] | None = None
         self.has_reported_loss = False
         """Whether a warning has said that the stream's first events are missing."""
 
@@ -54,28 +60,37 @@ class Fold(Generic[S]):
         except RequestError as error:
             logger.warning("A snapshot of %r is ignored: %s", snapshot.source, error)
             return False
+        self.rebase(snapshot)
+        return True
+
+    def rebase(self, snapshot: Snapshot) -> None:
+        """Continue as if the state had been loaded from the snapshot that holds it."""
+        self.snapshot = snapshot
         self.base = snapshot.version
         self.source = snapshot.source
         types = snapshot.metadata.get("types")
         self._snapshot_types = set(types) if is_array(types) else None
-        return True
+        self._first_version = self._next_version = snapshot.version + 1
+        self._loaded = []
 
-    def rebase(self, source: str, version: int) -> None:
-        """Continue as if the state had been loaded from the snapshot that now holds it."""
-        self._before_rebase = self.source, self.base, self._first_version, self._next_version
-        self.source, self.base = source, version
-        self._first_version = self._next_version = None
+    def restart(self, snapshot: Snapshot | None) -> "Fold[S]":
+        """Return a fold without events, whose state shares no object with this one."""
+        fold = Fold(self._decider, self._codec)
+        if not fold.start(snapshot):
+            raise RequestError("The state's snapshot can no longer be read.")
+        return fold
 
-    @property
-    def is_rebased(self) -> bool:
-        """Whether `base` is a snapshot that was stored after the load."""
-        return self._before_rebase is not None
-
-    def undo_rebase(self) -> None:
-        """Refer to the loaded snapshot and events again, because the new snapshot is gone."""
-        if self._before_rebase is not None:
-            self.source, self.base, self._first_version, self._next_version = self._before_rebase
-            self._before_rebase = None
+    def replay(self) -> "Fold[S] | None":
+        """Fold the same snapshot and events into a new state. None if the events were not kept."""
+        if self._loaded is None:
+            return None
+        fold = self.restart(self.snapshot)
+        fold.add_page(self._loaded)
+        for event in self._stored:
+            fold.add_stored(event)
+        fold.loaded_at = self.loaded_at
+        fold.visible_from = self.visible_from
+        return fold
 
     def find_substitute(self, snapshots: list[Snapshot], first: int) -> str | None:
         """Return the source of a substitute snapshot, for a stream that starts at version `first`.
@@ -89,7 +104,7 @@ class Fold(Generic[S]):
             return None
         if not first:  # a snapshot of 0.1.0 cannot prove that it fits, so the events are safer
             candidates = [s for s in candidates if "made_by" in s.metadata]
-        candidates.sort(key=lambda snapshot: snapshot.version, reverse=True)
+        candidates.sort(key=lambda snapshot: (get_first_version(snapshot), -snapshot.version))
         substitute = next((s for s in candidates if codec.fits(s)), None)
         if substitute is not None:
             if first and substitute.source in codec.legacy_sources:
@@ -128,6 +143,7 @@ class Fold(Generic[S]):
     def add_selected(self, event: RecordedEvent) -> None:
         """Fold a selector's next event."""
         self.add(event)
+        self._loaded = None
         self._count += 1
         self.position = event.position
 
@@ -146,16 +162,53 @@ class Fold(Generic[S]):
         elif self._next_version != event.version:
             self._has_gap = True
         self._next_version = event.version + 1
+        self._loaded = None
         if not self._has_gap:
             self.add(event)
+
+    def add_page(self, events: list[RecordedEvent]) -> None:
+        """Fold the next events of a stream. They come from one read, in order of version."""
+        if not events:
+            return
+        first = events[0].version
+        if self._next_version is None:
+            self._first_version = self._next_version = first
+        if self._next_version == self._first_version:
+            self.loaded_after = events[0].position - 1
+            self._loaded = events
+        else:
+            self._loaded = None  # a long load must not fill the memory
+        expected_last = self._next_version + len(events) - 1
+        self._next_version = events[-1].version + 1
+        if events[-1].version != expected_last:
+            self._has_gap = True
+        if self._has_gap:
+            return
+        self.seen_types.update([event.type for event in events])
+        evolve = self._decider.evolve
+        state = self.state
+        for item in to_bodies_or_events(events):
+            state = evolve(state, item)
+        self.state = state
 
     def has_gap(self, at: StreamVersion) -> bool:
         """Return True if a scavenge removed events of the stream during the load."""
         return self._has_gap or (self._next_version is not None and self._next_version - 1 != at)
 
     def count_missing(self, at: StreamVersion) -> int:
-        """Count the stream's first versions that the state lacks."""
-        return 0 if self.base >= 0 or not isinstance(at, int) else at + 1 - self.loaded_count
+        """Count the stream's first versions that the state lacks. `at` is the state's version."""
+        if self.snapshot is not None:
+            return get_first_version(self.snapshot)
+        return at + 1 - self.loaded_count - self.stored_count if isinstance(at, int) else 0
+
+    def has_only_visible_events(self, at: StreamVersion) -> bool:
+        """Return True if all events of the state were visible at the load."""
+        return self.visible_from is not None and self.visible_from <= self.count_missing(at)
+
+    @property
+    def stored_count(self) -> int:
+        """The number of folded events that the current call appended."""
+        return len(self._stored)
 
     @property
     def loaded_count(self) -> int:
@@ -165,9 +218,9 @@ class Fold(Generic[S]):
     @property
     def has_old_events(self) -> bool:
         """Whether the state contains events from before this call."""
-        return self.base >= 0 or self._next_version is not None
+        return self._next_version is not None
 
     def add_stored(self, event: RecordedEvent) -> None:
         """Fold an event that this call stores."""
         self.add(event)
-        self.stored_count += 1
+        self._stored.append(event)

@@ -89,12 +89,18 @@ class SnapshotCodec(Generic[S]):
         """The sources under which 0.1.0 stored snapshots of the same states."""
         return legacy_sources(self._evolve, self._kinds)
 
-    def metadata(self, types: Iterable[str] | None) -> dict[str, object]:
-        """Return snapshot metadata for these event types, or {} if the types are unknown."""
-        if types is None:
-            return {}
-        names = sorted(types)
-        return {"types": names, "made_by": self._compute_digest(names)}
+    def metadata(self, types: Iterable[str] | None, first_version: int) -> dict[str, object]:
+        """Return the metadata of a state that was folded from `first_version` on.
+
+        `types` are the folded event types, or None if they are unknown.
+        """
+        metadata: dict[str, object] = {}
+        if types is not None:
+            names = sorted(types)
+            metadata = {"types": names, "made_by": self._compute_digest(names)}
+        if first_version:  # a complete state has the same snapshot in all releases
+            metadata["first_version"] = first_version
+        return metadata
 
     def fits(self, snapshot: Snapshot) -> bool:
         """Return True if the snapshot's events would produce the same state today."""
@@ -146,6 +152,12 @@ class SnapshotCodec(Generic[S]):
             ) from error
         except PyesdbError as error:
             raise RequestError(str(error)) from error
+
+
+def get_first_version(snapshot: Snapshot) -> int:
+    """Return the first version that a snapshot has folded. Releases up to 0.5.0 record none."""
+    first_version = snapshot.metadata.get("first_version")
+    return first_version if isinstance(first_version, int) else 0
 
 
 def _has_same_encoding(decoded: object, state: object, encoded: bytes) -> bool:

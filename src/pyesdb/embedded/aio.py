@@ -18,7 +18,7 @@ from pyesdb.engine.node.node import Node
 from pyesdb.engine.store.reading.read import Read
 from pyesdb.model.calls.administration import Job, Request
 from pyesdb.model.calls.outcomes import Outcome
-from pyesdb.model.calls.queries import Query, ReadAll, ReadStream, Sql
+from pyesdb.model.calls.queries import Page, Query, ReadAll, ReadStream, Sql
 from pyesdb.model.commands import AppendEvents, Command
 from pyesdb.model.errors import DiskFull
 from pyesdb.model.events import RecordedEvent
@@ -103,6 +103,10 @@ class AsyncEmbeddedStore(LocalStore):
     def read(self, query: ReadStream | ReadAll, timeout_s: float | None = None) -> PooledRead:
         """Create a read without starting it."""
         return PooledRead(self._database, self._store.read(query))
+
+    def resume(self, query: ReadStream, page: Page, timeout_s: float | None) -> PooledRead:
+        """Create a read that continues after a page."""
+        return PooledRead(self._database, self._store.resume(query, page, timeout_s))
 
     def run(self, job: Job[T], on_progress: OnProgress | None) -> Awaitable[T]:
         """Run a long job. `on_progress` is called on another thread."""

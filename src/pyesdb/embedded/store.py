@@ -19,7 +19,7 @@ from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.engine.store.writing.pending import PostedCall
 from pyesdb.model.calls.administration import Job, RecoverStream, Redaction, Scavenge, Verify
 from pyesdb.model.calls.outcomes import Outcome
-from pyesdb.model.calls.queries import Poll, PollResult, Query, ReadAll, ReadStream, Sql
+from pyesdb.model.calls.queries import Page, Poll, PollResult, Query, ReadAll, ReadStream, Sql
 from pyesdb.model.commands import (
     TRACES_SINCE,
     TRACESTATE_SINCE,
@@ -176,6 +176,13 @@ class EmbeddedStore(LocalStore):
         if query.__class__ is ReadStream:  # skips `create_read`, which would slow down short reads
             return StreamRead(self._source, query)  # pyright: ignore[reportArgumentType]
         return create_read(self._source, query)
+
+    def resume(self, query: ReadStream, page: Page, timeout_s: float | None) -> StreamRead:
+        """Create a read that continues after a page."""
+        assert page.following is not None
+        read = StreamRead(self._source, query)
+        read.resume(page.following)
+        return read
 
     def run(
         self,

@@ -19,6 +19,7 @@ from types import AsyncGeneratorType
 from typing import Any, Generic, Never, TypeVar
 
 from pyesdb import Append, Decider, EventTypes, NewEvent, RecordedEvent, StreamState
+from pyesdb.deciders.state_changes import detect_change, take_image
 from pyesdb.model.durations import to_us
 from pyesdb.model.event_classes import to_events
 from pyesdb.model.events import Origin, bind_types, to_body_or_event, to_recorded
@@ -55,14 +56,21 @@ def given(decider: Decider[S], *events: object, types: EventTypes | None = None)
             state, to_body_or_event(event) if isinstance(event, RecordedEvent) else event
         )
 
-    return Given(reduce(evolve, events, decider.initial()), evolve)
+    return Given(reduce(evolve, events, decider.initial()), evolve, decider)
 
 
 class Given(Generic[S]):
     """The state built by `given`. Call `when` to run a decision on it."""
 
-    def __init__(self, state: S, evolve: Callable[[S, object], S] | None = None) -> None:
-        self.state, self._evolve = state, evolve
+    def __init__(
+        self,
+        state: S,
+        evolve: Callable[[S, object], S] | None = None,
+        decider: Decider[S] | None = None,
+    ) -> None:
+        self.state = state
+        self._evolve = evolve
+        self._decider = decider
 
     def when(self, decide: Callable[[S], object]) -> "When":
         """Run a decision on the state. Any error is kept for `When.then` or `When.raises`.
@@ -70,10 +78,13 @@ class Given(Generic[S]):
         As in `Store.handle`, `evolve` gets the decided events, except for the events in an
         `Append`. It works on a copy of the state. If it fails, `When.raises` sees its error, and
         `When.then` only warns, because the selector of `handle` may not match that event.
+        If the decision changes the state, a warning is logged.
 
         Args:
             decide: Called with the state. It may be a coroutine function.
         """
+        unchanged_state = _copy(self.state)
+        image = take_image(self.state)
         try:
             result = decide(self.state)
             if isawaitable(result) or isasyncgen(result):
@@ -81,10 +92,11 @@ class Given(Generic[S]):
             decided = to_events(result, NewEvent, Append)
         except Exception as error:  # noqa: BLE001  (`raises` and `then` handle the error)
             return When([], error)
+        detect_change(self._decider, decide, self.state, image)
         own = [event for event in decided if not isinstance(event, Append)]
         try:
             if own and self._evolve is not None:
-                reduce(self._evolve, map(_copy, own), _copy(self.state))
+                reduce(self._evolve, map(_copy, own), unchanged_state)
         except Exception as error:  # noqa: BLE001  (as above)
             return When(decided, error)
         return When(decided, None)

@@ -71,7 +71,7 @@ class Codec:
 
     def body(self, event: RecordedEvent) -> object:
         """Decode the event as an object of the class. Raises InvalidEvent with the reason."""
-        metadata = raw_metadata(event)
+        metadata = event._metadata  # pyright: ignore[reportPrivateUsage]  (a call costs 10 %)
         if metadata == self.stamp or (not metadata and self.version == 1):
             stored_version = self.version
         else:

@@ -206,6 +206,8 @@ QUERIES = [
     query(q.SnapshotAt("state", "ledger", 50), "a version"),
     query(q.SnapshotAt("state", "ledger", None), "the newest"),
     query(q.SnapshotToLoad("state", "ledger", None)),
+    query(q.LoadStream("ledger", "state", "st"), "with a snapshot"),
+    query(q.LoadStream("order-0050", "other", "st"), "without a snapshot"),
     query(q.Statistics()),
     query(q.LastChange(), grows="only a clean-up asks, and only if the last event was removed"),
     query(q.Subscriptions()),

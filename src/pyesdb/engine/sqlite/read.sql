@@ -137,6 +137,9 @@ WHERE stream = ?1 AND source = ?2 AND version = ?3;
 SELECT source, stream, version, data, metadata, created FROM snapshot
 WHERE stream = ?1 AND source >= ?2 AND source < ?3 ORDER BY source DESC, version DESC LIMIT 1;
 
+-- name: has_snapshot_of_sources
+SELECT 1 FROM snapshot WHERE stream = ?1 AND source >= ?2 AND source < ?3 LIMIT 1;
+
 -- name: newest_snapshot
 SELECT source, stream, version, data, metadata, created FROM snapshot
 WHERE stream = ?1 AND source = ?2 AND version <= ?3 ORDER BY version DESC LIMIT 1;

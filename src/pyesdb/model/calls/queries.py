@@ -303,6 +303,30 @@ class SnapshotToLoad(Query[Snapshot | None], frozen=True):
     to_version: int | None
 
 
+class LoadedPage(msgspec.Struct, frozen=True):
+    """The snapshot that a load starts from, and the first page of the events after it."""
+
+    snapshot: Snapshot | None
+    page: Page
+    visible_from: int | None
+    """The stream's first visible version, even if it is deleted. None if that is unknown."""
+    may_have_substitute: bool
+    """True if there is no usable snapshot of the source, but one of a source with the prefix."""
+
+
+class LoadStream(Query[LoadedPage], frozen=True):
+    """`SnapshotToLoad` and `ReadStream` in one read transaction. A missing stream is empty.
+
+    The page is longer than the first page of a read, because a load needs all events. Releases up
+    to 0.5.0 refuse this query.
+    """
+
+    stream: str
+    source: str | None = None
+    prefix: str | None = None
+    """The start of the sources whose snapshots might replace a missing one."""
+
+
 class Statistics(Query[StoreStats], frozen=True):
     """The statistics of the store."""
 

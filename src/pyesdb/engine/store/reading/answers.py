@@ -22,6 +22,7 @@ from pyesdb.engine.store.reading.read import (
     Source,
     build,
     first_page,
+    first_page_of_load,
     next_page,
     position_at,
     read_for_follower,
@@ -40,7 +41,7 @@ from pyesdb.model.durations import to_datetime, to_us
 from pyesdb.model.errors import NewerFormat, SnapshotNotFound, StreamNotFound
 from pyesdb.model.formats.encoding import decode_json, keep_if_lossy
 from pyesdb.model.limits import POSITION_MAX
-from pyesdb.model.results import Snapshot, StoreStats, StreamInfo, build_snapshot
+from pyesdb.model.results import Snapshot, StoreStats, StreamInfo, build_snapshot, stored_metadata
 from pyesdb.model.states import StreamVersion
 from pyesdb.model.subscriptions import ParkedEvent
 from pyesdb.model.versions import version_of
@@ -195,6 +196,41 @@ def snapshot_to_load(
     return None
 
 
+def load_stream(reader: Reader, store: Source, query: q.LoadStream) -> q.LoadedPage:
+    """See `LoadStream`."""
+    if query.source is None:
+        return _load_events(reader, store, query, None)
+    with reader.transaction():  # no deletion may come between the snapshot and its events
+        snapshot = snapshot_to_load(reader, query.source, query.stream, None)
+        return _load_events(reader, store, query, snapshot)
+
+
+def _load_events(
+    reader: Reader, store: Source, query: q.LoadStream, snapshot: Snapshot | None
+) -> q.LoadedPage:
+    stream = query.stream
+    if snapshot is not None:
+        read = q.ReadStream(stream, snapshot.version + 1, missing_ok=True)
+        size = len(snapshot.data) + len(stored_metadata(snapshot))
+        page = first_page_of_load(reader, store, read, size)
+        return q.LoadedPage(snapshot, page, visible_from(reader, stream), may_have_substitute=False)
+    read = q.ReadStream(stream, missing_ok=True)
+    prefix = query.prefix
+    has_other_source = False
+    if prefix:
+        has_other_source = bool(reader.all("has_snapshot_of_sources", stream, prefix, prefix + TOP))
+    if has_other_source:  # if that snapshot fits, the caller needs none of these events
+        page = first_page(reader, store, read)
+    else:
+        page = first_page_of_load(reader, store, read, 0)
+    if page.events:
+        first = page.events[0].version
+    else:
+        rows = reader.all("visible_from", stream) or reader.query_erased("visible_from", stream)
+        first = rows[0][0] if rows else 0
+    return q.LoadedPage(None, page, first, has_other_source)
+
+
 def _answer_snapshots(reader: Reader, query: q.Snapshots) -> list[Snapshot]:
     if query.stream is None or not query.newest_of:
         return list_snapshots(reader, query.source, query.stream)
@@ -278,6 +314,7 @@ _ANSWERS: dict[type, _Answer] = {
     q.SnapshotToLoad: lambda reader, _, __, query: snapshot_to_load(
         reader, query.source, query.stream, query.to_version
     ),
+    q.LoadStream: lambda reader, store, _, query: load_stream(reader, store, query),
     q.SnapshotAt: lambda reader, _, __, query: snapshot_at(
         reader, query.source, query.stream, query.version
     ),

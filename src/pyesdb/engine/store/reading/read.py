@@ -37,7 +37,7 @@ from pyesdb.model.errors import (
     StreamNotFound,
     StreamTombstoned,
 )
-from pyesdb.model.events import Origin, RecordedEvent, count_fitting
+from pyesdb.model.events import ANSWER_BYTES, Origin, RecordedEvent, count_fitting
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.selectors import Selector, selects
 from pyesdb.model.sql import SqlValue
@@ -245,6 +245,9 @@ class Read:
         return q.ReadState(*fields, int(version), self._stream_id, self._hides_system)  # pyright: ignore[reportArgumentType]
 
     def _resume(self, reader: Reader, state: q.ReadState) -> None:
+        self._restore(state)
+
+    def _restore(self, state: q.ReadState) -> None:
         self._low, self._high, self._head = state.low, state.high, state.head
         self._remaining, self._last_position, self._page_rows = state.left, state.last, state.page
         self.version = version_of(state.version)
@@ -391,8 +394,21 @@ class StreamRead(Read):
         self.is_done = query.limit == 0
 
     def _resume(self, reader: Reader, state: q.ReadState) -> None:
-        super()._resume(reader, state)
-        self._stream_id, self._position = state.stream, state.head
+        self.resume(state)
+
+    def resume(self, state: q.ReadState) -> None:
+        """Continue the read of another object. This replaces `begin`."""
+        self._restore(state)
+        self._stream_id = state.stream
+        self._position = state.head
+
+    def restart_at(self, reader: Reader, version: int) -> None:
+        """Set the end of a forward read again, and continue at a version that it has passed."""
+        self._low = version
+        self._high = POSITION_MAX
+        self._page_rows = _FIRST_PAGE_ROWS
+        self.is_done = False
+        self._start(reader)
 
     def _open(self, reader: Reader) -> list[RecordedEvent]:
         query = self._query
@@ -609,6 +625,32 @@ def first_page(reader: Reader, source: Source, query: q.ReadStream | q.ReadAll) 
     return _read_bounded_page(
         lambda: create_read(same_connection, query), lambda read: read.begin()
     )
+
+
+_LOAD_BYTES = 1 << 20
+"""The target size of the first page of a load."""
+
+
+def first_page_of_load(reader: Reader, source: Source, query: q.ReadStream, used: int) -> q.Page:
+    """Return a first page with as many small events as a page may have.
+
+    `used` is the size of the rest of the answer. If that is large, the page is empty.
+    """
+    read = StreamRead(OneConnection(reader, source.origin, source.names), query)
+    events = read.begin()
+    if events and not read.is_done:
+        size = sum([len(event.data) for event in events])
+        rows = min(_PAGE_ROWS_MAX, _LOAD_BYTES * len(events) // max(1, size))
+        if rows > len(events):
+            read.limit_page(rows - len(events))
+            events += read.next_piece()
+    count = count_fitting(events)
+    if used > ANSWER_BYTES // 2:  # together with a full page, the answer could exceed a message
+        count = 0
+    if count < len(events):
+        read.restart_at(reader, events[count].version)
+        del events[count:]
+    return q.Page(events, read.version, read.head, read.next_state())
 
 
 def next_page(reader: Reader, source: Source, query: q.ContinueRead) -> q.Page | q.ColumnPage:
