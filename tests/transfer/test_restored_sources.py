@@ -33,11 +33,13 @@ class Archive:
         self.db.remove_store(as_, missing_ok=True)
         self.db.restore_backup(self._backup, as_=as_)
 
-    def transfer(self, store_id: str = "acme", **options: Any) -> ImportResult:
+    def transfer(
+        self, store_id: str = "acme", source_id: str | None = None, **options: Any
+    ) -> ImportResult:
         if not self._by_file:
-            return copy_events(self.db.store(store_id), self.store, **options)
+            return copy_events(self.db.store(store_id), self.store, source_id=source_id, **options)
         export_events(self.db.store(store_id), file := BytesIO(), **options)
-        return import_events(self.store, BytesIO(file.getvalue()))
+        return import_events(self.store, BytesIO(file.getvalue()), source_id=source_id)
 
     @property
     def letters(self) -> str:
@@ -166,3 +168,39 @@ def test_a_selection_brings_a_deleted_stream_back_into_a_restored_target(archive
     archive.store = archive.db.store("moved")
     archive.store.delete_stream("s")
     assert archive.transfer(select=select.stream("s")).events == 2
+
+
+@pytest.mark.parametrize("is_scavenged", [False, True])
+def test_lost_events_return_only_under_an_own_source_name(
+    archive: Archive, is_scavenged: bool
+) -> None:
+    archive.write("abcd")
+    archive.back_up()
+    archive.restore(as_="before")
+    archive.store = archive.db.store("acme")
+    assert archive.transfer("before").warnings == ()
+    archive.store.truncate_stream("s", before_version=2)
+    if is_scavenged:
+        archive.store.scavenge()
+    (warning,) = archive.transfer("before").warnings
+    assert "2 events" in warning
+    assert "--source" in warning
+    results = [archive.transfer("before", "undo") for _ in range(2)]
+    assert [(result.events, result.warnings) for result in results] == [(2, ()), (0, ())]
+    assert [event.json() for event in archive.store.read("s")] == list("cdab")
+
+
+def test_a_named_transfer_brings_back_no_tombstoned_or_later_erased_events(
+    archive: Archive,
+) -> None:
+    archive.write("ab")
+    archive.db.store("acme").append("person", NewEvent("E", "x"))
+    archive.back_up()
+    archive.restore(as_="moved")
+    archive.store = archive.db.store("moved")
+    archive.store.tombstone_stream("person")
+    archive.store.scavenge()
+    assert "tombstoned" in archive.transfer(source_id="nightly").warnings[0]
+    archive.store.truncate_stream("s", before_version=1)
+    archive.write("c")
+    assert archive.transfer(source_id="nightly").events == 1

@@ -34,7 +34,8 @@ def copy_events(
     first copy from a store that has some warns of that.
 
     If `target` was restored or copied from `source`, a copy without `select`, `after` and
-    `transform` starts after the events that both share.
+    `transform` leaves out the events that both share. It warns if `target` has hidden or scavenged
+    some of them since. With a `source_id`, it stores those events again.
 
     A repeated call resumes after the stored events. A copy has the same tracking name as an import
     of an export with the same selection, so each can resume the other. The call also raises the

@@ -16,6 +16,7 @@ from pyesdb.transfer import export_format
 from pyesdb.transfer.created import CreatedTimes, read_clock
 from pyesdb.transfer.errors import InvalidExport, SourceConflict
 from pyesdb.transfer.results import ImportResult
+from pyesdb.transfer.shared_history import SharedHistory
 from pyesdb.transfer.sources import EventSource, SkippedEvent, SourceEvent
 from pyesdb.transfer.tracking import Tracking, find_inherited
 
@@ -248,9 +249,11 @@ def run(
     batch = ImportBatch(
         events_max, bytes_max, keep_versions=keep_versions, keep_created=keep_created
     )
+    shared = SharedHistory(store, inherited, restores_lost=source is not None)
     events = reader.events(writer.recorded, writer.source)
+    events = _verify_resume_point(store, writer.source, reader, events)
     try:
-        for event in _verify_resume_point(store, writer.source, reader, events):
+        for event in shared.filter(events, writer.recorded):
             if not batch.fits(event) or tracking.has_boundary(batch.position, event.position):
                 writer.store(batch)
                 batch = batch.new_empty()
@@ -265,20 +268,24 @@ def run(
         raise
     if batch.count:
         writer.store(batch)
-    if is_transformed and (position := reader.progress()[0]) > writer.recorded:
-        store.append(None, [], tracking=(tracking.name_at(position), position))  # dropped events
+    # The cursor passes dropped events. With a source name, it also passes the shared events, or the
+    # next run would bring back those that the target erases meanwhile.
+    position = reader.progress()[0] if is_transformed else shared.position
+    if position > writer.recorded and (is_transformed or source is not None):
+        store.append(None, [], tracking=(tracking.name_at(position), position))
         writer.recorded = position
     tracking.record_own_name(writer.recorded)
     reader.on_stored(writer.recorded)
     if on_progress is not None:
         on_progress(*reader.progress())
+    warnings = dating.list_warnings() if writer.events else ()
     return ImportResult(
         writer.source,
         writer.events,
-        reader.skipped,
+        reader.skipped + shared.skipped,
         writer.duplicates,
-        writer.recorded,
-        warnings=dating.list_warnings() if writer.events else (),
+        max(writer.recorded, shared.position),
+        warnings=warnings + shared.list_warnings(),
         adjusted=dating.times.adjusted,
         redated=min(dating.redated, writer.events),
     )

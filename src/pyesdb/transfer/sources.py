@@ -220,7 +220,7 @@ class StoreEvents:
 
     def _find_last_stored(self, resume_at: int) -> None:
         """Find the last event that an earlier run stored. An event visible now was visible then."""
-        _, events = _read_visible(
+        _, events = read_visible(
             self._store, before=resume_at + 1, select=self._select, backwards=True
         )
         last = next(events, None)
@@ -247,7 +247,7 @@ class VisibleEvents:
         self, store: pyesdb.Store, select: pyesdb.Selector | None, after: int, before: int | None
     ) -> None:
         self._store, self._select, self._before = store, select, before
-        self.head, self._visible = _read_visible(store, after=after, before=before, select=select)
+        self.head, self._visible = read_visible(store, after=after, before=before, select=select)
         self._begun_streams: set[str] = set()
         self._all: Iterator[pyesdb.RecordedEvent] | None = None
         self._next: pyesdb.RecordedEvent | None = None
@@ -276,9 +276,7 @@ class VisibleEvents:
             self._next = next(self._all, None)
 
 
-def _read_visible(
-    store: pyesdb.Store, **options: Any
-) -> tuple[int, Iterator[pyesdb.RecordedEvent]]:
+def read_visible(store: pyesdb.Store, **options: Any) -> tuple[int, Iterator[pyesdb.RecordedEvent]]:
     """Return the head and the visible events of a `read_all` with these options."""
     with suppress(pyesdb.NewerFormat):  # the first released server cannot leave out hidden events
         events = store.read_all(hidden=False, **options)

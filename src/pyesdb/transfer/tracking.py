@@ -17,7 +17,7 @@ class Tracking:
     recorded that position. Otherwise there is a gap, and the export gets its own names, so that the
     gap can be filled later.
 
-    `inherited` is the position up to which the target was restored with the source's events.
+    `inherited` is the position up to which a restore has given both stores the same events.
     """
 
     def __init__(
@@ -28,7 +28,6 @@ class Tracking:
         after: int,
         inherited: int = 0,
     ) -> None:
-        self._inherited = inherited
         self._target, self._after = target, after
         self._names, self._continues = names, continues
         if after:
@@ -61,7 +60,7 @@ class Tracking:
         Raises SourceConflict if the target has events that a restore has removed from the source,
         unless this call or an earlier one was told to continue at the end of the shared events.
         """
-        return max(self._inherited, self._read(self._names, self._continues))
+        return self._read(self._names, self._continues)
 
     def _read(self, names: tuple[str, ...], continues: tuple[EarlierSource, ...]) -> int:
         newer = max(self._target.tracked(name) or 0 for name in names)

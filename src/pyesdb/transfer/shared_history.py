@@ -1,0 +1,70 @@
+"""Compares the events that a restore has given to both a source and its target."""
+
+from collections.abc import Iterator
+from functools import lru_cache
+
+import pyesdb
+from pyesdb.model.wording import plural
+from pyesdb.transfer.export_format import EVENTS
+from pyesdb.transfer.sources import SourceEvent, read_visible
+
+_CACHED_STREAMS_MAX = 65_536
+
+
+class SharedHistory:
+    """The positions up to `end`, at which both stores once had the same events.
+
+    The target may have hidden or scavenged some of them since. That may have been an erasure, so
+    they return only with `restores_lost`.
+    """
+
+    def __init__(self, target: pyesdb.Store, end: int, *, restores_lost: bool) -> None:
+        self._target = target
+        self._end = end
+        self._restores_lost = restores_lost
+        self._is_tombstoned = lru_cache(_CACHED_STREAMS_MAX)(self._read_is_tombstoned)
+        self._left_out = 0
+        self.skipped = 0
+        self.position = 0
+        """The last shared position that was compared."""
+
+    def filter(self, events: Iterator[SourceEvent], after: int) -> Iterator[SourceEvent]:
+        """Yield the events that the target needs. They are all past the position `after`."""
+        if after >= self._end:
+            yield from events
+            return
+        _, visible = read_visible(self._target, after=after, before=self._end + 1)
+        positions = (event.position for event in visible)
+        shown = 0
+        for event in events:
+            if event.position > self._end:
+                yield event
+                continue
+            self.position = event.position
+            while shown < event.position:
+                shown = next(positions, self._end + 1)
+            if shown == event.position:
+                self.skipped += 1
+            elif self._restores_lost and not self._is_tombstoned(event.stream or EVENTS):
+                yield event
+            else:
+                self._left_out += 1
+
+    def _read_is_tombstoned(self, stream: str) -> bool:
+        try:
+            return self._target.stream_info(stream).state == "tombstoned"
+        except pyesdb.StreamNotFound:
+            return False
+
+    def list_warnings(self) -> tuple[str, ...]:
+        """Return a warning if the target still lacks shared events."""
+        if not self._left_out:
+            return ()
+        remedy = "To store them again, give this transfer its own `source_id` (--source)."
+        if self._restores_lost:
+            remedy = "Their streams are tombstoned, so they cannot return."
+        problem = (
+            f"The transfer has left out {plural(self._left_out, 'event')} that the target once "
+            "had, but has deleted, truncated or expired since."
+        )
+        return (f"{problem} {remedy}",)
