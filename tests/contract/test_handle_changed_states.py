@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from pyesdb import Decider, NewEvent, select
-from pyesdb.deciders.state_changes import take_image
+from pyesdb.model.state_images import take_image
 
 
 @dataclass

@@ -244,8 +244,7 @@ def test_a_decision_that_changes_its_state_is_logged_and_fails_no_test(
         return NewEvent("Sold")
 
     decider = Decider(initial=set[int], evolve=evolve)
-    for _ in range(2):
-        result = given(decider).when(decide)
-        result.then(NewEvent("Sold"))
-        assert result.raised is None
+    result = given(decider).when(decide)
+    result.then(NewEvent("Sold"))
+    assert result.raised is None
     assert caplog.text.count("has changed its state, a set") == changes

@@ -1,42 +1,24 @@
-"""Notices that a decision has changed the state that it was called with.
+"""Notices that a decision of `handle` has changed the state that it was called with.
 
-It compares *images* of the state. An image is a pickle that is never loaded. It is built from
-attributes, so it needs neither `__eq__` nor a state that can be copied.
-
-A pickle costs more than folding the state. So a decision is checked at its first call, and then
-less often the larger its state is. A flat state needs no pickle, and is checked at each call.
+A pickled image costs more than folding the state. So a decision is checked at its first call, and
+then less often the larger its state is. A flat state needs no pickle, and is checked at each call.
 Snapshots do not depend on this check.
 """
 
-import io
 import logging
-import pickle
-import sys
-from collections import OrderedDict, defaultdict, deque
 from collections.abc import Callable
-from dataclasses import is_dataclass
-from datetime import date, datetime
-from decimal import Decimal
-from functools import cached_property, lru_cache, partial
-from types import CodeType, MemberDescriptorType, SimpleNamespace
-from typing import Any, TypeVar, cast
-from uuid import UUID
+from typing import TypeVar
 
 from pyesdb.deciders.decider import Decider, is_first_state_change
+from pyesdb.model.state_images import IMMUTABLE, Image, describe_change, find_code, take_image
 
 S = TypeVar("S")
-Image = bytes | list[object]
 logger = logging.getLogger("pyesdb")
 
 BYTES_PER_CALL = 8
 """After a check, a decision skips one check for each this many bytes of the image."""
 _UNREADABLE_SKIPS = 1000
-_FLAT_MAX = 64
 _DECISIONS_MAX = 4096
-_IMMUTABLE = frozenset((int, float, bool, str, bytes, type(None), Decimal, UUID, date, datetime))
-_COLLECTIONS = frozenset((OrderedDict, defaultdict, deque))
-_NOT_STATE = (sys.stdlib_module_names - {"__main__"}) | {"pyesdb"}
-"""Objects of these packages are immutable, like dates, or no data, like loggers and locks."""
 
 _skips: dict[object, int] = {}
 """For the code of each decision: how many of its next calls are not checked."""
@@ -44,89 +26,11 @@ _changing: set[object] = set()
 """The code of the decisions that have changed a state. All their calls are checked."""
 
 
-class _ImagePickler(pickle.Pickler):
-    """Writes any object as its attributes."""
-
-    def reducer_override(self, value: Any) -> Any:
-        kind = cast("type[Any]", type(value))
-        if value is tuple or kind in _COLLECTIONS:
-            return NotImplemented
-        layout = None if isinstance(value, type) else _find_layout(kind)
-        if layout is None:
-            return tuple, (id(value),)
-        slots, caches = layout
-        attributes = getattr(value, "__dict__", None)
-        if attributes is not None and caches:
-            attributes = {name: part for name, part in attributes.items() if name not in caches}
-        content: list[object] = [attributes]
-        for slot in slots:
-            try:
-                content.append(slot.__get__(value))
-            except AttributeError:  # the slot is empty
-                content.append(None)
-        if isinstance(value, dict):
-            content.append(list(cast("dict[object, object]", value).items()))
-        elif isinstance(value, (list, tuple, set, deque)):
-            content.append(list(cast("list[object]", value)))
-        return tuple, (), content  # as the third item, the content may refer back to the object
-
-
-@lru_cache(maxsize=1024)
-def _find_layout(kind: type) -> tuple[list[Any], set[str]] | None:
-    """Return a class's slots and its cached properties, or None if only its identity counts."""
-    is_container = issubclass(kind, (dict, SimpleNamespace))
-    if str(kind.__module__).partition(".")[0] in _NOT_STATE and not is_container:
-        return None
-    slots: list[Any] = []
-    caches: set[str] = set()
-    for base in kind.__mro__:
-        for name, member in vars(base).items():
-            if isinstance(member, cached_property):
-                caches.add(name)
-            elif isinstance(member, MemberDescriptorType) and name != "__dict__":
-                slots.append(member)
-    return slots, caches
-
-
-def _list_flat_values(state: object) -> list[object] | None:
-    """Return the keys and values of a small dict or dataclass that has only immutable values."""
-    if type(state) is dict:
-        fields = cast("dict[object, object]", state)
-    elif _is_plain_dataclass(type(state)):
-        fields = vars(state)
-    else:
-        return None
-    if len(fields) > _FLAT_MAX or not _IMMUTABLE.issuperset(map(type, fields.values())):
-        return None
-    return [*fields, *fields.values()]
-
-
-@lru_cache(maxsize=1024)
-def _is_plain_dataclass(kind: type) -> bool:
-    """Return True for a dataclass whose instances have their whole state in `__dict__`."""
-    is_container = issubclass(kind, (dict, list, tuple, set, deque))
-    has_dict = "__slots__" not in vars(kind) and _find_layout(kind) == ([], set())
-    return is_dataclass(kind) and has_dict and not is_container
-
-
-def take_image(state: object) -> Image | None:
-    """Return a value that changes if the state is changed. None if the state is unreadable."""
-    values = _list_flat_values(state)
-    if values is not None:
-        return values
-    buffer = io.BytesIO()
-    try:
-        _ImagePickler(buffer, pickle.HIGHEST_PROTOCOL).dump(state)
-    except Exception:  # noqa: BLE001  (a state may be nested too deeply, or a proxy may raise)
-        return None
-    return buffer.getvalue()
-
-
 def take_image_if_due(decide: Callable[..., object], state: object) -> Image | None:
     """Like `take_image`, but return None if this call of the decision is not checked."""
-    if type(state) in _IMMUTABLE:
+    if type(state) in IMMUTABLE:
         return None
-    code = _find_code(decide)
+    code = find_code(decide)
     if skips := _skips.get(code):
         _skips[code] = skips - 1
         return None
@@ -141,34 +45,14 @@ def take_image_if_due(decide: Callable[..., object], state: object) -> Image | N
 
 
 def detect_change(
-    decider: Decider[S] | None, decide: Callable[..., object], state: S, image: Image | None
+    decider: Decider[S], decide: Callable[..., object], state: S, image: Image | None
 ) -> bool:
     """Return True if the state differs from its earlier image, and warn once for each decider."""
     if image is None or take_image(state) == image:
         return False
-    code = _find_code(decide)
+    code = find_code(decide)
     _skips.pop(code, None)
     _changing.add(code)
-    if decider is None or is_first_state_change(decider):
-        logger.warning(
-            "The decision %s has changed its state, a %s. Only evolve may change a state, so this "
-            "change is discarded. Let the decision only return events. This is logged once per "
-            "decider.",
-            _describe(code),
-            type(state).__qualname__,
-        )
+    if is_first_state_change(decider):
+        logger.warning("%s This is logged once per decider.", describe_change(decide, state))
     return True
-
-
-def _find_code(decide: Callable[..., object]) -> CodeType | type:
-    """Return what all calls of a decision share, even if each call creates a new closure."""
-    while isinstance(decide, partial):
-        decide = decide.func
-    code = getattr(decide, "__code__", None)
-    return code if isinstance(code, CodeType) else type(decide)
-
-
-def _describe(code: CodeType | type) -> str:
-    if isinstance(code, CodeType):
-        return f"{code.co_qualname} ({code.co_filename}:{code.co_firstlineno})"
-    return code.__qualname__

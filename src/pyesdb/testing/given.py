@@ -19,11 +19,12 @@ from types import AsyncGeneratorType
 from typing import Any, Generic, Never, TypeVar
 
 from pyesdb import Append, Decider, EventTypes, NewEvent, RecordedEvent, StreamState
-from pyesdb.deciders.state_changes import detect_change, take_image
 from pyesdb.model.durations import to_us
 from pyesdb.model.event_classes import to_events
 from pyesdb.model.events import Origin, bind_types, to_body_or_event, to_recorded
 from pyesdb.model.formats.encoding import is_json
+from pyesdb.model.state_images import describe_change, take_image
+from pyesdb.runtime.telemetry.log import logger
 from pyesdb.testing.clock import START
 from pyesdb.types.registry import resolve
 
@@ -56,21 +57,14 @@ def given(decider: Decider[S], *events: object, types: EventTypes | None = None)
             state, to_body_or_event(event) if isinstance(event, RecordedEvent) else event
         )
 
-    return Given(reduce(evolve, events, decider.initial()), evolve, decider)
+    return Given(reduce(evolve, events, decider.initial()), evolve)
 
 
 class Given(Generic[S]):
     """The state built by `given`. Call `when` to run a decision on it."""
 
-    def __init__(
-        self,
-        state: S,
-        evolve: Callable[[S, object], S] | None = None,
-        decider: Decider[S] | None = None,
-    ) -> None:
-        self.state = state
-        self._evolve = evolve
-        self._decider = decider
+    def __init__(self, state: S, evolve: Callable[[S, object], S] | None = None) -> None:
+        self.state, self._evolve = state, evolve
 
     def when(self, decide: Callable[[S], object]) -> "When":
         """Run a decision on the state. Any error is kept for `When.then` or `When.raises`.
@@ -92,7 +86,8 @@ class Given(Generic[S]):
             decided = to_events(result, NewEvent, Append)
         except Exception as error:  # noqa: BLE001  (`raises` and `then` handle the error)
             return When([], error)
-        detect_change(self._decider, decide, self.state, image)
+        if image is not None and take_image(self.state) != image:
+            logger.warning("%s", describe_change(decide, self.state))
         own = [event for event in decided if not isinstance(event, Append)]
         try:
             if own and self._evolve is not None:

@@ -18,7 +18,7 @@ import msgspec
 import pydantic
 import pytest
 
-from pyesdb.deciders.state_changes import take_image
+from pyesdb.model.state_images import take_image
 
 
 @dataclass(slots=True)
