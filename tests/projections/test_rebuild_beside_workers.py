@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from pyesdb.projections.one_store.projector import ProjectorCall
+from pyesdb.projections.one_store.rebuild import RebuildCall
 from tests.support.projections.kits import Kit
 from tests.support.waiting import reaches
 
@@ -100,13 +100,13 @@ def test_a_rebuild_commits_the_events_that_arrived_before_its_lock(
     lite: Kit, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A worker may have projected them, and a reader may have waited for them."""
-    begin, totals = ProjectorCall._begin_rebuild, list[int]()
+    begin, totals = RebuildCall._begin_rebuild, list[int]()
 
-    async def begin_late(call: ProjectorCall) -> None:
+    async def begin_late(call: RebuildCall) -> None:
         lite.append("a", 2)
         await begin(call)
 
-    monkeypatch.setattr(ProjectorCall, "_begin_rebuild", begin_late)
+    monkeypatch.setattr(RebuildCall, "_begin_rebuild", begin_late)
     lite.append("a", 1)
     lite.rebuild(lite.projection(), on_progress=lambda _, total: totals.append(total))
     assert set(totals) == {2}

@@ -27,6 +27,9 @@ class KnownFailure(msgspec.Struct, frozen=True, omit_defaults=True):
     position: int
     owner: str | None = None
     """Set only for lost events, because a rebuild changes the owner but maybe not the position."""
+    successor: str = ""
+    """The projection that has taken the store's rows over, probably after a rename. The kind is
+    then "lost", because that also stops the workers of earlier releases."""
 
 
 _decode = msgspec.json.Decoder(KnownFailure).decode

@@ -1,1 +1,1 @@
-"""What `reset` may change in a rebuild."""
+"""What a rebuild may change, and when a worker starts one."""

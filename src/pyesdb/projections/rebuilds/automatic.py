@@ -5,8 +5,8 @@ from pyesdb.projections.checkpoints.losses import describe_tables
 from pyesdb.projections.declaration import BaseProjection
 from pyesdb.projections.errors import RebuildRefused
 from pyesdb.projections.read_models.interface import is_lock_timeout, is_retryable_conflict
-from pyesdb.projections.read_models.marker import Marker
-from pyesdb.projections.rebuilds.row_counters import new_counter
+from pyesdb.projections.read_models.marker import Listings, Marker
+from pyesdb.projections.rebuilds.row_counters import RowCounter, new_counter
 from pyesdb.projections.transactions.handlers import HandlerRunner
 
 UNUSED_STORE_ID = "pyesdb_no_such_store"
@@ -40,38 +40,44 @@ async def would_reset_change(
     declared: BaseProjection, handlers: HandlerRunner, store_id: str
 ) -> bool:
     """Run `reset`, and undo it. If it changes nothing, the first batch needs no rebuild."""
-    model, counter = handlers.model, new_counter(handlers.model)
-    before = await counter.read_stamp()
+    model = handlers.model
+    counter = new_counter(model)
+    await counter.begin_trial()
     await model.begin_savepoint()
     await handlers.run_hook(declared.reset_hook()[0], "reset", store_id)
-    has_changed = await counter.read_stamp() != before
+    has_changed = await counter.has_trial_changed()
     await model.end_savepoint(undo=True)  # or its locks would count as the handlers' writes
     return has_changed or not await counter.is_enabled()
 
 
-async def check_reset_scope(handlers: HandlerRunner, checkpoint: Checkpoint) -> None:
+async def check_reset_scope(
+    handlers: HandlerRunner, checkpoint: Checkpoint, listings: Listings, counter: RowCounter
+) -> None:
     """Raise RebuildRefused if `reset` ignores its store's id, and other stores share the tables.
 
     No table says which store a row belongs to. So this runs `reset` for a store that does not
     exist, and undoes it. The tables are read only if it has changed something, because in
     PostgreSQL a reader would block the rebuilds that truncate their own store's tables.
     """
-    model, marker, counter = handlers.model, Marker(handlers.model), new_counter(handlers.model)
-    shared, empty = set[str](), set[str]()
-    for name, listing in (await marker.read()).items():  # the projection may have been renamed
+    model = handlers.model
+    marker = Marker(model)
+    shared = set[str]()
+    empty = set[str]()
+    for name, listing in listings.items():  # the projection may have been renamed
         if await checkpoint.has_other_stores(name):
             shared |= listing.tables
     if not shared:
         return
-    before = await counter.read_stamp()
+    await counter.begin_trial()
     await model.begin_savepoint()
     try:
         await handlers.run_hook(handlers.declared.reset_hook()[0], "reset", UNUSED_STORE_ID)
     except Exception as error:  # a hook that looks its store up may fail
         if is_lock_timeout(error) or is_retryable_conflict(error) or model.connection_error(error):
             raise
+        counter.invalidate()
     else:
-        if await counter.read_stamp() != before or not await counter.is_enabled():
+        if await counter.has_trial_changed() or not await counter.is_enabled():
             empty = shared - (await marker.find_filled(shared)).keys()
     await model.end_savepoint(undo=True)
     emptied = await marker.find_filled(empty)

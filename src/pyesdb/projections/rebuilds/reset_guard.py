@@ -4,86 +4,79 @@
 which it has changed rows, the result depends on the projections that write this table.
 """
 
-import logging
 from collections import defaultdict
 
-from pyesdb.projections.checkpoints.checkpoint import TABLE, Checkpoint
-from pyesdb.projections.checkpoints.losses import Removed, describe_tables
-from pyesdb.projections.errors import RebuildRefused
-from pyesdb.projections.read_models.interface import SQLITE, Write
-from pyesdb.projections.read_models.marker import Listing, Listings, Marker
+import pyesdb
+from pyesdb.projections.checkpoints.checkpoint import TABLE, Checkpoint, CheckpointRow
+from pyesdb.projections.checkpoints.losses import describe_tables
+from pyesdb.projections.read_models.interface import SQLITE
+from pyesdb.projections.read_models.marker import Listing
 from pyesdb.projections.read_models.statement_trace import Cascade, StatementTrace
-from pyesdb.projections.read_models.written_tables import TABLES_MAX, WrittenTables
+from pyesdb.projections.read_models.written_tables import TABLES_MAX
+from pyesdb.projections.rebuilds.automatic import check_reset_scope
+from pyesdb.projections.rebuilds.guard import RebuildGuard
 from pyesdb.projections.rebuilds.options import RebuildOptions
-from pyesdb.projections.rebuilds.row_counters import RowChanges, RunReset, new_counter
+from pyesdb.projections.rebuilds.row_counters import RowChanges
+from pyesdb.projections.transactions.handlers import HandlerRunner
 
-log = logging.getLogger(__name__)
+
+async def run_reset(handlers: HandlerRunner, checkpoint: Checkpoint) -> None:
+    """Call the `reset` hook for a checkpoint's store. Raises RequestError."""
+    reset, takes_store = handlers.declared.reset_hook()
+    if not takes_store and set(await checkpoint.stores()) - {checkpoint.store_id}:
+        raise pyesdb.RequestError(
+            f"Several stores feed projection {checkpoint.name!r}: its `reset` must take the "
+            "store's id, and remove only the rows of that store."
+        )
+    await handlers.run_hook(reset, "reset", *([checkpoint.store_id] if takes_store else []))
 
 
-class ResetGuard:
-    """Works in a rebuild's transaction. Call the public methods in their order."""
+class ResetGuard(RebuildGuard):
+    """The guard of a projection with a `reset` hook, whose intention it can only infer."""
 
     def __init__(
-        self, checkpoint: Checkpoint, options: RebuildOptions, peers: frozenset[str] | None
+        self, handlers: HandlerRunner, checkpoint: Checkpoint, options: RebuildOptions
     ) -> None:
-        self._peers = peers or frozenset[str]()
-        self._is_unattended = peers is not None
-        """No operator reads the warnings of a worker's own rebuild, so it refuses instead."""
-        self._checkpoint = checkpoint
-        self._name, self._store_id = checkpoint.name, checkpoint.store_id
-        self._model = checkpoint.model
-        self._options = options
-        self._marker = Marker(self._model)
-        self._counter = new_counter(self._model)
-        self._listings: Listings = {}
-        self._changes = RowChanges()
-        """What `reset` has changed."""
+        super().__init__(handlers, checkpoint, options)
         self._cascaded: set[str] = set()
         self._unexplained: set[str] = set()
         """The tables that a cascade may have reached, from a statement in a function or trigger."""
-        self._reset_writes: set[Write] = set()
-        self._affected = set[str]() if options.atomic else {self._name}
-        """The projections whose running workers must read their checkpoints again."""
-        self._warnings: list[str] = []
-        self.lacks_events = False
-        """Whether the replay has passed scavenged events that the projection may select."""
-
-    @property
-    def _label(self) -> str:
-        return f"The rebuild of projection {self._name!r} for store {self._store_id!r}"
+        self._touched: set[str] = set()
+        """The tables that `reset` has written, also if it changed no row."""
 
     # -- before the replay
 
-    async def run_reset(self, reset: RunReset) -> None:
+    async def begin(self, previous: CheckpointRow | None) -> None:
+        """See `RebuildGuard.begin`."""
+        await super().begin(previous)
+        if self._declared.auto_rebuild:
+            await check_reset_scope(self._handlers, self._checkpoint, self._listings, self._counter)
+
+    async def remove_rows(self) -> None:
         """Run `reset`, and record what it changes."""
-        model, trace = self._model, StatementTrace()
+        trace = StatementTrace()
 
         async def traced_reset() -> None:
-            with model.trace_statements(trace):
-                await reset()
+            with self._model.trace_statements(trace):
+                await run_reset(self._handlers, self._checkpoint)
 
-        self._listings = await self._marker.read()
         harmless = () if self._is_unattended else self._find_private_tables()
-        self._changes = await self._counter.observe(traced_reset, harmless)
-        if len(self._changes.altered | self._changes.uncounted) > 1:
+        self._changes = changes = await self._counter.observe(traced_reset, harmless)
+        written = self._marker.normalize(
+            name for name, _ in await self._counter.list_writes(changes)
+        )
+        self._touched = written | changes.tables | changes.exclusive | trace.named
+        if len(changes.altered | changes.uncounted) > 1:
             await self._find_cascades(trace)
 
     async def before_replay(self) -> None:
-        """Begin to observe the handlers."""
-        model = self._model
-        if model.dialect is not SQLITE:
-            self._reset_writes = await model.list_writes()
+        """See `RebuildGuard.before_replay`."""
+        if self._model.dialect is not SQLITE:
             await self._lock_affected_checkpoints()
         await self._counter.start(
             self._cascaded | (self._changes.altered - self._find_private_tables())
         )
-
-    def check_scavenged(self, removed: Removed) -> None:
-        """Call this before each batch of the replay. Raises RebuildRefused."""
-        self.lacks_events |= removed.passed > 0 and not removed.is_harmless
-        had_rows = self._changes.altered or self._changes.has_hidden_changes
-        if self.lacks_events and self._is_unattended and had_rows:
-            self._doubt("lacks scavenged events, so totals could fall.")
+        self._counter.forget_writes()
 
     def _find_private_tables(self) -> frozenset[str]:
         """Return the tables that this projection fills, and that no other projection writes."""
@@ -127,12 +120,6 @@ class ResetGuard:
         for name in sorted(names - {self._name}):
             await self._open_checkpoint(name).read(lock=True)
 
-    def _open_checkpoint(self, name: str) -> Checkpoint:
-        return Checkpoint(self._model, name, self._store_id, "")
-
-    def _find_listers(self, table: str) -> set[str]:
-        return {name for name, listing in self._listings.items() if table in listing.tables}
-
     def _find_writers(self, table: str) -> set[str]:
         """Return the projections that can restore the table's rows, according to the marker.
 
@@ -147,16 +134,9 @@ class ResetGuard:
 
     # -- after the replay
 
-    async def finish(self, written: WrittenTables) -> None:
-        """Record the losses of other projections. Raises RebuildRefused."""
-        replayed, changes = await self._counter.finish(), self._changes
-        if await self._counter.is_enabled():
-            written.ignore(
-                {write for write in self._reset_writes if write[0] not in replayed.tables}
-            )
-        else:
-            self._doubt("cannot check what `reset` changes, because track_counts is off.")
-        self._listings = await self._marker.read()  # a batch may have listed a table meanwhile
+    async def _check_replay(self, replayed: RowChanges) -> None:
+        changes = self._changes
+        self._warn_of_kept_tables()
         restored = replayed.inserted | (replayed.updated - (changes.deleted - changes.inserted))
         losses, unowned = defaultdict[str, set[str]](set), set[str]()
         for table in sorted(changes.altered):
@@ -166,7 +146,7 @@ class ResetGuard:
             needs_replay = table in self._cascaded and self._options.atomic
             is_listed = self._name in writers and not needs_replay
             if table in restored or is_listed:
-                self._check_shared(table, others)
+                await self._check_shared(table, replayed)
             elif writers - {self._name}:
                 for name in others:
                     losses[name].add(table)
@@ -180,12 +160,18 @@ class ResetGuard:
         await self._check_unowned(unowned)
         await self._record_losses(losses)
 
-    def _check_shared(self, table: str, others: set[str]) -> None:
-        if others:
-            self._doubt(
-                f"changes rows of table {table}, which these projections also write: "
-                f"{', '.join(sorted(others))}. Check whether they need a rebuild too.",
-                may_be_retired=not others & self._peers,
+    def _warn_of_kept_tables(self) -> None:
+        """A refusal would also stop the handlers that write the same rows again."""
+        if not (self._changes.altered and self._previous and self._previous.handled.position):
+            return
+        written = self._marker.normalize(name for name, _ in self._writes)
+        kept = (written & self._listing.with_inserts) - self._touched
+        if tables := kept - self._declared.warned_writes:
+            self._declared.warned_writes.update(tables)
+            self._warn(
+                f"has written {describe_tables(sorted(tables))} again, which `reset` leaves alone. "
+                "Its totals may now count each event twice. Empty the table in `reset`, or replace "
+                "`reset` with `owns`, which refuses such a rebuild."
             )
 
     async def _check_unowned(self, tables: set[str]) -> None:
@@ -213,45 +199,13 @@ class ResetGuard:
 
     async def _is_marker_complete(self) -> bool:
         """Whether the marker lists the tables of each projection that has handled an event."""
-        for (name,) in await self._model.fetch_all(f"SELECT DISTINCT name FROM {TABLE}"):
+        names = [
+            row[0] for row in await self._model.fetch_all(f"SELECT DISTINCT name FROM {TABLE}")
+        ]
+        if names == [self._name] and self._options.atomic:  # the replay has shown its tables
+            return True
+        for name in names:
             count = len(self._listings.get(name, Listing()).tables)
             if not 0 < count < TABLES_MAX and await self._checkpoint.read_handled(name):
                 return False
         return True
-
-    async def _record_losses(self, losses: dict[str, set[str]]) -> None:
-        for name, tables in sorted(losses.items()):
-            other = self._open_checkpoint(name)
-            row = await other.read(lock=True)
-            if row and row.handled.position and not tables & self._changes.cleared:
-                await other.record_losses(row.losses.with_tables(tables))
-            else:  # the rows have come from other stores
-                await other.record_dropped_tables(name, tables)
-            self._doubt(
-                f"deletes or changes rows of {describe_tables(sorted(tables))}, which projection "
-                f"{name!r} has written. That projection then needs a rebuild too."
-            )
-        self._affected.update(losses)
-
-    async def notify_workers(self) -> None:
-        """Call this last before the commit, because it locks the marker."""
-        if self._affected:
-            await self._marker.notify_workers(self._affected)
-
-    def _doubt(self, text: str, *, may_be_retired: bool = False) -> None:
-        """Warn, or refuse an unattended rebuild. `may_be_retired`: the other writers may be."""
-        if self._is_unattended and not may_be_retired:
-            raise self._refusal(
-                f"{text} auto_rebuild does not allow that. If it is intended, rebuild the store "
-                "yourself, with rebuild() or --rebuild."
-            )
-        self._warnings.append(f"{self._label} {text}")
-
-    def _refusal(self, text: str) -> RebuildRefused:
-        message = f"{self._label} was rolled back. It {text}"
-        return RebuildRefused(message, projection=self._name, store=self._store_id)
-
-    def log_warnings(self) -> None:
-        """Call this after the commit."""
-        for warning in self._warnings:
-            log.warning("%s", warning)

@@ -4,10 +4,12 @@
 """
 
 import sqlite3
+from collections import Counter
 from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass, field, replace
 
-from pyesdb.projections.read_models.interface import SQLITE, ReadModel, Row
+from pyesdb.projections.drivers.statement_tables import find_written
+from pyesdb.projections.read_models.interface import SQLITE, ReadModel, Row, Write
 from pyesdb.projections.read_models.marker import LISTED_NAME, Marker, Table
 from pyesdb.projections.read_models.statement_trace import Cascade
 
@@ -25,8 +27,22 @@ class RowChanges:
     """The tables of `deleted` that were truncated or dropped, with the rows of all stores."""
     uncounted: set[str] = field(default_factory=set[str])
     """The tables from which TRUNCATE or SQLite's REPLACE may have cascaded."""
+    exclusive: set[str] = field(default_factory=set[str])
+    """In PostgreSQL: the tables that were created, altered or truncated."""
     has_hidden_changes: bool = False
     """Whether rows may be gone although `altered` is empty."""
+    growth: Counter[str] = field(default_factory=Counter[str])
+    """Inserted less deleted rows. PostgreSQL includes the rows that a savepoint has undone."""
+
+    def add(self, table: str, inserted: int, updated: int, deleted: int) -> None:
+        """Record the numbers of changed rows of a table or a partition."""
+        if inserted > 0:
+            self.inserted.add(table)
+        if updated > 0:
+            self.updated.add(table)
+        if deleted > 0:
+            self.deleted.add(table)
+        self.growth[table] += inserted - deleted
 
     @property
     def altered(self) -> set[str]:
@@ -43,16 +59,20 @@ OBSERVED_TABLES_MAX = 100
 """In a larger SQLite file, a trial of `reset` selects the tables that get triggers. The file may
 have tables for each store, and the cost of triggers grows with the square of their number."""
 _COUNT_TABLES = "SELECT count(*) FROM sqlite_master WHERE type = 'table'"
+_REAL_TABLES = "SELECT name FROM sqlite_master WHERE type = 'table' AND rootpage > 0"
+_FILE_TRIGGERS = "SELECT sql FROM sqlite_master WHERE type = 'trigger'"
 _OPERATIONS = "INSERT", "UPDATE", "DELETE"
 _TOTAL_CHANGES = "SELECT total_changes()"
 _SQLITE_CASCADES = """
 SELECT lower(k."table"), lower(t.name) FROM sqlite_master t, pragma_foreign_key_list(t.name) k
 WHERE t.type = 'table' AND t.rootpage > 0 AND (SELECT foreign_keys FROM pragma_foreign_keys)
 AND NOT (on_delete IN ('NO ACTION', 'RESTRICT') AND on_update IN ('NO ACTION', 'RESTRICT'))"""
+_CREATE_COUNTS = "CREATE TEMP TABLE IF NOT EXISTS pyesdb_counts (id INTEGER PRIMARY KEY, rows)"
+"""This table is never dropped, because any unfinished query would make that fail."""
 _CREATE_TRIGGER = """
-CREATE TEMP TRIGGER {trigger} AFTER {operation} ON main.{table}
-WHEN NOT EXISTS (SELECT 1 FROM pyesdb_fired WHERE name = '{trigger}')
-BEGIN INSERT INTO pyesdb_fired VALUES ('{trigger}'); END"""
+CREATE TEMP TRIGGER pyesdb_observe_{number} AFTER {operation} ON main.{table}
+BEGIN UPDATE pyesdb_counts SET rows = rows + 1 WHERE id = {number}; END"""
+_STAMP = "SELECT total_changes(), * FROM pragma_schema_version"
 
 
 class SqliteCounter:
@@ -61,57 +81,88 @@ class SqliteCounter:
     def __init__(self, model: ReadModel) -> None:
         self._model = model
         self._marker = Marker(model)
-        self._triggers: dict[str, tuple[str, str]] = {}
-        """The table and the operation of each trigger."""
+        self._triggers: list[tuple[str, str]] = []
+        """The table and the operation of each trigger, by its number."""
+        self._stamp: object = None
+        self.seen_tables: set[str] = set()
+        """The tables that are known to exist after `finish`. Only PostgreSQL's counter has any."""
 
     async def is_enabled(self) -> bool:
         """Whether the database can count."""
         return True
 
-    async def read_stamp(self) -> object:
-        """Return a value that changes when this transaction changes a row or a table."""
-        return await self._model.fetch("SELECT total_changes(), * FROM pragma_schema_version")
+    async def begin_trial(self) -> None:
+        """Call this before a hook runs in a savepoint that will be undone."""
+        self._stamp = await self._model.fetch(_STAMP)
+
+    async def has_trial_changed(self) -> bool:
+        """Whether a row or a table has changed since `begin_trial`."""
+        return await self._model.fetch(_STAMP) != self._stamp
+
+    def invalidate(self) -> None:
+        """Call this after statements that have run between `finish` and the next `start`."""
 
     async def start(self, tables: Collection[str]) -> None:
         """Begin to observe at least these tables."""
         model = self._model
         if existing := await self._marker.find_existing(tables):
-            # it is never dropped, because any unfinished query would make that fail
-            await model.execute("CREATE TEMP TABLE IF NOT EXISTS pyesdb_fired (name TEXT)")
+            await model.execute(_CREATE_COUNTS)
         for name, table in existing.items():
             for operation in _OPERATIONS:
-                trigger = f"pyesdb_observe_{len(self._triggers)}"
-                self._triggers[trigger] = name, operation
-                parts = {"trigger": trigger, "operation": operation, "table": table.spelling}
+                number = len(self._triggers)
+                self._triggers.append((name, operation))
+                parts = {"number": number, "operation": operation, "table": table.spelling}
+                await model.execute("INSERT INTO pyesdb_counts VALUES (:id, 0)", id=number)
                 await model.execute(_CREATE_TRIGGER.format(**parts))
 
     async def finish(self) -> RowChanges:
         """Return the changes since `start`. After an error, the rollback removes the triggers."""
-        changes, triggers, self._triggers = RowChanges(), self._triggers, {}
-        if not triggers:
+        model = self._model
+        changes = RowChanges()
+        if not self._triggers:
             return changes
-        fired = await self._fetch_names("SELECT name FROM pyesdb_fired")
-        remaining = await self._fetch_names("SELECT name FROM sqlite_temp_master")
-        tables = {"INSERT": changes.inserted, "UPDATE": changes.updated, "DELETE": changes.deleted}
-        for trigger, (name, operation) in triggers.items():
-            if trigger in fired:
-                tables[operation].add(name)
-            if trigger in remaining:
-                await self._model.execute(f"DROP TRIGGER temp.{trigger}")
+        counts = await model.fetch_all("SELECT id, rows FROM pyesdb_counts")
+        remaining = {row[0] for row in await model.fetch_all("SELECT name FROM sqlite_temp_master")}
+        for number, rows in counts:
+            name, operation = self._triggers[number]
+            changes.add(name, *(rows if kind == operation else 0 for kind in _OPERATIONS))
+            if f"pyesdb_observe_{number}" in remaining:
+                await model.execute(f"DROP TRIGGER temp.pyesdb_observe_{number}")
             else:  # it was dropped with its table
                 changes.cleared.add(name)
                 changes.deleted.add(name)
-        await self._model.execute("DELETE FROM pyesdb_fired")
+        await model.execute("DELETE FROM pyesdb_counts")
+        self._triggers = []
         return changes
 
-    async def _fetch_names(self, query: str) -> set[str]:
-        return {name for (name,) in await self._model.fetch_all(query)}
+    def forget_writes(self) -> None:
+        """Leave the statements that have run so far out of `list_writes`."""
+        self._model.forget_writes()
+        self._model.expect_new_writes(set())
+
+    async def list_writes(self, changes: RowChanges) -> set[Write]:
+        """After `finish`: return the targets of the statements, also if they changed no row."""
+        del changes
+        return set(await self._model.list_writes())
+
+    async def select_tables(self, preferred: set[str]) -> set[str]:
+        """Return the tables that can get triggers. In a large file, these are the `preferred`
+        tables and the tables that the file's own triggers write.
+        """
+        rows = await self._model.fetch_all(_REAL_TABLES)
+        tables = self._marker.normalize(name for (name,) in rows)
+        if len(tables) <= OBSERVED_TABLES_MAX:
+            return tables
+        triggers = await self._model.fetch_all(_FILE_TRIGGERS)
+        targets = (name for (text,) in triggers for name, _ in find_written(text))
+        return tables & (preferred | self._marker.normalize(targets))
 
     async def observe(self, reset: RunReset, harmless: Collection[str]) -> RowChanges:
         """Run `reset`. The result may be inexact for the `harmless` tables."""
         del harmless
         await self.start(await self._marker.list_filled_in_file(await self._try_reset(reset)))
         before = await self._model.fetch(_TOTAL_CHANGES)
+        self.forget_writes()
         await reset()
         has_changes = await self._model.fetch(_TOTAL_CHANGES) != before
         changes = await self.finish()
@@ -126,8 +177,7 @@ class SqliteCounter:
             return None
         if (await model.fetch(_COUNT_TABLES))[0] <= OBSERVED_TABLES_MAX:
             return None
-        model.forget_writes()
-        model.expect_new_writes(set())
+        self.forget_writes()
         await model.begin_savepoint()
         await reset()
         await model.end_savepoint(undo=True)
@@ -154,9 +204,20 @@ _COUNTERS = [
 _COUNTS = f"""
 SELECT {_NAMES}, {", ".join(_COUNTERS)} FROM {_USER_TABLES} AND {" + ".join(_COUNTERS)} > 0"""
 """The columns of `pg_stat_xact_user_tables`. That view would first group all tables' indexes."""
+_LOCKED_COUNTS = f"""
+SELECT l.relation, l.is_exclusive, locked.* FROM (
+    SELECT relation, bool_or(mode = 'AccessExclusiveLock') AS is_exclusive,
+        bool_or(mode = 'RowExclusiveLock') AS is_written
+    FROM pg_locks WHERE pid = pg_backend_pid() AND locktype = 'relation'
+    AND mode IN ('RowExclusiveLock', 'AccessExclusiveLock') GROUP BY relation
+) AS l LEFT JOIN LATERAL (
+    SELECT l.is_written AND NOT EXISTS (SELECT FROM pg_inherits WHERE inhrelid = c.oid),
+        {LISTED_NAME}, c.relname, t.relname, {", ".join(_COUNTERS)}
+    FROM {_USER_TABLES} AND t.oid = l.relation OFFSET 0
+) AS locked ON true"""
+"""Each change locks its table, so no other table needs to be read. OFFSET keeps the planner from
+scanning the catalog. A dropped table and an index have only the first two columns."""
 _OIDS = "ANY(CAST(string_to_array(:oids, ' ') AS oid[]))"
-_FIND_TABLES = f"SELECT {_NAMES} FROM {_USER_TABLES} AND t.oid = {_OIDS}"
-"""This includes partitioned tables, because only their lock shows that a partition was dropped."""
 _DESCRIBE_FILES = f"""
 SELECT {_NAMES}, c.oid, t.relfilenode, pg_relation_size(t.oid) > 0,
     CASE WHEN has_schema_privilege(t.relnamespace, 'USAGE') AND has_table_privilege(t.oid, 'SELECT')
@@ -164,8 +225,6 @@ SELECT {_NAMES}, c.oid, t.relfilenode, pg_relation_size(t.oid) > 0,
 FROM {_USER_TABLES} AND t.oid = {_OIDS}"""
 """For each table or partition: its root, its file, whether that has pages, and `Table.spelling`."""
 _LIST_FILES = f"SELECT oid, relfilenode FROM pg_class WHERE oid = {_OIDS}"
-_EXCLUSIVE_LOCKS = """SELECT string_agg(CAST(relation AS text), ' ') FROM pg_locks
-WHERE pid = pg_backend_pid() AND locktype = 'relation' AND mode = 'AccessExclusiveLock'"""
 _POSTGRES_CASCADES = f"""
 SELECT (SELECT {LISTED_NAME} FROM pg_class t {_JOIN_ROOT} WHERE t.oid = confrelid), conrelid,
     NOT (confdeltype IN ('a', 'r') AND confupdtype IN ('a', 'r'))
@@ -178,41 +237,92 @@ class PostgresCounter:
     def __init__(self, model: ReadModel) -> None:
         self._model = model
         self._marker = Marker(model)
-        self._counts: dict[int, Row] = {}
-        """At the start. They may include earlier transactions of this connection."""
+        self._counts: dict[int, Row] | None = None
+        """As last read. They may include earlier transactions of this connection."""
+        self._has_counted = False
         self._tables: dict[int, str] = {}
         self._plain_names: dict[str, set[str]] = {}
+        self._exclusive: set[int] = set()
+        self._written: set[str] = set()
+        """The locks that `finish` has found."""
+        self._forgotten: set[str] = set()
+        self.seen_tables: set[str] = set()
 
     async def is_enabled(self) -> bool:
         """See `SqliteCounter.is_enabled`."""
+        if self._has_counted:
+            return True
         return (await self._model.fetch("SELECT current_setting('track_counts')"))[0] == "on"
 
-    async def read_stamp(self) -> object:
-        """See `SqliteCounter.read_stamp`."""
-        return await self._fetch_tables(_COUNTS), await self._model.fetch(_EXCLUSIVE_LOCKS)
+    async def begin_trial(self) -> None:
+        """See `SqliteCounter.begin_trial`."""
+        await self.start(())
+
+    async def has_trial_changed(self) -> bool:
+        """See `SqliteCounter.has_trial_changed`."""
+        changes = await self.finish()
+        has_changed = bool(changes.tables or self._exclusive)
+        if has_changed:  # undoing a TRUNCATE changes the counts again
+            self.invalidate()
+        return has_changed
+
+    def invalidate(self) -> None:
+        """See `SqliteCounter.invalidate`."""
+        self._counts = None
+
+    def _add_table(self, oid: int, table: str, root: str, partition: str) -> bool:
+        """Cache a table's names. Returns False if the marker omits the table."""
+        if not self._marker.normalize([table]):
+            return False
+        self._tables[oid] = table
+        self._plain_names.setdefault(table, set()).update([root.lower(), partition.lower()])
+        return True
 
     async def _fetch_tables(self, query: str, **values: object) -> dict[int, Row]:
-        """Cache each table's names, and return its other columns by its oid."""
+        """Return each table's other columns by its oid."""
         columns: dict[int, Row] = {}
         for oid, table, root, partition, *rest in await self._model.fetch_all(query, **values):
-            if self._marker.normalize([table]):
-                self._tables[oid], columns[oid] = table, rest
-                self._plain_names.setdefault(table, set()).update([root.lower(), partition.lower()])
+            if self._add_table(oid, table, root, partition):
+                columns[oid] = rest
         return columns
 
     async def start(self, tables: Collection[str]) -> None:
-        """See `SqliteCounter.start`."""
+        """See `SqliteCounter.start`. Only the first call reads the counts of all tables."""
         del tables
-        self._counts = await self._fetch_tables(_COUNTS)
+        if self._counts is None:
+            self._counts = await self._fetch_tables(_COUNTS)
 
     async def finish(self) -> RowChanges:
         """See `SqliteCounter.finish`."""
         changes = RowChanges()
-        for oid, counts in (await self._fetch_tables(_COUNTS)).items():
-            for index, tables in enumerate([changes.inserted, changes.updated, changes.deleted]):
-                if counts[index] > self._counts.get(oid, (0, 0, 0))[index]:
-                    tables.add(self._tables[oid])
+        previous = self._counts or {}
+        rows = await self._model.fetch_all(_LOCKED_COUNTS)
+        self._exclusive = {oid for oid, is_exclusive, *_ in rows if is_exclusive}
+        self._written = set()
+        self.seen_tables = set()
+        for oid, is_exclusive, is_written, table, root, partition, *counts in rows:
+            if table is None or not self._add_table(oid, table, root, partition):
+                continue
+            before = previous.get(oid, (0, 0, 0))
+            changes.add(table, *(new - old for new, old in zip(counts, before, strict=True)))
+            previous[oid] = counts
+            self.seen_tables.add(table)
+            if is_written:
+                self._written.add(table)
+            if is_exclusive:
+                changes.exclusive.add(table)
+        self._counts = previous
+        self._has_counted |= bool(changes.tables)
         return changes
+
+    def forget_writes(self) -> None:
+        """See `SqliteCounter.forget_writes`. Call this after `finish`."""
+        self._forgotten = self._written
+
+    async def list_writes(self, changes: RowChanges) -> set[Write]:
+        """See `SqliteCounter.list_writes`. An earlier statement's lock hides later ones."""
+        tables = self._written - (self._forgotten - changes.tables)
+        return {(table, table in changes.inserted) for table in tables}
 
     async def observe(self, reset: RunReset, harmless: Collection[str]) -> RowChanges:
         """See `SqliteCounter.observe`.
@@ -224,13 +334,13 @@ class PostgresCounter:
         await self.start(())
         await model.begin_savepoint()
         await reset()
-        [oids] = await model.fetch(_EXCLUSIVE_LOCKS)
-        cleared = await self._find_tables(oids) if oids else set[str]()
-        must_repeat = bool(oids) and not (harmless and cleared.issubset(harmless))
+        changes = await self.finish()
+        cleared = changes.exclusive
+        must_repeat = bool(self._exclusive) and not (harmless and cleared.issubset(harmless))
         await model.end_savepoint(undo=must_repeat)
         if must_repeat:
-            return await self._observe_files(reset, oids)
-        changes = await self.finish()
+            self.invalidate()
+            return await self._observe_files(reset, " ".join(map(str, self._exclusive)))
         changes.cleared = cleared
         changes.deleted |= cleared
         return changes
@@ -259,9 +369,6 @@ class PostgresCounter:
                     changes.cleared.add(name)
         return changes
 
-    async def _find_tables(self, oids: str) -> set[str]:
-        return {self._tables[oid] for oid in await self._fetch_tables(_FIND_TABLES, oids=oids)}
-
     async def list_cascades(self, changes: RowChanges) -> set[Cascade]:
         """See `SqliteCounter.list_cascades`. TRUNCATE ... CASCADE follows every foreign key."""
         oids = " ".join(map(str, self._tables))
@@ -276,6 +383,9 @@ class PostgresCounter:
         return self._plain_names[table]
 
 
-def new_counter(model: ReadModel) -> SqliteCounter | PostgresCounter:
+RowCounter = SqliteCounter | PostgresCounter
+
+
+def new_counter(model: ReadModel) -> RowCounter:
     """Return the counter for a read model's database."""
     return SqliteCounter(model) if model.dialect is SQLITE else PostgresCounter(model)
