@@ -23,6 +23,7 @@ stores only through the public API (`import pyesdb`), like a user's program.
 from typing import TYPE_CHECKING
 from typing import Any as _Any
 
+from pyesdb.projections.check_result import CheckResult, RowDifference
 from pyesdb.projections.errors import (
     CheckpointsLost,
     HandlerFailed,
@@ -56,6 +57,7 @@ del TYPE_CHECKING
 __all__ = [
     "AsyncProjection",
     "AsyncProjector",
+    "CheckResult",
     "CheckpointsLost",
     "HandlerFailed",
     "Projection",
@@ -64,5 +66,6 @@ __all__ = [
     "ProjectionSuperseded",
     "Projector",
     "RebuildRefused",
+    "RowDifference",
     "migration_sql",
 ]

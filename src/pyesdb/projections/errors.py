@@ -37,7 +37,7 @@ class CheckpointsLost(pyesdb.ConflictError):
 
 
 class RebuildRefused(pyesdb.ConflictError):
-    """`reset` has changed rows that the rebuild would not bring back. It was rolled back."""
+    """A rebuild, a check or `forget` would change rows that are not its own. It was rolled back."""
 
     projection: str
     store: str

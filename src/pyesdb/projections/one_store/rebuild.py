@@ -24,6 +24,7 @@ from pyesdb.projections.read_models.interface import POSTGRES
 from pyesdb.projections.rebuilds.automatic import RebuildNotDueError, is_outdated, needs_first_reset
 from pyesdb.projections.rebuilds.guard import RebuildGuard
 from pyesdb.projections.rebuilds.options import RebuildOptions
+from pyesdb.projections.rebuilds.owned_guard import OwnedGuard
 from pyesdb.projections.rebuilds.reset_guard import ResetGuard
 from pyesdb.projections.status import ProjectionStatus
 from pyesdb.projections.transactions.batch import Move, advance, retry_conflicts
@@ -72,7 +73,8 @@ class RebuildCall(ProjectorCall):
 
     async def _commit_rebuild(self, options: RebuildOptions, on_progress: OnProgress | None) -> int:
         """Run the rebuild's transaction. Returns the store's head at its start."""
-        guard = ResetGuard(self._handlers, self._checkpoint, options)
+        kind = OwnedGuard if self._declared.ownership.owned else ResetGuard
+        guard = kind(self._handlers, self._checkpoint, options)
         await self._run(self._begin_rebuild())
         try:
             previous = await self._run(self._take_and_reset(guard))
@@ -88,7 +90,7 @@ class RebuildCall(ProjectorCall):
             await self._run(self._shield(self._model.rollback()))
             raise
         self._row = row
-        guard.log_warnings()
+        guard.log_result()
         if stats.events < head and (guard.lacks_events or not options.atomic):
             log.warning(
                 "Projection %r of store %r was rebuilt without %d of its %d events, which a "

@@ -67,21 +67,21 @@ class _Statements(NamedTuple):
     """Returns each name of `:names` that is a table, with the fields of `Table`."""
 
 
-_HOME = """coalesce(
+HOME = """coalesce(
     (SELECT relnamespace FROM pg_class WHERE oid = to_regclass('pyesdb_checkpoint')),
     (SELECT oid FROM pg_namespace WHERE nspname = current_schema()))"""
 """The checkpoints' schema. Names are relative to it, because a handler may set search_path."""
-_FROM_VIEW = f"FROM pg_class WHERE relname = '{VIEW}' AND relkind = 'v' AND relnamespace = {_HOME}"
+_FROM_VIEW = f"FROM pg_class WHERE relname = '{VIEW}' AND relkind = 'v' AND relnamespace = {HOME}"
 _HAS_WRITER = f"""EXISTS (SELECT FROM pg_proc WHERE proname = '{WRITER}'
     AND pronamespace = relnamespace AND proowner = relowner
     AND has_function_privilege(oid, 'EXECUTE'))"""
 _MAY_WRITE = f"""SELECT coalesce(
     (SELECT pg_has_role(relowner, 'USAGE') OR {_HAS_WRITER} {_FROM_VIEW}),
-    has_schema_privilege({_HOME}, 'CREATE'))"""
+    has_schema_privilege({HOME}, 'CREATE'))"""
 _LOCK = f"{_MAY_WRITE}, pg_advisory_xact_lock(3489274010291458)"
-_FIND_VIEW = f"""SELECT CAST(CAST({_HOME} AS regnamespace) AS text),
+_FIND_VIEW = f"""SELECT CAST(CAST({HOME} AS regnamespace) AS text),
     (SELECT pg_has_role(relowner, 'USAGE') {_FROM_VIEW})"""
-LISTED_NAME = f"""CASE WHEN n.oid = {_HOME} THEN '' ELSE quote_ident(n.nspname) || '.' END
+LISTED_NAME = f"""CASE WHEN n.oid = {HOME} THEN '' ELSE quote_ident(n.nspname) || '.' END
     || quote_ident(c.relname)"""
 """The marker's name for the table `c` in the schema `n`."""
 WRITTEN_TABLES = f"""
@@ -100,7 +100,7 @@ _POSTGRES = _Statements(
     FROM unnest(string_to_array(:names, chr(10))) AS listed, parse_ident(listed) AS parts,
         pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
     WHERE c.relname = CAST(parts[cardinality(parts)] AS name)
-    AND CASE cardinality(parts) WHEN 1 THEN n.oid = {_HOME} ELSE n.nspname = parts[1] END""",
+    AND CASE cardinality(parts) WHEN 1 THEN n.oid = {HOME} ELSE n.nspname = parts[1] END""",
 )
 _SQLITE = _Statements(
     f"SELECT sql FROM sqlite_master WHERE type = 'view' AND name = '{VIEW}'",

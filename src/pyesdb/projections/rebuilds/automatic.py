@@ -4,6 +4,7 @@ from pyesdb.projections.checkpoints.checkpoint import Checkpoint, CheckpointRow,
 from pyesdb.projections.checkpoints.losses import describe_tables
 from pyesdb.projections.declaration import BaseProjection
 from pyesdb.projections.errors import RebuildRefused
+from pyesdb.projections.owned.resolving import resolve_rows
 from pyesdb.projections.read_models.interface import is_lock_timeout, is_retryable_conflict
 from pyesdb.projections.read_models.marker import Listings, Marker
 from pyesdb.projections.rebuilds.row_counters import RowCounter, new_counter
@@ -39,8 +40,16 @@ def needs_first_reset(
 async def would_reset_change(
     declared: BaseProjection, handlers: HandlerRunner, store_id: str
 ) -> bool:
-    """Run `reset`, and undo it. If it changes nothing, the first batch needs no rebuild."""
+    """Whether the store has rows, so that its first batch needs a rebuild.
+
+    Without `owns`, this runs `reset` and undoes it.
+    """
     model = handlers.model
+    if declared.ownership.owned:
+        rows = await resolve_rows(
+            declared.ownership, Checkpoint(model, declared.name, store_id, "")
+        )
+        return await rows.exist()
     counter = new_counter(model)
     await counter.begin_trial()
     await model.begin_savepoint()

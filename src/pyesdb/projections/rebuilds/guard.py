@@ -49,6 +49,10 @@ class RebuildGuard(ABC):
         self._affected = set[str]() if options.atomic else {self._name}
         """The projections whose running workers must read their checkpoints again."""
         self._warnings: list[str] = []
+        self.operation = "rebuild"
+        """The caller's name in messages."""
+        self.report = ""
+        """What was done, for the log."""
         self.lacks_events = False
         """Whether the replay has passed scavenged events that the projection may select."""
         self.lacks_handled_events = False
@@ -56,7 +60,7 @@ class RebuildGuard(ABC):
 
     @property
     def _label(self) -> str:
-        return f"The rebuild of projection {self._name!r} for store {self._store_id!r}"
+        return f"The {self.operation} of projection {self._name!r} for store {self._store_id!r}"
 
     @property
     def _listing(self) -> Listing:
@@ -191,8 +195,10 @@ class RebuildGuard(ABC):
             await self._marker.notify_workers(self._affected)
         await list_in_marker(self._model, self._name, self._writes, self._listing)
 
-    def log_warnings(self) -> None:
+    def log_result(self) -> None:
         """Call this after the commit."""
+        if self.report:
+            log.info("%s", self.report)
         for warning in self._warnings:
             log.warning("%s", warning)
 

@@ -124,7 +124,7 @@ class SqliteCounter:
         counts = await model.fetch_all("SELECT id, rows FROM pyesdb_counts")
         remaining = {row[0] for row in await model.fetch_all("SELECT name FROM sqlite_temp_master")}
         for number, rows in counts:
-            name, operation = self._triggers[number]
+            name, operation = self._triggers[int(number)]
             changes.add(name, *(rows if kind == operation else 0 for kind in _OPERATIONS))
             if f"pyesdb_observe_{number}" in remaining:
                 await model.execute(f"DROP TRIGGER temp.pyesdb_observe_{number}")

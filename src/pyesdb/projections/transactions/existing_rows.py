@@ -42,6 +42,6 @@ async def warn_if_written(declared: BaseProjection, model: ReadModel, filled: se
         log.warning(
             "Projection %r starts at the first event, but finds rows in %s. If they come from the "
             "same events, for example before a rename, these events now count twice: rebuild the "
-            "projection. With auto_rebuild=True, a worker runs `reset` first.",
+            "projection. With auto_rebuild=True, a worker removes the store's rows first.",
             *(declared.name, describe_tables(sorted(tables))),
         )

@@ -1,0 +1,207 @@
+"""Compares a projection's declarations with the read model, in the open transaction."""
+
+import uuid
+from contextlib import suppress
+from typing import Any
+
+from pyesdb.projections.checkpoints.checkpoint import Checkpoint
+from pyesdb.projections.owned import orm_models
+from pyesdb.projections.owned.catalog import Catalog, Column, ForeignKey, TableInfo
+from pyesdb.projections.owned.rows import OwnedRows
+from pyesdb.projections.owned.tables import OwnedTable
+from pyesdb.projections.ownership import Declaration, Owned, Ownership, TableName
+from pyesdb.projections.read_models.interface import SQLITE
+from pyesdb.projections.read_models.marker import Marker
+
+
+async def resolve_rows(ownership: Ownership, checkpoint: Checkpoint) -> OwnedRows:
+    """Return the rows of a checkpoint's store. Raises RequestError for a wrong declaration."""
+    return await _Resolver(ownership, checkpoint).resolve()
+
+
+class _Resolver:
+    def __init__(self, ownership: Ownership, checkpoint: Checkpoint) -> None:
+        self._ownership = ownership
+        self._checkpoint = checkpoint
+        self._model = checkpoint.model
+        self._catalog = Catalog(checkpoint.model)
+
+    async def resolve(self) -> OwnedRows:
+        ownership = self._ownership
+        declarations = [*ownership.owned, *ownership.also_written]
+        await self._catalog.load([self._to_name(declaration) for declaration in declarations])
+        infos: dict[Declaration, TableInfo] = {}
+        for declaration in declarations:
+            info = await self._describe(declaration)
+            for other in (other for other in infos if infos[other] is info):
+                raise declaration.error(f"Its table is already declared by {other.line}.")
+            infos[declaration] = info
+        for owned in ownership.owned:
+            await self._add_django_keys(owned.source)
+        tables = [
+            await self._resolve_table(owned, infos[owned], number)
+            for number, owned in enumerate(ownership.owned)
+        ]
+        rows = OwnedRows(self._model, tables, {info.relation.listed for info in infos.values()})
+        ownership.listed |= rows.declared
+        ownership.referrers |= rows.referrers
+        ownership.verified_stores.add(self._checkpoint.store_id)
+        return rows
+
+    def _to_name(self, declaration: Declaration) -> TableName:
+        return orm_models.translate_schema(declaration.source, declaration.name, self._model.tx)
+
+    async def _describe(self, declaration: Declaration) -> TableInfo:
+        if alias := orm_models.find_other_alias(declaration.source, self._model.tx):
+            raise declaration.error(
+                f"A router sends this model to the database {alias!r}, which is outside the "
+                f"transaction of projection {self._checkpoint.name!r}. Project into the database "
+                "that it writes to, and let the router read there inside a transaction."
+            )
+        name = self._to_name(declaration)
+        if info := await self._catalog.describe(name):
+            return info
+        advice = "Create it in `setup` or in a migration."
+        if self._model.dialect is not SQLITE and str(name) != str(name).lower():
+            advice = "PostgreSQL stores a name in lower case, unless it was created with quotes."
+        raise declaration.error(
+            f"The read model of projection {self._checkpoint.name!r} has no table {name}. {advice}"
+        )
+
+    async def _add_django_keys(self, source: Any) -> None:
+        """A key of Django is read only if the database lacks it."""
+        for key in orm_models.iter_unchecked_keys(source):
+            own = await self._catalog.describe(orm_models.to_table_name(source))
+            if own is None or any(_is_same_key(key, known) for known in own.foreign_keys):
+                continue
+            child = await self._catalog.describe(key.child)
+            parent = await self._catalog.describe(key.parent)
+            if child and parent and child.find_column(key.column):
+                added = ForeignKey(child.relation, (key.column,), parent.relation, (key.target,))
+                for info in (child, parent):
+                    if added not in info.foreign_keys:
+                        info.foreign_keys.append(added)
+
+    async def _resolve_table(self, owned: Owned, info: TableInfo, number: int) -> OwnedTable:
+        _refuse_row_security(owned, info)
+        names = [orm_models.find_attribute(owned.source, name).column for name in owned.generated]
+        generated = {self._find_column(owned, info, name).name for name in names}
+        generated.update(orm_models.list_generated_columns(owned.source))
+        if not owned.path:
+            await self._refuse_shared_table(owned, info)
+            return OwnedTable(owned, info, number, frozenset(generated))
+        path: list[ForeignKey] = []
+        source = owned.source
+        current = info
+        for name in owned.path[:-1]:
+            attribute = orm_models.find_attribute(source, name)
+            path.append(self._find_key(owned, current, attribute.column))
+            source = attribute.parent
+            await self._add_django_keys(source)
+            current = await self._catalog.describe(path[-1].parent.name) or current
+            _refuse_row_security(owned, current)
+        attribute = orm_models.find_attribute(source, owned.path[-1])
+        column = self._find_column(owned, current, attribute.column)
+        value = await self._find_value(owned, column, attribute.field)
+        return OwnedTable(owned, info, number, frozenset(generated), tuple(path), column, value)
+
+    def _find_column(self, owned: Owned, info: TableInfo, name: str) -> Column:
+        column = info.find_column(name)
+        if column is None and self._model.dialect is SQLITE:
+            column = next((c for c in info.columns if c.name.lower() == name.lower()), None)
+        if column is None:
+            names = ", ".join(column.name for column in info.columns)
+            raise owned.error(f"Table {info.relation.listed} has no column {name}, only {names}.")
+        return column
+
+    def _find_key(self, owned: Owned, info: TableInfo, name: str) -> ForeignKey:
+        if info.find_column(name) is None and info.find_column(f"{name}_id"):
+            name = f"{name}_id"
+        key = info.find_parent_key(self._find_column(owned, info, name).name)
+        if key is None:
+            raise owned.error(f"Column {name} of table {info.relation.listed} is no foreign key.")
+        return key
+
+    async def _refuse_shared_table(self, owned: Owned, info: TableInfo) -> None:
+        """Each writer in the marker counts, because the projection may have been renamed."""
+        checkpoint = self._checkpoint
+        if not info.is_home:
+            raise shared_table_error(owned, "it is outside the schema of the checkpoints")
+        listings = await Marker(self._model).read()
+        writers = {name for name in listings if info.relation.listed in listings[name].tables}
+        for name in sorted(writers | {checkpoint.name}):
+            if await checkpoint.has_other_stores(name):
+                raise shared_table_error(owned, f"projection {name!r} has another store there")
+
+    # -- the store's value
+
+    async def _find_value(self, owned: Owned, column: Column, field: Any) -> object:
+        store_id = self._checkpoint.store_id
+        try:
+            value = self._to_value(owned, column, field, store_id)
+        except Exception as error:
+            advice = "" if owned.value else " Pass a function that converts it as value=."
+            raise owned.error(
+                f"The id {store_id!r} gives no value for column {column.name} "
+                f"({type(error).__name__}: {error}).{advice}"
+            ) from error
+        if owned.value is not None:
+            await self._refuse_shared_value(owned, column, field, value)
+        return value
+
+    def _to_value(self, owned: Owned, column: Column, field: Any, store_id: str) -> object:
+        value = store_id if owned.value is None else owned.value(store_id)
+        if value is None:
+            raise ValueError("the result is None")
+        value = orm_models.convert_value(field, value, self._model.tx)
+        if isinstance(value, bytes | memoryview):
+            value = bytes(value)  # pyright: ignore[reportUnknownArgumentType]
+            return value if self._model.dialect is SQLITE else f"\\x{value.hex()}"
+        if self._model.dialect is SQLITE and isinstance(value, int | float):
+            return value
+        if column.kind == "integer":
+            return str(int(str(value)))
+        return str(uuid.UUID(str(value)) if column.kind == "uuid" else value)
+
+    async def _refuse_shared_value(
+        self, owned: Owned, column: Column, field: Any, value: object
+    ) -> None:
+        """Two stores with one value would delete each other's rows."""
+        checkpoint = self._checkpoint
+        stores = self._ownership.stores_by_value.get(owned)
+        if stores is None:
+            stores = {}
+            for store_id in set(await checkpoint.stores()) - {checkpoint.store_id}:
+                with suppress(Exception):  # that store gets its own error
+                    stores[self._to_value(owned, column, field, store_id)] = store_id
+            self._ownership.stores_by_value[owned] = stores
+        other_id = stores.setdefault(value, checkpoint.store_id)
+        if other_id == checkpoint.store_id:
+            return
+        other = await Checkpoint(self._model, checkpoint.name, other_id, "").read()
+        if other is not None and other.position:
+            raise owned.error(
+                f"The stores {other_id!r} and {checkpoint.store_id!r} have the same value "
+                f"{value!r:.60} in column {column.name}, so each would delete the other's rows."
+            )
+        stores[value] = checkpoint.store_id
+
+
+def shared_table_error(owned: Owned, reason: str) -> Exception:
+    """Build the error for `store=None` on a table that other stores may use."""
+    return owned.error(
+        f"With store=None, a rebuild deletes all rows of table {owned.name}, but {reason}. Name "
+        "the column that has the store's id, or give each store its own read model."
+    )
+
+
+def _refuse_row_security(owned: Owned, info: TableInfo) -> None:
+    if info.hides_rows:
+        raise owned.error(
+            f"Row security may hide rows of table {info.relation.listed} from a rebuild. Give the "
+            "projection a role with BYPASSRLS, or use `reset` instead of `owns`."
+        )
+
+
+def _is_same_key(key: orm_models.UncheckedKey, known: ForeignKey) -> bool:
+    return (key.child.table, (key.column,)) == (known.child.name.table, known.columns)

@@ -1,0 +1,114 @@
+"""Counts and deletes one store's rows in the owned tables, in the open transaction."""
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from pyesdb.projections.owned.catalog import ForeignKey
+from pyesdb.projections.owned.tables import OwnedTable
+from pyesdb.projections.ownership import quote
+from pyesdb.projections.read_models.interface import ReadModel, Row
+
+
+class Reference(NamedTuple):
+    """A foreign key by which rows that the store does not own may refer to its rows."""
+
+    key: ForeignKey
+    parent: OwnedTable
+    child: OwnedTable | None
+    """Set if the referring table is owned too, where only the rows of other stores count."""
+
+
+class OwnedRows:
+    """The rows of one store; see `resolve_rows`."""
+
+    def __init__(self, model: ReadModel, tables: Sequence[OwnedTable], declared: set[str]) -> None:
+        self.model = model
+        self.tables = tables
+        self.declared = declared
+        """The listed names of the tables of `owns` and `also_writes`."""
+        self.values = {table.parameter: table.value for table in tables}
+        """The parameters of all conditions."""
+        self._by_relation = {table.info.relation: table for table in tables}
+        self.references = [
+            Reference(key, table, self._by_relation.get(key.child))
+            for table in tables
+            for key in table.info.foreign_keys
+            if key.parent == table.info.relation and not self._stays_in_store(key, table)
+        ]
+        self.referrers = {reference.key.child.listed for reference in self.references}
+
+    def find_parent(self, key: ForeignKey) -> OwnedTable | None:
+        """Return the table that a key refers to, if it is owned."""
+        return self._by_relation.get(key.parent)
+
+    def _stays_in_store(self, key: ForeignKey, parent: OwnedTable) -> bool:
+        """Whether each row that refers to the store's rows by this key is the store's, too."""
+        child = self._by_relation.get(key.child)
+        if child is None:
+            return False
+        return child.column is None or child.path == (key, *parent.path)
+
+    async def _fetch(self, expressions: Sequence[str]) -> Row:
+        if not expressions:
+            return ()
+        return await self.model.fetch(f"SELECT {', '.join(expressions)}", **self.values)
+
+    async def exist(self) -> bool:
+        """Whether the store has any row."""
+        queries = [
+            f"EXISTS (SELECT 1 FROM {t.sql} AS t WHERE {t.select_rows('t')})" for t in self.tables
+        ]
+        return any(await self._fetch(queries))
+
+    async def count(self, tables: Sequence[OwnedTable]) -> Row:
+        """Count the store's rows in these tables."""
+        queries = [
+            f"(SELECT count(*) FROM {t.sql} AS t WHERE {t.select_rows('t')})" for t in tables
+        ]
+        return await self._fetch(queries)
+
+    async def count_references(self, among: Sequence[Reference]) -> dict[Reference, int]:
+        """Count the other rows that refer to the store's rows. Keys without any are left out."""
+        readable = [reference for reference in among if reference.key.child.is_readable]
+        counts = await self._fetch([_count_references(reference) for reference in readable])
+        return {ref: count for ref, count in zip(readable, counts, strict=True) if count}
+
+    async def has_dangling_rows(self, key: ForeignKey) -> bool:
+        """Whether any row refers to nothing. This reads the whole table."""
+        is_set = " AND ".join(f"c.{quote(name)} IS NOT NULL" for name in key.columns)
+        has_parent = f"EXISTS (SELECT 1 FROM {key.parent.sql} AS p WHERE {key.join('c', 'p')})"
+        query = f"EXISTS (SELECT 1 FROM {key.child.sql} AS c WHERE {is_set} AND NOT {has_parent})"
+        return any(await self._fetch([query]))
+
+    async def delete(self) -> dict[OwnedTable, int]:
+        """Delete the store's rows, children first. Returns their numbers."""
+        counts: dict[OwnedTable, int] = {}
+        remaining = list(self.tables)
+        while remaining:
+            table = min(remaining, key=lambda table: _count_blockers(table, remaining))
+            remaining.remove(table)
+            statement = f"DELETE FROM {table.sql} AS t WHERE {table.select_rows('t')}"
+            counts[table] = await self.model.execute(statement, **self.values)
+        return counts
+
+
+def _count_blockers(table: OwnedTable, remaining: Sequence[OwnedTable]) -> tuple[int, int, int]:
+    """Count the tables that should be emptied first, by urgency. Keys may form a cycle."""
+    relation = table.info.relation
+    others = [other for other in remaining if other is not table]
+    children = {other.info.relation for other in others}
+    keys = [k for k in table.info.foreign_keys if k.parent == relation and k.child in children]
+    paths = sum(key.parent == relation for other in others for key in other.path)
+    return paths, sum(key.is_immediate for key in keys), len(keys)
+
+
+def _count_references(reference: Reference) -> str:
+    key, parent, child = reference
+    columns = ", ".join(f"c.{quote(name)}" for name in key.columns)
+    targets = ", ".join(f"t.{quote(name)}" for name in key.targets)
+    condition = (
+        f"({columns}) IN (SELECT {targets} FROM {parent.sql} AS t WHERE {parent.select_rows('t')})"
+    )
+    if child is not None:
+        condition += f" AND NOT {child.test_row('c')}"
+    return f"(SELECT count(*) FROM {key.child.sql} AS c WHERE {condition})"

@@ -1,0 +1,221 @@
+"""Deletes the rows that a projection has declared, and refuses to change any others."""
+
+import sqlite3
+
+from pyesdb.model.wording import plural
+from pyesdb.projections.checkpoints.checkpoint import Checkpoint, CheckpointRow
+from pyesdb.projections.checkpoints.losses import describe_tables
+from pyesdb.projections.errors import RebuildRefused
+from pyesdb.projections.owned.batches import find_undeclared
+from pyesdb.projections.owned.resolving import resolve_rows
+from pyesdb.projections.owned.rows import OwnedRows, Reference
+from pyesdb.projections.owned.strays import PostgresStrays, SqliteStrays
+from pyesdb.projections.owned.tables import OwnedTable
+from pyesdb.projections.read_models.interface import SQLITE, Write, iter_causes, iter_sql_states
+from pyesdb.projections.rebuilds.guard import RebuildGuard
+from pyesdb.projections.rebuilds.options import RebuildOptions
+from pyesdb.projections.rebuilds.row_counters import RowChanges, SqliteCounter
+from pyesdb.projections.transactions.handlers import HandlerRunner
+
+_DEFER = (
+    "To keep them, declare their key as ON DELETE NO ACTION DEFERRABLE INITIALLY DEFERRED, as "
+    "Django does."
+)
+
+
+def _advise(table: str) -> str:
+    return (
+        f"If the events give all of a store's rows there, add `owns({table!r}, store=...)`. Each "
+        "rebuild then DELETES these rows."
+    )
+
+
+class OwnedGuard(RebuildGuard):
+    """The guard of a projection with `owns`."""
+
+    def __init__(
+        self, handlers: HandlerRunner, checkpoint: Checkpoint, options: RebuildOptions
+    ) -> None:
+        super().__init__(handlers, checkpoint, options)
+        self.rows = OwnedRows(self._model, (), set())
+        """Set by `begin`."""
+        self._references: dict[Reference, int] = {}
+        self._deleted: dict[OwnedTable, int] = {}
+        self._observed: set[str] = set()
+        """In SQLite: the tables whose changes are counted."""
+        self._triggers: SqliteStrays | None = None
+
+    # -- before the replay
+
+    async def begin(self, previous: CheckpointRow | None) -> None:
+        """See `RebuildGuard.begin`. Raises RequestError for a wrong declaration."""
+        await super().begin(previous)
+        self.rows = await resolve_rows(self._declared.ownership, self._checkpoint)
+
+    async def remove_rows(self) -> None:
+        """See `RebuildGuard.remove_rows`."""
+        if not self._options.atomic:
+            await self._refuse_unchecked_replay()
+        self._references = await self.rows.count_references(self.rows.references)
+        for reference, count in self._references.items():
+            self._check_reference(reference, count)
+        await self._delete()
+
+    async def _refuse_unchecked_replay(self) -> None:
+        """The later batches are not observed, so only the marker knows their tables."""
+        if tables := await self._list_undeclared():
+            raise self._undeclared_error(tables, "would write")
+
+    async def _list_undeclared(self) -> list[str]:
+        listing = self._listing
+        writes: set[Write] = {(name, name in listing.with_inserts) for name in listing.tables}
+        names = find_undeclared(self._declared, self._model, writes)
+        return sorted(await self._marker.find_existing(names))
+
+    def _check_reference(self, reference: Reference, count: int) -> None:
+        key, parent, _ = reference
+        if key.cascades:
+            raise self._reference_error(reference, count, f"A cascade would reach them. {_DEFER}")
+        if key.is_immediate:
+            raise self._reference_error(reference, count, f"Their key forbids that. {_DEFER}")
+        if parent.generated.intersection(key.targets):
+            raise self._reference_error(
+                reference,
+                count,
+                "They refer to a generated key, which the replay would change. To keep them, let "
+                "the handlers take that key from the events.",
+            )
+
+    async def _delete(self) -> None:
+        counter = self._counter
+        if isinstance(counter, SqliteCounter):
+            related = self.rows.declared | self.rows.referrers | self._listing.tables
+            self._observed = await counter.select_tables(related)
+        await counter.start(self._observed)
+        try:
+            self._deleted = await self.rows.delete()
+        except Exception as error:
+            if not _is_key_violation(error):
+                raise
+            names = sorted(
+                {ref.key.child.listed for ref in self._references} or self.rows.referrers
+            )
+            holder = describe_tables(names) if names else "the owned tables"
+            raise self._refusal(
+                f"cannot delete the store's rows, because rows of {holder} refer to them. {_DEFER}"
+            ) from error
+        self._changes = changes = await counter.finish()
+        changes.deleted |= {table.listed for table, count in self._deleted.items() if count}
+        if tables := sorted(changes.tables - self.rows.declared):
+            raise self._undeclared_error(tables, "would change, by deleting the store's rows,")
+
+    async def before_replay(self) -> None:
+        """See `RebuildGuard.before_replay`."""
+        if self._model.dialect is SQLITE:
+            self._triggers = SqliteStrays(self.rows)
+            await self._triggers.start()
+        await self._counter.start(self._observed)
+        self._counter.forget_writes()
+
+    # -- after the replay
+
+    async def _check_replay(self, replayed: RowChanges) -> None:
+        written = replayed.tables
+        if self._model.dialect is SQLITE:  # a virtual table has no triggers, for example
+            named = self._marker.normalize(name for name, _ in self._writes) - self._observed
+            written |= (await self._marker.find_existing(named - self.rows.declared)).keys()
+        if tables := sorted(written - self.rows.declared):
+            raise self._undeclared_error(tables, "would write")
+        await self._refuse_strays(replayed)
+        await self._refuse_lost_references()
+        await self._check_other_writers(replayed)
+
+    async def _refuse_strays(self, replayed: RowChanges) -> None:
+        shrunk: list[OwnedTable] = []
+        if self._triggers is not None:
+            strays = await self._triggers.finish()
+        else:
+            search = PostgresStrays(self.rows, self._checkpoint)
+            changed = [table for table in self.rows.tables if table.listed in replayed.tables]
+            growth = {table: replayed.growth[table.listed] for table in changed}
+            strays = await search.find(growth, replayed.updated)
+            shrunk = search.shrunk
+        for table in strays:
+            raise self._refusal(
+                f"would write rows of table {table.listed} that do not have this store's value "
+                f"{table.value!r:.60}. Correct the handlers, or {table.declaration.line}."
+            )
+        for table in shrunk:
+            self._doubt(
+                f"may delete or take over other stores' rows of table {table.listed}. Check that "
+                "each statement of the handlers names the store."
+            )
+
+    async def _refuse_lost_references(self) -> None:
+        counts = await self.rows.count_references(list(self._references))
+        for reference, before in self._references.items():
+            lost = before - counts.get(reference, 0)
+            # in PostgreSQL, a user may have deleted such a row meanwhile
+            if lost > 0 and await self.rows.has_dangling_rows(reference.key):
+                problem = "The replay does not bring these keys back. Delete those rows first."
+                if not self._options.atomic:
+                    problem = "Only an atomic rebuild can keep them."
+                raise self._reference_error(reference, lost, problem)
+
+    async def _check_other_writers(self, replayed: RowChanges) -> None:
+        losses: dict[str, set[str]] = {}
+        for table in sorted(table.listed for table, count in self._deleted.items() if count):
+            if table in replayed.tables or table in self._listing.tables:
+                await self._check_shared(table, replayed)
+                continue
+            for name in self._find_listers(table):
+                losses.setdefault(name, set()).add(table)
+        await self._record_losses(losses)
+
+    # -- without a replay
+
+    async def forget(self) -> None:
+        """Delete the store's rows for good, after `begin`. Raises RebuildRefused."""
+        references = await self.rows.count_references(self.rows.references)
+        for reference, count in references.items():
+            raise self._reference_error(reference, count, "Delete those rows first.")
+        await self._delete()
+        counts = ", ".join(f"{count:,} of {table.listed}" for table, count in self._deleted.items())
+        self.report = (
+            f"Projection {self._name!r} has deleted the rows of store {self._store_id!r}: {counts}."
+        )
+        if tables := await self._list_undeclared():
+            self._warn(
+                f"has left {describe_tables(tables)} alone, which the projection has written but "
+                "does not declare. Check it for rows of this store."
+            )
+
+    # -- errors
+
+    def _undeclared_error(self, tables: list[str], verb: str) -> RebuildRefused:
+        return self._refusal(
+            f"{verb} {describe_tables(tables)}, which the projection does not declare. "
+            f"{_advise(tables[0])} For a log or a shared list, whose rows stay and are written "
+            f"again, add `also_writes({tables[0]!r})`. An outbox belongs in a consumer."
+        )
+
+    def _reference_error(self, reference: Reference, count: int, problem: str) -> RebuildRefused:
+        child = reference.key.child.listed
+        advice = _advise(child)
+        if reference.child is not None:
+            advice = f"They are not this store's rows by {reference.child.declaration.line}."
+        if self._options.allow_cascade:
+            advice += " allow_cascade does not apply to `owns`."
+        return self._refusal(
+            f"would take from {plural(count, 'row')} of table {child} the rows of "
+            f"{reference.parent.listed} that they refer to. {problem} {advice}"
+        )
+
+
+def _is_key_violation(error: BaseException) -> bool:
+    if not {"23503", "23001"}.isdisjoint(iter_sql_states(error)):
+        return True
+    codes = {getattr(cause, "sqlite_errorcode", None) for cause in iter_causes(error)}
+    return not codes.isdisjoint(
+        {sqlite3.SQLITE_CONSTRAINT_FOREIGNKEY, sqlite3.SQLITE_CONSTRAINT_TRIGGER}
+    )
