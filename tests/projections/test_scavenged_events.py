@@ -112,7 +112,7 @@ def test_a_new_build_on_a_scavenged_store_only_warns(
     assert catch_up(workers, how, batch=1).error is None
     assert len([text for text in caplog.messages if "built without 4 events" in text]) == 1
     assert kit.rebuild(kit.projection(batch=1)).loss is None
-    assert kit.rows("SELECT losses FROM pyesdb_checkpoint") == [(None,)]
+    assert kit.rows("SELECT losses FROM pyesdb_checkpoint") == [('{"lacked":4}',)]
 
 
 @pytest.mark.parametrize("how", ["catch_up", "worker"])

@@ -68,6 +68,7 @@ class CheckCall(RebuildCall):
             count = await self._run(self._copy_and_remove(guard, comparisons))
             start = structs.replace(row, losses=Losses())
             await self._replay(guard, start, row.position, on_progress)
+            guard.log_result()
             lacks_events = guard.lacks_handled_events or self._has_redacted_events
             result = CheckResult(self._name, self._store_id, row.position, self._event_count, count)
             return await self._run(

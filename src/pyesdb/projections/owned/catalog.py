@@ -64,6 +64,7 @@ class TableInfo(msgspec.Struct):
     """Whether it is in the checkpoints' schema."""
     hides_rows: bool = False
     is_virtual: bool = False
+    is_partitioned: bool = False
 
     def find_column(self, name: str) -> Column | None:
         """Return the column with exactly this name."""
@@ -119,7 +120,7 @@ _POSTGRES = f"""
 SELECT place, CAST(json_build_object('relation', {_relation("c.oid")},
     'columns', coalesce({_COLUMNS}, '[]'), 'unique_keys', coalesce({_UNIQUE_KEYS}, '[]'),
     'foreign_keys', coalesce({_FOREIGN_KEYS}, '[]'), 'is_home', c.relnamespace = home,
-    'hides_rows', row_security_active(c.oid)) AS text)
+    'hides_rows', row_security_active(c.oid), 'is_partitioned', c.relkind = 'p') AS text)
 FROM (SELECT {HOME} AS home OFFSET 0) AS checkpoints,
     unnest(string_to_array(:names, chr(10))) WITH ORDINALITY AS names (name, place),
     LATERAL (SELECT * FROM pg_class WHERE oid = to_regclass(name) OFFSET 0) AS c

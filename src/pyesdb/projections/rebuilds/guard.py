@@ -196,7 +196,7 @@ class RebuildGuard(ABC):
         await list_in_marker(self._model, self._name, self._writes, self._listing)
 
     def log_result(self) -> None:
-        """Call this after the commit."""
+        """Call this once the operation has succeeded."""
         if self.report:
             log.info("%s", self.report)
         for warning in self._warnings:

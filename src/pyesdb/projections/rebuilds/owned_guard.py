@@ -7,9 +7,10 @@ from pyesdb.projections.checkpoints.checkpoint import Checkpoint, CheckpointRow
 from pyesdb.projections.checkpoints.losses import describe_tables
 from pyesdb.projections.errors import RebuildRefused
 from pyesdb.projections.owned.batches import find_undeclared
+from pyesdb.projections.owned.postgres_strays import PostgresStrays
 from pyesdb.projections.owned.resolving import resolve_rows
 from pyesdb.projections.owned.rows import OwnedRows, Reference
-from pyesdb.projections.owned.strays import PostgresStrays, SqliteStrays
+from pyesdb.projections.owned.sqlite_strays import SqliteStrays
 from pyesdb.projections.owned.tables import OwnedTable
 from pyesdb.projections.read_models.interface import SQLITE, Write, iter_causes, iter_sql_states
 from pyesdb.projections.rebuilds.guard import RebuildGuard
@@ -43,7 +44,7 @@ class OwnedGuard(RebuildGuard):
         self._deleted: dict[OwnedTable, int] = {}
         self._observed: set[str] = set()
         """In SQLite: the tables whose changes are counted."""
-        self._triggers: SqliteStrays | None = None
+        self._strays: SqliteStrays | PostgresStrays = SqliteStrays(self.rows)
 
     # -- before the replay
 
@@ -112,8 +113,10 @@ class OwnedGuard(RebuildGuard):
     async def before_replay(self) -> None:
         """See `RebuildGuard.before_replay`."""
         if self._model.dialect is SQLITE:
-            self._triggers = SqliteStrays(self.rows)
-            await self._triggers.start()
+            self._strays = SqliteStrays(self.rows)
+        else:
+            self._strays = PostgresStrays(self.rows, self._checkpoint)
+        await self._strays.start()
         await self._counter.start(self._observed)
         self._counter.forget_writes()
 
@@ -131,21 +134,21 @@ class OwnedGuard(RebuildGuard):
         await self._check_other_writers(replayed)
 
     async def _refuse_strays(self, replayed: RowChanges) -> None:
-        shrunk: list[OwnedTable] = []
-        if self._triggers is not None:
-            strays = await self._triggers.finish()
+        search = self._strays
+        unconfirmed: list[OwnedTable] = []
+        if isinstance(search, SqliteStrays):
+            stray = await search.finish()
         else:
-            search = PostgresStrays(self.rows, self._checkpoint)
             changed = [table for table in self.rows.tables if table.listed in replayed.tables]
             growth = {table: replayed.growth[table.listed] for table in changed}
-            strays = await search.find(growth, replayed.updated)
-            shrunk = search.shrunk
-        for table in strays:
+            stray = await search.finish(growth, replayed.updated)
+            unconfirmed = search.unconfirmed
+        if stray is not None:
             raise self._refusal(
-                f"would write rows of table {table.listed} that do not have this store's value "
-                f"{table.value!r:.60}. Correct the handlers, or {table.declaration.line}."
+                f"would write or delete rows of table {stray.listed} that do not have this store's "
+                f"value {stray.value!r:.60}. Correct the handlers, or {stray.declaration.line}."
             )
-        for table in shrunk:
+        for table in unconfirmed:
             self._doubt(
                 f"may delete or take over other stores' rows of table {table.listed}. Check that "
                 "each statement of the handlers names the store."

@@ -5,9 +5,10 @@ These rows may come from the same events: before a rename, or from a dump withou
 
 import logging
 
-from pyesdb.projections.checkpoints.checkpoint import TABLE
+from pyesdb.projections.checkpoints.checkpoint import TABLE, Checkpoint
 from pyesdb.projections.checkpoints.losses import describe_tables
 from pyesdb.projections.declaration import BaseProjection
+from pyesdb.projections.owned.resolving import resolve_rows
 from pyesdb.projections.read_models.interface import SQLITE, ReadModel
 from pyesdb.projections.read_models.marker import LISTED_NAME, Marker
 
@@ -22,12 +23,17 @@ WHERE t.relkind = 'r' AND pg_stat_get_live_tuples(t.oid) > 0"""
 """PostgreSQL's statistics are a few seconds old. But reading the tables would lock all of them."""
 
 
-async def find_filled_tables(declared: BaseProjection, model: ReadModel) -> set[str]:
+async def find_filled_tables(declared: BaseProjection, checkpoint: Checkpoint) -> set[str]:
     """Before a store's first batch: return the tables that would deserve the warning."""
+    model = checkpoint.model
     if declared.auto_rebuild or declared.warned_tables:
         return set()
     if await model.fetch(_HAS_STARTED, name=declared.name):
         return set()
+    if declared.ownership.owned:
+        rows = await resolve_rows(declared.ownership, checkpoint)
+        counts = zip(rows.tables, await rows.count(rows.tables), strict=True)
+        return {table.listed for table, count in counts if count}
     if model.dialect is SQLITE:
         return await Marker(model).list_filled_in_file()
     filled = {name for (name,) in await model.fetch_all(_WITH_LIVE_ROWS)}

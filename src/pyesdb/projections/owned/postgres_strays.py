@@ -1,0 +1,108 @@
+"""In PostgreSQL: finds the rows that a replay has changed, but that are not its store's.
+
+Creating a trigger would lock the table for all stores. So the row counters give a suspicion, and a
+scan of the rows' transaction ids confirms it. The counters alone would refuse correct handlers,
+because they include the changes that a savepoint has undone.
+"""
+
+from collections.abc import Mapping
+
+from pyesdb.projections.checkpoints.checkpoint import TABLE, Checkpoint
+from pyesdb.projections.checkpoints.checkpoint_sets import join_lines
+from pyesdb.projections.owned.rows import OwnedRows
+from pyesdb.projections.owned.tables import OwnedTable
+
+SCAN_PAGES = 256
+"""An updated table is scanned without a suspicion if it has at most this many pages, and one more
+for each of the store's rows. So the scan never costs much more than the replay."""
+_IS_SMALL = """SELECT coalesce(
+    (SELECT sum(pg_relation_size(relid)) FROM pg_partition_tree(t)), pg_relation_size(t)
+) <= CAST(:pages AS bigint) * CAST(current_setting('block_size') AS bigint)
+FROM to_regclass(:table) AS t"""
+_NEWEST_AGE = f"""UPDATE {TABLE} SET owner = owner WHERE name = :name AND store = :store
+RETURNING age(xmin)"""
+"""In a new savepoint, this returns the age of the transaction's newest id, which is negative."""
+_IS_OURS = """CASE WHEN {age} BETWEEN :newest AND 0
+THEN txid_status(txid_current() - {age}) = 'in progress' END"""
+"""If this transaction sees a change, and the change's transaction is in progress, it is our own."""
+_TOUCHED_ROWS = """SELECT {number}, CAST(ctid AS text), age(xmax) FROM ONLY {table}
+WHERE xmax <> '0' AND age(xmax) <= 0"""
+_HAS_REMOVED = f"""SELECT EXISTS (SELECT 1 FROM unnest(
+    CAST(string_to_array(:places, chr(10)) AS tid[]),
+    CAST(string_to_array(:ages, chr(10)) AS integer[])
+) AS touched (place, age) WHERE {_IS_OURS.format(age="touched.age")}
+AND NOT EXISTS (SELECT 1 FROM ONLY {{table}} AS t WHERE t.ctid = touched.place))"""
+
+
+class PostgresStrays:
+    """Call `start` after the store's rows were deleted, and `finish` after the replay."""
+
+    def __init__(self, rows: OwnedRows, checkpoint: Checkpoint) -> None:
+        self._rows = rows
+        self._model = rows.model
+        self._key = {"name": checkpoint.name, "store": checkpoint.store_id}
+        self._tables = [table for table in rows.tables if table.column is not None]
+        self._newest_age: int | None = None
+        self.unconfirmed: list[OwnedTable] = []
+        """After `finish`: the partitioned tables that may have lost rows of other stores."""
+
+    async def start(self) -> None:
+        """Open a cursor that will still see the other stores' rows, if the replay deletes them.
+
+        It reads nothing until it is fetched. It would keep a handler from adding a partition.
+        """
+        queries = [
+            _TOUCHED_ROWS.format(number=table.number, table=table.sql)
+            for table in self._tables
+            if not table.info.is_partitioned
+        ]
+        if queries:
+            query = " UNION ALL ".join(queries)
+            await self._model.execute(f"DECLARE pyesdb_touched NO SCROLL CURSOR FOR {query}")
+
+    async def finish(
+        self, growth: Mapping[OwnedTable, int], updated: set[str]
+    ) -> OwnedTable | None:
+        """Return a table with stray rows. `growth` has the tables that the replay has changed."""
+        tables = [table for table in self._tables if table in growth]
+        shrunk: list[OwnedTable] = []
+        for table, count in zip(tables, await self._rows.count(tables), strict=True):
+            if growth[table] < count:
+                shrunk.append(table)
+            is_updated = table.listed in updated
+            is_suspect = growth[table] != count or (is_updated and not count)
+            must_scan = is_suspect or (is_updated and await self._is_small(table, count))
+            if must_scan and await self._has_written(table):
+                return table
+        self.unconfirmed = [table for table in shrunk if table.info.is_partitioned]
+        return await self._find_removal() if shrunk != self.unconfirmed else None
+
+    async def _is_small(self, table: OwnedTable, count: int) -> bool:
+        return (await self._model.fetch(_IS_SMALL, table=table.sql, pages=SCAN_PAGES + count))[0]
+
+    async def _read_newest_age(self) -> int | None:
+        if self._newest_age is None:
+            await self._model.begin_savepoint()
+            [self._newest_age] = await self._model.fetch(_NEWEST_AGE, **self._key)
+            await self._model.end_savepoint(undo=False)
+        return self._newest_age
+
+    async def _has_written(self, table: OwnedTable) -> bool:
+        """Whether this transaction has inserted or updated a row that is not the store's."""
+        condition = f"{_IS_OURS.format(age='age(t.xmin)')} AND NOT {table.test_row('t')}"
+        query = f"SELECT EXISTS (SELECT 1 FROM {table.sql} AS t WHERE {condition})"
+        newest = await self._read_newest_age()
+        return (await self._model.fetch(query, newest=newest, **self._rows.values))[0]
+
+    async def _find_removal(self) -> OwnedTable | None:
+        """Find a row that existed before the replay, and that this transaction has replaced."""
+        newest = await self._read_newest_age()
+        while rows := await self._model.fetch_all("FETCH 10000 FROM pyesdb_touched"):
+            for number in sorted({int(row[0]) for row in rows}):
+                table = self._rows.tables[number]
+                places = join_lines(place for owner, place, _ in rows if owner == number)
+                ages = join_lines(age for owner, _, age in rows if owner == number)
+                query = _HAS_REMOVED.format(table=table.sql)
+                if (await self._model.fetch(query, places=places, ages=ages, newest=newest))[0]:
+                    return table
+        return None
