@@ -83,8 +83,21 @@ def flush(descriptor: int) -> None:
     os.fsync(descriptor)
 
 
+class Disposable:
+    """Marks a class of paths whose files are useless after a crash, and so are never synced."""
+
+    __slots__ = ()
+
+
+def needs_sync(path: Name) -> bool:
+    """Whether a file or a directory must survive a crash."""
+    return not isinstance(path, Disposable)
+
+
 def sync(path: Name) -> None:
     """Fsync a file or a directory. Like SQLite, this skips directories on Windows."""
+    if not needs_sync(path):
+        return
     flags = READ
     if sys.platform == "win32":
         if os.path.isdir(path):
@@ -102,7 +115,8 @@ def write_synced(path: Path, content: bytes, flags: int = CREATE_NEW) -> None:
     with os.fdopen(os.open(path, flags, 0o600), "wb") as file:
         file.write(content)
         file.flush()
-        flush(file.fileno())
+        if needs_sync(path):
+            flush(file.fileno())
 
 
 def get_free_bytes(path: Name) -> int:

@@ -41,6 +41,7 @@ from pyesdb.model.errors import (
 from pyesdb.platform import IS_WINDOWS
 from pyesdb.platform.files import (
     OVERWRITE,
+    Disposable,
     is_invalid_name,
     is_system_entry,
     publish,
@@ -113,7 +114,9 @@ class Layout:
     """Paths of one database directory."""
 
     def __init__(self, base: Path) -> None:
-        self.base = base = StrictPath(base)
+        if not isinstance(base, StrictPath):
+            base = StrictPath(base)
+        self.base = base
         self.stores = base / "stores"
         self.locks = base / "locks"
         self.trash = base / "trash"
@@ -426,3 +429,9 @@ def check_local(base: Path, *, exists: bool, allowed: bool) -> None:
         f"{risk}: choose a local disk (in a container, a volume instead of a bind mount), or "
         'accept the risk with the setting file_system="any" (PYESDB_FILE_SYSTEM=any).'
     )
+
+
+class TemporaryPath(StrictPath, Disposable):
+    """The directory of a temporary node. Derived paths have this class too, so none is synced."""
+
+    __slots__ = ()

@@ -99,11 +99,12 @@ def open_memory(keys: KeySource | None = None) -> Node:
     base = Path(tempfile.mkdtemp(prefix="pyesdb-memory-"))
     with _registry_lock:
         try:
-            node = Node(base, create=True, read_only=False, exclusive=True, keys=keys)
+            node = Node(
+                base, create=True, read_only=False, exclusive=True, keys=keys, is_temporary=True
+            )
         except BaseException:
             remove_tree(base, ignore_errors=True)
             raise
-        node.is_temporary = True
         _registry[_registry_key(base, read_only=False)] = node
         node.handles = 1
         return node
