@@ -1,0 +1,138 @@
+"""A rebuild after an erasure, with a forgotten table, in a conflict, and beside `wait_for`."""
+
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb.projections import RebuildRefused
+from tests.support.projections import incidents
+from tests.support.projections.kits import Kit
+from tests.support.projections.owning import (
+    DATABASES,
+    ORDERS,
+    PLACE,
+    create,
+    declare,
+    declare_orders,
+    on,
+    place,
+    work,
+)
+
+Logs = pytest.LogCaptureFixture
+CLEAR = "DELETE FROM orders WHERE shop = :store"
+
+
+def erase(kit: Kit, stream: str) -> None:
+    kit.store.delete_stream(stream)
+    kit.store.scavenge()
+
+
+@pytest.mark.parametrize("build", ["first", "atomic", "in batches"])
+def test_only_a_scavenge_after_the_last_build_prevents_an_automatic_one(
+    lite: Kit, build: str
+) -> None:
+    create(lite, ORDERS)
+    for person in "ada", "bob", "eve":
+        lite.append(person, 1, type="Placed")
+    if build != "first":
+        lite.catch_up(declare_orders(lite))
+    erase(lite, "bob")
+    if build == "first":
+        lite.catch_up(declare_orders(lite))
+    else:
+        lite.rebuild(declare_orders(lite), atomic=build == "atomic")
+    for version in 1, 2:
+        assert work(lite, declare_orders(lite, version=version, auto_rebuild=True)) == []
+    erase(lite, "ada")
+    [entry] = work(lite, declare_orders(lite, version=3, auto_rebuild=True))
+    assert "totals could fall" in entry.error
+    assert lite.rows("SELECT n FROM orders ORDER BY 1") == [(1,), (3,)]
+
+
+@on("sqlite-connection", "alchemy-sqlite", "psycopg")
+@pytest.mark.parametrize("reset", ["forgets", "deletes", "finds nothing", "cascades"])
+def test_a_table_that_reset_forgets_gives_one_warning(kit: Kit, reset: str, caplog: Logs) -> None:
+    key = "REFERENCES orders ON DELETE CASCADE" * (reset == "cascades")
+    if key and kit.kind == "alchemy-sqlite":
+        incidents.create_tables(kit)  # this enables the foreign keys
+    create(kit, ORDERS, f"CREATE TABLE lines (id TEXT {key}, shop TEXT)")
+    projection = declare(kit, PLACE, "INSERT INTO lines VALUES (:id, :shop)")
+    tables = ["lines", "orders"] if reset in ("deletes", "finds nothing") else ["orders"]
+    projection.reset(
+        lambda tx, id_: [kit.run_sql(tx, CLEAR.replace("orders", t), store=id_) for t in tables]
+    )
+    place(kit, projection)
+    if reset == "finds nothing":
+        kit.change("DELETE FROM lines")
+    for store_id in "s", "s2":
+        projection.rebuild(kit.db.store(store_id), kit.target)
+    warnings = [
+        text for text in caplog.messages if "table lines again" in text and "`owns`" in text
+    ]
+    assert caplog.messages == warnings
+    assert len(warnings) == (reset == "forgets")
+
+
+@DATABASES
+def test_without_the_marker_the_replay_shows_whose_rows_a_cascade_deletes(kit: Kit) -> None:
+    incidents.create_tables(kit)
+    incidents.project(kit, "Logged Noted", without_notes := incidents.declare(kit, "p"))
+    incidents.add_users_note(kit)
+    kit.change("DROP VIEW pyesdb_tables")
+    with pytest.raises(RebuildRefused, match="table notes through a foreign key"):
+        kit.rebuild(without_notes)
+    assert incidents.count_notes(kit) == 1
+    assert kit.rebuild(incidents.declare(kit, "p", "Logged Noted")).lag == 0
+
+
+@on("psycopg-connection")
+@pytest.mark.parametrize("operation", ["rebuild", "check"])
+def test_a_serialization_failure_is_retried(kit: Kit, operation: str) -> None:
+    import psycopg
+
+    def change_counter(*_: object) -> None:
+        attempts.append(None)
+        if len(attempts) == 1:
+            kit.change("UPDATE counter SET n = 10")
+
+    attempts: list[None] = []
+    create(kit, ORDERS, "CREATE TABLE counter AS SELECT 0 AS n")
+    projection = declare_orders(kit, "UPDATE counter SET n = 1 WHERE :n = 2", batch=1)
+    projection.also_writes("counter")
+    place(kit, projection, store_ids="s")
+    kit.target.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
+    getattr(projection, operation)(kit.store, kit.target, on_progress=change_counter)
+    assert (len(attempts), kit.rows("SELECT count(*) FROM orders")) == (3, [(2,)])
+
+
+def explain_delay(kit: Kit, projection: Any) -> str:
+    with pytest.raises(pyesdb.DeadlineExceeded) as raised:
+        projection.wait_for(kit.store, kit.other, 3, timeout=0)
+    return str(raised.value)
+
+
+@on("sqlite", "psycopg", "alchemy-postgres")
+@pytest.mark.parametrize("operation", ["rebuild", "check"])
+def test_wait_for_names_a_running_replay(kit: Kit, operation: str) -> None:
+    create(kit, ORDERS)
+    place(kit, projection := declare_orders(kit), store_ids="s")
+    place(kit, store_ids="s")
+    texts = [explain_delay(kit, projection)]
+    replay = getattr(projection, operation)
+    replay(
+        kit.store, kit.target, on_progress=lambda *_: texts.append(explain_delay(kit, projection))
+    )
+    assert ["A rebuild or a check" in text for text in texts] == [False, True]
+
+
+def test_wait_for_names_a_rebuild_that_is_due_or_unfinished(lite: Kit) -> None:
+    create(lite, ORDERS)
+    place(lite, declare_orders(lite), store_ids="s")
+    place(lite, store_ids="s")
+    new = declare_orders(lite, version=1, auto_rebuild=True, batch=1)
+    assert "a worker must rebuild them first" in explain_delay(lite, new)
+    with pytest.raises(pyesdb.Ended):
+        lite.rebuild(new, atomic=False, on_progress=lambda *_: new.stop())
+    assert "must reach position 4" in explain_delay(lite, new)

@@ -1,0 +1,99 @@
+"""The first build under a new name stops the old name, which would count each event again."""
+
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent
+from pyesdb.worker import Worker
+from tests.support.projections.kits import Kit
+from tests.support.projections.owning import ORDERS, create, declare, on, place, work
+
+DATABASES = on("sqlite", "psycopg")
+TOTALS = "CREATE TABLE totals (shop TEXT PRIMARY KEY, n INTEGER)"
+COUNT = "INSERT INTO totals VALUES (:shop, 1) ON CONFLICT (shop) DO UPDATE SET n = totals.n + 1"
+
+
+def declare_totals(kit: Kit, name: str, way: str = "owns") -> Any:
+    projection = declare(kit, COUNT, name=name, auto_rebuild=True)
+    if way == "owns":
+        projection.owns("totals", store="shop")
+    else:
+        projection.reset(kit.hook("DELETE FROM totals WHERE shop = :store", "store"))
+    return projection
+
+
+def rename(kit: Kit, way: str = "owns") -> tuple[Any, Any]:
+    old, new = declare_totals(kit, "old", way), declare_totals(kit, "new", way)
+    create(kit, TOTALS)
+    place(kit, old, store_ids="s")
+    assert work(kit, new) == []
+    return old, new
+
+
+@DATABASES
+@pytest.mark.parametrize("way", ["owns", "reset"])
+def test_the_old_name_stops_with_a_loss_that_says_why(kit: Kit, way: str) -> None:
+    old, new = rename(kit, way)
+    place(kit, new, store_ids="s")
+    with pytest.raises(pyesdb.ConflictError, match="'new' has replaced its rows in table totals"):
+        work(kit, old)
+    with pytest.raises(pyesdb.ConflictError, match="has stopped"):
+        kit.catch_up(old)
+    status = kit.status(old)
+    assert (status.loss, "After a rename" in status.error) == ("table", True)
+    assert kit.rows("SELECT n FROM totals") == [(4,)]
+
+
+@DATABASES
+def test_a_running_projector_of_the_old_name_stops(kit: Kit) -> None:
+    old = declare_totals(kit, "old")
+    create(kit, TOTALS)
+    place(kit, store_ids="s")
+    with kit.running(old.projector(kit.store, kit.target)) as future:
+        old.wait_for(kit.store, kit.target, 2, timeout=60)
+        assert work(kit, declare_totals(kit, "new")) == []
+        place(kit, store_ids="s")
+        kit.until(lambda: future.done() or kit.rows("SELECT n FROM totals") != [(2,)])
+        assert kit.rows("SELECT n FROM totals") == [(2,)]
+        assert "has stopped" in str(future.exception())
+
+
+@pytest.mark.parametrize("remedy", ["accept_loss", "rebuild"])
+def test_an_operator_can_let_the_old_name_continue(lite: Kit, remedy: str) -> None:
+    old, _ = rename(lite)
+    worker = Worker(lite.db, prefix="s")
+    worker.projection(old, into=lite.target)
+    getattr(worker, remedy)("old")
+    place(lite, store_ids="s")
+    assert (work(lite, old), lite.rows("SELECT n FROM totals")) == ([], [(4,)])
+
+
+@DATABASES
+@pytest.mark.parametrize("deletes", ["its own rows", "all rows"])
+def test_projections_of_other_types_may_divide_a_table(kit: Kit, deletes: str) -> None:
+    create(kit, ORDERS, "INSERT INTO orders VALUES ('loaded', 's', 0)")
+    place(kit, old := declare(kit, "INSERT INTO orders VALUES (:id, :shop, :n)"), store_ids="s")
+    kit.store.append("order", NewEvent("Paid"))
+    new: Any = type(old)("payments", auto_rebuild=True)
+    new.on("Paid")(kit.handler("INSERT INTO orders VALUES ('loaded', 's', 0)", lambda _: {}))
+    condition = "n = 0" if deletes == "its own rows" else "n >= 0"
+    new.reset(kit.hook(f"DELETE FROM orders WHERE shop = :store AND {condition}", "store"))
+    assert work(kit, new) == []
+    assert kit.status(old).loss == (None if deletes == "its own rows" else "table")
+
+
+@on("psycopg")
+def test_the_old_name_cannot_commit_a_batch_during_the_first_build(kit: Kit) -> None:
+    def clear(tx: Any, store_id: str) -> None:
+        free.append(kit.rows("SELECT 1 FROM pyesdb_checkpoint FOR UPDATE SKIP LOCKED"))
+        tx.execute("DELETE FROM totals WHERE shop = %s", [store_id])
+
+    free: list[Any] = []
+    create(kit, TOTALS)
+    place(kit, declare_totals(kit, "old"), store_ids="s")
+    new = declare_totals(kit, "new", "reset")
+    new.reset(clear)
+    assert work(kit, new) == []
+    assert free[-1] == []
