@@ -64,3 +64,37 @@ def test_streams_that_have_left_the_memory_are_still_checked(
     with pytest.raises(InvalidExport, match="15 comes after 20"):
         import_events(store, lines(tmp_path / "x", *rows, rows[0] | {"version": 15}))
     assert import_events(store, lines(tmp_path / "x", *rows)).events == 30
+
+
+FALLING = {
+    "CSV": b"stream,type,version\ns,A,2\ns,B,1\n",
+    "JSON": b'{"stream":"s","type":"A","version":2}\n{"stream":"s","type":"B","version":1}\n',
+    "joined stores": b"stream,type,version,position\ns,A,2,9\ns,B,1,3\n",
+    "no zone": b"stream,type,version,created\ns,A,2,2021-03-04 12:00\ns,B,1,2021-03-04 12:00\n",
+    "Marten": b"seq_id,stream_id,type,data,version\n9,s,A,{},2\n3,s,B,{},1\n",
+    "message-db": b"stream_name,type,data,position\ns,A,{},2\ns,B,{},1\n",
+    "Axon": b"aggregate_identifier,payload_type,payload,sequence_number\ns,A,{},2\ns,B,{},1\n",
+    "eventsourcing": b"originator_id,topic,state,originator_version\ns,A,{},2\ns,B,{},1\n",
+    "KurrentDB": b"streamId,eventType,data,eventNumber\ns,A,{},2\ns,B,{},1\n",
+}
+
+
+@pytest.mark.filterwarnings("ignore:.*(versions are ignored|leaves out the field 'created')")
+@pytest.mark.parametrize("form", FALLING)
+def test_the_first_advice_keeps_the_order_of_the_file(
+    store: pyesdb.Store, tmp_path: Path, form: str
+) -> None:
+    (file := tmp_path / "x").write_bytes(FALLING[form])
+    with pytest.raises(InvalidExport, match=r"--ignore-column version .+ORDER BY"):
+        import_events(store, file)
+    import_events(store, file, ignore_columns=["version"])
+    assert [event.type for event in store.read("s")] == ["A", "B"]
+
+
+def test_an_ignored_schema_version_leaves_the_named_version_checked(store: pyesdb.Store) -> None:
+    text = b"stream,type,version,seq\ns,A,1,2\ns,B,1,1\n"
+    columns = {"version": "seq"}
+    with pytest.raises(InvalidExport, match=r"--ignore-column seq .+needs a new store"):
+        import_events(store, io.BytesIO(text), columns=columns, ignore_columns=["version"])
+    ignored = ["version", "seq"]
+    assert import_events(store, io.BytesIO(text), columns=columns, ignore_columns=ignored).events

@@ -36,6 +36,9 @@ class InvalidExport(pyesdb.Fault, pyesdb.RequestError):
         text = f"{str(self).rstrip('.')}; {before} stored now: import the corrected file"
         if to_message(self).get("store_by"):
             text, remedy = to_message(self), f" {before} stored now, so remove this store"
+        if to_message(self).get("falling_version"):
+            text = to_message(self)
+            remedy = f" {before} stored now, so a sorted file needs a new store"
         self.args = (text + remedy + ".",)
 
 

@@ -53,6 +53,10 @@ class Layout:
             )
         self.time_zone = _to_zone(time_zone)
         self.is_default = not (columns or ignore_columns or time_zone or store_by)
+        ignored = set(map(normalise_name, ignore_columns))
+        self.ignores_version = normalise_name(self.column_of("version")) in ignored
+        """Whether the file's own order counts, whatever its format calls the versions."""
+        self._needs_created = bool(columns or time_zone or store_by or ignored - {"version"})
         self.named_columns = [name for name in (*self.columns.values(), store_by) if name]
         self._tenant_columns = (normalise_name(store_by),) if store_by else TENANT_FIELDS
         self._fields: dict[str, list[str]] = {normalise_name(name): [] for name in ignore_columns}
@@ -109,7 +113,7 @@ class Layout:
             return read(raw, new_id)
         rewritten, tenant = self.rewrite(raw)
         row = read(rewritten, new_id)
-        if row.created_problem:
+        if row.created_problem and self._needs_created:
             raise pyesdb.InvalidEvent(row.created_problem)
         if self.store_by:
             to_store_id(self.prefix, tenant)

@@ -84,7 +84,12 @@ class OrderCheck:
         """Check the next row. Raises InvalidEvent."""
         store = row.tenant if self._layout.store_by else None
         version, position = row.numbers.version, row.numbers.position
-        is_own_table = not (self._layout.is_default or row.numbers.are_unique)
+        if self._layout.ignores_version:
+            version = None
+            row = row._replace(numbers=Numbers(None, position, row.numbers.fields))
+            self._warn_of_falling_position(row, store)
+        layout = self._layout
+        is_own_table = not (layout.is_default or layout.ignores_version or row.numbers.are_unique)
         if is_own_table and version is None and position is not None:
             version = position  # nothing else confirms the order of the stream
             row = row._replace(numbers=Numbers(version, position, _WITHOUT_VERSIONS))
@@ -96,6 +101,18 @@ class OrderCheck:
             self._positions[store] = position
         if self.keep_created:
             self._check_time(row, self._times[store])
+
+    def _warn_of_falling_position(self, row: Row, store: str | None) -> None:
+        last, position = self._positions.get(store), row.numbers.position
+        if last is None or position is None or position >= last or self._has_warned:
+            return
+        self._has_warned = True
+        warnings.warn(
+            f"{self._layout.column_of(row.numbers.fields[2])} {position} comes after {last}, and "
+            "the versions are ignored. The import keeps the order of the file.",
+            UserWarning,
+            stacklevel=2,
+        )
 
     def _check_stream(self, row: Row, line: int, store: str | None) -> None:
         name = f"{store}\0{row.stream}\0{row.numbers.fields[1]}"
@@ -131,7 +148,9 @@ class OrderCheck:
             order = f"{stream}, {version}"
             if numbers.position is not None:
                 order = position if version == position else self._order_by(row, position)
-            raise _unsorted_error(f"{problem}, so the stream would get a wrong order", order)
+            if numbers.fields == _WITHOUT_VERSIONS:
+                raise _unsorted_error(f"{problem}, so the stream would get a wrong order", order)
+            raise _falling_version_error(problem, self._layout.column_of("version"), order)
         self._check_position(row, store)
         if not self._has_warned:
             self._has_warned = True
@@ -186,4 +205,16 @@ class OrderCheck:
 def _unsorted_error(problem: str, order: str) -> pyesdb.InvalidEvent:
     return pyesdb.InvalidEvent(
         f"{problem}: " + named("sort_events", f"sort the events, in SQL with ORDER BY {order}")
+    )
+
+
+def _falling_version_error(problem: str, column: str, order: str) -> pyesdb.InvalidEvent:
+    """Name both remedies, because sorting would scramble a file that is in its true order."""
+    remedy = (
+        f"If the file is in its true order, add --ignore-column {column} "
+        f"(ignore_columns=[{column!r}]): versions also fall if they number a schema, or if streams "
+        f"were renamed or joined. Otherwise sort the events, in SQL with ORDER BY {order}"
+    )
+    return pyesdb.InvalidEvent(
+        f"{problem}. " + named("has_remedy", remedy) + named("falling_version", ".")
     )
