@@ -134,27 +134,19 @@ def test_a_damaged_backup_or_a_wrong_argument_changes_nothing(db: Any, backup: P
 
 @pytest.mark.not_on("cluster-elsewhere", "processes", reason=PATCHES)
 @pytest.mark.parametrize("step", ["draft proved", SEALED, "in the trash", "draft identified"])
-def test_after_a_failure_the_id_has_a_store_that_works(
+def test_after_a_failure_the_id_has_its_old_store(
     db: Any, backup: Path, step: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Only the old store's move is done when "in the trash" fails, so the new store may come."""
-
     def fail(reached: str) -> None:
         if reached == step:
             raise pyesdb.DiskFull("The disk is full.")
 
     with monkeypatch.context() as patch:
         patch.setattr(reconcile, "hook", fail)
-        try:
+        with pytest.raises(pyesdb.DiskFull):
             db.restore_backup(backup, replace=True)
-        except pyesdb.DiskFull:
-            expected = ["Ada", "Bob", "Cy"]
-        else:
-            expected = ["Ada", "Cy"]
-            assert step == "in the trash"
     join(db, "Cy")
-    assert names(db) == expected
-    assert len(db.trash()) == ("Bob" not in expected)
+    assert (names(db), db.trash()) == (["Ada", "Bob", "Cy"], [])
 
 
 def test_an_unused_default_store_takes_any_backup(db: Any, backup: Path) -> None:

@@ -10,6 +10,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, encryption, select
 from pyesdb.operations import back_up
+from pyesdb.operations.directory_restore import plan_file
 from tests.support.encryption.fixtures import A, B, Open
 from tests.support.encryption.plaintext import SECRETS, fill, found_in
 from tests.support.encryption.reading import numbers
@@ -33,6 +34,35 @@ def test_a_backup_is_encrypted_and_restores_with_its_key(
     assert found_in(tmp_path, SECRETS) == []
     with open_db() as db:
         assert numbers(db.store("x")) == list(range(30))
+
+
+def test_an_encrypted_store_is_set_back(open_db: Open, tmp_path: Path) -> None:
+    backup = tmp_path / "x.backup"
+    with open_db() as db:
+        fill(db.create_store("x"))
+        db.backup_store("x", backup)
+        db.store("x").append("later", NewEvent("E", {"n": 30}))
+        assert plan_file(db, backup, None, None, replace=True).undone == 1
+        assert numbers(db.restore_backup(backup, replace=True)) == list(range(30))
+        assert len(db.trash()) == 1
+    assert found_in(tmp_path, SECRETS) == []
+
+
+def test_a_plain_backup_does_not_replace_an_encrypted_store_without_its_key(
+    open_db: Open, tmp_path: Path, keys: dict[str, Any], data_dir: Path
+) -> None:
+    backup = tmp_path / "x.backup"
+    with open_db(config={}) as db:
+        fill(db.create_store("x"), 3)
+        db.backup_store("x", backup)
+    with open_db() as db:
+        db.restore_backup(backup, replace=True)
+        assert found_in(data_dir / "stores", SECRETS) == []
+    keys.clear()
+    with open_db() as db:
+        with pytest.raises(pyesdb.AccessDenied, match="no key was given"):
+            db.restore_backup(backup, replace=True)
+        assert len(db.trash()) == 1
 
 
 def test_a_backup_cannot_be_restored_without_its_key(

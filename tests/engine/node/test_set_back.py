@@ -5,14 +5,20 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 import pyesdb
 from pyesdb import NewEvent
+from pyesdb.embedded.database import node_of
 from pyesdb.engine.node import reconcile, redaction
-from pyesdb.engine.node.lifecycle import default_store
+from pyesdb.engine.node.catalog import catalog
+from pyesdb.engine.node.lifecycle import stores
 from tests.support.clock import Clock
+from tests.support.crash.set_back import Appends
+from tests.support.server.repeated_requests import Killed
+from tests.support.shipping import after_each_call
 
 
 def names(db: pyesdb.Database) -> list[str]:
@@ -55,31 +61,68 @@ def test_a_replacement_needs_no_room_for_another_store(data_dir: Path, backup: P
             db.restore_backup(backup, as_="other", replace=True)
 
 
-def test_a_redaction_just_before_the_lock_is_not_undone(
+def test_a_redaction_just_before_the_swap_is_not_undone(
     data_dir: Path, backup: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    swap = default_store.swap
-
-    def redact_first(*arguments: Any) -> int | None:
+    def redact() -> None:
         db.store("shop").redact(1, data={"name": "***"}, reason="ticket 7")
-        return swap(*arguments)
 
-    monkeypatch.setattr(default_store, "swap", redact_first)
+    after_each_call(monkeypatch, stores, "check_movable", redact)
     with pyesdb.open(data_dir) as db:
         with pytest.raises(pyesdb.ConflictError, match="redacted"):
             db.restore_backup(backup, replace=True)
         assert names(db) == ["***", "Bob"]
 
 
+def test_a_redaction_just_after_the_swap_fails(
+    data_dir: Path, backup: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The old store is not yet sealed, so it accepts the redaction."""
+
+    def swap_and_stop() -> None:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(node_of(db), "close_removed", Mock(side_effect=Killed))
+            with pytest.raises(Killed):
+                db.restore_backup(backup, replace=True)
+
+    def swap_before_the_start(system: Any, stream: str, version: int, kind: str, data: Any) -> int:
+        if kind == catalog.REDACTION_STARTED:
+            swap_and_stop()
+        return catalog.append_to_catalog(system, stream, version, kind, data)
+
+    monkeypatch.setattr(redaction, "append_to_catalog", swap_before_the_start)
+    with pyesdb.open(data_dir) as db, pytest.raises(pyesdb.StoreRemoved):
+        db.store("shop").redact(1, data={"name": "***"}, reason="ticket 7")
+
+
+def test_a_wrong_clock_of_the_catalog_refuses_no_backup(
+    data_dir: Path, backup: Path, clock: Clock
+) -> None:
+    with pyesdb.open(data_dir) as db:
+        clock.move(days=3)
+        db.create_store("other")
+        clock.move(days=-3)
+        db.store("shop").redact(1, data={"name": "***"}, reason="ticket 7")
+        db.backup_store("shop", later := backup.with_name("later.backup"))
+        db.restore_backup(later, replace=True)
+        assert names(db) == ["***", "Bob"]
+
+
+def test_the_redaction_of_a_later_incarnation_is_not_undone(data_dir: Path, backup: Path) -> None:
+    with pyesdb.open(data_dir) as db:
+        db.restore_backup(backup, replace=True).redact(1, data={"name": "***"}, reason="ticket 7")
+        with pytest.raises(pyesdb.ConflictError, match="redacted"):
+            db.restore_backup(backup, replace=True)
+
+
 def test_a_backup_from_the_middle_of_a_redaction_is_refused(
-    data_dir: Path, backup: Path, clock: Clock, monkeypatch: pytest.MonkeyPatch
+    data_dir: Path, backup: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     partial = backup.with_name("partial.backup")
 
     def back_up(done: int, total: int) -> None:
         if total / 2 < done < total:
             db.backup_store("shop", partial)
-            clock.move(seconds=2)
 
     monkeypatch.setattr(redaction, "STEP_EVENTS", 1)
     with pyesdb.open(data_dir) as db:
@@ -99,3 +142,16 @@ def test_a_freeze_during_the_verification_counts(
     monkeypatch.setattr(reconcile, "hook", freeze)
     with pyesdb.open(data_dir) as db:
         assert db.restore_backup(backup, replace=True).info().status == "frozen"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("exclusive", [False, True])
+def test_a_store_is_replaced_under_steady_appends(data_dir: Path, *, exclusive: bool) -> None:
+    appends, backup = Appends(), data_dir.with_name("backup")
+    with pyesdb.open(data_dir, exclusive=exclusive) as db:
+        db.create_store("shop")
+        db.backup_store("shop", backup)
+        with appends.running(db, threads=8):
+            for _ in range(3):
+                db.restore_backup(backup, replace=True)
+        assert appends.check(db) == 3

@@ -115,6 +115,20 @@ def test_a_backup_is_downloaded_and_uploaded(
     until(lambda: not list(Path(shop.store.info().config.data_dir).parents[1].rglob("backup")))
 
 
+def test_an_upload_replaces_only_a_store_of_the_same_history(api: Api, shop: Shop) -> None:
+    file = shop.send("GET", "/backup").content
+    api.client.put("/stores/replaced/backup", content=file)
+    api.db.store("replaced").append("undone", NewEvent("E"))
+    for _ in range(2):  # a retry replaces nothing
+        address, key = "/stores/replaced/backup?replace=true", {"Idempotency-Key": "set-back"}
+        assert api.client.put(address, content=file, headers=key).status_code == 201
+    assert not api.db.store("replaced").exists("undone")
+    assert [removed.store_id for removed in api.db.trash()].count("replaced") == 1
+    api.db.create_store("foreign")
+    response = api.client.put("/stores/foreign/backup?replace=true", content=file)
+    problem(response, 409, "conflict_error")
+
+
 def test_jobs_respond_with_or_without_progress_events(api: Api, shop: Shop) -> None:
     def streamed(path: str) -> Any:
         return api.client.stream("POST", path, headers={"accept": "text/event-stream"})

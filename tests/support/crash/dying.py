@@ -27,6 +27,7 @@ def expire(db: pyesdb.Database) -> None:
 
 WORK: dict[str, Callable[[pyesdb.Database, str], object]] = {
     "restore": lambda db, directory: db.restore_backup(f"{directory}.backup", as_="x"),
+    "replace": lambda db, directory: db.restore_backup(f"{directory}.backup", replace=True),
     "copy": lambda db, _: db.copy_store("kept", "x"),
     "fork": lambda db, _: db.copy_store("kept", "x", as_of=3),
     "split": lambda db, _: db.copy_store("kept", "x", select=pyesdb.select.stream("s")),

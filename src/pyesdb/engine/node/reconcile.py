@@ -163,7 +163,7 @@ def _create_store_file(node: Context, record: c.Record) -> bool:
         if incarnation == record.incarnation:
             files.sync(layout.stores)  # a crash may have come between the rename and its sync
             return True
-        _vacate_folder(node, store_id, incarnation)
+        _vacate_folder(node, store_id, incarnation or _find_replaced(node, record))
     if record.draft:
         return _install_draft(node, record)
     # The log comes first, because a store whose file exists counts as created.
@@ -178,6 +178,15 @@ def _create_store_file(node: Context, record: c.Record) -> bool:
         node.replicas.change(record.incarnation, "created")
     create_empty_file(node, record, key)
     return True
+
+
+def _find_replaced(node: Context, record: c.Record) -> int | None:
+    """The store that a creation has replaced, unless it was moved. Its file may be unreadable."""
+    for removed in node.catalog.trash(record.store_id):
+        is_same_append = removed.removal + 1 == record.incarnation
+        if is_same_append and not trash_folder(node, removed).exists():
+            return removed.incarnation
+    return None
 
 
 def create_empty_file(node: Context, record: c.Record, key: Key | None = None) -> None:

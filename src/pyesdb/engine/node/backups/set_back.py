@@ -33,6 +33,8 @@ class BackupContent(NamedTuple):
     """Which history a verified backup has, and up to which time."""
 
     continues: ancestors.Ancestors
+    incarnation: int
+    last_entry: int
     last_change: int
     """The time (us) of the last entry."""
     taken_before: int
@@ -42,9 +44,10 @@ class BackupContent(NamedTuple):
 def read_content(manifest: Manifest, path: Path, keys: Keys) -> BackupContent:
     """Describe an unpacked backup, whose file still has the identity of its source."""
     with open_file(path, keys) as reader:
-        last_change = progress.read_last_state(reader).clock
+        state = progress.read_last_state(reader)
     continues = ancestors.read_draft(path, keys, manifest.store_id)
-    return BackupContent(continues, last_change, _estimate_time(manifest, last_change))
+    taken_before = _estimate_time(manifest, state.clock)
+    return BackupContent(continues, manifest.incarnation, state.seq, state.clock, taken_before)
 
 
 def _estimate_time(manifest: Manifest, last_change: int) -> int:
@@ -96,13 +99,26 @@ def check_allowed(node: Node, record: Record, content: BackupContent) -> None:
 
 def find_missing_redaction(node: Node, store_id: str, content: BackupContent) -> datetime | None:
     """The time of the id's last redaction that a backup lacks, wholly or in part."""
-    limits = {REDACTION_STARTED: content.last_change, REDACTION_FINISHED: content.taken_before}
     times = [
         event.created
         for event in _read_actions(node, store_id)
-        if event.type in limits and to_us(event.created) > limits[event.type]
+        if event.type in (REDACTION_STARTED, REDACTION_FINISHED) and _is_after(event, content)
     ]
     return max(times, default=None)
+
+
+def _is_after(event: RecordedEvent, content: BackupContent) -> bool:
+    """Whether the start or the end of a redaction came after a backup.
+
+    Entry numbers decide if possible, because the catalog and the store have different clocks.
+    Earlier releases record none, and those of another incarnation are not comparable.
+    """
+    data = event.json()
+    is_start = event.type == REDACTION_STARTED
+    if "entry" in data and data["incarnation"] == content.incarnation:
+        needed_entry = data["entry"] + 1 if is_start else data["entry"]
+        return content.last_entry < needed_entry
+    return to_us(event.created) > (content.last_change if is_start else content.taken_before)
 
 
 def _read_actions(node: Node, store_id: str) -> Iterator[RecordedEvent]:

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from pyesdb.engine.node import reconcile
+from pyesdb.engine.node import reconcile, trash
 from pyesdb.engine.node.catalog import ancestors, first_event
 from pyesdb.engine.node.catalog import catalog as c
 from pyesdb.engine.node.lifecycle import default_store, stores
@@ -20,8 +20,10 @@ from pyesdb.engine.node.lifecycle.handlers import RequestContext
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.model.calls.administration import RecoverStore
+from pyesdb.model.commands import Condition
 from pyesdb.model.error_text import to_message
-from pyesdb.model.errors import ConflictError, PyesdbError, WrongExpectedVersion
+from pyesdb.model.errors import ConditionFailed, ConflictError, PyesdbError, WrongExpectedVersion
+from pyesdb.model.selectors import Clause
 from pyesdb.runtime.telemetry.log import store_logger as logger
 
 FIELD = "replace"
@@ -30,6 +32,8 @@ TRASH_KEEP_MIN_S = 86_400.0
 _INTRUDERS_MAX = 3
 """In a cluster, a program may create the id while it is absent. That store is removed, too."""
 _TIMEOUT_S = 15.0
+_REDACTIONS = (Clause(types=(c.REDACTION_STARTED,)),)
+"""A redaction that begins before the old store's removal must be checked. A later one fails."""
 
 
 class Replacement:
@@ -51,7 +55,7 @@ class Replacement:
         incarnation = None
         try:
             while incarnation is None:
-                with suppress(WrongExpectedVersion):  # the id has changed: read the catalog again
+                with suppress(WrongExpectedVersion, ConditionFailed):  # read the catalog again
                     incarnation = self._take_step(data, continues)
             stores.finish_draft(self._node, self._store_id, incarnation)
         except PyesdbError as error:
@@ -66,6 +70,7 @@ class Replacement:
     def _take_step(self, data: dict[str, Any], continues: ancestors.Ancestors) -> int | None:
         """Record the new store and return its incarnation, or else prepare for that."""
         node, store_id = self._node, self._store_id
+        _, position = node.catalog.count()
         record = node.catalog.get(store_id)
         if record is not None and not reconcile.matches(node, record):
             stores.finish_change(node, record)
@@ -83,7 +88,7 @@ class Replacement:
             data["frozen"] = True
         creation = stores.build_creation(node, store_id, record, data)
         if record is not None and record.exists:
-            return self._swap(record, creation)
+            return self._swap(record, creation, Condition(_REDACTIONS, position))
         max_stores = None if self._removed else self._context.max_stores
         return stores.append_new_store(node, store_id, [creation], max_stores)
 
@@ -95,18 +100,21 @@ class Replacement:
         self._removed.clear()
         return record
 
-    def _swap(self, record: c.Record, creation: c.Change) -> int | None:
+    def _swap(self, record: c.Record, creation: c.Change, condition: Condition) -> int:
+        """Record both changes in one append. `reconcile` then seals and moves the old store.
+
+        Writers are not paused, because a busy store has no idle moment. What they append until the
+        seal goes to the trash with the store.
+        """
         node = self._node
         stores.check_movable(node, record)
-
-        def may_replace() -> bool:
-            self._check(record)  # again under the lock, because a redaction may have begun
-            return True
-
         keep_s = _choose_trash_keep(node, record)
-        incarnation = default_store.swap(node, record, [creation], _TIMEOUT_S, keep_s, may_replace)
-        if incarnation is not None:
-            self._removed.append(record)
+        data = trash.build_removal(record, keep_s, purge=False)
+        removal = c.store_stream(record.store_id), record.version, c.REMOVED, data
+        incarnation = c.append_together(node.system, [removal, creation], condition)
+        self._removed.append(record)
+        node.close_removed(record)
+        default_store.on_removed(node, keep_s)
         return incarnation
 
     def _remove(self, record: c.Record) -> None:
@@ -128,7 +136,6 @@ class Replacement:
         except WrongExpectedVersion:
             self._removed.pop()
             raise
-        node.system.catch_up(_TIMEOUT_S)  # a redaction may have begun before the seal
 
     def _recover_old_store(self) -> bool:
         """If the id is left without a store, recover the old one. Returns False if that fails."""
