@@ -73,6 +73,7 @@ def of_store(route: str, command: str, call: Any, store: str = "ID", **http: Any
 
 BY_METHOD = {example.method: example for example in EXAMPLES}
 REPEATS, DELAYED = "repeat their deadlines", "from the stream's next append on"
+COPIES = "Store ID-a shares", "Store ID-b shares", "Store ID-c shares"
 _NAME, _PLAN = {"name": "mail"}, "/access/template?name=ID-plan"
 _EDIT = "/stores/STORE/settings/edit?name="
 CASES = (
@@ -95,13 +96,13 @@ CASES = (
     ),
     Case(
         of_store("scavenge_store", "store scavenge STORE", in_store("scavenge")),
-        ("still need hidden events: mail",),
+        ("still need hidden events: mail", "Store ID-restored shares", *COPIES),
         ("/stores/STORE/scavenge", {}),
     ),
     Case(BY_METHOD["remove_store"]._replace(store="ID-restored")),
     Case(
         of_store("scavenge_store", "store scavenge STORE", in_store("scavenge")),
-        ("still need hidden events", "pyesdb store erase ID-restored"),
+        ("still need hidden events", "pyesdb store erase ID-restored", *COPIES),
         ("/stores/STORE/scavenge", {}),
     ),
     Case(
@@ -125,6 +126,15 @@ CASES = (
         ),
         ("no wildcards",),
     ),
+    Case(
+        Example(
+            "restore_backup", "store restore {file} --replace", "restore_backup",
+            {"params": {"replace": "true"}},
+            lambda run, _, folder: run(folder / "example.backup", replace=True),
+        ),
+        ("consumers repeat",),
+        ("/restore", {"id": "STORE", "frozen": "", "replace": "on"}),
+    ),
     Case(save_template(8), ("newest 8 events",), (_PLAN, {"max_count": "8"})),
     Case(save_template(8), (), (_PLAN, {"max_count": "8"})),
     Case(
@@ -134,6 +144,13 @@ CASES = (
     Case(
         update("--max-age 1d", max_age=86_400), ("older than 1 day",),
         (f"{_EDIT}max_age", {"max_age": "1d"}),
+    ),
+    Case(
+        Example(
+            "remove_store", "store remove STORE --purge", "delete_store",
+            {"params": {"purge": "true"}}, lambda run, store, _: run(store, purge=True),
+        ),
+        ("The removed store ID-restored", *COPIES),
     ),
 )  # fmt: skip
 """In this order, on a store that `prepare` has created."""

@@ -13,7 +13,7 @@ from pyesdb.engine.node.node import Node
 from pyesdb.engine.sqlite.forking import detect_fork
 from pyesdb.engine.sqlite.late_imports import importing
 from pyesdb.engine.store.reader import NameCache, Reader
-from pyesdb.engine.store.reading.answers import BRIEF, answer
+from pyesdb.engine.store.reading.answers import BRIEF, WITHOUT_EXPIRY, answer
 from pyesdb.engine.store.reading.read import AllRead, Source, StreamRead, create_read
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.engine.store.writing.pending import PostedCall
@@ -142,9 +142,13 @@ class EmbeddedStore(LocalStore):
             return cast(T, self.sql(query, timeout_s))
         runtime = self.runtime
         question = partial(answer, self._source, runtime.clock, query)
+        applies_expiry = query.__class__ not in WITHOUT_EXPIRY
         if query.__class__ not in BRIEF:
-            runtime.expiry.check_before_read(timeout_s)
+            if applies_expiry:
+                runtime.expiry.check_before_read(timeout_s)
             return runtime.ask(question)
+        if not applies_expiry:
+            return runtime.ask_short(question, applies_expiry=False)
         result = runtime.ask_short(question)
         if query.__class__ is Poll and isinstance(result, PollResult):
             # The file may still have an older machine version. The claim will upgrade the file.

@@ -13,6 +13,8 @@ from pyesdb.platform.files import url_to_path
 ROUND_S, WINDOW_S = 10.0, 7 * 86_400.0
 _LATE_S = 300.0
 """Warn only above this lag. A smaller lag is normal in a cluster, or while a base is uploaded."""
+LACKS_REDACTION = "lacks_redaction"
+"""The field of StoreCreated that names the last redaction that a restored file lacks."""
 _OPTIONS = {"s3": ("endpoint", "region"), "az": ("endpoint", "account_name"), "gs": (), "file": ()}
 
 
@@ -92,6 +94,16 @@ class PlannedStore(msgspec.Struct, frozen=True):
     """With `replace`: how many events of the present store the backup lacks, if that is known."""
     settings: dict[str, tuple[Any, Any]] = {}
     """With `replace`: the settings that change, each with its present and its restored value."""
+
+
+def explain_lost_redaction(store_id: str, time: str) -> str:
+    """The warning for a restore to a time before a redaction."""
+    return (
+        f"Events of store {store_id} were redacted at {time}. The restored store has their earlier "
+        "content. Redact them again, or purge that store when you no longer need it. If it is "
+        "frozen, stop its workers and consumers before you thaw it to redact, or they repeat their "
+        "effects with that content."
+    )
 
 
 class BucketAddress(msgspec.Struct, frozen=True):

@@ -17,6 +17,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
+from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.backups import journals
 from tests.support.cli.fixtures import run_here
 from tests.support.server.serve_command import SERVE
@@ -74,6 +75,22 @@ def test_a_server_ships_for_all_processes_and_restores_a_store(url: str) -> None
             until(lambda: "pyesdb_backup_lag_seconds 0.0" in httpx.get(metrics, timeout=60).text)
             remote.store("acme").append("t", NewEvent("E", b"last"))
     assert restored(url) == ["last"]
+
+
+def test_a_server_warns_at_its_start_only_if_nothing_ships(
+    url: str, capfd: pytest.CaptureFixture[str]
+) -> None:
+    def has_warning(*options: str) -> bool:
+        with running(*SERVE, "--port", "0", *options) as process:
+            assert process.stdout is not None
+            assert process.stdout.readline()
+        return "does not ship" in capfd.readouterr().err
+
+    assert has_warning()
+    assert not has_warning("--backup-to", url)
+    with running("backup", "ship", url), pyesdb.open("data") as db:
+        until(lambda: journals.has_shipper(node_of(db)))
+        assert not has_warning()
 
 
 def test_the_shipper_prints_a_failure_while_it_runs(

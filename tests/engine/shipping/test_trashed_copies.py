@@ -9,6 +9,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.node.copies import explain_other_ids
 from pyesdb.engine.node.trash import explain_copies
 from tests.support.cli.fixtures import Shell
 from tests.support.shipping import Site
@@ -97,6 +98,31 @@ def test_a_scavenge_of_a_recovered_store_warns_of_trashed_copies_under_its_forme
         site.db.create_store("acme")
         site.db.remove_store("acme")
     assert site.db.recover_store("acme", as_="old").scavenge().kept_by_trash
+
+
+def test_a_purge_names_an_expired_copy_until_its_backups_are_erased(
+    site: Site, caplog: pytest.LogCaptureFixture
+) -> None:
+    site.write("acme", "needle")
+    operations.restore_store(site.db, "acme", as_="ticket")
+    site.shipper.ship()
+    site.db.remove_store("ticket")
+    site.db.erase_from_trash("ticket", keep_backups=True)
+    assert site.purge("acme")
+    assert "`pyesdb backup erase ticket`" in caplog.text
+    assert site.restored("ticket") == ["needle"]
+    assert operations.erase_backups(site.db, "ticket")
+    caplog.clear()
+    assert site.purge("acme")
+    assert "ticket" not in caplog.text
+
+
+def test_a_copy_that_the_token_may_not_see_is_not_named(site: Site) -> None:
+    site.write("acme", "needle")
+    site.db.copy_store("acme", "secret")
+    (text,) = explain_other_ids(node_of(site.db), "acme", "acme".__eq__, is_purge=True)
+    assert "may not see" in text
+    assert "secret" not in text
 
 
 def test_a_scavenge_warns_of_a_directory_that_was_set_aside_in_the_trash(site: Site) -> None:

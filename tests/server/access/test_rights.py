@@ -65,7 +65,7 @@ ON_ITS_STORE = {
         "ExpireFromTrash",
         "ListBackupWindows", "RestoreToTime", "RestoreToTimeFrozen", "PlanRestoreToTime",
         "CopyStoreFrozen",
-        "EraseBackups", "FinishBackupErasure", "ExplainTrashedCopies",
+        "EraseBackups", "FinishBackupErasure", "ExplainTrashedCopies", "ExplainOtherCopies",
     },
 }  # fmt: skip
 """The requests and jobs that each right adds. They are written here a second time on purpose."""

@@ -15,6 +15,7 @@ from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Document
 from pyesdb.cli.output.progress import progress
+from pyesdb.cli.output.text import describe_read_models
 from pyesdb.model.formats.encoding import json_problem
 from pyesdb.model.summaries import describe_redaction, format_preview
 from pyesdb.model.views import view_of
@@ -101,6 +102,8 @@ def redact(
         with progress(f"redacting {store.id}") as bar:
             result = run(dry_run=dry_run, on_progress=bar.at)
     _print_result(store.id, result, dry_run=dry_run)
+    if result.events and not dry_run:
+        show.say(describe_read_models(store.id))
     print_warnings(warning for warning in result.warnings if warning not in printed_warnings)
 
 

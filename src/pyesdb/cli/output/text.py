@@ -54,6 +54,14 @@ def setting(name: str, value: Any) -> str:
     return json.dumps(value, ensure_ascii=False)
 
 
+def describe_read_models(store_id: str) -> str:
+    """Say how to remove erased data from the read models, which these commands do not know."""
+    return (
+        "Read models keep the old data until you run `pyesdb work MODULE:WORKER --rebuild NAME "
+        f"--store {store_id}`."
+    )
+
+
 def format_cell(value: object) -> str:
     """Format the cell of a table."""
     match value:

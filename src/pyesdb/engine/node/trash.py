@@ -59,7 +59,7 @@ def find_trashed(node: Context, store_id: str, incarnation: int | None = None) -
 
 def explain_copies(node: Context, store_id: str, visible: Callable[[str], bool]) -> list[str]:
     """Describe each copy of a store that the trash may have, and how to erase it."""
-    ids = sorted({record.store_id for record in _find_copies(node, store_id)})
+    ids = sorted({record.store_id for record in find_copies(node, store_id)})
     texts = [
         f"The trash has a removed store {id_}, which may still have the erased data of store "
         f"{store_id}. To erase it, run `pyesdb store erase {id_}`, which leaves live stores alone."
@@ -78,7 +78,7 @@ def explain_copies(node: Context, store_id: str, visible: Callable[[str], bool])
     ]
 
 
-def _find_copies(node: Context, store_id: str) -> list[c.Record]:
+def find_copies(node: Context, store_id: str) -> list[c.Record]:
     """Find the trashed stores that share an id with a store, or are related to it by a restore.
 
     A shared id counts, because earlier releases did not record the source of every restore.

@@ -331,6 +331,13 @@ class Statistics(Query[StoreStats], frozen=True):
     """The statistics of the store."""
 
 
+class HasExpiredEvents(Query[bool], frozen=True):
+    """Whether `max_age` will hide an event when it is next applied."""
+
+    max_age: float | None
+    """The store's limit in seconds. Streams may have their own."""
+
+
 class LastChange(Query[int], frozen=True):
     """When any stream was last created, truncated, deleted or scavenged (microseconds), or 0."""
 

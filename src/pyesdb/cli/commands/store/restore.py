@@ -13,6 +13,7 @@ from msgspec import UNSET, UnsetType
 
 import pyesdb
 from pyesdb.api.operation_warnings import REPLACEMENT_WARNING
+from pyesdb.api.sync.database import backend_of
 from pyesdb.cli import exits
 from pyesdb.cli.commands.backup import at_option, choose_successor, database_id_option, format_as_of
 from pyesdb.cli.commands.store.backup_and_copy import frozen_option
@@ -228,6 +229,7 @@ def _restore_file(path: Path, options: _Options) -> int:
                 path, as_=as_, frozen=options.frozen, replace=options.replace, on_progress=bar.at
             )
         _print_restored(store)
+        _advise_rebuild(db, store.id, options)
     return exits.OK
 
 
@@ -266,8 +268,23 @@ def _restore_store(
                 on_progress=bar.at,
             )
         _print_restored(db.store(restored.store_id), restored)
+        _advise_rebuild(db, restored.store_id, options)
     warn(*restored.warnings)
     return exits.OK
+
+
+def _advise_rebuild(db: pyesdb.Database, store_id: str, options: _Options) -> None:
+    """If an earlier store has had the id, say that read models may still have its rows."""
+    if store_id == backend_of(db).default and not options.replace:  # the earlier one was unused
+        return
+    incarnation = db.store(store_id).info().incarnation
+    first = next(db.audit(store_id=store_id), None)
+    if first is not None and first.position < incarnation:
+        show.say(
+            "Read models may still have rows of the earlier store with this id. Unless their "
+            "worker rebuilds them by itself, run `pyesdb work MODULE:WORKER --rebuild NAME "
+            "--outdated`."
+        )
 
 
 def _present_plan(planned: PlannedStore, options: _Options) -> None:

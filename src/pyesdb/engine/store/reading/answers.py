@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 from pyesdb.engine.log.clock import LogClock
 from pyesdb.engine.machine.control import SEALING
 from pyesdb.engine.machine.erased import MARK
+from pyesdb.engine.machine.expiry import DUE_EXPIRY_SINCE, HAS_STREAM_LIMITS
 from pyesdb.engine.machine.state import ACTIVE, REVISIONS_SINCE
 from pyesdb.engine.sqlite.late_imports import importing
 from pyesdb.engine.sqlite.statements import Row
@@ -45,6 +46,7 @@ from pyesdb.model.results import Snapshot, StoreStats, StreamInfo, build_snapsho
 from pyesdb.model.states import StreamVersion
 from pyesdb.model.subscriptions import ParkedEvent
 from pyesdb.model.versions import version_of
+from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import store_logger as logger
 
 T = TypeVar("T")
@@ -269,6 +271,15 @@ def stats(reader: Reader) -> StoreStats:
     )
 
 
+def has_expired(reader: Reader, max_age: float | None) -> bool:
+    """Whether a visible event is older than its stream's limit, or else the store's `max_age`."""
+    meta = dict(reader.all("meta"))
+    if max_age is None and meta["machine"] >= DUE_EXPIRY_SINCE and HAS_STREAM_LIMITS not in meta:
+        return False
+    max_age_us = None if max_age is None else max_age * 1e6
+    return bool(reader.all("has_expired", now_us(), max_age_us)[0][0])
+
+
 def hidden_events(reader: Reader) -> int:
     """Count the events that a scavenge could reclaim."""
     return reader.all("hidden_events")[0][0]
@@ -320,6 +331,7 @@ _ANSWERS: dict[type, _Answer] = {
     ),
     q.Snapshots: lambda reader, _, __, query: _answer_snapshots(reader, query),
     q.Statistics: lambda reader, _, __, ___: stats(reader),
+    q.HasExpiredEvents: lambda reader, _, __, query: has_expired(reader, query.max_age),
     q.LastChange: lambda reader, _, __, ___: last_touched(reader),
     q.SubscriptionNamed: lambda reader, _, __, query: subscription(reader, query.name),
     q.SubscriptionToConsume: lambda reader, _, __, query: to_consume(reader, query.name),
@@ -333,8 +345,12 @@ _ANSWERS: dict[type, _Answer] = {
 """The handler of each query. A `match` would be slower, because it calls the metaclass of structs
 for each case."""
 
-BRIEF = frozenset(kind for kind in _ANSWERS if kind.__module__ == q.__name__) - {q.Snapshots}
+_LONG = q.Snapshots, q.HasExpiredEvents
+BRIEF = frozenset(kind for kind in _ANSWERS if kind.__module__ == q.__name__).difference(_LONG)
 """The queries that read at most one page. Browsing queries run until a deadline instead."""
+
+WITHOUT_EXPIRY = frozenset({q.Statistics, q.HasExpiredEvents})
+"""The queries before which `max_age` is not applied. A restore sends them, but hides nothing."""
 
 
 @cache

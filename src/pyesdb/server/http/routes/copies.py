@@ -14,7 +14,7 @@ from pyesdb.model.views import view_of
 from pyesdb.server.gateway import backups
 from pyesdb.server.http import paging
 from pyesdb.server.http.events import Answer, Time
-from pyesdb.server.http.fields import Number, Parameters, StoreId, Strict, doc
+from pyesdb.server.http.fields import WARNINGS_HEADER, Number, Parameters, StoreId, Strict, doc
 from pyesdb.server.http.problems import set_status
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routes.stores import Store, describe_store
@@ -104,7 +104,7 @@ class ErasureQuery(Parameters):
     keep_backups: Annotated[bool, doc("Only free the disk, and keep the backups.")] = False
 
 
-@routes.add("DELETE", "/trash/{store}", right="manage")
+@routes.add("DELETE", "/trash/{store}", right="manage", answer_headers=WARNINGS_HEADER)
 async def erase_from_trash(request: Request, query: ErasureQuery) -> None:
     """Permanently erase the removed stores that had this id, and their continuous backup.
 

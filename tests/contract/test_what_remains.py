@@ -1,0 +1,131 @@
+"""A restore, a purge and a scavenge warn of what they leave behind, and change none of it."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from pyesdb import NewEvent, select
+from tests.support.clock import Clock
+
+EXPIRY, SHARED = "older than their max_age", "shares events with store acme"
+
+
+@pytest.fixture
+def acme(db: Any) -> Any:
+    store = db.create_store("acme", allow_redaction=True)
+    store.append("s", NewEvent("Joined", {"name": "Ada"}))
+    return store
+
+
+def named_copies(caplog: pytest.LogCaptureFixture) -> list[str]:
+    commands = [text.split("`")[1] for text in caplog.messages if SHARED in text]
+    caplog.clear()
+    return commands
+
+
+@pytest.mark.parametrize("as_", ["audit", None])
+@pytest.mark.parametrize("limit", ["store", "stream"])
+def test_a_restore_warns_of_expired_events_and_hides_none(
+    clock: Clock,
+    db: Any,
+    acme: Any,
+    tmp_path: Path,
+    caplog: pytest.LogCaptureFixture,
+    limit: str,
+    as_: str | None,
+) -> None:
+    acme.save_subscription("mail", select.everything)  # the restore then asks for statistics
+    if limit == "store":
+        db.update_store("acme", max_age=3600)
+    else:
+        acme.set_stream_metadata("s", max_age=3600)
+    db.backup_store("acme", backup := tmp_path / "backup")
+    db.restore_backup(backup, as_="young")
+    clock.move(hours=2)
+    db.restore_backup(backup, as_="frozen", frozen=True)
+    assert EXPIRY not in caplog.text
+    db.remove_store("acme")
+    restored = db.restore_backup(backup, as_=as_)
+    assert EXPIRY in caplog.text
+    assert restored.stats().events == 1
+    if limit == "store":
+        db.update_store(restored.id, max_age=None)
+    else:
+        restored.set_stream_metadata("s", max_age=None)
+    assert len(list(restored.read("s"))) == 1
+
+
+def test_a_restore_from_a_file_warns_of_a_later_redaction(
+    db: Any, acme: Any, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    db.backup_store("acme", tmp_path / "before")
+    acme.redact(1, data={"name": "***"}, reason="ticket 7")
+    db.backup_store("acme", tmp_path / "after")
+    db.restore_backup(tmp_path / "after", as_="after")
+    assert "Redact them again" not in caplog.text
+    db.restore_backup(tmp_path / "before", as_="before")
+    assert caplog.text.count("Redact them again") == 1
+
+
+def test_the_redaction_of_another_tenant_with_the_id_is_no_reason_to_warn(
+    db: Any, acme: Any, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    db.backup_store(acme.id, tmp_path / "backup")
+    db.remove_store("acme", purge=True)
+    successor = db.create_store("acme", allow_redaction=True)
+    successor.append("s", NewEvent("Joined", {"name": "Bob"}))
+    successor.redact(1, data={"name": "***"}, reason="ticket 8")
+    db.restore_backup(tmp_path / "backup", as_="former")
+    assert "Redact them again" not in caplog.text
+
+
+def test_a_scavenge_and_a_purge_name_each_copy_and_erase_none(
+    db: Any, acme: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    db.create_store("unrelated")
+    for source, copy in ("acme", "live"), ("live", "trashed"), ("acme", "purged"):
+        db.copy_store(source, copy)
+    db.remove_store("trashed")
+    db.remove_store("purged", purge=True)
+    remedies = ["pyesdb store remove live --purge", "pyesdb store erase trashed"]
+    acme.scavenge()
+    assert named_copies(caplog) == remedies
+    db.remove_store("acme", purge=True)
+    assert named_copies(caplog) == remedies
+    assert db.store("live").stats().events == 1
+    assert [removed.store_id for removed in db.trash()] == ["trashed"]
+
+
+def test_many_copies_are_named_in_one_list(
+    db: Any, acme: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    for number in range(10):
+        db.copy_store("acme", f"copy-{number}")
+    acme.scavenge()
+    assert "also share events with acme: copy-8, copy-9." in caplog.text
+    assert len(named_copies(caplog)) == 8
+
+
+def test_only_a_purge_names_the_copies_of_an_earlier_tenant_with_the_id(
+    db: Any, acme: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    db.copy_store(acme.id, "copy")
+    db.remove_store("acme")
+    db.create_store("acme").scavenge()
+    assert named_copies(caplog) == []
+    db.erase_from_trash("acme")
+    assert named_copies(caplog) == ["pyesdb store remove copy --purge"]
+
+
+def test_a_replaced_store_that_was_recovered_under_another_id_is_named(
+    db: Any, acme: Any, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    db.backup_store(acme.id, tmp_path / "backup")
+    restored = db.restore_backup(tmp_path / "backup", replace=True)
+    db.recover_store("acme", as_="undone")
+    restored.scavenge()
+    db.remove_store("acme", purge=True)
+    assert named_copies(caplog) == ["pyesdb store remove undone --purge"] * 2
