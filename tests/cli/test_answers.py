@@ -117,7 +117,8 @@ def test_every_command_with_json_output_has_an_answer_type_and_a_test_case() -> 
     elsewhere.add("check-types")  # test_check_types.py
     elsewhere.add("backup delete")  # tests/engine/shipping/test_after_a_recovery.py
     elsewhere.add("work")  # tests/worker/test_all_stores.py
-    assert found - WITHOUT == set(ANSWERS) == set(dict(SESSION)) | elsewhere
+    variants = {"work check"}  # tests/worker/test_checks.py
+    assert found - WITHOUT == set(ANSWERS) - variants == set(dict(SESSION)) | elsewhere
 
 
 def _park(shell: Shell) -> None:

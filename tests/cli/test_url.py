@@ -202,7 +202,7 @@ def leaves(command: click.Command, path: tuple[str, ...] = ()) -> Iterator[str]:
 
 def test_these_tests_cover_every_command() -> None:
     listed = [*LINES, *ELSEWHERE]
-    for command in {*leaves(main), *ANSWERS}:
+    for command in {*leaves(main), *ANSWERS} - {"work check"}:  # that names an option's document
         assert any(f"{line} ".startswith(f"{command} ") for line in listed), command
 
 

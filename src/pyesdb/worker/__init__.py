@@ -17,12 +17,14 @@
 from pyesdb.model.subscriptions import TypedEvent
 from pyesdb.worker.aio import AsyncWorker
 from pyesdb.worker.all_stores import SomeStoresFailed
+from pyesdb.worker.all_stores.check_results import CheckResults
 from pyesdb.worker.declaration import Defer
 from pyesdb.worker.status import Failure, Loss, StoreLag, Turn, WorkerStatus
 from pyesdb.worker.sync import Worker
 
 __all__ = [
     "AsyncWorker",
+    "CheckResults",
     "Defer",
     "Failure",
     "Loss",

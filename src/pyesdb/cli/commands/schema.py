@@ -14,7 +14,9 @@ def find_json_output_types(command: click.Command, *path: str) -> dict[str, type
     """Map the full name of each subcommand that has --json to the type of its document."""
     if isinstance(command, JsonCommand):
         kind = command.prints
-        return {" ".join(path): resolve_name(kind) if isinstance(kind, str) else kind}
+        name = " ".join(path)
+        variants = {f"{name} {option}": other for option, other in command.variants.items()}
+        return {name: resolve_name(kind) if isinstance(kind, str) else kind} | variants
     documents: dict[str, type[msgspec.Struct]] = {}
     for name, child in sorted(getattr(command, "commands", {}).items()):
         documents |= find_json_output_types(child, *path, name)

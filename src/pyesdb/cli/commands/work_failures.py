@@ -1,5 +1,6 @@
 """Prints the errors of the tasks of `pyesdb work`, which visit one store after another."""
 
+import json
 import sys
 from collections.abc import Generator
 from contextlib import contextmanager
@@ -8,6 +9,7 @@ import click
 
 import pyesdb
 from pyesdb.cli import exits, failures
+from pyesdb.cli.options.settings import current
 from pyesdb.cli.output import text
 from pyesdb.model.access import mask_secrets
 
@@ -20,20 +22,28 @@ def report_failed_stores(advice: str) -> Generator[None]:
     try:
         yield
     except SomeStoresFailed as summary:
-        codes: list[int] = []
-        for store_id, error in summary.errors.items():
-            if isinstance(error, pyesdb.PyesdbError):
-                codes.append(failures.report(error, as_json=False, store_id=store_id))
-            else:
-                line = f"{type(error).__name__}: {store_id}: {error}"
-                click.echo(text.printable(mask_secrets(line)), err=True)
-                codes.append(exits.FAILED)
-        click.echo(
-            f"Failed for {text.plural(len(codes), 'store')}: {', '.join(summary.errors)}. The "
-            f"other stores are done. {advice}",
-            err=True,
-        )
+        codes = [_report(store_id, error) for store_id, error in summary.errors.items()]
+        if not current().json:
+            click.echo(
+                f"Failed for {text.plural(len(codes), 'store')}: {', '.join(summary.errors)}. The "
+                f"other stores are done. {advice}",
+                err=True,
+            )
         click.get_current_context().exit(codes[0])
+
+
+def _report(store_id: str, error: Exception) -> int:
+    """Print a store's error, and return its exit code."""
+    if isinstance(error, pyesdb.PyesdbError):
+        return failures.report(error, as_json=current().json, store_id=store_id)
+    kind = type(error).__name__
+    if current().json:
+        message = mask_secrets(f"{kind}: {error}")
+        fields = {"store": store_id, "code": "failed", "message": message}
+        click.echo(json.dumps(fields | {"exit_code": exits.FAILED}), err=True)
+    else:
+        click.echo(text.printable(mask_secrets(f"{kind}: {store_id}: {error}")), err=True)
+    return exits.FAILED
 
 
 @contextmanager

@@ -73,10 +73,20 @@ def _to_json(value: object) -> str:
 class JsonCommand(click.Command):
     """A command that prints one document, or JSON Lines, with --json; see `pyesdb schema`."""
 
-    def __init__(self, *args: Any, prints: type[msgspec.Struct] | str, **options: Any) -> None:
-        """`prints` is the document's type, or "module:name" if its import would slow the start."""
+    def __init__(
+        self,
+        *args: Any,
+        prints: type[msgspec.Struct] | str,
+        variants: dict[str, type[msgspec.Struct]] | None = None,
+        **options: Any,
+    ) -> None:
+        """`prints` is the document's type, or "module:name" if its import would slow the start.
+
+        `variants` has the documents that options print instead, by the option's name.
+        """
         super().__init__(*args, **options)
         self.prints = prints
+        self.variants = variants or {}
 
 
 def print_result(message: str, document: msgspec.Struct) -> None:

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 
 from pyesdb.model.errors import Fault
+from pyesdb.worker.all_stores.check_results import CheckResults
 
 
 # Pickles of earlier releases name this module.
@@ -11,3 +12,5 @@ class SomeStoresFailed(Fault):
 
     errors: Mapping[str, Exception]
     """The errors by store id. Only the first ten have a traceback."""
+    results: CheckResults = CheckResults()
+    """From `Worker.check`: the results of the other stores."""

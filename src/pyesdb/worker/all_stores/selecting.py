@@ -5,7 +5,6 @@ from pyesdb.model.errors import RequestError
 from pyesdb.model.names import check_store_id
 from pyesdb.projections.drivers.target import Target
 from pyesdb.runtime.concurrency.blocking import result_of
-from pyesdb.runtime.telemetry.log import worker_logger as logger
 from pyesdb.worker.all_stores.walk import StoreWalk
 from pyesdb.worker.declaration import Declaration, ProjectionPlan
 
@@ -28,12 +27,11 @@ async def list_served_stores(
 
 
 async def find_unprojected(
-    walk: StoreWalk, plan: ProjectionPlan, frozen: list[str], *, keep_going: bool, operation: str
+    walk: StoreWalk, plan: ProjectionPlan, frozen: list[str], *, keep_going: bool
 ) -> tuple[set[str], dict[str, Exception]]:
     """Return the frozen stores that have no checkpoint, and the errors by store id.
 
-    Such a store is usually a restored copy, whose rows would count its tenant twice. A warning
-    says that the `operation` leaves it out.
+    Such a store is usually a restored copy, whose rows would count its tenant twice.
     """
     projected, unprojected = set[str](), set[str]()
     listed_target: Target = None
@@ -51,13 +49,4 @@ async def find_unprojected(
     errors = await walk.run(
         frozen, check, keep_going=keep_going, label="The check of frozen stores"
     )
-    if unprojected:
-        logger.warning(
-            "The %s of %r leaves out these frozen stores, which have no checkpoint and may be "
-            "copies of other stores: %s. To include one, %s it by its id.",
-            operation,
-            plan.name,
-            ", ".join(sorted(unprojected)),
-            operation,
-        )
     return unprojected, errors
