@@ -240,10 +240,10 @@ def test_without_versions_the_positions_confirm_each_stream(database: pyesdb.Dat
 @pytest.mark.parametrize("table", [rows(1, 3, 5, published="t"), rows(3, 5)])
 def test_one_store_refuses_a_dump_that_only_looks_new(store: pyesdb.Store, table: Rows) -> None:
     def load_one(table: Rows) -> int:
-        options: dict[str, Any] = {"columns": OPTIONS["columns"], "time_zone": "UTC"}
+        options: dict[str, Any] = {"columns": COLUMNS, "time_zone": "UTC"}
         file = io.BytesIO(to_csv(table).encode())
         return import_events(
-            store, file, ignore_columns=["published", "tenant_id"], **options
+            store, file, ignore_columns=["published", "tenant_id", "id"], **options
         ).events
 
     assert (load_one(rows(1)), load_one(rows(1, 3))) == (1, 1)
@@ -276,3 +276,10 @@ def test_a_table_without_positions_is_still_sorted_by_time(database: pyesdb.Data
     with pytest.raises(InvalidExport, match=r"sort the events.+ORDER BY max\(created_at\)"):
         load(database, rows(1) + early, keep_created=True, **WITHOUT_POSITIONS)
     assert load(database, early + rows(1), keep_created=True, **WITHOUT_POSITIONS).events == 2
+
+
+def test_a_repeat_cannot_keep_created_and_says_so(database: pyesdb.Database) -> None:
+    load(database, rows(1, 2))
+    assert load(database, rows(1, 2)).warnings == ()
+    (warning,) = load(database, rows(1, 2), keep_created=True).warnings
+    assert "other times" in warning

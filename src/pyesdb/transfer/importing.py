@@ -6,13 +6,16 @@ from contextlib import closing
 from datetime import tzinfo
 from os import PathLike
 
+from msgspec.structs import replace
+
 import pyesdb
 from pyesdb.transfer import engine, export_format
 from pyesdb.transfer.csv_and_json import HeaderlessFile, detect_format
-from pyesdb.transfer.errors import InvalidExport
+from pyesdb.transfer.errors import InvalidExport, SourceConflict
 from pyesdb.transfer.files import PathOrFile
 from pyesdb.transfer.layout import Layout
 from pyesdb.transfer.order import OrderCheck
+from pyesdb.transfer.overlap import Overlap
 from pyesdb.transfer.reading import LineReader
 from pyesdb.transfer.repeats import (
     DeduplicatedFile,
@@ -46,6 +49,8 @@ def import_events(
     `created` are new by default. Before anything is stored, a path is checked: an export against
     its digest, and another file for the order of its versions. The call also raises the errors of
     `Store.append_many`.
+
+    Without `source_id`, dumps of a table with a `position` may overlap. Each row is stored once.
 
     Args:
         store: The store to import into.
@@ -81,13 +86,14 @@ def import_events(
     engine.check_batch_size(batch)
     store = store.plain()
     layout, is_checked = Layout(columns, ignore_columns, time_zone), False
+    refusal = None
     if isinstance(source, (str, PathLike)) and os.path.isfile(source):
         _check_file(source, encoding, layout, keep_created=keep_created)
         is_checked = True
         if source_id is None:
             with LineReader(source, encoding) as lines:
                 if isinstance(events := open_events(lines, layout), HeaderlessFile):
-                    refuse_changed_start(store, events)
+                    refusal = _postpone(refuse_changed_start, store, events)
     rewind = _make_rewinder(source)
     for thorough in (False, True):
         order = OrderCheck(layout, keep_created=keep_created)
@@ -100,12 +106,21 @@ def import_events(
                 )
             if isinstance(events, HeaderlessFile):
                 if source_id is None and not layout.is_default:
-                    refuse_stored_start(store, events)
+                    refusal = refusal or _postpone(refuse_stored_start, store, events)
+                overlap = None
+                if source_id is None and _has_positions(events):
+                    name = events.names[0]
+                    overlap = Overlap(store, name, keep_created=keep_created, refusal=refusal)
                 events = DeduplicatedFile(
-                    store, events, None if is_checked else order, thorough=thorough
+                    store,
+                    events,
+                    None if is_checked else order,
+                    thorough=thorough,
+                    keep_created=keep_created,
+                    overlap=overlap,
                 )
             try:
-                return engine.run(
+                result = engine.run(
                     store,
                     events,
                     source_id,
@@ -118,11 +133,31 @@ def import_events(
                 if rewind is None:
                     name = source_id or events.names[0]
                     raise conflict(name, store.tracked(name) or 0, _CHANGED) from None
+            else:
+                warnings = events.list_warnings() if isinstance(events, DeduplicatedFile) else ()
+                return replace(result, warnings=result.warnings + warnings)
         rewind()
     raise AssertionError("Unreachable: an import with thorough=True cannot raise SealMismatch.")
 
 
 _CHANGED = "its first events are different now, or there are fewer"
+
+
+def _has_positions(file: HeaderlessFile) -> bool:
+    return file.first_row.numbers.position is not None
+
+
+def _postpone(
+    check: Callable[[pyesdb.Store, HeaderlessFile], None], store: pyesdb.Store, file: HeaderlessFile
+) -> SourceConflict | None:
+    """Run a check. If the file may be another dump of a table, return its error instead."""
+    try:
+        check(store, file)
+    except SourceConflict as error:
+        if not _has_positions(file):
+            raise
+        return error
+    return None
 
 
 def _make_rewinder(source: PathOrFile) -> Callable[[], object] | None:

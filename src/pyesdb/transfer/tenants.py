@@ -10,6 +10,8 @@ from contextlib import closing, contextmanager
 from datetime import tzinfo
 from hashlib import blake2b
 
+from msgspec.structs import replace
+
 import pyesdb
 from pyesdb.model.error_text import named
 from pyesdb.transfer import engine, export_format
@@ -19,6 +21,7 @@ from pyesdb.transfer.errors import SourceConflict
 from pyesdb.transfer.files import PathOrFile
 from pyesdb.transfer.importing import open_events
 from pyesdb.transfer.layout import Layout, to_store_id
+from pyesdb.transfer.matching import OTHER_TIMES_WARNING
 from pyesdb.transfer.order import OrderCheck
 from pyesdb.transfer.reading import LineReader
 from pyesdb.transfer.repeats import StoredEventCheck
@@ -108,9 +111,12 @@ def import_tenants(
                 if not _check_owner(store, tenant):
                     store.append(None, [], tracking=(_OWNER, _digest_name(tenant)))
                 events = _TenantEvents(store, rows, tenant, name)
-                results[store_id] = engine.run(
+                result = engine.run(
                     store, events, None, batch, progress.on_stored, keep_created=keep_created
                 )
+                if keep_created and events.has_other_created:
+                    result = replace(result, warnings=(*result.warnings, OTHER_TIMES_WARNING))
+                results[store_id] = result
     return _sum_up(name, rows, results, existing)
 
 
@@ -211,6 +217,7 @@ class _TenantEvents:
         self._is_counted = tenant.last_position is None or bool(store.tracked(by_count))
         self.names: tuple[str, ...] = (by_count if self._is_counted else by_position,)
         self.skipped = 0
+        self.has_other_created = False
         if self._is_counted and (position := store.tracked(by_position)):
             raise _conflict(by_position, position, "these rows have no increasing positions")
 
@@ -222,13 +229,15 @@ class _TenantEvents:
             key = f"{self._tenant.name}\n{row.stream}\n{row.version}"
             event = row.to_event(derive_event_id(source, position, key.encode()))
             if position <= resume_at:
-                lookup.add(Item(position, b"", b""), Row(row.stream, event, own_id=True), size)
+                expected = Row(row.stream, event, own_id=True, recorded=row.created)
+                lookup.add(Item(position, b"", b""), expected, size)
                 self.skipped += 1
                 continue
             if count == self.skipped + 1:
                 lookup.finish()
             yield SourceEvent(position, row.stream, event, size, None, row.created)
         lookup.finish()
+        self.has_other_created = lookup.has_other_created
 
     def progress(self) -> tuple[int, int]:
         """Return how many rows of all tenants are done, and their total."""
