@@ -918,6 +918,10 @@ def test_a_snapshot_from_before_a_deletion_is_not_combined_with_later_events(
     handled = own_store.handle(SEATS, "s", lambda seats: sold(8), snapshot_every=9)
     assert handled.state == Seats([7, 8])
 
+    own_store.record_snapshot("by hand", "s", 3, {})
+    behind_the_look(monkeypatch, meddle)
+    assert own_store.load("s", source="by hand").snapshot is None
+
 
 @pytest.mark.not_on(
     "processes",

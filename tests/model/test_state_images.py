@@ -141,6 +141,16 @@ def test_an_assignment_changes_the_image_of_a_flat_state(value: object) -> None:
     assert take_image(state) != image
 
 
+def test_reading_a_defaultdict_is_no_change() -> None:
+    state: Any = defaultdict(lambda: defaultdict(int))
+    state["a"]["b"] = 1
+    image = take_image(state)
+    assert state["a"]["c"] == state["d"]["e"] == 0
+    assert take_image(state) == image
+    state["a"]["b"] = 0
+    assert take_image(state) != image
+
+
 def test_a_shared_part_is_visited_once() -> None:
     state: list[Any] = []
     for _ in range(100):

@@ -88,6 +88,7 @@ class Fold(Generic[S]):
         fold.add_page(self._loaded)
         for event in self._stored:
             fold.add_stored(event)
+        fold.seen_types |= self.seen_types
         fold.loaded_at = self.loaded_at
         fold.visible_from = self.visible_from
         return fold

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from pyesdb.deciders.decider import Decider, is_first_state_change
-from pyesdb.model.state_images import IMMUTABLE, Image, describe_change, find_code, take_image
+from pyesdb.model.state_images import Image, describe_change, find_code, take_image
 
 S = TypeVar("S")
 logger = logging.getLogger("pyesdb")
@@ -19,6 +19,7 @@ BYTES_PER_CALL = 8
 """After a check, a decision skips one check for each this many bytes of the image."""
 _UNREADABLE_SKIPS = 1000
 _DECISIONS_MAX = 4096
+_SCALARS = int, float, str, bytes
 
 _skips: dict[object, int] = {}
 """For the code of each decision: how many of its next calls are not checked."""
@@ -28,7 +29,7 @@ _changing: set[object] = set()
 
 def take_image_if_due(decide: Callable[..., object], state: object) -> Image | None:
     """Like `take_image`, but return None if this call of the decision is not checked."""
-    if type(state) in IMMUTABLE:
+    if state is None or isinstance(state, _SCALARS):
         return None
     code = find_code(decide)
     if skips := _skips.get(code):

@@ -20,8 +20,9 @@ from uuid import UUID
 Image = bytes | list[object]
 
 _FLAT_MAX = 64
-IMMUTABLE = frozenset((int, float, bool, str, bytes, type(None), Decimal, UUID, date, datetime))
-_COLLECTIONS = frozenset((OrderedDict, defaultdict, deque))
+_IMMUTABLE = frozenset((int, float, bool, str, bytes, type(None), Decimal, UUID, date, datetime))
+_COLLECTIONS = frozenset((OrderedDict, deque))
+_DEFAULTS = _IMMUTABLE | {list, set, dict, tuple}
 _NOT_STATE = (sys.stdlib_module_names - {"__main__"}) | {"pyesdb"}
 """Objects of these packages are immutable, like dates, or no data, like loggers and locks."""
 
@@ -47,10 +48,23 @@ class _ImagePickler(pickle.Pickler):
             except AttributeError:  # the slot is empty
                 content.append(None)
         if isinstance(value, dict):
-            content.append(list(cast("dict[object, object]", value).items()))
+            content.append(_list_items(cast("dict[object, object]", value)))
         elif isinstance(value, (list, tuple, set, deque)):
             content.append(list(cast("list[object]", value)))
         return tuple, (), content  # as the third item, the content may refer back to the object
+
+
+def _list_items(mapping: dict[object, object]) -> list[tuple[object, object]]:
+    """Return a mapping's items, except the empty ones that reading a defaultdict may add."""
+    if not isinstance(mapping, defaultdict):
+        return list(mapping.items())
+    return [(key, value) for key, value in mapping.items() if not _is_default(value)]
+
+
+def _is_default(value: object) -> bool:
+    if type(value) is defaultdict:
+        return not _list_items(cast("dict[object, object]", value))
+    return type(value) in _DEFAULTS and not value
 
 
 @lru_cache(maxsize=1024)
@@ -78,7 +92,7 @@ def _list_flat_values(state: object) -> list[object] | None:
         fields = vars(state)
     else:
         return None
-    if len(fields) > _FLAT_MAX or not IMMUTABLE.issuperset(map(type, fields.values())):
+    if len(fields) > _FLAT_MAX or not _IMMUTABLE.issuperset(map(type, fields.values())):
         return None
     return [*fields, *fields.values()]
 
@@ -93,11 +107,11 @@ def _is_plain_dataclass(kind: type) -> bool:
 
 def take_image(state: object) -> Image | None:
     """Return a value that changes if the state is changed. None if the state is unreadable."""
-    values = _list_flat_values(state)
-    if values is not None:
-        return values
-    buffer = io.BytesIO()
     try:
+        values = _list_flat_values(state)
+        if values is not None:
+            return values
+        buffer = io.BytesIO()
         _ImagePickler(buffer, pickle.HIGHEST_PROTOCOL).dump(state)
     except Exception:  # noqa: BLE001  (a state may be nested too deeply, or a proxy may raise)
         return None
