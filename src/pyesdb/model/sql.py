@@ -29,6 +29,8 @@ VIEWS = {
 """The views that a statement may read, with their columns."""
 
 _FORMULA = compile_lazily(r"[\t\r\n]|[\s\x00-\x1f\ufeff]*[=+\-@\uff1d\uff0b\uff0d\uff20]")
+_NEGATIVE_NUMBER = compile_lazily(r"-[0-9]+(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?")
+"""A Decimal is stored as text. A leading + is still guarded, or a phone number would lose it."""
 """Prefixes that spreadsheets treat as formulas. Some also accept the full-width signs."""
 
 
@@ -123,7 +125,8 @@ def as_text(value: SqlValue) -> str:
 def to_csv_lines(columns: Iterable[str], rows: Iterable[Iterable[SqlValue]]) -> list[str]:
     """Return a header and the rows as CSV records (RFC 4180), without line ends.
 
-    Text that a spreadsheet would evaluate as a formula gets a leading apostrophe.
+    Text that a spreadsheet would evaluate as a formula gets a leading apostrophe. A plain number
+    gets none, because sums would skip it.
     """
     return [",".join(map(_to_csv_cell, row)) for row in (columns, *rows)]
 
@@ -132,5 +135,5 @@ def _to_csv_cell(value: SqlValue) -> str:
     text = as_text(value)
     if not isinstance(_to_finite(value), (str, bytes)):
         return text
-    guard = "'" if _FORMULA.match(text) else ""
+    guard = "'" if _FORMULA.match(text) and not _NEGATIVE_NUMBER.fullmatch(text) else ""
     return '"' + guard + text.replace('"', '""') + '"'

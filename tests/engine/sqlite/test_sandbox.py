@@ -205,10 +205,15 @@ def test_the_file_of_another_store_is_not_read(run: Run) -> None:
 
 
 @pytest.mark.parametrize(
-    "text", ["=1+1", "+1", "-1", "@A1", "\tx", "\rx", " =1", "\n=1", "\uff1d1"]
+    "text", ["=1+1", "+1", "-1+1", "@A1", "\tx", "\rx", " =1", "\n=1", "\uff1d1"]
 )
 def test_no_cell_of_csv_is_a_formula(text: str) -> None:
     assert to_csv_lines([text], [[text]]) == [f'"\'{text}"'] * 2
+
+
+def test_a_negative_number_stays_a_number_in_csv() -> None:
+    row = "-12.50", "-1E+3", "-1+1", "-1\n", "+4930123"
+    assert to_csv_lines("a", [row])[1] == '"-12.50","-1E+3","\'-1+1","\'-1\n","\'+4930123"'
 
 
 def test_values_are_encoded_for_csv_and_json() -> None:
