@@ -188,10 +188,11 @@ def test_a_first_attempt_prints_the_command_that_works(shell: Shell, tmp_path: P
     attempt = "import", str(file), "--create", "--store", "shop"
     command = shell(*attempt, code=2).err.partition("Check and run: ")[2]
     assert "--column data=doc" in shell(*attempt, "--json", code=2).error["command"]
-    answer = run_here(*shlex.split(command)[1:])
+    assert command.endswith(" --keep-created\n")
+    answer = run_here(*shlex.split(command)[1:-1])
     assert answer.out == "2 events stored in 2 stores (source table)\n"
     assert "2 old events as created today" in answer.err
-    kept = run_here(*shlex.split(command)[1:], "--prefix", "kept-", "--keep-created", "--json")
+    kept = run_here(*shlex.split(command)[1:], "--prefix", "kept-", "--json")
     assert [store["store_id"] for store in kept.documents[0]["stores"]] == ["kept-17", "kept-18"]
     assert "today" not in kept.err
     assert "delay" in kept.err
@@ -210,3 +211,14 @@ def test_a_first_attempt_prints_the_command_that_works(shell: Shell, tmp_path: P
 def test_an_option_that_cannot_apply_is_refused(filled: Shell, words: str) -> None:
     option = words.rpartition(" --")[2].split()[0]
     assert f"--{option}" in filled("import", *words.split(), code=2).err
+
+
+@pytest.mark.parametrize("stream", [["--column", "stream=key"], ["--column=stream=key"]])
+def test_the_suggestion_joins_a_stream_that_the_user_has_named(
+    shell: Shell, tmp_path: Path, stream: list[str]
+) -> None:
+    (file := tmp_path / "x.csv").write_text("aggregate_type,key,type\nA,1,T\nB,1,T\n", "utf-8")
+    command = shell("import", str(file), "--create", *stream, "--json", code=2).error["command"]
+    assert "--keep-created" not in command
+    run_here(*shlex.split(command)[1:])
+    assert [e["stream"] for e in shell("read", "--all", "--json").documents] == ["A-1", "B-1"]

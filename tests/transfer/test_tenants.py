@@ -91,7 +91,7 @@ def test_a_first_attempt_suggests_the_options_that_work(
     content = FORMS[form](rows(*range(1, 7)))
     with pytest.raises(InvalidExport, match="Call import_tenants") as raised:
         import_events(database.store(), io.BytesIO(content))
-    assert raised.value.options == OPTIONS
+    assert raised.value.options == OPTIONS | {"metadata_columns": ["id"]}
     result = import_tenants(database, io.BytesIO(content), keep_created=True, **OPTIONS)
     assert [(s.store_id, s.tenant, s.events) for s in result.stores] == [
         ("tenant-a", "a", 3),

@@ -40,10 +40,19 @@ _HEX = re.compile(r"(?:0[xX])?(?:[0-9A-F]++|[0-9a-f]++)")
 _LOCAL_TIME = re.compile(r"\d{4}-\d\d-\d\d[T ](?:[01]\d|2[0-3]):\d\d:\d\d(?:\.\d+)?", re.ASCII)
 TENANT_FIELDS = "tenant_id", "tenant"
 _EMPTY = (b'""', b"{}", b"[]", b"false", b'"f"', b'"false"', b'"False"')
+_NO_MAPPING = (b"[]", b'"[]"', b'"null"', b'"NULL"', b'""')
+"""PHP writes an empty map as [], a JSON column may hold null, and SQL tools write NULL."""
 
 
 NewId = Callable[[], UUID]
 """Generates an id for an event that has none."""
+NO_ID = UUID(int=0)
+ROW_ERRORS = pyesdb.RequestError, msgspec.MsgspecError, RecursionError, UnicodeDecodeError
+
+
+def get_no_id() -> UUID:
+    """Return the id for a row that is only checked."""
+    return NO_ID
 
 
 class Numbers(NamedTuple):
@@ -180,6 +189,8 @@ class Cells:
 
     def mapping(self, *names: str) -> JsonDict:
         """Parse a field as a JSON object. Returns {} if the field is missing."""
+        if self.raw(*names) in _NO_MAPPING:
+            return {}
         raw = self.json(*names) or b"{}"
         if not raw.startswith(b"{"):
             raise pyesdb.InvalidEvent(
@@ -241,6 +252,16 @@ def json_text(text: str, name: str) -> bytes:
             advice = "this is how Python prints a dict or list; use json.dumps to write JSON"
         raise pyesdb.InvalidEvent(f"{name} is text but not JSON: {text!r:.60}; {advice}")
     return data.strip()
+
+
+def find_json(text: str) -> bytes | None:
+    """Return the JSON object or array that a text or a bytea contains, if it contains one."""
+    data = text.encode()
+    if text.startswith("\\x"):
+        with suppress(ValueError):
+            data = bytes.fromhex(text[2:])
+    data = data.strip()
+    return data if data.startswith((b"{", b"[")) and is_json_text(data) else None
 
 
 def _decode_hex(value: str, name: str) -> bytes:

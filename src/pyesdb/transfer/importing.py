@@ -1,7 +1,7 @@
 """`import_events` imports events from a file into a store."""
 
 import os
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing
 from datetime import tzinfo
 from os import PathLike
@@ -35,8 +35,11 @@ def import_events(
     source_id: str | None = None,
     allow_partial: bool = False,
     encoding: str | None = None,
-    columns: Mapping[str, str] | None = None,
+    columns: Mapping[str, str | Sequence[str]] | None = None,
     ignore_columns: Collection[str] = (),
+    metadata_columns: Collection[str] = (),
+    data_columns: Collection[str] = (),
+    escaped: bool = False,
     time_zone: str | tzinfo | None = None,
     keep_versions: bool = False,
     keep_created: bool = False,
@@ -63,8 +66,12 @@ def import_events(
         encoding: For text that is not Unicode, such as "cp1252".
         columns: Maps fields of an event to the file's columns, as in {"stream": "aggregate_id"}.
             The fields are stream, type, data, data_base64, metadata, tags, content_type, id, time,
-            created, version and position.
+            created, version and position. A list of columns for the stream is joined with "-".
         ignore_columns: The columns to leave out.
+        metadata_columns: The columns to add to each event's metadata, under their names.
+        data_columns: The columns that form each event's data, if the file has no data.
+        escaped: The file is tab-separated text with backslash escapes, as MySQL and PostgreSQL's
+            COPY write it.
         time_zone: The zone of the times that have none, such as "UTC" or "Europe/Berlin".
         keep_versions: The events of an export keep their versions, also in truncated streams.
         keep_created: Take `created` from the file's `created`, or else from its time, so that reads
@@ -85,7 +92,15 @@ def import_events(
     """
     engine.check_batch_size(batch)
     store = store.plain()
-    layout, is_checked = Layout(columns, ignore_columns, time_zone), False
+    layout = Layout(
+        columns,
+        ignore_columns,
+        time_zone,
+        metadata_columns=metadata_columns,
+        data_columns=data_columns,
+        escaped=escaped,
+    )
+    is_checked = False
     refusal = None
     if isinstance(source, (str, PathLike)) and os.path.isfile(source):
         _check_file(source, encoding, layout, keep_created=keep_created)
@@ -190,7 +205,8 @@ def _check_file(
             with closing(OrderCheck(layout, keep_created=keep_created)) as order:
                 events.check_all(order)
         except InvalidExport as error:
-            error.add_note("Nothing was stored.")
+            if not error.options:
+                error.add_note("Nothing was stored.")
             raise
 
 

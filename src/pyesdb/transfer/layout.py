@@ -4,22 +4,36 @@ A layout rewrites each row before a format reads it. A file is identified by its
 other options never make an imported file look new.
 """
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import UTC, tzinfo
 from functools import lru_cache
+from typing import Any, NamedTuple
 from zoneinfo import ZoneInfo
 
 import msgspec
 
 import pyesdb
+from pyesdb.model.events import raw_metadata
 from pyesdb.model.names import check_store_id, is_store_id_prefix
 from pyesdb.transfer import export_format
-from pyesdb.transfer.cells import TENANT_FIELDS, NewId, Read, Row, normalise_name, parse_time
+from pyesdb.transfer.cells import (
+    TENANT_FIELDS,
+    NewId,
+    Read,
+    Row,
+    find_json,
+    normalise_name,
+    parse_time,
+)
+from pyesdb.transfer.escapes import unescape
 
+Columns = Mapping[str, str | Sequence[str]]
 FIELDS = export_format.Line.__struct_fields__
 TIME_FIELDS = "time", "created", "timestamp", "time_stamp", "created_date", "recorded_at", "updated"
 """The fields that hold a time in any format."""
 _decode_fields = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+_decode_texts = msgspec.json.Decoder(dict[str, str]).decode
+_NULL = msgspec.Raw(b"null")
 
 
 class Layout:
@@ -27,61 +41,105 @@ class Layout:
 
     def __init__(
         self,
-        columns: Mapping[str, str] | None = None,
+        columns: Columns | None = None,
         ignore_columns: Collection[str] = (),
         time_zone: str | tzinfo | None = None,
         store_by: str | None = None,
         prefix: str = "",
+        *,
+        metadata_columns: Collection[str] = (),
+        data_columns: Collection[str] = (),
+        escaped: bool = False,
     ) -> None:
         try:
-            self.columns = msgspec.convert(columns or {}, dict[str, str])
+            self.columns, self.stream_columns = _convert_columns(columns)
             self.ignore_columns = msgspec.convert(ignore_columns, list[str])
+            self.metadata_columns = msgspec.convert(metadata_columns, list[str])
+            self.data_columns = msgspec.convert(data_columns, list[str])
             self.store_by, self.prefix = msgspec.convert((store_by, prefix), tuple[str | None, str])
         except msgspec.ValidationError:
             raise pyesdb.RequestError(
-                "columns must map fields to names, ignore_columns must be a list of names, and "
-                "store_by and prefix must be strings."
+                "columns must map fields to names, ignore_columns, metadata_columns and "
+                "data_columns must each be a list of names, and store_by and prefix must be "
+                "strings."
             ) from None
-        if unknown := self.columns.keys() - FIELDS:
-            raise pyesdb.RequestError(
-                f"An event has no field {min(unknown)!r:.60}. Name the field first, and then its "
-                f"column. The fields are {', '.join(FIELDS)}."
-            )
         if not is_store_id_prefix(prefix):
             raise pyesdb.InvalidStoreId(
                 f"No store id begins with {prefix!r:.80}. Use a prefix such as 'tenant-'."
             )
         self.time_zone = _to_zone(time_zone)
-        self.is_default = not (columns or ignore_columns or time_zone or store_by)
-        ignored = set(map(normalise_name, ignore_columns))
+        self.escaped = escaped
+        self._to_metadata = frozenset(map(normalise_name, self.metadata_columns))
+        self._to_data = frozenset(map(normalise_name, self.data_columns))
+        self._joined = [normalise_name(name) for name in self.stream_columns[:-1]]
+        """The columns that precede the last one in a stream's name."""
+        ignored = set(map(normalise_name, self.ignore_columns))
+        if contradictions := ignored & (self._to_metadata | self._to_data):
+            raise pyesdb.RequestError(
+                f"The column {min(contradictions)!r:.60} cannot be both ignored and kept."
+            )
         self.ignores_version = normalise_name(self.column_of("version")) in ignored
         """Whether the file's own order counts, whatever its format calls the versions."""
-        self._needs_created = bool(columns or time_zone or store_by or ignored - {"version"})
-        self.named_columns = [name for name in (*self.columns.values(), store_by) if name]
+        self.named_columns = [
+            *self.stream_columns[:-1],
+            *self.columns.values(),
+            *self.metadata_columns,
+            *self.data_columns,
+            *([store_by] if store_by else []),
+        ]
+        self.is_default = not (self.named_columns or ignored or time_zone or escaped)
+        self._needs_created = bool(self.named_columns or time_zone or ignored - {"version"})
         self._tenant_columns = (normalise_name(store_by),) if store_by else TENANT_FIELDS
-        self._fields: dict[str, list[str]] = {normalise_name(name): [] for name in ignore_columns}
+        removed = [*ignored, *self._to_metadata, *self._to_data, *self._joined]
+        self._fields: dict[str, list[str]] = {name: [] for name in removed}
         """The fields that a column fills, unless it keeps its name."""
         if store_by and normalise_name(store_by) not in FIELDS:
             self._fields[normalise_name(store_by)] = []
         for field, column in self.columns.items():
             self._fields.setdefault(normalise_name(column), []).append(field)
 
+    def extend(self, options: Mapping[str, Any]) -> "Layout":
+        """Return this layout with more arguments."""
+        columns: dict[str, str | list[str]] = {**self.columns}
+        if self.stream_columns:
+            columns["stream"] = self.stream_columns
+        return Layout(
+            columns | options.get("columns", {}),
+            self.ignore_columns + options.get("ignore_columns", []),
+            options.get("time_zone", self.time_zone),
+            options.get("store_by", self.store_by),
+            options.get("prefix", self.prefix),
+            metadata_columns=self.metadata_columns + options.get("metadata_columns", []),
+            data_columns=self.data_columns + options.get("data_columns", []),
+            escaped=options.get("escaped", self.escaped),
+        )
+
     def column_of(self, field: str) -> str:
-        """Return the file's name for a field."""
+        """Return the file's name for a field. Several names are separated by commas."""
+        if field == "stream" and self._joined:
+            return ", ".join(self.stream_columns)
         return self.columns.get(field, field)
+
+    def has_option_for(self, name: str) -> bool:
+        """True if an option says what becomes of a column."""
+        return normalise_name(name) in self._fields
 
     def to_fields(self, names: Iterable[str]) -> list[str]:
         """Return the names that these columns have in a rewritten row."""
         return [field for name in names for field in self._fields.get(normalise_name(name), [name])]
 
-    def check_columns(self, names: Collection[str]) -> None:
-        """Raise InvalidEvent if the file lacks a named column, or has two for one field."""
+    def check_named_columns(self, names: Collection[str]) -> None:
+        """Raise InvalidEvent if the file lacks a column that an option names."""
         present = set(map(normalise_name, names))
         for column in self.named_columns:
             if normalise_name(column) not in present:
                 raise pyesdb.InvalidEvent(
                     f"The file has no column {column!r:.60}. It has {', '.join(names):.500}."
                 )
+
+    def check_clashes(self, names: Collection[str]) -> None:
+        """Raise InvalidEvent if the file has two columns for one field."""
+        present = set(map(normalise_name, names))
         if clashes := (present - self._fields.keys()) & self.columns.keys():
             field = min(clashes)
             raise pyesdb.InvalidEvent(
@@ -89,35 +147,133 @@ class Layout:
                 f"{field}. Ignore {field!r}, or name its field."
             )
 
-    def rewrite(self, raw: bytes) -> tuple[bytes, str | None]:
-        """Return a row with the fields of an event, and its tenant."""
-        fields: dict[str, object] = {}
+    def decode(self, raw: bytes) -> dict[str, msgspec.Raw]:
+        """Return a row's values by the file's names."""
+        if not self.escaped:
+            return _decode_fields(raw)
+        try:
+            texts = {name: unescape(text) for name, text in _decode_texts(raw).items()}
+        except ValueError as error:
+            raise pyesdb.InvalidEvent(
+                f"{error}, so MySQL or COPY did not write this file: import it without --escaped."
+            ) from None
+        return {name: _to_raw(text) for name, text in texts.items() if text is not None}
+
+    def rewrite(self, raw: bytes, *, has_json_values: bool = False) -> "Rewritten":
+        """Divide a row. With `has_json_values`, its reader would take any string for a text."""
+        fields: dict[str, Any] = {}
+        metadata: dict[str, msgspec.Raw] = {}
+        data: dict[str, msgspec.Raw] = {}
+        prefixes: dict[str, str | None] = {}
         tenant = None
-        for name, value in _decode_fields(raw).items():
+        for name, value in self.decode(raw).items():
             column = normalise_name(name)
             if column in self._tenant_columns:
                 tenant = _to_text(value)
+            if column in self._to_metadata and value != _NULL:
+                metadata[name] = value
+            if column in self._to_data and value != _NULL:
+                data[name] = value
+            if column in self._joined:
+                prefixes[column] = _to_text(value)
             for field in self._fields.get(column, (name,)):
                 if field == "stream" and bytes(value).isdigit():
-                    fields[field] = _to_text(value)
+                    fields[field] = _to_raw(_to_text(value))
                 elif self.time_zone and normalise_name(field) in TIME_FIELDS:
                     time = msgspec.json.decode(value)
                     fields[field] = time and parse_time(time, name, zone=self.time_zone)
                 else:
                     fields[field] = value
-        return export_format.encode(fields), tenant
+        if self._joined:
+            fields["stream"] = self._join_stream(prefixes, fields.get("stream", _NULL))
+        if has_json_values and "data" in self.columns:
+            _unwrap_data(fields)
+        return Rewritten(export_format.encode(fields), tenant, metadata, data)
 
-    def read(self, read: Read, raw: bytes, new_id: NewId) -> Row:
+    def _join_stream(self, prefixes: Mapping[str, str | None], last: msgspec.Raw) -> str:
+        parts = [*map(prefixes.get, self._joined), _to_text(last)]
+        if not all(parts):
+            raise pyesdb.InvalidEvent(
+                f"The stream's name needs a value in each of {self.column_of('stream')}."
+            )
+        return "-".join(map(str, parts))
+
+    def read(self, read: Read, raw: bytes, new_id: NewId, *, has_json_values: bool) -> Row:
         """Rewrite a row, and read it with its format's reader."""
         if self.is_default:
             return read(raw, new_id)
-        rewritten, tenant = self.rewrite(raw)
-        row = read(rewritten, new_id)
+        rewritten = self.rewrite(raw, has_json_values=has_json_values)
+        row = read(rewritten.raw, new_id)
         if row.created_problem and self._needs_created:
             raise pyesdb.InvalidEvent(row.created_problem)
         if self.store_by:
-            to_store_id(self.prefix, tenant)
-        return row._replace(tenant=tenant)
+            to_store_id(self.prefix, rewritten.tenant)
+        if rewritten.metadata or rewritten.data:
+            return row._replace(tenant=rewritten.tenant, event=_add_columns(row.event, rewritten))
+        return row._replace(tenant=rewritten.tenant)
+
+
+class Rewritten(NamedTuple):
+    """A row with the fields of an event, and the values that its format does not read."""
+
+    raw: bytes
+    tenant: str | None
+    metadata: dict[str, msgspec.Raw]
+    data: dict[str, msgspec.Raw]
+
+
+def _convert_columns(columns: Columns | None) -> tuple[dict[str, str], list[str]]:
+    """Return each field's last column, and all columns of the stream."""
+    fields = msgspec.convert(columns or {}, dict[str, str | list[str]])
+    if unknown := fields.keys() - FIELDS:
+        raise pyesdb.RequestError(
+            f"An event has no field {min(unknown)!r:.60}. Name the field first, and then its "
+            f"column. The fields are {', '.join(FIELDS)}."
+        )
+    lists = {field: [name] if isinstance(name, str) else name for field, name in fields.items()}
+    for field, names in lists.items():
+        if not names or (len(names) > 1 and field != "stream"):
+            raise pyesdb.RequestError(f"Name one column for {field}. Only stream can have several.")
+    return {field: names[-1] for field, names in lists.items()}, lists.get("stream", [])
+
+
+def _unwrap_data(fields: dict[str, Any]) -> None:
+    """Replace a string that holds a JSON object or array by that value, unless it is a text."""
+    text = msgspec.json.decode(fields["data"]) if bytes(fields.get("data", b""))[:1] == b'"' else ""
+    content_type = _to_text(fields.get("content_type", _NULL)) or export_format.JSON
+    if export_format.is_json(content_type) and (data := find_json(text)):
+        fields["data"] = msgspec.Raw(data)
+
+
+def _add_columns(event: pyesdb.NewEvent, rewritten: Rewritten) -> pyesdb.NewEvent:
+    metadata = export_format.decode_metadata(raw_metadata(event) or b"{}")
+    for name, raw in rewritten.metadata.items():
+        value = _decode_exactly(raw)
+        if metadata.setdefault(name, value) not in (value, _to_text(raw)):
+            raise pyesdb.InvalidEvent(
+                f"The metadata has another value for the column {name!r:.60}. Rename the column."
+            )
+    if rewritten.data and (event.data != b"{}" or event.content_type != export_format.JSON):
+        raise pyesdb.InvalidEvent(
+            "The row has data already. Put its other columns into the metadata instead."
+        )
+    return pyesdb.NewEvent(
+        event.type,
+        export_format.encode(rewritten.data) if rewritten.data else event.data,
+        metadata=metadata or None,
+        tags=event.tags,
+        id=event.id,
+        time=event.time,
+        content_type=event.content_type,
+    )
+
+
+def _decode_exactly(raw: msgspec.Raw) -> object:
+    return export_format.decode_metadata(b'{"":%b}' % bytes(raw))[""]
+
+
+def _to_raw(text: str | None) -> msgspec.Raw:
+    return msgspec.Raw(msgspec.json.encode(text))
 
 
 @lru_cache(maxsize=65_536)

@@ -1,6 +1,8 @@
 """Finds all options that a refused table lacks, so that one error can name them.
 
-Invariant: a guess is only suggested. An import never acts on it.
+Invariants:
+- A guess is only suggested. An import never acts on it.
+- The suggestion keeps every column, or says which it leaves out.
 """
 
 from collections.abc import Collection, Sequence
@@ -9,22 +11,35 @@ from datetime import UTC
 from typing import Any
 
 import pyesdb
-from pyesdb.transfer.cells import TENANT_FIELDS, Cells, normalise_name, parse_time
+from pyesdb.transfer.cells import (
+    TENANT_FIELDS,
+    Cells,
+    find_json,
+    json_text,
+    normalise_name,
+    parse_time,
+)
 from pyesdb.transfer.layout import FIELDS, TIME_FIELDS, Layout, to_store_id
 from pyesdb.transfer.other_stores import find_format
 
 _USUAL_NAMES = {
-    "stream": "stream_id stream_name aggregate_id aggregate_uuid entity_id aggregate",
-    "type": "event_type event_name message_type",
-    "data": "payload event_data body content",
+    "stream": "stream_id stream_name aggregate_id aggregate_uuid entity_id aggregate case_id "
+    "caseid case:concept:name case",
+    "type": "event_type event_name message_type event_class activity activity_name concept:name "
+    "event action",
+    "data": "payload event_data event_properties body content",
     "metadata": "meta meta_data event_metadata headers",
     "version": "stream_version aggregate_version sequence_number revision sequence seq",
     "id": "event_id event_uuid message_id uuid",
-    "position": "global_position global_sequence id event_id",
-    "created": "created_at recorded_at inserted_at timestamp created_on",
+    "position": "global_position global_sequence seq_id id event_id",
+    "created": "created_at recorded_at inserted_at timestamp created_on time:timestamp "
+    "complete_timestamp",
     "time": "occurred_at occurred_on event_time",
 }
 """The columns that often hold each field, the most likely one first."""
+_KINDS_OF_STREAMS = "aggregate_type", "stream_type", "entity_type", "aggregate_name"
+_OUTBOX_FLAGS = "published", "is_published", "dispatched", "processed", "sent"
+_BOOLEANS = {b"", b"t", b"f", b"true", b"false", b"0", b"1"}
 _UNKNOWN = "COLUMN"
 _PREFIX = "tenant-"
 
@@ -44,14 +59,17 @@ class Obstacles:
     `options` has the arguments to add, and `texts` says why.
     """
 
-    def __init__(self, layout: Layout, names: Sequence[str], rows: Sequence[Cells]) -> None:
+    def __init__(
+        self, layout: Layout, names: Sequence[str], rows: Sequence[Cells], *, is_csv: bool
+    ) -> None:
+        self._is_csv = is_csv
         self.texts: list[str] = []
         self.options: dict[str, Any] = {}
         self._requested, self._rows = layout, rows
         self._names = [name for name in dict.fromkeys(map(normalise_name, names)) if name]
         if not set(map(normalise_name, layout.named_columns)).issubset(self._names):
             return  # an option is mistyped, so added options would not help
-        is_own_table = find_format(layout.to_fields(self._names)) is None
+        is_own_table = self._is_own_table()
         if "specversion" in self._names:
             is_own_table = False
         elif is_own_table and not is_table_of_events(self._names, layout):
@@ -64,14 +82,15 @@ class Obstacles:
     @property
     def layout(self) -> Layout:
         """The layout with the suggested options."""
-        requested, options = self._requested, self.options
-        return Layout(
-            requested.columns | options.get("columns", {}),
-            requested.ignore_columns + options.get("ignore_columns", []),
-            options.get("time_zone", requested.time_zone),
-            options.get("store_by", requested.store_by),
-            options.get("prefix", requested.prefix),
-        )
+        return self._requested.extend(self.options)
+
+    def _is_own_table(self) -> bool:
+        """A table may have borrowed another store's names, but not its kinds of values."""
+        other = find_format(self._requested.to_fields(self._names))
+        if other is None:
+            return True
+        fits = self._fits("id", "id") and self._fits("data", "data")
+        return other.name in ("message-db", "Marten") and not fits
 
     def _check_tenants(self, *, is_own_table: bool) -> None:
         requested = self._requested
@@ -86,43 +105,130 @@ class Obstacles:
                 self.options |= {"store_by": name, "prefix": _PREFIX}
 
     def _check_columns(self) -> None:
-        layout, columns = self.layout, dict[str, str]()
-        named = set(map(normalise_name, layout.columns.values()))
-        free = [name for name in self._names if name not in named and layout.to_fields([name])]
+        layout = self.layout
+        free = [name for name in self._names if not layout.has_option_for(name)]
+        columns = self._guess_fields(free)
+        free = [name for name in free if name not in columns.values()]
+        sources = layout.columns | columns
+        options: dict[str, Any] = {f: name for f, name in columns.items() if name != f}
+        needs_options = bool(options or free or self.options)
+        if needs_options and columns.get("data") == "data" and self._has_json_as_text("data"):
+            options["data"] = "data"
+        if guesses := [f"{name!r} is `{f}`" for f, name in options.items() if name != _UNKNOWN]:
+            self.texts.append(f"The columns must be named. Probably {', '.join(guesses)}.")
+        if kind := self._find_kind_of_stream(sources["stream"], free):
+            self.texts.append(f"Two kinds of {kind!r} may share an id, so both name the stream.")
+            options["stream"] = [kind, sources["stream"]]
+            free.remove(kind)
+        if options:
+            self.options["columns"] = options
+        self._place_other_columns(free, sources)
+
+    def _guess_fields(self, free: list[str]) -> dict[str, str]:
+        """Return a free column for each field that no option has named."""
+        columns: dict[str, str] = {}
+        has_global_number = "global_position" in free or ("id" in free and self._is_serial("id"))
+        if {"stream_name", "position"} <= set(free) and "version" not in free and has_global_number:
+            columns["version"] = "position"  # as in Message DB
         for field in FIELDS:
-            if field in layout.columns:
+            if field in self._requested.columns or field in columns:
+                continue
+            if field == "data" and self._requested.data_columns:
                 continue
             usual = field, *_USUAL_NAMES.get(field, "").split()
-            column = next((name for name in usual if name in free and self._fits(field, name)), "")
-            if column:
-                free.remove(column)
-                if column != field:
-                    columns[field] = column
+            unused = [name for name in usual if name in free and name not in columns.values()]
+            if column := next((name for name in unused if self._fits(field, name)), ""):
+                columns[field] = column
             elif field in ("stream", "type"):
                 self.texts.append(f"No column is known as the {field}: replace {_UNKNOWN} with it.")
                 columns[field] = _UNKNOWN
-        if {"data", "data_base64"}.isdisjoint([*columns, *layout.to_fields(self._names)]):
-            for name in [n for n in free if self._rows[0].raw(n).startswith((b"{", b'"{'))][:1]:
-                columns["data"] = name
-                free.remove(name)
-        if guesses := [f"{name!r} is `{f}`" for f, name in columns.items() if name != _UNKNOWN]:
-            self.texts.append(f"The columns must be named. Probably {', '.join(guesses)}.")
-        if columns:
-            self.options["columns"] = columns
-        if free:
+        if not self._has_data(self._requested.columns | columns):
+            for name in free:
+                is_object = self._rows[0].raw(name).startswith((b"{", b'"{', b'"\\\\x7b'))
+                if is_object and name not in columns.values() and self._fits("data", name):
+                    return columns | {"data": name}
+        return columns
+
+    def _has_data(self, sources: Collection[str]) -> bool:
+        return bool(self._requested.data_columns) or "data" in sources or "data_base64" in sources
+
+    def _find_kind_of_stream(self, stream: str, free: list[str]) -> str:
+        """Return the column for the type of aggregate, unless the streams' names have it."""
+        stream = normalise_name(stream)
+        if stream not in self._names or len(self._requested.stream_columns) > 1:
+            return ""
+        for name in _KINDS_OF_STREAMS:
+            if name not in free or not all(row.raw(name) for row in self._rows):
+                continue
+            pairs = [(str(row.value(name)), str(row.value(stream))) for row in self._rows]
+            if not all(id_.lower().startswith(f"{kind.lower()}-") for kind, id_ in pairs):
+                return name
+        return ""
+
+    def _place_other_columns(self, free: list[str], sources: dict[str, str]) -> None:
+        flags = [name for name in free if name in _OUTBOX_FLAGS and self._is_boolean(name)]
+        ids = [name for name in free if name in ("id", *_USUAL_NAMES["id"].split())]
+        others = [name for name in free if name not in flags + ids]
+        if not self._has_data(sources) or self._requested.data_columns:
+            self._suggest_list("data_columns", others, "The data gets the columns {}.")
+            others = []
+        position = sources.get("position", "")
+        is_guess = "position" not in self._requested.columns
+        if is_guess and position in ("id", "event_id"):
+            ids.insert(0, position)  # other tables may refer to it
+        self._suggest_list("metadata_columns", ids + others, "The metadata gets the columns {}.")
+        self._suggest_list(
+            "ignore_columns",
+            flags,
+            "The import leaves out {}, because an outbox's flag changes between two dumps.",
+        )
+        numbers = [sources[field] for field in ("version", "position") if field in sources]
+        if self.options and (numbers := [repr(name) for name in numbers if name not in ids]):
             self.texts.append(
-                f"No field of an event is known for {', '.join(map(repr, free)):.500}. Name the "
-                "field, or move the values into the metadata, or ignore and lose them."
+                f"The store has its own numbers, so {' and '.join(numbers)} can only confirm the "
+                "order."
             )
-            self.options["ignore_columns"] = free
+
+    def _suggest_list(self, option: str, names: list[str], text: str) -> None:
+        if names:
+            self.texts.append(text.format(", ".join(map(repr, names))[:500]))
+            self.options[option] = names
+
+    def _list_values(self, column: str) -> list[bytes]:
+        return [raw.strip(b'"') for row in self._rows if (raw := row.raw(column))]
+
+    def _is_serial(self, column: str) -> bool:
+        values = self._list_values(column)
+        return bool(values) and all(value.isdigit() for value in values)
+
+    def _has_json_as_text(self, column: str) -> bool:
+        values = (row.value(column) for row in self._rows)
+        return not self._is_csv and any(isinstance(v, str) and find_json(v) for v in values)
+
+    def _is_boolean(self, column: str) -> bool:
+        return all(value.lower() in _BOOLEANS for value in self._list_values(column))
 
     def _fits(self, field: str, column: str) -> bool:
-        """Tell a serial id from an event's id."""
-        if field not in ("id", "position"):
-            return True
-        values = [raw.strip(b'"') for row in self._rows if (raw := row.raw(column))]
-        is_serial = bool(values) and all(value.isdigit() for value in values)
-        return (is_serial or column == field) if field == "position" else not is_serial
+        """True if a column's values can be this field."""
+        if field in ("position", "version"):
+            return column == field or self._is_serial(column)
+        try:
+            for row in self._rows:
+                value = row.value(column)
+                if field == "id":
+                    row.uuid(column)
+                elif field == "metadata":
+                    row.mapping(column)
+                elif field == "data" and isinstance(value, str) and self._needs_json(column):
+                    json_text(value, column)
+        except pyesdb.InvalidEvent:
+            return False
+        return True
+
+    def _needs_json(self, column: str) -> bool:
+        """False if strings in a column for the data are documented to be texts."""
+        is_native = column == "data" and {"stream", "type"} <= set(self._names)
+        return not is_native and "content_type" not in self._names
 
     def _check_times(self) -> None:
         layout = self.layout

@@ -75,7 +75,10 @@ def _read_axon(cells: Cells) -> Row:
             f"payload is the number of a large object of PostgreSQL ({payload}): select "
             "convert_from(lo_get(payload), 'UTF8') AS payload, and meta_data likewise."
         )
-    data, content_type = cells.content("meta_data")
+    if cells.value("meta_data") == "NULL":  # which would pass for base64
+        data, content_type = b"{}", "application/json"
+    else:
+        data, content_type = cells.content("meta_data")
     metadata: JsonDict
     if content_type == "application/json" and data.lstrip().startswith(b"{"):
         metadata = decode_metadata(data)

@@ -60,7 +60,7 @@ _BYTE_ORDER_MARKS = (
 _SPACE = re.compile(r"[ \t\r\n]*")
 PG_COPY_HINT = (
     "; its backslashes are doubled, as by PostgreSQL's COPY in text format: write it WITH (FORMAT "
-    "csv, HEADER), or with psql -At"
+    "csv, HEADER), or with psql -At. Tab-separated text with a header needs --escaped"
 )
 """Advice for JSON that is invalid because of doubled backslashes. Valid JSON hides them."""
 _TOKEN_LENGTH_MAX = 12
@@ -155,6 +155,8 @@ class LineReader(Iterator[bytes]):
             self.name = str(getattr(source, "name", "the stream"))
             self._raw = source
             self._owns_file = False
+        self.is_file = self._owns_file and os.path.isfile(self.name)
+        """Whether the source has an end, and can be read again."""
         self._compression_errors: tuple[type[Exception], ...] = (gzip.BadGzipFile, zlib.error)
         self._size = os.fstat(self._raw.fileno()).st_size if self._owns_file else 0
         try:

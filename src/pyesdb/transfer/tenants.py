@@ -5,7 +5,7 @@ one store after the other, so the batches are large however the tenants alternat
 """
 
 import tempfile
-from collections.abc import Callable, Collection, Generator, Iterator, Mapping
+from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from datetime import tzinfo
 from hashlib import blake2b
@@ -42,8 +42,11 @@ def import_tenants(
     store_by: str,
     prefix: str = "",
     template: str | None = None,
-    columns: Mapping[str, str] | None = None,
+    columns: Mapping[str, str | Sequence[str]] | None = None,
     ignore_columns: Collection[str] = (),
+    metadata_columns: Collection[str] = (),
+    data_columns: Collection[str] = (),
+    escaped: bool = False,
     time_zone: str | tzinfo | None = None,
     keep_created: bool = False,
     source_id: str | None = None,
@@ -67,6 +70,10 @@ def import_tenants(
         template: The template for the new stores.
         columns: Maps fields of an event to the file's columns; see `import_events`.
         ignore_columns: The columns to leave out.
+        metadata_columns: The columns to add to each event's metadata, under their names.
+        data_columns: The columns that form each event's data, if the file has no data.
+        escaped: The file is tab-separated text with backslash escapes, as MySQL and PostgreSQL's
+            COPY write it.
         time_zone: The zone of the times that have none, such as "UTC" or "Europe/Berlin".
         keep_created: Take `created` from the file; see `import_events`.
         source_id: The name under which each store tracks the table, by default "table". A second
@@ -88,7 +95,16 @@ def import_tenants(
     engine.check_batch_size(batch)
     if not store_by:
         raise pyesdb.RequestError("store_by must be the name of a column.")
-    layout = Layout(columns, ignore_columns, time_zone, store_by, prefix)
+    layout = Layout(
+        columns,
+        ignore_columns,
+        time_zone,
+        store_by,
+        prefix,
+        metadata_columns=metadata_columns,
+        data_columns=data_columns,
+        escaped=escaped,
+    )
     name = "table" if source_id is None else source_id
     progress = _Progress(on_progress)
     results: dict[str, ImportResult] = {}

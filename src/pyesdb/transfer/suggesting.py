@@ -1,0 +1,93 @@
+"""Adds the options that a refused table lacks to its error, after trying them on a sample."""
+
+from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
+from itertools import islice
+
+import msgspec
+
+import pyesdb
+from pyesdb.transfer.cells import ROW_ERRORS, Cells, Read, get_no_id
+from pyesdb.transfer.created import CreatedTimes
+from pyesdb.transfer.errors import InvalidExport
+from pyesdb.transfer.escapes import EscapeCheck
+from pyesdb.transfer.export_format import LINE_BYTES_MAX
+from pyesdb.transfer.layout import Layout
+from pyesdb.transfer.obstacles import Obstacles
+from pyesdb.transfer.order import OrderCheck
+
+_SAMPLE_ROWS = 1_000
+"""So many rows are searched for obstacles. Later rows count only if they have a new key."""
+_COLUMNS_MAX = 1_000
+_decode_fields = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+
+
+class Sample:
+    """Some rows of a refused file, each with its line, and the names of all columns."""
+
+    def __init__(self, columns: list[str], *, is_csv: bool) -> None:
+        self._names = dict.fromkeys(columns)
+        self._is_csv = is_csv
+        self._rows: list[tuple[int, bytes]] = []
+        self._size = 0
+
+    def read(self, rows: Iterator[tuple[int, bytes]], *, to_end: bool = False) -> None:
+        """Add rows. Any row may have a new key or a backslash, so `to_end` reads them all."""
+        for line, raw in islice(rows, None if to_end else _SAMPLE_ROWS):
+            try:
+                names = _decode_fields(raw).keys()
+            except ROW_ERRORS:
+                continue
+            has_new_key = len(self._names) < _COLUMNS_MAX and not names <= self._names.keys()
+            if has_new_key:
+                self._names |= dict.fromkeys(names)
+            has_room = len(self._rows) < _SAMPLE_ROWS and self._size < LINE_BYTES_MAX
+            if has_room or (has_new_key and self._size < 4 * LINE_BYTES_MAX):
+                self._rows.append((line, raw))
+                self._size += len(raw)
+
+    def find_obstacles(self, layout: Layout) -> Obstacles:
+        """Return what these rows need in addition to a layout."""
+        rows = [Cells(msgspec.json.encode(layout.decode(raw)), get_no_id) for _, raw in self._rows]
+        return Obstacles(layout, list(self._names), rows, is_csv=self._is_csv)
+
+    def suggest(
+        self,
+        error: InvalidExport,
+        layout: Layout,
+        build_reader: Callable[[Layout], Read],
+        escapes: EscapeCheck,
+    ) -> None:
+        """Add the options to an error, and the problems that they would not solve."""
+        options: dict[str, object] = {}
+        texts: list[str] = []
+        if escapes.is_probable:
+            options["escaped"] = True
+            texts.append("The values are escaped, as MySQL and PostgreSQL's COPY write them.")
+        elif escapes.is_possible:
+            texts.append("If MySQL or PostgreSQL's COPY wrote the file, also add --escaped.")
+        obstacles = self.find_obstacles(layout.extend(options))
+        options |= obstacles.options
+        if options:
+            problems, has_times = self._try_layout(obstacles.layout, build_reader)
+            error.suggest(texts + obstacles.texts + problems, options, has_times=has_times)
+
+    def _try_layout(
+        self, layout: Layout, build_reader: Callable[[Layout], Read]
+    ) -> tuple[list[str], bool]:
+        """Return the first problem of each kind, and whether the rows can keep `created`."""
+        problems: dict[str, str] = {}
+        dated = 0
+        with suppress(InvalidExport), closing(OrderCheck(layout)) as order:
+            read = build_reader(layout)
+            for line, raw in self._rows:
+                try:
+                    row = read(raw, get_no_id)
+                    with suppress(pyesdb.InvalidEvent):
+                        CreatedTimes().assign(row.recorded)
+                        dated += 1
+                    order.add(row, line)
+                except ROW_ERRORS as error:
+                    kind = str(error)[:8]
+                    problems.setdefault(kind, f"Correct line {line}: {str(error).rstrip('.')}.")
+        return list(problems.values())[:5], dated == len(self._rows)

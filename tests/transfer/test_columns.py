@@ -1,0 +1,187 @@
+"""The options for a table's columns, and the suggestion that names them."""
+
+from __future__ import annotations
+
+import io
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb.model.events import raw_metadata
+from pyesdb.transfer import InvalidExport, import_events
+from tests.support.transfer.fixtures import lines
+
+ROW = {"stream": "s", "type": "T"}
+
+
+def load(store: pyesdb.Store, text: str, **options: Any) -> list[pyesdb.RecordedEvent]:
+    import_events(store, io.BytesIO(text.encode()), **options)
+    return store.read_all().to_list()
+
+
+def load_as_suggested(store: pyesdb.Store, text: str) -> list[pyesdb.RecordedEvent]:
+    with pytest.raises(InvalidExport) as raised:
+        load(store, text)
+    assert raised.value.options
+    return load(store, text, **raised.value.options)
+
+
+@pytest.mark.parametrize(
+    ("fields", "data"),
+    [
+        ({"payload": ' {"n": 1.50}'}, b'{"n": 1.50}'),
+        ({"payload": "[1]", "metadata": {"a": 1}}, b"[1]"),
+        ({"payload": "[1]", "metadata": '{"a": 1}'}, b"[1]"),
+        ({"payload": "\\x5b315d"}, b"[1]"),
+        ({"payload": "12"}, b'"12"'),
+        ({"payload": "[draft]"}, b'"[draft]"'),
+        ({"payload": "\\xff"}, b'"\\\\xff"'),
+        ({"payload": " [1]", "content_type": "text/plain"}, b" [1]"),
+    ],
+)
+def test_a_named_column_with_json_in_a_string_is_that_json(
+    store: pyesdb.Store, fields: dict[str, object], data: bytes
+) -> None:
+    (event,) = load(store, json.dumps(ROW | fields), columns={"data": "payload"})
+    assert event.data == data
+
+
+def test_an_ignored_column_changes_no_value(store: pyesdb.Store) -> None:
+    row = ROW | {"data": "[1]", "position": 1, "x": 1}
+    assert load(store, json.dumps(row), ignore_columns=["x"])[0].json() == "[1]"
+
+
+@pytest.mark.parametrize("value", ["[]", "null", "NULL"])
+@pytest.mark.parametrize(
+    "header",
+    ["stream,type,data,metadata", "stream_name,type,data,metadata,position"],
+)
+def test_empty_metadata_has_several_forms(store: pyesdb.Store, header: str, value: str) -> None:
+    assert load(store, f"{header}\ns,T,1,{value}\n")[0].metadata == {}
+
+
+def test_two_kinds_of_aggregates_get_their_own_streams(store: pyesdb.Store) -> None:
+    text = "aggregate_type,aggregate_id,version,event_type\nCustomer,1,1,A\nOrder,1,1,B\n"
+    assert [event.stream for event in load_as_suggested(store, text)] == ["Customer-1", "Order-1"]
+
+
+def test_a_stream_that_has_its_kind_keeps_its_name(store: pyesdb.Store) -> None:
+    text = "aggregate_type,aggregate_id,event_type,payload\nOrder,order-1,A,{}\n"
+    (event,) = load_as_suggested(store, text)
+    assert (event.stream, event.metadata) == ("order-1", {"aggregate_type": "Order"})
+
+
+def test_other_columns_join_the_metadata_with_all_their_digits(store: pyesdb.Store) -> None:
+    row = ROW | {"data": 1, "id": "01H", "metadata": {"a": 1}, "x": 0.5}
+    text = json.dumps(row).replace("0.5", "0.10000000000000000001")
+    (event,) = load_as_suggested(store, text)
+    assert event.metadata == {"a": 1, "id": "01H", "x": 0.1}
+    assert b"0.10000000000000000001" in raw_metadata(event)
+
+
+def test_a_key_of_the_last_row_is_suggested_before_anything_is_stored(
+    store: pyesdb.Store, tmp_path: Path
+) -> None:
+    file = lines(tmp_path / "x", *[ROW] * 5, ROW | {"a": 1}, *[ROW] * 1100, ROW | {"b": 2})
+    with pytest.raises(InvalidExport, match="Nothing was stored") as raised:
+        import_events(store, file)
+    assert (raised.value.options, store.stats().events) == ({"data_columns": ["a", "b"]}, 0)
+    import_events(store, file, data_columns=["a", "b"])
+    assert store.read("s", backwards=True).to_list()[0].json() == {"b": 2}
+
+
+def test_a_key_that_no_row_has_is_named(store: pyesdb.Store) -> None:
+    with pytest.warns(UserWarning, match="No row of the file has the column 'paylod'"):
+        load(store, json.dumps(ROW), columns={"data": "paylod"})
+
+
+def test_an_own_table_with_the_names_of_message_db_gets_a_suggestion(store: pyesdb.Store) -> None:
+    text = "id,stream_name,position,type,data,user\n1,a,0,T,{},u\n2,b,0,T,{},v\n"
+    events = load_as_suggested(store, text)
+    assert [event.metadata for event in events] == [
+        {"id": "1", "user": "u"},
+        {"id": "2", "user": "v"},
+    ]
+
+
+def test_a_long_stream_name_is_not_blamed_on_backslashes(store: pyesdb.Store) -> None:
+    with pytest.raises(InvalidExport) as raised:
+        load(store, f"stream,type\n{'s' * 2000},T\n")
+    assert "backslash" not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    ("row", "options", "problem"),
+    [
+        ({"data": 1, "x": 1}, {"data_columns": ["x"]}, "has data already"),
+        ({"metadata": {"x": 2}, "x": 1}, {"metadata_columns": ["x"]}, "another value"),
+        ({"x": None}, {"columns": {"stream": ["x", "stream"]}}, "needs a value in each"),
+        ({"x": 1}, {"columns": {"type": ["x", "type"]}}, "Only stream"),
+        ({"x": 1}, {"data_columns": ["x"], "ignore_columns": ["x"]}, "both ignored and kept"),
+        ({"x": 1}, {"data_columns": "x"}, "list of names"),
+        ({}, {"escaped": True}, "only for tab-separated"),
+    ],
+)
+def test_an_option_that_would_lose_a_value_is_refused(
+    store: pyesdb.Store, row: dict[str, object], options: dict[str, Any], problem: str
+) -> None:
+    with pytest.raises(pyesdb.RequestError, match=problem):
+        load(store, json.dumps(ROW | row), **options)
+    assert store.stats().events == 0
+
+
+@pytest.mark.parametrize(
+    ("field", "metadata"),
+    [
+        (r"a\\b\tc\nd\0", {"x": "a\\b\tc\nd\0"}),
+        ("a\\\tb\\\nc\\\\", {"x": "a\tb\nc\\"}),
+        ('"quoted', {"x": '"quoted'}),
+        (r"\\N", {"x": r"\N"}),
+        (r"\N", {}),
+        ("NULL", {}),
+    ],
+)
+def test_escaped_text_is_read_as_its_database_wrote_it(
+    store: pyesdb.Store, field: str, metadata: dict[str, str]
+) -> None:
+    text = f"stream\tx\ttype\ns\t{field}\tT\n"
+    assert load(store, text, escaped=True, metadata_columns=["x"])[0].metadata == metadata
+
+
+@pytest.mark.parametrize(
+    ("type_", "problem"), [("App\\Event\n", "no escape"), ("T\\", "ends with")]
+)
+def test_text_that_is_not_escaped_is_refused(store: pyesdb.Store, type_: str, problem: str) -> None:
+    with pytest.raises(InvalidExport, match=problem):
+        load(store, f"stream\ttype\ns\t{type_}", escaped=True)
+
+
+@pytest.mark.parametrize("is_path", [False, True])
+def test_escapes_warn_before_anything_is_stored(
+    store: pyesdb.Store, tmp_path: Path, is_path: bool
+) -> None:
+    content = b"stream\ttype\ns\tT\ns\tApp\\\\Event\n"
+    (path := tmp_path / "x").write_bytes(content)
+    with pytest.raises(UserWarning, match="--escaped"):
+        import_events(store, path if is_path else io.BytesIO(content))
+    assert store.stats().events == 0
+    with pytest.warns(UserWarning, match="--escaped") as caught:
+        import_events(store, path if is_path else io.BytesIO(content))
+    assert len(caught) == 1
+    repeat = import_events(store, path, escaped=True)
+    assert (repeat.events, "other streams or values" in repeat.warnings[0]) == (0, True)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "stream\ttype\ns\tApp\\\\A\ns\tApp\\Event\n",
+        'stream\ttype\tdata\ns\tT\t"{""a"":""x\\n""}"\n',
+        "stream,type\ns,App\\\\Event\n",
+    ],
+)
+def test_other_backslashes_do_not_warn(store: pyesdb.Store, text: str) -> None:
+    assert load(store, text)
