@@ -130,7 +130,8 @@ def check_pages(browser: Browser, shop: Shop, name: str, command: str) -> None:
             user.open(address)
             alarm = user.see(".attention .loss", f"{name} is incomplete in t-1")
             assert alarm.locator("code").inner_text() == command
-            user.see("main .pill.bad")
+            user.see("main .pill.bad", "Incomplete")
+            assert user.page.locator("main .pill.bad", has_text="fail").count() == 0
             for theme, size in ("light", DESKTOP), ("dark", DESKTOP), ("dark", PHONE):
                 user.page.emulate_media(color_scheme="dark" if theme == "dark" else "light")
                 user.page.set_viewport_size(size)

@@ -90,6 +90,25 @@ def test_a_store_with_a_loss_needs_attention_beside_a_healthy_read_model(
     assert overview.losses == [m.LossRow("counts", kind, 1, ["t"])]
 
 
+@pytest.mark.parametrize("kind", ["checkpoints", "history"])
+def test_a_loss_that_stops_a_projection_is_incomplete_in_the_console_and_failing_in_the_api(
+    kind: str,
+) -> None:
+    def list_words(overview: m.WorkerOverview) -> tuple[object, ...]:
+        counted = [state for state, count in overview.summaries["counts"].items() if count]
+        failing = sum(row.failing for row in overview.workers)
+        return overview.projections[0].state, overview.troubled_stores["t"], counted, failing
+
+    stopped = worker("running", loss=kind, failure=FAILURE)
+    assert list_words(describe(stopped)) == ("incomplete", "incomplete", ["incomplete"], 0)
+    assert [describe(stopped, show=state).total for state in ("incomplete", "failing")] == [1, 0]
+    failing = ("failing", "failing", ["failing"], 1)
+    assert list_words(describe(stopped, knows_incomplete=False)) == failing
+    other = worker("running", "analyst", failure=FAILURE)
+    assert list_words(describe(stopped, other)) == list_words(describe(other, stopped)) == failing
+    assert list_words(describe(worker("running", loss="table", failure=FAILURE))) == failing
+
+
 def test_a_loss_is_counted_once_and_no_failure_hides_it() -> None:
     lossy = worker("running", loss="table", losses=((0, "skipped"), (9, "undeclared")))
     overview = describe(lossy, lossy, worker("running", "analyst", failure=FAILURE))

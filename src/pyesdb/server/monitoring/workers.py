@@ -25,6 +25,7 @@ from pyesdb.model.calls.worker_reports import (
     WorkerRecord,
 )
 from pyesdb.model.durations import to_datetime
+from pyesdb.model.losses import ACCEPTABLE, REBUILDABLE
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.monitoring.paging import has_all_words, paginate, split_search
@@ -36,6 +37,7 @@ Heads = Callable[[set[str]], Mapping[str, int]]
 """Returns the last position of each of these stores, if it is known."""
 FindToken = Callable[[str], TokenRecord | None]
 
+_STOPPING_LOSSES = REBUILDABLE - ACCEPTABLE
 _RANKS: dict[m.ProjectionState, int] = {
     state: rank for rank, state in enumerate(get_args(m.ProjectionState))
 }
@@ -49,6 +51,8 @@ class _Worker:
         self.is_token_removed = token is not None and token.removed
         self.task_names = {*record.identity.consumers, *dict(record.identity.projections)}
         self.stores = self.failing = self.unserved = 0
+        self.stopped_by_loss = 0
+        """How many of the `failing` stores fail only because a loss has stopped a projection."""
         self.failing_consumers = Counter[str]()
         self.losses: dict[tuple[str, str], set[str]] = defaultdict(set)
         """The stores with a loss, by the consumer's or projection's name and the kind of loss."""
@@ -84,11 +88,20 @@ class _Projection(NamedTuple):
         return None if self.is_superseded else self.progress.loss
 
     @property
-    def rank(self) -> tuple[int, float]:
-        """The most serious report has the lowest rank."""
+    def is_stopped_by_loss(self) -> bool:
+        """Whether its failure is the consequence of its loss."""
+        return self.state == "failing" and self.loss in _STOPPING_LOSSES
+
+    def for_console(self) -> _Projection:
+        """Call every loss "incomplete". HTTP and the metrics call a stopping loss "failing"."""
+        return self._replace(state="incomplete") if self.is_stopped_by_loss else self
+
+    @property
+    def rank(self) -> tuple[int, bool, float]:
+        """The most serious report has the lowest rank. A loss hides no other worker's failure."""
         since = self.progress.waiting_since
         rank = len(_RANKS) if self.is_superseded else _RANKS[self.state]
-        return rank, since.timestamp() if since else inf
+        return rank, self.is_stopped_by_loss, since.timestamp() if since else inf
 
 
 class WorkerView:
@@ -128,7 +141,10 @@ class WorkerView:
 
     def troubled_stores(self) -> dict[str, m.ProjectionState]:
         """Return the stores in which a projection or a loss needs attention, with a state."""
-        troubled = filter(self._needs_attention, self._projections)
+        return self._find_troubled_stores(self._projections)
+
+    def _find_troubled_stores(self, projections: list[_Projection]) -> dict[str, m.ProjectionState]:
+        troubled = filter(self._needs_attention, projections)
         states: list[tuple[str, m.ProjectionState]] = [(p.store_id, p.state) for p in troubled]
         for worker in self._workers:
             states.extend((id_, "incomplete") for ids in worker.losses.values() for id_ in ids)
@@ -140,14 +156,14 @@ class WorkerView:
 
     def summaries(self) -> dict[str, dict[m.ProjectionState, int]]:
         """Count each projection's stores by state."""
-        counts = Counter([(item.name, item.state) for item in self._projections])
-        names = sorted({name for name, _ in counts})
-        return {name: {state: counts[name, state] for state in _RANKS} for name in names}
+        return _count_states(self._projections)
 
-    def workers(self, *, only_serving: bool = False) -> list[m.WorkerRow]:
+    def workers(
+        self, *, only_serving: bool = False, for_console: bool = False
+    ) -> list[m.WorkerRow]:
         """List the workers that serve a visible store, and the client's own workers."""
         rows = [
-            self._to_worker_row(worker)
+            self._to_worker_row(worker, for_console=for_console)
             for worker in self._workers
             if worker.stores or (self._is_own(worker) and not only_serving)
         ]
@@ -158,7 +174,7 @@ class WorkerView:
     def _is_own(self, worker: _Worker) -> bool:
         return self._identity.may_see_all or worker.record.token == self._identity.name
 
-    def _to_worker_row(self, worker: _Worker) -> m.WorkerRow:
+    def _to_worker_row(self, worker: _Worker, *, for_console: bool) -> m.WorkerRow:
         record, identity, is_own = worker.record, worker.record.identity, self._is_own(worker)
         return m.WorkerRow(
             id=record.id.hex(),
@@ -175,7 +191,7 @@ class WorkerView:
             consumers=identity.consumers,
             projections=dict(identity.projections),
             stores=worker.stores,
-            failing=worker.failing,
+            failing=worker.failing - worker.stopped_by_loss if for_console else worker.failing,
             failing_consumers=dict(worker.failing_consumers),
             unserved=worker.unserved,
             is_partial=record.is_partial,
@@ -187,7 +203,11 @@ class WorkerView:
 
     def answer(self, request: m.DescribeWorkers, heads: Heads) -> m.WorkerOverview:
         """Return the workers, the totals, and one page of the matching projections."""
-        words, matches = split_search(request.search), self._projections
+        projections = self._projections
+        if request.knows_incomplete:
+            projections = [projection.for_console() for projection in projections]
+        words = split_search(request.search)
+        matches = projections
         troubled = list(filter(self._is_troubled, matches))
         if request.show == "troubled":
             matches = troubled
@@ -207,19 +227,27 @@ class WorkerView:
         positions = heads({item.store_id for item in page}) if page else dict[str, int]()
         answered = [node for node in self._reports.values() if node is not None]
         overview = m.WorkerOverview(
-            workers=self.workers(only_serving=request.store_ids is not None),
-            summaries=self.summaries(),
+            workers=self.workers(
+                only_serving=request.store_ids is not None, for_console=request.knows_incomplete
+            ),
+            summaries=_count_states(projections),
             projections=[_to_row(p, positions.get(p.store_id), self._identity) for p in page],
             total=len(matches),
             next=next_page,
             troubled=len(troubled),
-            troubled_stores=self.troubled_stores(),
+            troubled_stores=self._find_troubled_stores(projections),
             consumers={} if request.store_ids is None else self._count_consumers(),
             known_since=max(node.known_since for node in answered),
             silent_nodes=sorted(name for name, node in self._reports.items() if node is None),
             losses=self.losses(),
         )
         return overview if request.knows_incomplete else _rename_incomplete(overview)
+
+
+def _count_states(projections: list[_Projection]) -> dict[str, dict[m.ProjectionState, int]]:
+    counts = Counter([(item.name, item.state) for item in projections])
+    names = sorted({name for name, _ in counts})
+    return {name: {state: counts[name, state] for state in _RANKS} for name in names}
 
 
 def _rename_incomplete(overview: m.WorkerOverview) -> m.WorkerOverview:
@@ -272,7 +300,7 @@ def _merge_reports(served: list[tuple[_Worker, ServedStore]]) -> list[_Projectio
     for index, (worker, store) in enumerate(served):
         identity, is_running = worker.record.identity, worker.record.state == "running"
         names = worker.task_names if is_running else _find_unserved(worker, store, served[:index])
-        is_failing = False
+        failures: list[_Projection] = []
         for (name, version), progress in zip(identity.projections, store.projections, strict=True):
             if name not in names:
                 continue
@@ -282,13 +310,16 @@ def _merge_reports(served: list[tuple[_Worker, ServedStore]]) -> list[_Projectio
                 worst[name] = projection
             if projection.loss:
                 worker.losses[name, projection.loss].add(store.store_id)
-            is_failing = is_failing or (state == "failing" and not projection.is_superseded)
+            if state == "failing" and not projection.is_superseded:
+                failures.append(projection)
         for at, kind in store.losses:
             if at < len(identity.consumers) and identity.consumers[at] in names:
                 worker.losses[identity.consumers[at], kind].add(store.store_id)
         if is_running:
             paused = {name for at, name in enumerate(identity.consumers) if at in store.paused}
-            worker.failing += is_failing or bool(paused)
+            worker.failing += bool(failures or paused)
+            if failures and not paused:
+                worker.stopped_by_loss += all(failure.is_stopped_by_loss for failure in failures)
             worker.failing_consumers.update(paused)
         elif names:
             worker.unserved += 1
