@@ -249,7 +249,7 @@ def test_a_store_whose_batch_fails_waits_for_the_skipped_setup(workers: Workers)
 @on("psycopg")
 @pytest.mark.usefixtures("short_waits")
 def test_a_skipped_setup_still_refuses_a_store_whose_checkpoint_was_dropped(
-    workers: Workers,
+    workers: Workers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     kit = workers.kit
     old = workers.new()
@@ -258,7 +258,9 @@ def test_a_skipped_setup_still_refuses_a_store_whose_checkpoint_was_dropped(
     kit.change("DELETE FROM pyesdb_checkpoint")
     turns = workers.new(declare(kit, INDEX, version=0))
     turns.start("c")
+    monkeypatch.setattr(setups, "PAUSE_FACTOR", inf)
     with holding(kit, WRITING):
+        turns.start("d")  # after its timeout, the next store does not try `setup`
         [result] = turns.run(turns.change("b"))
     assert (type(result.error), kit.totals()) == (CheckpointsLost, {"b": (1, 1)})
 
