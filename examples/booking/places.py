@@ -11,6 +11,7 @@ from pyesdb.projections import Projection
 FOLDER = Path("read-models")
 
 free_places = Projection("free_places", version=1, auto_rebuild=True)
+free_places.owns("places", store=None)  # each hall has its own file
 
 
 def read_model(store_id: str) -> Path:
@@ -23,12 +24,6 @@ def read_model(store_id: str) -> Path:
 def create_table(tx: Connection) -> None:
     """Run before the first event."""
     tx.execute("CREATE TABLE IF NOT EXISTS places (course TEXT PRIMARY KEY, free INT)")
-
-
-@free_places.reset
-def empty_table(tx: Connection, _hall: str) -> None:
-    """Run before a rebuild. Each hall has its own file."""
-    tx.execute("DELETE FROM places")
 
 
 @free_places.on(CourseScheduled)

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
 SALES_URL = os.environ.get("BOOKING_SALES_URL")
 
 sales = Projection("sales", version=1, auto_rebuild=True)
+sales.owns("sales", store="hall")
 
 
 @sales.setup
@@ -23,12 +24,6 @@ def create_table(tx: Connection) -> None:
         "CREATE TABLE IF NOT EXISTS sales "
         "(hall TEXT, course TEXT, step TEXT, bookings INT, PRIMARY KEY (hall, course, step))"
     )
-
-
-@sales.reset
-def delete_hall(tx: Connection, hall: str) -> None:
-    """Run before a hall is rebuilt, and when it is forgotten."""
-    tx.execute("DELETE FROM sales WHERE hall = %s", (hall,))
 
 
 @sales.on("PlaceReserved", "PlacePaid")

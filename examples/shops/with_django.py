@@ -159,6 +159,7 @@ class Totals(models.Model):  # with the mypy plugin of django-stubs, fields need
 # -- orders/projections.py
 
 totals = Projection("totals")
+totals.owns(Totals, store="tenant")
 
 
 @totals.on("OrderPlaced")
@@ -167,11 +168,6 @@ def placed(tx: object, event: RecordedEvent) -> None:
     Totals.objects.filter(tenant=event.store).update(
         orders=F("orders") + 1, amount=F("amount") + event.json()["total"]
     )
-
-
-@totals.reset
-def clear(tx: object, tenant: str) -> None:
-    Totals.objects.filter(tenant=tenant).delete()
 
 
 # -- orders/management/commands/deliver.py

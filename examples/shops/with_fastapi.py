@@ -4,28 +4,63 @@ import asyncio
 import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import dataclass
 from typing import Annotated, Any, Literal
-from uuid import UUID, uuid4, uuid5
+from uuid import UUID
 
-from fastapi import Depends, FastAPI, Header, Request, Response
+from fastapi import Depends, FastAPI, Header, HTTPException, Request, Response
 from fastapi.responses import JSONResponse
 from fastapi.sse import EventSourceResponse, ServerSentEvent
-from pydantic import BaseModel
-from sqlalchemy import delete
 from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 import pyesdb
-from pyesdb import DeliveredEvent, ExpectedVersion, NewEvent, RecordedEvent, StreamState, select
+from pyesdb import Decider, EventTypes, TypedEvent, select
 from pyesdb.projections import AsyncProjection
 from pyesdb.worker import AsyncWorker
+
+# -- events
+
+
+@dataclass
+class OrderPlaced:
+    total: int
+
+
+@dataclass
+class NoteTaken:
+    text: str
+
+
+types = EventTypes()
+types.add(OrderPlaced, name="OrderPlaced")
+types.add(NoteTaken, name="NoteTaken")
+
+
+@dataclass(frozen=True)
+class Order:
+    total: int | None = None
+    notes: tuple[str, ...] = ()
+
+
+def evolve(order: Order, event: object) -> Order:
+    match event:
+        case OrderPlaced(total):
+            return Order(total)
+        case NoteTaken(text):
+            return Order(order.total, (*order.notes, text))
+    return order
+
+
+orders = Decider(initial=Order, evolve=evolve, complete=True)
+
 
 # -- open
 
 
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
-    async with pyesdb.open_async("shop-data") as db:
+    async with pyesdb.open_async("shop-data", types=types) as db:
         app.state.db = db
         working = asyncio.create_task(worker.run(db))
         yield
@@ -42,7 +77,9 @@ app = FastAPI(lifespan=lifespan)
 
 async def tenant_store(request: Request, tenant: str) -> pyesdb.AsyncStore:
     db: pyesdb.AsyncDatabase = request.app.state.db
-    return db.store(f"tenant-{tenant}")
+    store = db.store(f"tenant-{tenant}")
+    await store.info()  # raises StoreNotFound, also for a route that only reads rows
+    return store
 
 
 Tenant = Annotated[pyesdb.AsyncStore, Depends(tenant_store)]
@@ -57,6 +94,7 @@ async def sign_up(request: Request, tenant: str) -> None:
 
 STATUS = {
     pyesdb.NotFound: 404,
+    pyesdb.StoreRemoved: 404,  # the tenant was removed during the request
     pyesdb.ConflictError: 409,
     pyesdb.RequestError: 422,
     pyesdb.Unavailable: 503,
@@ -76,89 +114,61 @@ async def refused(request: Request, error: pyesdb.PyesdbError) -> JSONResponse:
     raise error  # anything else is logged and answered with 500
 
 
-# -- append
-
-
-class Order(BaseModel):
-    total: int
-
-
-class Note(BaseModel):
-    text: str
-    seen: int  # the version of the order that the client has seen
-
+# -- commands
 
 Key = Annotated[UUID | None, Header(alias="Idempotency-Key")]
 
 
-async def append(
-    store: pyesdb.AsyncStore,
-    stream: str,
-    type: str,
-    data: BaseModel,
-    *,
-    expected: ExpectedVersion,
-    key: UUID | None,
-) -> dict[str, Any]:
-    key = key or uuid4()
-    event = NewEvent(type, data.model_dump(), id=uuid5(key, type))
-    result = await store.append(stream, event, expected=expected, command_id=key)
-    return {"version": result.version, "position": result.position, "worker": os.getpid()}
-
-
 @app.post("/{tenant}/orders/{number}", status_code=201)
-async def place(store: Tenant, number: int, order: Order, key: Key = None) -> dict[str, Any]:
-    expected = StreamState.NO_STREAM
-    return await append(store, f"order-{number}", "OrderPlaced", order, expected=expected, key=key)
+async def place(store: Tenant, number: int, placed: OrderPlaced, key: Key = None) -> dict[str, Any]:
+    def decide(order: Order) -> OrderPlaced:
+        if order.total is not None:
+            raise HTTPException(409, "The order already exists.")
+        return placed
 
-
-@app.post("/{tenant}/orders/{number}/notes", status_code=201)
-async def note(store: Tenant, number: int, note: Note, key: Key = None) -> dict[str, Any]:
-    return await append(store, f"order-{number}", "NoteTaken", note, expected=note.seen, key=key)
-
-
-@app.get("/{tenant}/orders/{number}")
-async def order(store: Tenant, number: int) -> dict[str, Any]:
-    async with store.read(f"order-{number}") as events:
-        history = [{"type": event.type, "data": event.json()} async for event in events]
-        return {"version": events.version, "events": history}
+    handled = await store.handle(orders, f"order-{number}", decide, command_id=key)
+    return {"position": handled.result.position, "worker": os.getpid()}
 
 
 # -- if-match
 
-carts: pyesdb.Decider[list[str]] = pyesdb.Decider(
-    initial=list, evolve=lambda items, event: [*items, event.json()["item"]]
-)
 IfMatch = Annotated[str | None, Header()]
 
 
-@app.get("/{tenant}/carts/{number}")
-async def cart(store: Tenant, number: int, response: Response) -> list[str]:
-    current = await store.state(carts, f"cart-{number}")
+def require_placed(order: Order) -> Order:
+    if order.total is None:
+        raise HTTPException(404, "There is no such order.")
+    return order
+
+
+@app.get("/{tenant}/orders/{number}")
+async def read_order(store: Tenant, number: int, response: Response) -> Order:
+    current = await store.state(orders, f"order-{number}")
     response.headers["ETag"] = current.etag
-    return current.state
+    return require_placed(current.state)
 
 
-@app.post("/{tenant}/carts/{number}")
-async def add_item(
-    store: Tenant, number: int, item: str, response: Response, if_match: IfMatch = None
-) -> list[str]:
-    def decide(items: list[str]) -> NewEvent | None:
-        return None if item in items else NewEvent("ItemAdded", {"item": item})
+@app.post("/{tenant}/orders/{number}/notes")
+async def take_note(
+    store: Tenant, number: int, note: NoteTaken, response: Response, if_match: IfMatch = None
+) -> Order:
+    def decide(order: Order) -> NoteTaken:
+        require_placed(order)
+        return note
 
-    handled = await store.handle(carts, f"cart-{number}", decide, expected=if_match)
+    handled = await store.handle(orders, f"order-{number}", decide, expected=if_match)
     response.headers["ETag"] = handled.etag
     return handled.state
 
 
 # -- background
 
-worker = AsyncWorker(prefix="tenant-")
+worker = AsyncWorker(prefix="tenant-", types=types)
 sent: list[tuple[str, str]] = []
 
 
-@worker.consumer("mails", select.event_type("OrderPlaced"))
-async def send_mail(store: pyesdb.AsyncStore, event: DeliveredEvent) -> None:
+@worker.consumer("mails", OrderPlaced)
+async def send_mail(store: pyesdb.AsyncStore, event: TypedEvent[OrderPlaced]) -> None:
     sent.append((store.id, event.stream))  # possibly twice, with the same event.id
 
 
@@ -179,6 +189,7 @@ class Totals(Base):
 engine = create_async_engine("sqlite+aiosqlite:///totals.db")  # or postgresql+asyncpg://...
 sessions = async_sessionmaker(engine)
 totals = AsyncProjection("totals", auto_rebuild=True)
+totals.owns(Totals, store="tenant")
 worker.projection(totals, into=sessions)
 
 
@@ -186,21 +197,17 @@ async def load_totals(session: AsyncSession, store_id: str) -> Totals:
     return await session.get(Totals, store_id) or Totals(tenant=store_id, orders=0, amount=0)
 
 
-@totals.on("OrderPlaced")
-async def placed(session: AsyncSession, event: RecordedEvent) -> None:
+@totals.on(OrderPlaced)
+async def placed(session: AsyncSession, event: TypedEvent[OrderPlaced]) -> None:
     row = await load_totals(session, event.store)
     row.orders += 1
-    row.amount += event.json()["total"]
+    row.amount += event.body.total
     session.add(row)
 
 
-@totals.reset
-async def clear(session: AsyncSession, store_id: str) -> None:
-    await session.execute(delete(Totals).where(Totals.tenant == store_id))
-
-
 @app.get("/{tenant}/totals")
-async def read_totals(store: Tenant) -> dict[str, int]:
+async def read_totals(store: Tenant, position: int | None = None) -> dict[str, int]:
+    await totals.wait_for(store, sessions, position)
     async with sessions() as session:
         row = await load_totals(session, store.id)
     return {"orders": row.orders, "amount": row.amount}
@@ -220,6 +227,6 @@ def resume(last_event_id: Annotated[str | None, Header()] = None) -> Start:
 async def feed(
     store: Tenant, after: Annotated[Start, Depends(resume)]
 ) -> AsyncIterator[ServerSentEvent]:
-    async with store.follow(select.event_type("OrderPlaced"), after=after) as follower:
+    async with store.follow(select.event_type(OrderPlaced), after=after) as follower:
         async for event in follower:
             yield ServerSentEvent(data=event.json(), event=event.type, id=str(event.cursor))

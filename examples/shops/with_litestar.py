@@ -151,6 +151,7 @@ async def read_order(store: Tenant, number: FromPath[int]) -> dict[str, Any]:
 
 worker = AsyncWorker(prefix="tenant-", types=types)
 totals = AsyncProjection("totals", auto_rebuild=True)
+totals.owns("totals", store="tenant")
 worker.projection(totals, into="totals.db")
 sent: list[tuple[str, str, int]] = []
 
@@ -163,11 +164,6 @@ async def send_mail(store: pyesdb.AsyncStore, event: TypedEvent[OrderPlaced]) ->
 @totals.setup
 def table(tx: sqlite3.Connection) -> None:
     tx.execute("CREATE TABLE IF NOT EXISTS totals (tenant TEXT, stream TEXT, total INT)")
-
-
-@totals.reset
-def clear(tx: sqlite3.Connection, store_id: str) -> None:
-    tx.execute("DELETE FROM totals WHERE tenant = ?", (store_id,))
 
 
 @totals.on(OrderPlaced)

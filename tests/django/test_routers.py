@@ -82,7 +82,8 @@ assert [each.execute_wrappers for each in connections.all()] == [[], []]
 @pytest.mark.parametrize("project", ["sqlite", "postgres"], indirect=True)
 def test_the_manuals_router_gives_right_totals_without_a_warning(project: Project) -> None:
     """Callbacks that run beside the handlers may use any database."""
-    [router] = re.findall(r"```py\n([^`]*class ReplicaRouter[^`]*)```", PAGE.read_text("utf-8"))
+    page = PAGE.read_text("utf-8")
+    [router] = re.findall(r"```python\n([^`]*class ReplicaRouter[^`]*)```", page)
     add_router(project, router.replace('"replica"', '"other"'))
     program = """
 run_worker()

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 from fastapi.testclient import TestClient
 
+from booking.places import free_places, read_model
 from booking.web import app
 from booking.worker import worker
 from pyesdb.testing import FrozenClock
@@ -73,6 +74,15 @@ def test_an_unpaid_place_goes_to_the_next_customer_and_a_late_payment_is_refunde
     pay(bern, ada)
     worker.run_until_idle()
     assert "refund of payment-1" in capsys.readouterr().out
+
+
+def test_a_replay_gives_the_same_free_places(bern: TestClient, pyesdb_clock: FrozenClock) -> None:
+    book(bern, register(bern, "ada"))
+    pyesdb_clock.move(days=1)
+    worker.run_until_idle()
+    result = free_places.check(app.state.db.store("hall-bern"), read_model("hall-bern"))
+    assert result.ok, result.describe()
+    assert (result.events, result.rows) == (3, 1)
 
 
 def test_an_erased_customer_gets_no_mail(bern: TestClient, capsys: Output) -> None:

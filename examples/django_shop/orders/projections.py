@@ -5,6 +5,7 @@ from pyesdb import RecordedEvent
 from pyesdb.projections import Projection
 
 orders = Projection("orders", version=1, auto_rebuild=True)
+orders.owns(Order, store="store")
 
 
 @orders.on("OrderPlaced")
@@ -17,8 +18,3 @@ def placed(tx: object, event: RecordedEvent) -> None:
 def paid(tx: object, event: RecordedEvent) -> None:
     order_id = f"{event.store}/{event.stream}"
     Order.objects.filter(id=order_id).update(paid=F("paid") + event.json()["amount"])
-
-
-@orders.reset
-def clear(tx: object, store_id: str) -> None:
-    Order.objects.filter(store=store_id).delete()

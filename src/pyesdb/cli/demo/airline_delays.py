@@ -30,18 +30,13 @@ PAUSE_S = 0.5
 """Pause between two rounds, so that the loaders get most of the CPU."""
 
 projection = Projection("delays", batch=2_000)
+projection.owns("delays", store="store")
 
 
 @projection.setup
 def make_table(tx: sqlite3.Connection) -> None:
     """Create the table if it is missing."""
     tx.execute(TABLE)
-
-
-@projection.reset
-def clear(tx: sqlite3.Connection, store: str) -> None:
-    """Delete the rows of one store."""
-    tx.execute("DELETE FROM delays WHERE store = ?", (store,))
 
 
 @projection.on("FlightArrived")

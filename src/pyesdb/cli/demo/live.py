@@ -110,6 +110,7 @@ class ReportConsumers:
 
 
 routes = Projection("routes")
+routes.owns("routes", store="airline")
 
 
 @routes.setup

@@ -16,7 +16,7 @@ from django.test import AsyncClient, Client
 from waiting import wait_until
 
 from pyesdb import NewEvent, select
-from shop import Command, Totals, database, tenant_store
+from shop import Command, Totals, database, tenant_store, totals
 
 application = get_wsgi_application()  # gunicorn loads this module, and then forks
 
@@ -110,6 +110,8 @@ def test_two_workers_lose_no_order():
             process.communicate(timeout=60)
     placements = tenant_store("acme").read_all(select=select.event_type("OrderPlaced"))
     assert sum(1 for _ in placements) == placed  # nothing is lost
+    result = totals.check(tenant_store("acme"), connection)
+    assert (result.ok, result.events) == (True, placed), result.describe()
 
 
 if __name__ == "__main__":

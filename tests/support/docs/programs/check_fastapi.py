@@ -14,7 +14,7 @@ from fastapi.testclient import TestClient
 from waiting import wait_until
 
 import pyesdb
-from shop import app, sent
+from shop import app, sent, sessions, totals
 
 
 def alembic(*arguments):
@@ -33,42 +33,54 @@ def test_orders_are_placed_and_read():
         again = client.post("/acme/orders/1", json={"total": 30}, headers=key)
         assert (first.status_code, again.status_code) == (201, 201)
         assert first.json() == again.json()
-        assert client.post("/acme/orders/1", json={"total": 31}, headers=key).status_code == 422
         assert client.post("/acme/orders/1", json={"total": 30}).status_code == 409  # another order
+        assert client.post("/acme/orders/2", json={"total": "much"}).status_code == 422
 
-        seen = client.get("/acme/orders/1").json()["version"]
-        hers = client.post("/acme/orders/1/notes", json={"text": "gift", "seen": seen})
-        his = client.post("/acme/orders/1/notes", json={"text": "red", "seen": seen})
-        assert (hers.status_code, his.status_code) == (201, 409)
-        assert his.json()["code"] == "wrong_expected_version"
-
-        history = client.get("/acme/orders/1").json()["events"]
-        assert [event["type"] for event in history] == ["OrderPlaced", "NoteTaken"]
+        assert client.get("/acme/orders/1").json() == {"total": 30, "notes": []}
         assert client.get("/acme/orders/2").status_code == 404
+        assert client.post("/acme/orders/2/notes", json={"text": "gift"}).status_code == 404
 
 
-def test_if_match_guards_a_change_of_the_cart():
+def test_if_match_guards_a_note():
     with TestClient(app) as client:
         client.post("/hooli")
+        client.post("/hooli/orders/1", json={"total": 30})
 
-        def add(item, etag):
-            return client.post(f"/hooli/carts/1?item={item}", headers={"If-Match": etag})
+        def add(text, etag=None):
+            headers = {"If-Match": etag} if etag else {}
+            return client.post("/hooli/orders/1/notes", json={"text": text}, headers=headers)
 
-        empty = client.get("/hooli/carts/1").headers["ETag"]
-        tea, late = add("tea", empty), add("jam", empty)
-        assert (tea.json(), late.status_code, add("jam", "0").status_code) == (["tea"], 412, 422)
-        assert client.get("/hooli/carts/1").headers["ETag"] == tea.headers["ETag"]
-        assert add("jam", tea.headers["ETag"]).json() == ["tea", "jam"]
-        assert client.post("/hooli/carts/1?item=egg").json() == ["tea", "jam", "egg"]
+        seen = client.get("/hooli/orders/1").headers["ETag"]
+        gift = add("gift", seen)
+        assert gift.json()["notes"] == ["gift"]
+        assert add("red", seen).status_code == 412
+        assert add("red", "0").status_code == 422
+        assert client.get("/hooli/orders/1").headers["ETag"] == gift.headers["ETag"]
+        assert add("red", gift.headers["ETag"]).json()["notes"] == ["gift", "red"]
+        assert add("soon").json()["notes"] == ["gift", "red", "soon"]
 
 
 def test_background_work_updates_totals_and_sends_mails():
     with TestClient(app) as client:
         client.post("/globex")
         for number in range(10):
-            client.post(f"/globex/orders/{number}", json={"total": 5})
-        wait_until(lambda: client.get("/globex/totals").json() == {"orders": 10, "amount": 50})
+            position = client.post(f"/globex/orders/{number}", json={"total": 5}).json()["position"]
+        query = f"/globex/totals?position={position}"
+        answers = (client.get(query) for _ in range(20))  # repeated as Retry-After asks
+        answer = next(answer for answer in answers if answer.status_code != 503)
+        assert answer.json() == {"orders": 10, "amount": 50}
         wait_until(lambda: len({mail for mail in sent if mail[0] == "tenant-globex"}) == 10)
+
+        result = client.portal.call(totals.check, app.state.db.store("tenant-globex"), sessions)
+        assert (result.ok, result.events) == (True, 10), result.describe()
+
+
+def test_a_removed_tenant_gets_404_although_its_rows_remain():
+    with TestClient(app) as client:
+        assert client.get("/globex/totals").json()["orders"] == 10
+        client.portal.call(app.state.db.remove_store, "tenant-globex")
+        assert client.get("/globex/totals").status_code == 404
+        assert client.get("/globex/feed").status_code == 404
 
 
 def test_two_workers_lose_no_order():
@@ -125,7 +137,8 @@ def test_two_workers_lose_no_order():
 
 alembic("upgrade", "head")
 test_orders_are_placed_and_read()
-test_if_match_guards_a_change_of_the_cart()
+test_if_match_guards_a_note()
 test_background_work_updates_totals_and_sends_mails()
+test_a_removed_tenant_gets_404_although_its_rows_remain()
 test_two_workers_lose_no_order()
 alembic("check")  # autogenerate would change nothing, although the checkpoints exist now

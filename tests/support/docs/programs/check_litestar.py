@@ -1,5 +1,6 @@
 """Checks examples/shops/with_litestar.py, imported as `shop`."""
 
+import asyncio
 import re
 import sqlite3
 import subprocess
@@ -12,7 +13,7 @@ from litestar.testing import TestClient
 from waiting import wait_until
 
 import pyesdb
-from shop import app, sent
+from shop import app, sent, totals, types
 
 
 def total_of(tenant: str) -> int:
@@ -99,5 +100,12 @@ def test_two_processes_lose_no_order():
         assert sum(1 for _ in db.store("tenant-globex").read_all()) == 20  # nothing is lost
 
 
+async def test_a_replay_gives_the_same_totals():
+    async with pyesdb.open_async("shop-data", types=types) as db:
+        result = await totals.check(db.store("tenant-globex"), "totals.db")
+    assert (result.ok, result.rows) == (True, 20), result.describe()
+
+
 test_orders_are_placed_and_read()
 test_two_processes_lose_no_order()
+asyncio.run(test_a_replay_gives_the_same_totals())
