@@ -16,7 +16,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
-from pyesdb.engine.store.reading import sql
+from pyesdb.engine.store.reading import sql_process
 from pyesdb.model import limits
 from tests.support.server.tools import events, serving
 from tests.support.waiting import equals, until
@@ -38,13 +38,13 @@ def database(data_dir: Path) -> Iterator[pyesdb.Database]:
 def children(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Any]]:
     """The processes that were started for statements. They may run for a minute."""
     started: list[Any] = []
-    start = sql._spawn_child
+    start = sql_process._spawn_child
 
-    def recording(size: int) -> Any:
-        started.append(child := start(size))
+    def recording() -> Any:
+        started.append(child := start())
         return child
 
-    monkeypatch.setattr(sql, "_spawn_child", recording)
+    monkeypatch.setattr(sql_process, "_spawn_child", recording)
     monkeypatch.setattr(limits, "SQL_CPU_MAX_S", 60.0)
     yield started
     for child in started:
@@ -73,7 +73,7 @@ def test_process_startup_does_not_count_towards_the_cpu_limit(
     database: pyesdb.Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     slow_start = "import time\nwhile time.process_time() < 0.4: pass\n"
-    monkeypatch.setattr(sql, "_PROGRAM", slow_start + sql._PROGRAM)
+    monkeypatch.setattr(sql_process, "_PROGRAM", slow_start + sql_process._PROGRAM)
     monkeypatch.setattr(limits, "SQL_CPU_MAX_S", 0.3)
     assert database.store().sql("SELECT 1").rows == [(1,)]
 
@@ -164,10 +164,10 @@ def test_sql_needs_the_right_manage(database: pyesdb.Database) -> None:
 def test_a_process_that_fails_is_reported(
     database: pyesdb.Database, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(sql, "_PROGRAM", "raise SystemExit(3)")
+    monkeypatch.setattr(sql_process, "_PROGRAM", "raise SystemExit(3)")
     with pytest.raises(pyesdb.Unavailable, match="ended with status 3"):
         database.store().sql("SELECT ?", ["x" * 65_000])
-    monkeypatch.setattr(sql, "python_executable", lambda: str(tmp_path / "none"))
+    monkeypatch.setattr(sql_process, "python_executable", lambda: str(tmp_path / "none"))
     with pytest.raises(pyesdb.Unavailable, match="cannot be started"):
         database.store().sql("SELECT 1")
 
@@ -187,19 +187,21 @@ def test_a_statement_changes_no_file_and_keeps_the_store_writable(
 KILLED_PARENT = """
 import os, signal, sys, pyesdb
 from pyesdb.model import limits
-from pyesdb.engine.store.reading import sql
+from pyesdb.engine.sqlite import sandbox
+from pyesdb.engine.store.reading import sql_process
 limits.SQL_CPU_MAX_S = 0.3
-def exchange(child, request, _):
-    child.stdin.write(request)
-    print(child.pid, flush=True)
+def ask(process, request, _):
+    process._child.stdin.write(sandbox.encode_request(request))
+    print(process._child.pid, flush=True)
     os.kill(os.getpid(), signal.SIGKILL)
-sql._communicate = exchange
+sql_process.SqlProcess.ask = ask
 pyesdb.open(sys.argv[1]).store().sql(sys.argv[2])
 """
 
 
-def test_the_process_ends_although_its_parent_was_killed(data_dir: Path) -> None:
-    command = [sys.executable, "-c", KILLED_PARENT, str(data_dir), ENDLESS]
+@pytest.mark.parametrize("statement", [ENDLESS, "SELECT 1"], ids=["busy", "idle"])
+def test_the_process_ends_although_its_parent_was_killed(data_dir: Path, statement: str) -> None:
+    command = [sys.executable, "-c", KILLED_PARENT, str(data_dir), statement]
     pid = int(subprocess.run(command, capture_output=True, check=False).stdout)
 
     def has_ended() -> bool:

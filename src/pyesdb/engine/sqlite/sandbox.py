@@ -1,6 +1,7 @@
 """The program that runs one user-supplied SQL statement, in a process of its own.
 
-`store.reading.sql` starts it, sends a `SqlRequest` to stdin, and reads a `Reply` from stdout.
+`store.reading.sql_process` starts it. For each store, it sends a `SqlRequest` to stdin, and reads a
+`Reply` from stdout. Each request gets its own connection and its own CPU time.
 
 Invariants:
 - A statement reads only the views `events` and `streams`, and no hidden event.
@@ -28,6 +29,7 @@ from pyesdb.platform.processes import limit_cpu_time, limit_memory
 
 _REPLY_START = b"\0pyesdb reply\0"
 """Marks the reply, because other code, such as `sitecustomize`, may also print to stdout."""
+_LENGTH_BYTES = 8
 _TABLE_FUNCTIONS = ["json_each", "json_tree", "jsonb_each", "jsonb_tree"]
 _UNSAFE_FUNCTIONS = {"load_extension", "sqlite_log"}
 _NO_STATEMENT = re.compile(r"(?:[\s;]|--[^\n]*+|/\*(?>.*?(?:\*/|\Z)))*+", re.DOTALL)
@@ -62,11 +64,15 @@ class Reply(msgspec.Struct, frozen=True):
     fields: dict[str, bool] = {}
 
 
-def main(request_bytes: int) -> None:
-    """Answer the request on stdin."""
-    request = msgspec.msgpack.decode(sys.stdin.buffer.read(request_bytes), type=SqlRequest)
+def main() -> None:
+    """Answer the requests on stdin, until the parent closes it or is gone."""
     apsw.hard_heap_limit(limits.SQL_MEMORY_BYTES_MAX)  # works on every system
     limit_memory(2 * limits.SQL_MEMORY_BYTES_MAX)  # SQLite's heap, and Python's copy of a row
+    while size := int.from_bytes(sys.stdin.buffer.read(_LENGTH_BYTES)):
+        _answer(msgspec.msgpack.decode(sys.stdin.buffer.read(size), type=SqlRequest))
+
+
+def _answer(request: SqlRequest) -> None:
     # SQLite's progress handler could not stop one slow function call. The limit is on CPU time, so
     # neither Python's start nor a busy machine counts towards it.
     with limit_cpu_time(request.cpu_s):
@@ -76,14 +82,24 @@ def main(request_bytes: int) -> None:
             fields = vars(error) if isinstance(error, InvalidSql) else {}
             reply = Reply(None, error.code, str(error), fields)
     body = msgspec.msgpack.encode(reply)
-    sys.stdout.buffer.write(_REPLY_START + len(body).to_bytes(8) + body)
+    sys.stdout.buffer.write(_REPLY_START + len(body).to_bytes(_LENGTH_BYTES) + body)
     sys.stdout.buffer.flush()
 
 
-def decode_reply(output: bytes) -> Reply:
-    """Find the reply in the child's stdout. Raises msgspec.DecodeError."""
-    frame = memoryview(output.partition(_REPLY_START)[2])
-    return msgspec.msgpack.decode(frame[8 : 8 + int.from_bytes(frame[:8])], type=Reply)
+def encode_request(request: SqlRequest) -> bytes:
+    """Return the bytes for the child's stdin."""
+    body = msgspec.msgpack.encode(request)
+    return len(body).to_bytes(_LENGTH_BYTES) + body
+
+
+def find_reply(output: bytearray) -> Reply | None:
+    """Return the reply in the child's output, or None if it is not complete yet."""
+    mark = output.find(_REPLY_START)
+    start = mark + len(_REPLY_START) + _LENGTH_BYTES
+    end = start + int.from_bytes(output[start - _LENGTH_BYTES : start])
+    if mark < 0 or len(output) < end:
+        return None
+    return msgspec.msgpack.decode(output[start:end], type=Reply)
 
 
 def run(request: SqlRequest) -> SqlResult:

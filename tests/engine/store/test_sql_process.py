@@ -1,0 +1,102 @@
+"""One process serves a statement across stores, with the same limits for each store."""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent
+from pyesdb.engine.store.reading import sql_process
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+COUNT = "SELECT count(*) AS n FROM events"
+ENDLESS_IN_T3 = (
+    "WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM r"
+    " WHERE (SELECT count(*) FROM events) = 3) SELECT count(*) AS n FROM r"
+)
+
+
+@pytest.fixture(scope="module")
+def database() -> Iterator[pyesdb.Database]:
+    with pyesdb.open(":memory:", timeout=100) as db:
+        for count in range(1, 7):
+            db.create_store(f"t{count}").append("s", [NewEvent("E") for _ in range(count)])
+        yield db
+
+
+@pytest.fixture
+def children(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[subprocess.Popen[Any]]]:
+    started: list[subprocess.Popen[Any]] = []
+    popen = subprocess.Popen
+
+    def record(*arguments: Any, **options: Any) -> subprocess.Popen[Any]:
+        started.append(popen(*arguments, **options))
+        return started[-1]
+
+    sql_process.close_idle_processes()
+    monkeypatch.setattr(subprocess, "Popen", record)
+    monkeypatch.setattr(sql_process, "_IDLE_S", 100)
+    yield started
+    sql_process.close_idle_processes()
+
+
+def test_the_processes_do_not_grow_with_the_stores(
+    database: pyesdb.Database, children: list[Any]
+) -> None:
+    assert [row["n"] for row in database.sql(COUNT, prefix="t")] == [1, 2, 3, 4, 5, 6]
+    assert len(children) == 2
+
+
+def test_another_statement_gets_another_process_and_leaves_none(
+    database: pyesdb.Database, children: list[Any]
+) -> None:
+    list(database.sql("SELECT ?", [1], prefix="t"))
+    for _ in range(2):
+        assert database.store("t1").sql("SELECT ?", [2]).rows == [(2,)]
+    assert [child.poll() is None for child in children] == [False, True, False, False]
+
+
+def test_an_idle_process_ends(
+    database: pyesdb.Database, children: list[Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sql_process, "_IDLE_S", 0.05)
+    list(database.sql(COUNT, prefix="t"))
+    until(lambda: all(child.returncode is not None for child in children))
+
+
+@pytest.mark.usefixtures("children")
+def test_a_store_at_its_limit_is_named_and_the_others_answer(database: pyesdb.Database) -> None:
+    failures: dict[str, Exception] = {}
+    rows = database.sql(ENDLESS_IN_T3, prefix="t", cpu_time=0.3, on_error=failures.__setitem__)
+    assert [row["store"] for row in rows] == ["t1", "t2", "t4", "t5", "t6"]
+    assert list(failures) == ["t3"]
+    assert "0.3 s of CPU time" in str(failures["t3"])
+
+
+def test_a_crash_fails_only_the_store_that_was_being_read(
+    database: pyesdb.Database, children: list[Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ask = sql_process.SqlProcess.ask
+
+    def crash_in_t3(process: Any, request: Any, check: Any) -> Any:
+        if b"t3" in request.path.replace(b"\\", b"/").split(b"/"):
+            children[-1].kill()
+        return ask(process, request, check)
+
+    monkeypatch.setattr(sql_process.SqlProcess, "ask", crash_in_t3)
+    failures: dict[str, Exception] = {}
+    answers: list[int] = []
+    for row in database.sql(COUNT, prefix="t", on_error=failures.__setitem__):
+        answers.append(row["n"])
+        if row["store"] == "t4":  # an idle process is replaced without an error
+            children[-1].kill()
+            children[-1].wait()
+    assert answers == [1, 2, 4, 5, 6]
+    assert list(failures) == ["t3"]
+    assert isinstance(failures["t3"], pyesdb.Unavailable)
