@@ -222,3 +222,24 @@ def test_the_suggestion_joins_a_stream_that_the_user_has_named(
     assert "--keep-created" not in command
     run_here(*shlex.split(command)[1:])
     assert [e["stream"] for e in shell("read", "--all", "--json").documents] == ["A-1", "B-1"]
+
+
+@pytest.mark.parametrize(
+    "target", ["--create", "--create --store shop", "--store-by type --prefix t-"]
+)
+def test_a_dry_run_creates_nothing(tmp_path: Path, target: str) -> None:
+    (file := tmp_path / "x.csv").write_text('stream,type,data\ns,T,"[""\x9b""]"\n', "utf-8")
+    new = Shell(tmp_path / "new")
+    words = "import", str(file), *target.split()
+    out = new(*words, "--dry-run").out
+    assert out.startswith("1 event would be stored")
+    assert "T in stream s of store" in out
+    assert "\x9b" not in out
+    assert not new.data.exists()
+    new("store", "create", "other")
+    stores = new("store", "list", "--json").out
+    (dry,) = new(*words, "--dry-run", "--json").documents
+    assert new("store", "list", "--json").out == stores
+    assert dry["first_events"][0]["data"] == '["\x9b"]'
+    assert new(*words, "--json").documents[0]["events"] == dry["events"] == 1
+    assert "1 was there already" in new(*words, "--dry-run").out

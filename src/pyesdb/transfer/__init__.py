@@ -15,7 +15,13 @@ from pyesdb.transfer.exporting import export_events
 from pyesdb.transfer.importing import import_events
 from pyesdb.transfer.kurrent.importing import import_kurrentdb
 from pyesdb.transfer.kurrent.positions import position_from_kurrentdb
-from pyesdb.transfer.results import ExportResult, ImportedGroup, ImportedStore, ImportResult
+from pyesdb.transfer.results import (
+    ExportResult,
+    ImportedGroup,
+    ImportedStore,
+    ImportResult,
+    PreviewedEvent,
+)
 from pyesdb.transfer.tenants import import_tenants
 
 __all__ = [
@@ -24,6 +30,7 @@ __all__ = [
     "ImportedGroup",
     "ImportedStore",
     "InvalidExport",
+    "PreviewedEvent",
     "SourceConflict",
     "SourceUnavailable",
     "TargetChanged",

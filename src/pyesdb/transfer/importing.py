@@ -11,6 +11,7 @@ from msgspec.structs import replace
 import pyesdb
 from pyesdb.transfer import engine, export_format
 from pyesdb.transfer.csv_and_json import HeaderlessFile, detect_format
+from pyesdb.transfer.dry_run import DryStore
 from pyesdb.transfer.errors import InvalidExport, SourceConflict
 from pyesdb.transfer.files import PathOrFile
 from pyesdb.transfer.layout import Layout
@@ -43,6 +44,7 @@ def import_events(
     time_zone: str | tzinfo | None = None,
     keep_versions: bool = False,
     keep_created: bool = False,
+    dry_run: bool = False,
     batch: int = engine.BATCH,
     on_progress: Callable[[int, int], None] | None = None,
 ) -> ImportResult:
@@ -78,6 +80,7 @@ def import_events(
             as of a time, `max_age` and consumers see the events' real age. A time is moved by up to
             five minutes if it would decrease or be in the future. A larger difference is refused.
             This needs the right `manage`.
+        dry_run: Read the whole file and compare it with the target, but store and create nothing.
         batch: The maximum number of events in one transaction.
         on_progress: Called with (bytes done, bytes total). The total is 0 if it is unknown.
 
@@ -100,6 +103,43 @@ def import_events(
         data_columns=data_columns,
         escaped=escaped,
     )
+    dry_store = DryStore(store) if dry_run else None
+    try:
+        result = _import_file(
+            dry_store.as_store() if dry_store else store,
+            source,
+            layout,
+            source_id=source_id,
+            allow_partial=allow_partial,
+            encoding=encoding,
+            keep_versions=keep_versions,
+            keep_created=keep_created,
+            batch=batch,
+            on_progress=on_progress,
+        )
+    except InvalidExport as error:
+        if dry_run and error.stored:
+            error.stored = 0
+            error.add_note("That is what the real import would do. This dry run stored nothing.")
+        raise
+    if dry_store is None:
+        return result
+    return replace(result, dry_run=True, first_events=tuple(dry_store.first_events))
+
+
+def _import_file(
+    store: pyesdb.Store,
+    source: PathOrFile,
+    layout: Layout,
+    *,
+    source_id: str | None,
+    allow_partial: bool,
+    encoding: str | None,
+    keep_versions: bool,
+    keep_created: bool,
+    batch: int,
+    on_progress: Callable[[int, int], None] | None,
+) -> ImportResult:
     is_checked = False
     refusal = None
     if isinstance(source, (str, PathLike)) and os.path.isfile(source):

@@ -1,5 +1,8 @@
 """Results of transfers."""
 
+from datetime import datetime
+from uuid import UUID
+
 import msgspec
 
 
@@ -38,6 +41,25 @@ class ImportedStore(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     skipped: int
 
 
+class PreviewedEvent(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """An event as an import would store it.
+
+    `metadata` is JSON. `data` is text for JSON and text types, and otherwise base64. `time` and
+    `created` are None if they would be the time of the import.
+    """
+
+    store_id: str
+    stream: str
+    type: str
+    id: UUID
+    time: datetime | None
+    created: datetime | None
+    content_type: str
+    tags: tuple[str, ...]
+    metadata: str
+    data: str
+
+
 class ImportResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """The result of an import or copy.
 
@@ -50,6 +72,9 @@ class ImportResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit
     Without it, `redated` counts the events that are over a day old, but got a new `created`.
     `warnings` says what else needs attention. `import_tenants` lists its `stores`, and its
     `position` is the number of rows.
+
+    After a `dry_run`, the counts are those that the real run would have, and `first_events` shows
+    what it would store first.
 
     Only an import from KurrentDB sets the other fields: how many `hidden` events the import has
     left out, the source's persistent subscriptions (`groups`), and how many streams were
@@ -68,3 +93,5 @@ class ImportResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit
     adjusted: int = 0
     redated: int = 0
     stores: tuple[ImportedStore, ...] = ()
+    dry_run: bool = False
+    first_events: tuple[PreviewedEvent, ...] = ()

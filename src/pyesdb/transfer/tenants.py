@@ -6,8 +6,9 @@ one store after the other, so the batches are large however the tenants alternat
 
 import tempfile
 from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from datetime import tzinfo
+from functools import partial
 from hashlib import blake2b
 
 from msgspec.structs import replace
@@ -17,6 +18,7 @@ from pyesdb.model.error_text import named
 from pyesdb.transfer import engine, export_format
 from pyesdb.transfer.cells import Row
 from pyesdb.transfer.csv_and_json import HeaderlessFile, Item, derive_event_id
+from pyesdb.transfer.dry_run import PREVIEW_EVENTS, DryStore
 from pyesdb.transfer.errors import SourceConflict
 from pyesdb.transfer.files import PathOrFile
 from pyesdb.transfer.importing import open_events
@@ -25,7 +27,7 @@ from pyesdb.transfer.matching import OTHER_TIMES_WARNING
 from pyesdb.transfer.order import OrderCheck
 from pyesdb.transfer.reading import LineReader
 from pyesdb.transfer.repeats import StoredEventCheck
-from pyesdb.transfer.results import ImportedStore, ImportResult
+from pyesdb.transfer.results import ImportedStore, ImportResult, PreviewedEvent
 from pyesdb.transfer.sources import SkippedEvent, SourceEvent
 from pyesdb.transfer.tenant_rows import RowsByTenant, Tenant
 
@@ -51,6 +53,7 @@ def import_tenants(
     keep_created: bool = False,
     source_id: str | None = None,
     encoding: str | None = None,
+    dry_run: bool = False,
     batch: int = engine.BATCH,
     on_progress: Callable[[int, int], None] | None = None,
 ) -> ImportResult:
@@ -79,6 +82,7 @@ def import_tenants(
         source_id: The name under which each store tracks the table, by default "table". A second
             table for the same stores needs its own name.
         encoding: For text that is not Unicode, such as "cp1252".
+        dry_run: Read the whole file and compare it with the target, but store and create nothing.
         batch: The maximum number of events in one transaction.
         on_progress: Called with (steps done, steps total).
 
@@ -108,7 +112,8 @@ def import_tenants(
     name = "table" if source_id is None else source_id
     progress = _Progress(on_progress)
     results: dict[str, ImportResult] = {}
-    with tempfile.TemporaryFile() as temporary:
+    first_events: list[PreviewedEvent] = []
+    with tempfile.TemporaryFile() as temporary, ExitStack() as stack:
         rows = RowsByTenant(temporary)
         with LineReader(source, encoding) as lines:
             _read_file(lines, layout, rows, progress, keep_created=keep_created)
@@ -119,21 +124,49 @@ def import_tenants(
                 _check_owner(db.store(store_id), rows.tenants[store_id])
                 imported_to = max(imported_to, db.store(store_id).tracked(f"{name}:position") or 0)
         _refuse_gap(name, rows, layout, imported_to)
+        fill = partial(_fill, rows, name, batch, progress, keep_created=keep_created)
+        empty_store = None
+        if dry_run:
+            _check_template(db, template, is_needed=len(existing) < len(rows.tenants))
+            empty_store = stack.enter_context(pyesdb.open(":memory:")).store()
         for store_id, tenant in sorted(rows.tenants.items()):
             with _naming(store_id):
+                if empty_store is not None:
+                    store = db.store(store_id).plain() if store_id in existing else empty_store
+                    dry_store = DryStore(store, store_id)
+                    results[store_id] = fill(dry_store.as_store(), tenant)
+                    first_events += dry_store.first_events[: PREVIEW_EVENTS - len(first_events)]
+                    continue
                 if store_id not in existing:
                     db.create_store(store_id, exist_ok=True, template=template)
-                store = db.store(store_id).plain()
-                if not _check_owner(store, tenant):
-                    store.append(None, [], tracking=(_OWNER, _digest_name(tenant)))
-                events = _TenantEvents(store, rows, tenant, name)
-                result = engine.run(
-                    store, events, None, batch, progress.on_stored, keep_created=keep_created
-                )
-                if keep_created and events.has_other_created:
-                    result = replace(result, warnings=(*result.warnings, OTHER_TIMES_WARNING))
-                results[store_id] = result
-    return _sum_up(name, rows, results, existing)
+                results[store_id] = fill(db.store(store_id).plain(), tenant)
+    result = _sum_up(name, rows, results, existing)
+    return replace(result, dry_run=dry_run, first_events=tuple(first_events))
+
+
+def _check_template(db: pyesdb.Database, template: str | None, *, is_needed: bool) -> None:
+    if is_needed and template is not None and template not in db.templates():
+        raise pyesdb.RequestError(f"There is no template {template!r:.60}. Save it first.")
+
+
+def _fill(
+    rows: RowsByTenant,
+    name: str,
+    batch: int,
+    progress: "_Progress",
+    store: pyesdb.Store,
+    tenant: Tenant,
+    *,
+    keep_created: bool,
+) -> ImportResult:
+    """Store one tenant's new rows."""
+    if not _check_owner(store, tenant):
+        store.append(None, [], tracking=(_OWNER, _digest_name(tenant)))
+    events = _TenantEvents(store, rows, tenant, name)
+    result = engine.run(store, events, None, batch, progress.on_stored, keep_created=keep_created)
+    if keep_created and events.has_other_created:
+        return replace(result, warnings=(*result.warnings, OTHER_TIMES_WARNING))
+    return result
 
 
 class _Progress:
