@@ -203,8 +203,9 @@ class WorkerView:
 
     def answer(self, request: m.DescribeWorkers, heads: Heads) -> m.WorkerOverview:
         """Return the workers, the totals, and one page of the matching projections."""
+        for_console = request.knows_incomplete
         projections = self._projections
-        if request.knows_incomplete:
+        if for_console:
             projections = [projection.for_console() for projection in projections]
         words = split_search(request.search)
         matches = projections
@@ -228,7 +229,7 @@ class WorkerView:
         answered = [node for node in self._reports.values() if node is not None]
         overview = m.WorkerOverview(
             workers=self.workers(
-                only_serving=request.store_ids is not None, for_console=request.knows_incomplete
+                only_serving=request.store_ids is not None, for_console=for_console
             ),
             summaries=_count_states(projections),
             projections=[_to_row(p, positions.get(p.store_id), self._identity) for p in page],
