@@ -106,6 +106,30 @@ def test_an_overload_begins_when_many_callers_have_waited_in_vain(
     assert requests.rejections.totals["timeout"] == (count if waited_s > 1 else 0)
 
 
+@pytest.mark.parametrize(("answers_per_miss", "is_overload"), [(30, False), (10, False), (1, True)])
+def test_misses_begin_an_overload_only_as_a_real_share_of_the_ended_calls(
+    requests: Requests, stopped: StoppedClock, answers_per_miss: int, is_overload: bool
+) -> None:
+    requests.admission.in_flight += (job_calls := MODEST_CALLS + 1)
+    for _ in range(2 * MISSES):
+        requests.send(answers_per_miss, timeout_s=None)
+        requests.send(1, timeout_s=None)
+        stopped.now += 0.6
+        requests.tasks[-1].cancel()
+        requests.finish_running()
+    requests.admission.in_flight -= job_calls
+    assert requests.overload.is_active == is_overload
+
+
+def test_old_answers_do_not_hide_an_overload(requests: Requests, stopped: StoppedClock) -> None:
+    for _ in range(10_000):
+        requests.overload.record_answer()
+    requests.send(MODEST_CALLS + MISSES, timeout_s=None)
+    stopped.now += 60
+    requests.give_up(stopped, 0.3)
+    assert requests.overload.is_active
+
+
 @pytest.mark.parametrize("timeout_s", [PATIENCE_S, None])
 def test_a_request_is_refused_after_half_of_its_timeout_or_of_the_usual_patience(
     requests: Requests, stopped: StoppedClock, timeout_s: float | None

@@ -112,24 +112,37 @@ def test_both_ways_refuse_alike(busy: Overloaded, stopped: StoppedClock) -> None
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_late", [False, True])
-def test_a_body_may_follow_its_head(busy: Overloaded, stopped: StoppedClock, is_late: bool) -> None:
+def test_a_body_may_follow_its_head(busy: Overloaded, stopped: StoppedClock) -> None:
     busy.queue(busy.build_append("refused").removesuffix(BODY))
-    if not is_late:
-        [request] = busy.loop.unparsed.values()
-        busy.known.sendall(BODY)
-        until(lambda: equals(request.missing, 0))
+    [request] = busy.loop.unparsed.values()
+    busy.known.sendall(BODY)
+    until(lambda: equals(request.missing, 0))
     stopped.now += 0.6 * PATIENCE_S
     begin_overload(busy.admission.overload)
     busy.connect(busy.build_append("crowd"))
     until(lambda: not busy.is_unparsed)
-    if is_late:
-        assert busy.admission.in_flight == MODEST_CALLS + 2  # it waits for its body
-        busy.known.sendall(BODY)
     assert read_response(busy.known)[0] == 503
     busy.queue(busy.build_append("again").removesuffix(BODY))
     busy.known.sendall(BODY)
+    busy.gate.go_on.set()
+    assert read_response(busy.known)[0] == 200
     assert busy.finish() == ["again"]
+
+
+@pytest.mark.slow
+def test_a_slow_body_holds_no_place_and_is_not_refused(
+    busy: Overloaded, stopped: StoppedClock
+) -> None:
+    busy.queue(busy.build_append("slow").removesuffix(BODY))
+    stopped.now += 0.6 * PATIENCE_S
+    begin_overload(busy.admission.overload)
+    busy.connect(busy.build_append("crowd"))
+    until(lambda: not busy.is_unparsed)
+    assert busy.finish() == []
+    busy.known.sendall(BODY)
+    assert read_response(busy.known)[0] == 200
+    assert busy.finish() == ["slow"]
+    assert busy.server.app.service.shared.shares.rejections.totals["overload"] == 0
 
 
 @pytest.mark.slow

@@ -28,7 +28,7 @@ def stopped(monkeypatch: pytest.MonkeyPatch) -> StoppedClock:
 
 def begin_overload(detector: overload.OverloadDetector, patience_s: float = PATIENCE_S) -> None:
     for _ in range(overload.MISSES):
-        with patch.object(overload, "MISS_GAP_S", 0):
+        with patch.multiple(overload, MISS_GAP_S=0, MISS_SHARE=0):
             detector.record_miss(patience_s, overload.MODEST_CALLS + 1)
 
 

@@ -3,6 +3,8 @@
 Invariants:
 - An overload begins only after calls have missed their deadlines. A long queue is not enough, so a
   burst that fits into its timeouts is never refused.
+- Misses count only while they are a real share of the ended calls. One impatient caller therefore
+  gets no other caller of its token refused.
 - Refusals prolong an overload only while they outnumber the calls that start.
 - A token with at most `MODEST_CALLS` calls in flight is never refused, however slow the server is.
 """
@@ -11,6 +13,7 @@ from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass
+from math import exp
 from statistics import median
 from time import monotonic
 
@@ -21,6 +24,9 @@ MISSES, OVERLOAD_S = 4, 10.0
 """A token is overloaded while this many of its calls have missed their deadlines in this time."""
 MISS_GAP_S = 0.25
 """Closer misses count as one, because a pause or a client's crash ends many calls at once."""
+MISS_SHARE, RECENT_S = 0.2, 2.5
+"""A miss counts only if this share of the recently ended calls were misses. The weight of an ended
+call falls by the factor e in this time. A longer memory would delay the start of an overload."""
 SURPLUS = 64
 """An overload is prolonged whenever this many more calls have been refused than started."""
 WAIT_SHARE = 0.5
@@ -79,6 +85,8 @@ class OverloadDetector:
         self._rejections, self._token = rejections, token
         self._misses: deque[tuple[float, float]] = deque(maxlen=MISSES)
         """When each of the last missed calls ended, and how long it had waited."""
+        self._recent_calls = self._recent_misses = self._weighed_at = 0.0
+        """The weights of the ended calls and of the misses among them, at the time of the last."""
         self._ends_at = 0.0
         self._surplus = 0
         self.backlogs: dict[str, _AppendBacklog] = {}
@@ -100,10 +108,24 @@ class OverloadDetector:
         """Count a call or connection of this token that was not served."""
         self._rejections.add(reason, self._token)
 
+    def record_answer(self) -> None:
+        """Record a call that has ended in time."""
+        self._weigh_call(monotonic())
+
+    def _weigh_call(self, now: float) -> None:
+        decay = exp(min(0.0, self._weighed_at - now) / RECENT_S)
+        self._weighed_at = now
+        self._recent_calls = decay * self._recent_calls + 1
+        self._recent_misses *= decay
+
     def record_miss(self, waited_s: float, in_flight: int) -> None:
         """Record a call that missed its deadline while the token had `in_flight` calls."""
         now = monotonic()
-        if in_flight <= MODEST_CALLS or (self._misses and now < self._misses[-1][0] + MISS_GAP_S):
+        self._weigh_call(now)
+        self._recent_misses += 1
+        if in_flight <= MODEST_CALLS or self._recent_misses < MISS_SHARE * self._recent_calls:
+            return
+        if self._misses and now < self._misses[-1][0] + MISS_GAP_S:
             return
         self._misses.append((now, waited_s))
         if len(self._misses) == MISSES:

@@ -6,6 +6,7 @@ few run, and the others wait before their first call.
 Invariants:
 - A refused request has made no call, so it has stored nothing.
 - Without an overload, no request is queued.
+- A ticket measures only the server's delay. It begins once the whole request has arrived.
 """
 
 from __future__ import annotations
@@ -90,8 +91,6 @@ class Ticket:
     async def wait(self, store_id: str, *, writes: bool) -> None:
         """Wait until the request may start. Raises Unavailable if it belongs to the surplus."""
         if self._target is not None:  # the request has waited before it was parsed
-            if self._is_refused:
-                raise overload_error()
             return
         admission, self._target = self._admission, (store_id, writes)
         admission.in_flight += 1
@@ -105,6 +104,10 @@ class Ticket:
             self.queued_s = self.waited_s
         await admission.start(writes=writes)
         self._has_started = True
+
+    def exclude(self, seconds: float) -> None:
+        """Do not count this time, in which the server has waited for the client to read."""
+        self.arrived_at += seconds
 
     def __enter__(self) -> Self:
         return self
@@ -131,11 +134,23 @@ class Ticket:
             return
         if is_late:
             admission.overload.record_miss(waited_s, admission.in_flight)
+        elif not self._is_refused:
+            admission.overload.record_answer()
         if error is None:
             admission.late_stores.discard(self._target)
         elif is_late and self._has_started and len(admission.late_stores) < LATE_STORES_MAX:
             admission.late_stores.add(self._target)
-        admission.in_flight -= 1
+        self._free_place()
+
+    def withdraw(self) -> None:
+        """End without an outcome, and let the next request start. Idempotent."""
+        if not self._has_ended:
+            self._has_ended = True
+            self._free_place()
+
+    def _free_place(self) -> None:
+        if self._target is not None:
+            self._admission.in_flight -= 1
         if self._queue is not None:
             self._queue.release(self)
 
@@ -196,7 +211,7 @@ class _RequestQueue:
             elif self._is_surplus(ticket):
                 decision.set_result(False)
             elif is_modest or len(self._running) < self._running_max:
-                # A request that waits for a slow client must not keep its place.
+                # A request that waits for a slow reader must not keep its place.
                 place_s = min(ticket.patience_s, self._admission.overload.patience_s)
                 timer = decision.get_loop().call_later(place_s, self.release, ticket)
                 self._running[ticket] = monotonic(), timer

@@ -208,7 +208,7 @@ class HttpConnection(asyncio.BufferedProtocol):
             age_s += seconds_since_data(self._transport.get_extra_info("socket"))
         return age_s
 
-    def _start(self, ticket: Ticket) -> None:
+    def _start(self, ticket: Ticket | None) -> None:
         self._ticket = ticket
         self._parse(self._unparsed.pop(self).data)
 

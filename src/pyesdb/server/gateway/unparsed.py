@@ -123,24 +123,36 @@ class UnparsedRequest:
         return self._ticket.waited_s
 
     def queue(
-        self, age_s: float, parse: Callable[[Ticket], None], refuse: Callable[[bytes], None]
+        self, age_s: float, parse: Callable[[Ticket | None], None], refuse: Callable[[bytes], None]
     ) -> None:
-        """Wait for the decision, then call `parse`, or `refuse` with the response."""
+        """Wait for the decision, then call `parse`, or `refuse` with the response.
+
+        If the body has not arrived by then, `parse` gets no ticket. The request then joins its
+        queue again with its whole body, so a slow client neither holds a place nor is refused.
+        """
         self._ticket = Ticket(self.traffic.admission, self._target.timeout_s, age_s)
 
         async def wait() -> None:
+            refusal = None
             try:
                 await self._ticket.wait(self._target.store_id, writes=self._target.writes)
             except Unavailable as error:
-                if not self.missing:  # otherwise, uvicorn reads the rest before the refusal
-                    self._ticket.end(error)
-                    refuse(self._refusal)
-                    return
-            parse(self._ticket)
+                refusal = error.with_traceback(None)
+            if self.missing:
+                self._ticket.withdraw()
+                parse(None)
+            elif refusal is None:
+                parse(self._ticket)
+            else:
+                self._ticket.end(refusal)
+                refuse(self._refusal)
 
         self._task = asyncio.create_task(wait())
 
     def withdraw(self, *, has_left: bool) -> None:
         """Leave the queue without a decision. `has_left` is True if the client has disconnected."""
         self._task.cancel()
-        self._ticket.end(asyncio.CancelledError() if has_left else None)
+        if has_left and not self.missing:
+            self._ticket.end(asyncio.CancelledError())
+        else:
+            self._ticket.withdraw()

@@ -90,6 +90,7 @@ async def append(request: GrpcRequest) -> None:
     while (data := await request.call.receive(MESSAGE_BYTES_MAX)) is not None:
         check_parseable(data)
         proposed.add([m.AppendRequest.FromString(data).event])
+    await request.admit_write()
     events = await proposed.decode(_decode_event)
     try:
         success = await request.handle.run(lambda: _store_events(request, target, events))
@@ -142,7 +143,7 @@ class _Batch:
         """
         call = self._request.call
         self.ticket = call.create_ticket(self._timeout_s or call.timeout_s)
-        if is_first:
+        if is_first and not self._has_expired:  # only a slow client has used up its time by now
             try:
                 await self.ticket.wait(self._request.store_id, writes=True)
             except e.Unavailable as error:
@@ -185,8 +186,12 @@ class _Batch:
         await request.send(response)
         request.call.release(_BATCH_BYTES)
 
+    @property
+    def _has_expired(self) -> bool:
+        return self._deadline is not None and self._deadline <= asyncio.get_running_loop().time()
+
     async def _store_before_deadline(self) -> m.Appended:
-        if self._deadline is not None and self._deadline <= asyncio.get_running_loop().time():
+        if self._has_expired:
             raise e.DeadlineExceeded
         request, target = self._request, self._head.target
         async with asyncio.timeout_at(self._deadline):

@@ -17,6 +17,7 @@ async def delete(request: GrpcRequest, *, tombstone: bool = False) -> None:
     target = (await request.receive(m.DeleteRequest)).target
     stream, expected = target.stream.name, decode_expected(target)
     check_writable(stream)
+    await request.admit_write()
     actual = await request.run(lambda: _try_delete(request, stream, expected, tombstone=tombstone))
     if actual is not None:
         raise Failure(

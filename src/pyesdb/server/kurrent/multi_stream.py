@@ -162,6 +162,7 @@ async def append_session(request: GrpcRequest) -> None:
         )
     if not streams:
         raise Failure(Code.FAILED_PRECONDITION, "The session has no records.")
+    await request.admit_write()
     names = iter(streams)
     events = await proposed.decode(lambda encoded: _decode_record(encoded, next(names)))
     try:
@@ -218,6 +219,7 @@ async def append_records(request: GrpcRequest) -> None:
 
 async def _receive_records(request: GrpcRequest) -> tuple[Checks, ProposedEvents]:
     data = await _receive(request) or b""
+    await request.admit_write()
     message, proposed = m.RecordsRequest.FromString(data), ProposedEvents(request)
     _check_stream_count(len(message.checks))
     proposed.add(message.records)
