@@ -18,6 +18,7 @@ import pytest
 import pyesdb
 from pyesdb.client import handshake
 from pyesdb.client.address import parse
+from pyesdb.client.host_names import Resolver
 from pyesdb.client.websocket import WebSocket
 from pyesdb.operations.webhook_connection import HttpConnection
 from pyesdb.platform.sockets import connect_to_any
@@ -47,12 +48,9 @@ def silent_first(port: int, monkeypatch: pytest.MonkeyPatch) -> Generator[None]:
         yield
 
 
-@pytest.mark.parametrize("is_like_uvloop", [False, True])
 def test_a_client_connects_to_the_second_address_if_the_first_is_silent(
-    database: pyesdb.Database, is_like_uvloop: bool, monkeypatch: pytest.MonkeyPatch
+    database: pyesdb.Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(handshake, "_has_happy_eyeballs", lambda _: not is_like_uvloop)
-
     async def find_peer(port: int) -> str:
         dialer = handshake.Dialer(parse(f"pyesdb://{NAME}:{port}?tls=off"))
         async with await dialer.connect(NAME, port, PATIENCE_S) as connection:
@@ -86,10 +84,18 @@ def test_without_a_working_address_the_cause_is_raised(monkeypatch: pytest.Monke
                 connect_to_any(addresses(port, SILENT), float("inf"), lambda: True)
 
 
-def test_a_cancelled_connection_to_an_ip_address_leaves_no_socket_open() -> None:
+@pytest.mark.parametrize("host", [WORKING, NAME])
+def test_a_cancelled_connection_leaves_no_socket_open(
+    host: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def resolve(_resolver: object, _host: str, port: int, _timeout_s: float) -> list[Any]:
+        return addresses(port, WORKING)
+
+    monkeypatch.setattr(Resolver, "resolve", resolve)
+
     async def cancel_after(steps: int, port: int) -> None:
-        dialer = handshake.Dialer(parse(f"pyesdb://{WORKING}:{port}"))
-        attempt = asyncio.create_task(dialer.connect(WORKING, port, PATIENCE_S))
+        dialer = handshake.Dialer(parse(f"pyesdb://{host}:{port}"))
+        attempt = asyncio.create_task(dialer.connect(host, port, PATIENCE_S))
         for _ in range(steps):
             await asyncio.sleep(0)
         attempt.cancel()

@@ -11,10 +11,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import ssl
-import threading
 import time
 import urllib.request
-from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
 from ipaddress import IPv6Address, ip_address
@@ -24,6 +22,7 @@ from urllib.parse import urlsplit
 from weakref import WeakSet
 
 from pyesdb.client.address import read_token
+from pyesdb.client.host_names import Resolver, connect_to_first
 from pyesdb.model.access import Secret
 from pyesdb.model.errors import (
     AccessDenied,
@@ -35,7 +34,6 @@ from pyesdb.model.errors import (
     Unauthenticated,
     Unavailable,
 )
-from pyesdb.platform.sockets import NEXT_ADDRESS_S, connect_to_any
 from pyesdb.wire import messages as m
 from pyesdb.wire import transports
 
@@ -79,9 +77,13 @@ class Dialer:
         """The id of the database that has last accepted the token."""
         self._last_refusal: PyesdbError | None = None
         self._proxied_sockets: WeakSet[WebSocket] = WeakSet()
+        self._resolver = Resolver()
 
     async def connect(self, host: str, port: int, connect_s: float) -> WebSocket:
-        """Open a connection and complete the WebSocket handshake."""
+        """Open a connection and complete the WebSocket handshake.
+
+        The lookup of a name may take `connect_s`, and so may the connection after it.
+        """
         for _ in range(_TOKENS_MAX):
             url, token = self._load_endpoint(host, port)
             result = await self._handshake(url, token, host, port, connect_s)
@@ -148,9 +150,15 @@ class Dialer:
         address = self._address
         is_proxied = not address.between_nodes and await uses_proxy(host, port, tls=address.tls)
         end = time.monotonic() + connect_s
-        options = {} if is_proxied else await _try_all_addresses(url, port, end)
+        options: dict[str, Any] = {}
+        url_host = urlsplit(url).hostname or ""
         if address.open_socket is not None:
             options["sock"] = address.open_socket()
+        elif not is_proxied and _is_name(url_host):
+            addresses = await self._resolver.resolve(url_host, port, connect_s)
+            end = time.monotonic() + connect_s
+            async with asyncio.timeout(connect_s):
+                options["sock"] = await connect_to_first(addresses)
         connected: list[asyncio.Transport] = []
         create_socket = partial(WebSocket, on_connected=connected.append)
         try:
@@ -175,6 +183,8 @@ class Dialer:
                 transports.abort(transport)
             raise
         except InvalidTarget as error:  # the CA file may reappear in a moment
+            if "sock" in options:
+                options["sock"].close()
             return ConnectionLost(str(error))
         except InvalidStatus as error:
             return _upgrade_error(address, error.response, token, self.database)
@@ -194,33 +204,12 @@ class Dialer:
         return socket
 
 
-async def _try_all_addresses(url: str, port: int, end: float) -> dict[str, Any]:
-    """Return `connect` options that try a host's other IP addresses if one does not answer."""
-    host, loop = urlsplit(url).hostname or "", asyncio.get_running_loop()
-    with suppress(ValueError):
-        ip_address(host)
-        return {}  # it needs no race, in which a cancellation could leave a socket unclosed
-    if _has_happy_eyeballs(loop):
-        return {"happy_eyeballs_delay": NEXT_ADDRESS_S}
-    async with asyncio.timeout(end - time.monotonic()):
-        addresses = await loop.getaddrinfo(host, port, type=SOCK_STREAM)
-    if len(addresses) == 1:
-        return {}
-    cancelled = threading.Event()
-    attempt = loop.run_in_executor(None, connect_to_any, addresses, end, cancelled.is_set)
+def _is_name(host: str) -> bool:
     try:
-        return {"sock": await asyncio.shield(attempt)}
-    except asyncio.CancelledError:
-        cancelled.set()
-        attempt.add_done_callback(
-            lambda done: done.cancelled() or done.exception() or done.result().close()
-        )
-        raise
-
-
-def _has_happy_eyeballs(loop: asyncio.AbstractEventLoop) -> bool:
-    """True for asyncio's own loops. uvloop tries a host's addresses sequentially."""
-    return isinstance(loop, asyncio.BaseEventLoop)
+        ip_address(host)
+    except ValueError:
+        return True
+    return False
 
 
 def _explain_abort(address: Address, error: Exception) -> str:
