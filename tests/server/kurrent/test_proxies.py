@@ -1,4 +1,4 @@
-"""The manual's recipes, in real nginx and Caddy, carry all protocols and the console."""
+"""The manual's recipes, in real nginx, HAProxy and Caddy, carry all protocols and the console."""
 
 import os
 import re
@@ -53,7 +53,7 @@ def read_recipe(first_line: str, upstream: int, folder: Path) -> str:
 
 
 def configure_nginx(folder: Path, port: int, upstream: int) -> list[str | Path]:
-    recipe = read_recipe("server {", upstream, folder)
+    recipe = read_recipe("map $http_upgrade $pyesdb_connection {", upstream, folder)
     assert recipe.count("listen") == recipe.count("listen 443") == 1
     recipe = recipe.replace("listen 443", f"listen 127.0.0.1:{port}")
     modules = "client_body", "proxy", "fastcgi", "uwsgi", "scgi"
@@ -73,7 +73,20 @@ def configure_caddy(folder: Path, port: int, upstream: int) -> list[str | Path]:
     return [program("caddy"), "run", "--config", folder / "Caddyfile"]
 
 
-@pytest.fixture(scope="module", params=[configure_nginx, configure_caddy], ids=["nginx", "caddy"])
+def configure_haproxy(folder: Path, port: int, upstream: int) -> list[str | Path]:
+    recipe = read_recipe("defaults", upstream, folder)
+    assert recipe.count("bind") == recipe.count("bind :443") == 1
+    recipe = recipe.replace("bind :443", f"bind 127.0.0.1:{port}")
+    parts = [(folder / name).read_bytes() for name in ("events.pem", "events.key")]
+    (folder / "events-and-key.pem").write_bytes(b"".join(parts))
+    (folder / "config").write_text(f"global\n maxconn 200\n{recipe}")
+    return [program("haproxy", "/usr/sbin/haproxy"), "-f", folder / "config"]
+
+
+PROXIES = {"nginx": configure_nginx, "haproxy": configure_haproxy, "caddy": configure_caddy}
+
+
+@pytest.fixture(scope="module", params=PROXIES.values(), ids=list(PROXIES))
 def proxy(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Proxy]:
