@@ -49,13 +49,28 @@ def test_a_store_is_created_once(api: Api) -> None:
     assert "'shop'" in problem(api.client.put("/stores/Shop"), 400, "invalid_store_id")["detail"]
 
 
+@pytest.mark.parametrize("path", ["", "/events", "/stream?stream=s", "/stream?stream=x", "/backup"])
+def test_a_get_route_answers_head_without_a_body(shop: Shop, path: str) -> None:
+    ok(shop.append("s", "E"))
+    got, head = (shop.client.request(method, shop.path + path) for method in ("GET", "HEAD"))
+    assert (head.status_code, head.content) == (got.status_code, b"")
+    for name in "content-type", "etag":
+        assert head.headers.get(name) == got.headers.get(name)
+
+
+def test_head_ends_an_event_stream_at_once_and_changes_nothing(shop: Shop) -> None:
+    head = shop.client.head(f"{shop.path}/follow")
+    assert head.headers["content-type"].startswith("text/event-stream")
+    assert shop.client.head(f"{shop.path}/read").status_code == 405
+
+
 def test_routing_errors_are_returned_as_problem_documents(api: Api, shop: Shop) -> None:
     with http_client(api.port, api.token, "/api") as client:
         for path in ("/v2/stores", "/v1/nothing", "/v1/a%0Ab", f"/v1{shop.path}/events/"):
             problem(client.get(path), 404, "not_found")
     refused = shop.send("DELETE", "/events")
     problem(refused, 405)
-    assert set(refused.headers["allow"].split(", ")) == {"GET", "POST"}
+    assert set(refused.headers["allow"].split(", ")) == {"GET", "HEAD", "POST"}
     for headers in ({"content-type": "text/plain"}, {"content-encoding": "gzip"}):
         problem(shop.append("s", "E", headers=headers), 415)
         problem(shop.send("POST", "/events", {"appends": []}, headers), 415)

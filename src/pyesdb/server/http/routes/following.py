@@ -107,6 +107,8 @@ async def follow(request: Request, query: FollowQuery, headers: FollowHeaders) -
     await request.ask(q.Head())  # a cursor must not be compared with an outdated cached store
     follower = request.store.follow(parse_filter(query), after=after, hidden=query.hidden)
     await follower.__aenter__()  # before the response, so that an early error sets the status
+    if request.scope["method"] == "HEAD":  # the messages, which close the follower, never begin
+        await follower.__aexit__(None, None, None)
     return StreamedResponse(_stream_messages(request, follower, query.format), EVENT_STREAM)
 
 
