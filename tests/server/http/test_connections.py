@@ -162,6 +162,25 @@ def test_pipelining_ends_the_connection(shop: Shop) -> None:
         assert any(closes(sent) for _ in range(1999))
 
 
+@pytest.mark.parametrize("body", [b"", b"0\r\n\r\n"], ids=["plain", "chunked"])
+def test_earlier_requests_do_not_count_as_pipelined(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch, body: bytes
+) -> None:
+    for module in exchange, connection:
+        monkeypatch.setattr(module, "BACKLOG_BYTES_MAX", 500)
+    shop.site.work = lambda _: read_body()
+    request = head("GET /do", shop.token, *[CHUNKED] * bool(body)) + body
+
+    async def read_body() -> str:
+        await bodies.read_body({exchange.SCOPE_KEY: exchange.EXCHANGE.get()(), "headers": []})
+        return "app"
+
+    with shop.request("GET /name") as sent:
+        for _ in range(100):
+            assert not closes(sent)
+            sent.sendall(request)
+
+
 def closes(sent: socket.socket) -> bool:
     """Read exactly one response that says "app". True if it closes the connection."""
     received = b""

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from pyesdb.platform.sockets import limit_unsent, seconds_since_data
 from pyesdb.server.calls.loop import StandbyLoop
-from pyesdb.server.gateway.exchange import CONNECTION, PART_BYTES
+from pyesdb.server.gateway.exchange import BACKLOG_BYTES_MAX, CONNECTION, PART_BYTES
 from pyesdb.server.gateway.unparsed import OverloadedTokens, UnparsedRequest
 from pyesdb.wire import transports
 
@@ -120,6 +120,8 @@ class HttpConnection(asyncio.BufferedProtocol):
         """
         self.punctuation = 0
         """The part of `backlog` that belongs to earlier heads. Any other part is a request."""
+        self.settled = 0
+        """The value of `backlog` at a moment without a request, when it counted only framing."""
         loop = cast("ServerLoop", asyncio.get_running_loop())
         self.overloaded, self._unparsed = loop.overloaded, loop.unparsed
         self._ticket: Ticket | None = None
@@ -332,6 +334,12 @@ class HttpConnection(asyncio.BufferedProtocol):
         elif not self._disconnected.is_set():
             self._abort_after(KEEP_ALIVE_S)
             self._close_in_outage(exchange.health)
+            if self.backlog - self.settled > BACKLOG_BYTES_MAX // 2:
+                asyncio.get_running_loop().call_soon(self._settle_backlog)
+
+    def _settle_backlog(self) -> None:
+        if not self._has_request:  # a pipelined request would have begun by now
+            self.settled = self.backlog
 
     def _abort_after(self, delay_s: float) -> None:
         """Abort the connection unless a request begins in time. Requests share one timer."""
