@@ -47,6 +47,6 @@ STORE_BYTES = 128 << 10
 CONNECTION_BYTES = 160 << 10
 """Estimated memory for one connection's SQLite schema and buffers."""
 STATEMENTS_BYTES = 128 << 10
-"""Estimated memory for a connection's compiled statements, unless more was measured."""
+"""Estimated memory for a connection's compiled statements, until they are measured."""
 NAME_BYTES = 400
 """Estimated memory for one cached name and its row."""

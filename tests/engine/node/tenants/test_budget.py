@@ -180,6 +180,27 @@ def test_frequent_evictions_are_counted_and_cause_one_warning(
     assert (values["pyesdb_evictions_total", limit], values["pyesdb_stores_open",]) == (10, 2)
 
 
+@pytest.mark.parametrize(
+    ("limit", "processes", "is_named"),
+    [
+        ("descriptors", 0, False),
+        ("descriptors", 1, True),
+        ("memory", 1, False),
+        ("memory", 2, True),
+    ],
+)
+def test_the_warning_names_the_processes_of_a_server_if_they_matter(
+    caplog: Any, monkeypatch: pytest.MonkeyPatch, limit: Any, processes: int, is_named: bool
+) -> None:
+    monkeypatch.setattr(budget, "REOPENINGS_MAX", 1)
+    limits = budget.ResourceBudget()
+    limits.processes = processes
+    limits.on_evicted(1, limit)
+    limits.on_opened(1)
+    [warning] = caplog.messages
+    assert ("--processes" in warning) == is_named
+
+
 @pytest.mark.parametrize("value", [0, 512, -1, "much", 1.5, True])
 def test_an_invalid_budget_is_refused(data_dir: Path, value: object) -> None:
     with pytest.raises(pyesdb.InvalidConfig, match="memory_budget_bytes"):

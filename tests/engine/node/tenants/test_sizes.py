@@ -65,6 +65,24 @@ def test_cached_names_count_towards_the_memory_budget_and_are_evicted(database: 
     assert runtime.files.memory < before + 250_000
 
 
+def test_a_small_cache_counts_with_its_measured_size(database: Any) -> None:
+    store, opened = written_stores(database, 6)[-1], node_of(database).open_stores
+    store_files = runtime_of(store).files
+
+    def measure() -> int:
+        opened.resize()
+        opened.close_idle()
+        return store_files.memory
+
+    unmeasured_bytes = store_files.memory
+    small_bytes = measure()
+    assert small_bytes < unmeasured_bytes - 50_000
+    sqlite_bytes = apsw.memory_used()
+    store.append("s", NewEvent("E", bytes(300_000)))
+    store.read("s").to_list()
+    assert measure() - small_bytes > 0.8 * (apsw.memory_used() - sqlite_bytes) > 0
+
+
 def test_a_small_store_empties_its_wal_before_it_closes_unless_it_was_replaced(
     database: Any, monkeypatch: Any
 ) -> None:

@@ -39,6 +39,8 @@ class ResourceBudget:
         self.journals = max(0, get_descriptor_limit() - 1024) // 8
         """The journals of quiet stores may use this many additional descriptors."""
         self.memory = default_memory()
+        self.processes = 0
+        """The number of processes of `pyesdb serve`, which divide the settings; otherwise 0."""
         self.used = Usage()
         self.evictions: dict[Limit, int] = {"stores": 0, "descriptors": 0, "memory": 0}
         self._evicted: dict[int, Limit] = {}
@@ -110,16 +112,22 @@ class ResourceBudget:
             )
 
     def _describe_limit(self, limit: Limit) -> str:
+        is_divided = self.processes > 1
+        share = f" for each of the {self.processes} --processes" if is_divided else ""
         match limit:
             case "stores":
-                return f"the setting max_open_stores, which is {self.stores:,}"
+                return f"the setting max_open_stores, which is {self.stores:,}{share}"
             case "memory":
-                return f"the setting memory_budget_bytes, which is {self.memory / 1e6:,.0f} MB"
+                size = f"{self.memory / 1e6:,.0f} MB"
+                return f"the setting memory_budget_bytes, which is {size}{share}"
             case "descriptors":
-                return (
+                text = (
                     "the limit on open files (`ulimit -n`, or LimitNOFILE= of the service), which "
                     f"is {get_descriptor_limit():,}"
                 )
+                if self.processes:
+                    text += ", or raise --processes, because each process has that limit"
+                return text
 
 
 def default_memory() -> int:
