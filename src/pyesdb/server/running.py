@@ -81,7 +81,10 @@ class Server:
         listener.unauthenticated_max = max(
             1, min(listener.unauthenticated_max, options.connections_max // 4)
         )
-        rejections = self._application.service.shared.shares.rejections
+        shared = self._application.service.shared
+        if joined is None:  # a node has only one process
+            shared.database.node.open_stores.budget.processes = shared.shares.processes
+        rejections = shared.shares.rejections
         listener.backlog.overload = OverloadDetector(rejections, None)
         self._kurrent: KurrentService | None = None
         if kurrent:
@@ -92,6 +95,7 @@ class Server:
                 certificate.context.protocols = service.ALPN_PROTOCOLS
         if joined is not None:
             joined.overview.own_certificate = options.certificate
+            joined.overview.measure_transfer_space = shared.transfers.space.measure_available
             joined.health.report_to(self._application.service.report_health)
 
     def run(self, on_ready: Callable[[], None]) -> None:

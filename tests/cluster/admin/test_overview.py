@@ -319,3 +319,28 @@ def test_a_store_created_during_the_check_is_not_reported_to_have_lost_its_log(
     monkeypatch.setattr(nodes.replications[0].streams, "list_sizes", sizes)
     monkeypatch.setattr(status, "RETRY_S", 0.0)
     assert [store.store_id for store in of(nodes).describe("*").stores] == ["$system", "default"]
+
+
+@pytest.mark.slow
+def test_stores_that_are_replaced_during_a_status_are_no_problem(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each list of replicas is outdated when it arrives."""
+    db, admin = nodes.databases[0], of(nodes)
+    db.create_store("shop").append("s", NewEvent("E"))
+    list_replicas = admin._list_replicas
+
+    def replace_store() -> None:
+        db.remove_store("shop")
+        db.create_store("shop").append("s", NewEvent("E"))
+
+    def list_between_replacements(*arguments: Any) -> Any:
+        replace_store()
+        answers = list_replicas(*arguments)
+        replace_store()
+        return answers
+
+    monkeypatch.setattr(admin, "_list_replicas", list_between_replacements)
+    state = admin.describe("shop")
+    assert [store for store in state.stores if not store.ok] == []
+    assert [node.problem for node in state.nodes] == ["", "", ""]

@@ -39,6 +39,7 @@ from pyesdb.model.events import new_events
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.results import CopyState
 from pyesdb.operations import backups_in
+from pyesdb.server.calls.backup_transfers import TransferSpace
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster.copies import are_equal, damage, fill, last_entry
 from tests.support.cluster.cut_logs import cut
@@ -101,6 +102,9 @@ FOLLOWED = {
     ),
     Remedy.SAME_RAFT_GROUP: (
         "test_remedies::test_the_status_warns_until_all_nodes_have_the_same_raft_group_setting"
+    ),
+    Remedy.ROOM_TO_SEND: (
+        "test_remedies::test_the_status_warns_until_a_node_has_the_space_to_send_its_largest_store"
     ),
     Remedy.SAME_POLICY: "test_shipping::test_a_node_with_other_settings_fails_both_statuses",
     Remedy.RELEASE_STREAM: (
@@ -465,6 +469,21 @@ def test_the_status_warns_until_all_nodes_have_the_same_raft_group_setting(nodes
     with served(nodes) as url:
         assert "warning" not in status_when(url, "all is well")
     check_well(nodes, 2)
+
+
+def test_the_status_warns_until_a_node_has_the_space_to_send_its_largest_store(
+    nodes: Nodes,
+) -> None:
+    nodes.databases[0].create_store("scans").append("s", NewEvent("E", os.urandom(900_000)))
+    node_of(nodes.databases[0]).open_stores.close_idle(float("inf"))
+    admin = overview(nodes)
+    space = TransferSpace(node_of(nodes.databases[0]).layout.base, None, keep_free=1 << 53)
+    admin.measure_transfer_space = space.measure_available
+    [warning] = [text for text in admin.describe("$system").warnings if "cannot send" in text]
+    assert warning.startswith("node a cannot send its largest store, scans,")
+    assert warning.endswith(Remedy.ROOM_TO_SEND)
+    space.keep_free = 0
+    assert not any("cannot send" in text for text in admin.describe("$system").warnings)
 
 
 def test_the_problem_of_a_shared_stream_is_printed_once(

@@ -110,7 +110,7 @@ class ScriptedCluster:
             Handler(DrainNode, lambda _, request: self.undo_removal(request.node)),
         )
 
-    def add_node_state(self, state: ServerState) -> ServerState:
+    def add_node_state(self, state: ServerState, _request: object) -> ServerState:
         return state
 
     def collect_samples(self, _: float) -> list[StoreSample]:

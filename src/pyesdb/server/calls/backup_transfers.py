@@ -99,7 +99,7 @@ class TransferSpace:
         self._mutex = threading.Lock()
         self._claims: set[SpaceClaim] = set()
 
-    def _measure_available(self) -> int:
+    def measure_available(self) -> int:
         """Return the number of bytes that may still be written."""
         with map_errors(self._folder):
             disk = disk_usage(self._folder)
@@ -115,7 +115,7 @@ class TransferSpace:
                 total_size = size + sum(other.size for other in owner_claims)
                 if total_size > self.max_transfer_bytes:
                     raise _limit_error(claim, self.max_transfer_bytes, total_size)
-            available = self._measure_available() + claim.written_bytes
+            available = self.measure_available() + claim.written_bytes
             available -= sum(max(0, other.needed_bytes - other.written_bytes) for other in others)
             if claim.is_limited and self.max_transfer_bytes is None:
                 owner_bytes = sum(other.needed_bytes for other in owner_claims)
@@ -127,7 +127,7 @@ class TransferSpace:
 
     def check(self, size: int = 0) -> None:
         """Raise DiskFull if writing `size` more bytes would use the reserve."""
-        if size > self._measure_available():
+        if size > self.measure_available():
             raise _disk_full_error("this backup any more")
 
     def release(self, claim: SpaceClaim) -> None:

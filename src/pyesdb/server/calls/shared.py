@@ -263,7 +263,8 @@ class SharedState:
 
     def _describe(self, _: object, request: a.DescribeServer) -> ServerState:
         state = replace(self.database.administer(request), certificate=self.meter.certificate())
-        return self.options.overview.add_node_state(state) if self.options.overview else state
+        overview = self.options.overview
+        return overview.add_node_state(state, request) if overview else state
 
     def _describe_backup(self, _: object, request: a.DescribeBackup) -> BackupStatus:
         own, overview = self.database.administer(request), self.options.overview
