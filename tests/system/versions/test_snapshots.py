@@ -17,4 +17,5 @@ def test_a_snapshot_of_the_release_is_used(
     for process in old, new:
         process("import ledger")
     assert old(f"ledger.book({directory!r}, 20)") == (20, 20)
-    assert new(f"ledger.book({directory!r}, 1, {new_class})") == (21, 1)
+    folded = 2 if new_class else 1  # a new source gets its own snapshot, which is folded again
+    assert new(f"ledger.book({directory!r}, 1, {new_class})") == (21, folded)
