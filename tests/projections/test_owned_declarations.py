@@ -8,6 +8,7 @@ import pytest
 
 import pyesdb
 from pyesdb.projections import Projection
+from pyesdb.projections.ownership import to_table_name
 from tests.support.projections.kits import Kit
 from tests.support.projections.owning import (
     DATABASES,
@@ -52,6 +53,14 @@ def test_a_wrong_argument_is_refused_at_once(table: Any, arguments: Any, problem
     projection.owns("lines", store="shop", generated="id")
     with pytest.raises(pyesdb.RequestError, match=f"{problem}.*{LINE}"):
         projection.owns(table, **arguments)
+
+
+@pytest.mark.parametrize(
+    ("name", "parts"),
+    [("a.b", ("a", "b")), ('"a.b"', (None, "a.b")), ('"a.b"."c""d"', ("a.b", 'c"d'))],
+)
+def test_a_quoted_name_is_not_split(name: str, parts: Any) -> None:
+    assert to_table_name(name) == parts
 
 
 def test_a_projection_has_either_owns_or_reset() -> None:

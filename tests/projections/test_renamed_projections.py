@@ -6,6 +6,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
+from pyesdb.projections import RebuildRefused
 from pyesdb.worker import Worker
 from tests.support.projections.kits import Kit
 from tests.support.projections.owning import ORDERS, create, declare, on, place, work
@@ -68,6 +69,60 @@ def test_an_operator_can_let_the_old_name_continue(lite: Kit, remedy: str) -> No
     getattr(worker, remedy)("old")
     place(lite, store_ids="s")
     assert (work(lite, old), lite.rows("SELECT n FROM totals")) == ([], [(4,)])
+
+
+@pytest.mark.parametrize("way", ["owns", "reset"])
+def test_forgetting_the_old_name_keeps_the_rows_of_the_new_one(lite: Kit, way: str) -> None:
+    old, new = rename(lite, way)
+    assert old.forget("s", lite.target)
+    assert (old.stores(lite.target), lite.rows("SELECT n FROM totals")) == ([], [(2,)])
+    assert lite.status(new).loss is None
+
+
+def test_forgetting_the_new_name_gives_the_rows_up(lite: Kit) -> None:
+    old, new = rename(lite)
+    assert new.forget("s", lite.target)
+    lite.change("INSERT INTO totals VALUES ('s', 1)")
+    assert old.forget("s", lite.target)
+    assert lite.rows("SELECT n FROM totals") == []
+
+
+def test_forget_gives_another_writer_of_the_table_a_loss(lite: Kit) -> None:
+    first, second = declare_totals(lite, "first"), declare_totals(lite, "second")
+    create(lite, TOTALS)
+    place(lite, first, second)
+    assert first.forget("s", lite.target)
+    losses = [second.status(lite.db.store(id_), lite.target).loss for id_ in ("s", "s2")]
+    assert losses == ["table", None]
+
+
+@pytest.mark.parametrize(("way", "loss"), [("owns", "table"), ("reset", None)])
+def test_a_first_rebuild_by_hand_stops_the_old_name_with_owns(
+    lite: Kit, way: str, loss: str
+) -> None:
+    create(lite, TOTALS)
+    place(lite, old := declare_totals(lite, "old", way), store_ids="s")
+    lite.rebuild(declare_totals(lite, "new", way))
+    assert lite.status(old).loss == loss
+
+
+def test_the_old_name_does_not_take_a_new_store_from_the_new_name(lite: Kit) -> None:
+    old, new = declare_totals(lite, "old"), declare_totals(lite, "new")
+    create(lite, TOTALS)
+    place(lite, old, store_ids="s")
+    place(lite, new, store_ids="s2")
+    with pytest.raises(RebuildRefused, match="newer projection 'new'"):
+        work(lite, old)
+    assert (work(lite, new), lite.rows("SELECT n FROM totals")) == ([], [(2,), (2,)])
+
+
+def test_the_new_name_may_lack_the_events_that_the_old_name_lacked(lite: Kit) -> None:
+    create(lite, TOTALS)
+    lite.append("erased", 1, type="Placed")
+    lite.store.delete_stream("erased")
+    lite.store.scavenge()
+    place(lite, declare_totals(lite, "old"), store_ids="s")
+    assert work(lite, declare_totals(lite, "new")) == []
 
 
 @DATABASES

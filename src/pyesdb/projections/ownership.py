@@ -11,7 +11,7 @@ import pyesdb
 from pyesdb.projections.read_models.interface import has_class
 
 _PART = r'"(?:[^"]|"")+"|[^.]+'
-_NAME = re.compile(rf"(?:({_PART})\.)?({_PART})")
+_NAME = re.compile(rf"(?:((?>{_PART}))\.)?({_PART})")
 _PATH = re.compile(rf"(?:{_PART})(?:\.(?:{_PART}))*")
 
 

@@ -44,7 +44,7 @@ class RebuildGuard(ABC):
         """What the removal of the rows has changed."""
         self._writes: set[Write] = set()
         """The tables that the replay has written."""
-        self._rivals: set[str] = set()
+        self._rivals: dict[str, CheckpointRow] = {}
         """Before a store's first batch: the projections of other workers with a common type."""
         self._affected = set[str]() if options.atomic else {self._name}
         """The projections whose running workers must read their checkpoints again."""
@@ -68,7 +68,10 @@ class RebuildGuard(ABC):
 
     @property
     def _is_first_build(self) -> bool:
-        return self._is_unattended and self._previous is not None and self._previous.is_new
+        """Whether the rows may be those of an earlier name. A `reset` may divide a table."""
+        is_new = self._previous is None or not self._previous.position
+        is_certain = self._is_unattended or bool(self._declared.ownership.owned)
+        return is_new and is_certain and self.operation == "rebuild"
 
     def _open_checkpoint(self, name: str) -> Checkpoint:
         return Checkpoint(self._model, name, self._store_id, REBUILD_PREFIX + self._name)
@@ -92,8 +95,7 @@ class RebuildGuard(ABC):
             other = self._open_checkpoint(name)
             row = await other.read()
             if row and any(use.selection.shares_type(selection) for use in row.release.uses[-1:]):
-                await other.read(lock=True)
-                self._rivals.add(name)
+                self._rivals[name] = await other.read(lock=True) or row
 
     @abstractmethod
     async def remove_rows(self) -> None:
@@ -113,11 +115,19 @@ class RebuildGuard(ABC):
         if not removed.passed or removed.is_harmless:
             return
         self.lacks_events = True
-        lacked = self._previous.losses.lacked if self._previous else 0
+        lacked = self._count_lacked_events()
         self.lacks_handled_events = removed.total is None or removed.total > lacked
         had_rows = self._changes.altered or self._changes.has_hidden_changes
         if self.lacks_handled_events and self._is_unattended and had_rows:
             self._doubt("lacks scavenged events, so totals could fall.")
+
+    def _count_lacked_events(self) -> int:
+        """Return how many scavenged events the removed rows had lacked, under any name."""
+        writers = {name for table in self._changes.altered for name in self._find_listers(table)}
+        builds = [row for name, row in self._rivals.items() if name in writers]
+        if not builds and self._previous is not None:
+            builds = [self._previous]
+        return min((row.losses.lacked for row in builds), default=0)
 
     # -- after the replay
 
@@ -139,7 +149,7 @@ class RebuildGuard(ABC):
         others = self._find_listers(table) - {self._name}
         if self._is_first_build and table in self._changes.deleted and not others & self._peers:
             has_shrunk = self._changes.growth[table] + replayed.growth[table] < 0
-            replaced = others if has_shrunk else others & self._rivals
+            replaced = others if has_shrunk else others & self._rivals.keys()
             for name in sorted(replaced):
                 await self._stop_projection(name, table)
             others = others - replaced
@@ -156,12 +166,22 @@ class RebuildGuard(ABC):
         row = await other.read(lock=True)
         if row is None or row.is_lost:
             return
+        names = list(self._listings)  # in the order of their first batches
+        if (
+            self._is_unattended
+            and name in self._rivals
+            and self._name in names[: names.index(name)]
+        ):
+            raise self._refusal(
+                f"would replace the rows of the newer projection {name!r} in table {table}. After "
+                "a rename, retire the workers that have the old name."
+            )
         row = await other.take_ownership(row)  # a running projector then reads the row again
         error = (
             f"Projection {name!r} has stopped for store {self._store_id!r}, because projection "
-            f"{self._name!r} has replaced its rows in table {table}. After a rename, retire it. If "
-            "both projections must write that table, let each delete only its own rows. Then "
-            f"rebuild {name!r}, or accept the loss."
+            f"{self._name!r} has replaced its rows in table {table}. After a rename, retire the "
+            "workers that have the old name. Accept the loss or rebuild only if both projections "
+            "divide that table, or events will count twice."
         )
         failure = KnownFailure("lost", error, row.position, row.owner, successor=self._name)
         await other.record_failure(failure)

@@ -13,6 +13,7 @@ from pyesdb.projections.owned.rows import OwnedRows, Reference
 from pyesdb.projections.owned.sqlite_strays import SqliteStrays
 from pyesdb.projections.owned.tables import OwnedTable
 from pyesdb.projections.read_models.interface import SQLITE, Write, iter_causes, iter_sql_states
+from pyesdb.projections.read_models.marker import Listing
 from pyesdb.projections.rebuilds.guard import RebuildGuard
 from pyesdb.projections.rebuilds.options import RebuildOptions
 from pyesdb.projections.rebuilds.row_counters import RowChanges, SqliteCounter
@@ -177,13 +178,21 @@ class OwnedGuard(RebuildGuard):
 
     # -- without a replay
 
-    async def forget(self) -> None:
-        """Delete the store's rows for good, after `begin`. Raises RebuildRefused."""
+    async def forget(self, successor: str) -> None:
+        """Delete the store's rows for good, after `begin`. Raises RebuildRefused.
+
+        The tables that the projection `successor` writes keep their rows.
+        """
+        kept = self._listings.get(successor, Listing()).tables
+        tables = [table for table in self.rows.tables if table.listed not in kept]
+        self.rows = OwnedRows(self._model, tables, self.rows.declared)
         references = await self.rows.count_references(self.rows.references)
         for reference, count in references.items():
             raise self._reference_error(reference, count, "Delete those rows first.")
         await self._delete()
-        counts = ", ".join(f"{count:,} of {table.listed}" for table, count in self._deleted.items())
+        await self._record_losses(await self._find_lost_tables())
+        deleted = [f"{count:,} of {table.listed}" for table, count in self._deleted.items()]
+        counts = ", ".join(deleted) or f"none, because they belong to projection {successor!r}"
         self.report = (
             f"Projection {self._name!r} has deleted the rows of store {self._store_id!r}: {counts}."
         )
@@ -192,6 +201,17 @@ class OwnedGuard(RebuildGuard):
                 f"has left {describe_tables(tables)} alone, which the projection has written but "
                 "does not declare. Check it for rows of this store."
             )
+        await self.update_marker()
+
+    async def _find_lost_tables(self) -> dict[str, set[str]]:
+        """Return the emptied tables by the other projections that have rows of this store."""
+        losses: dict[str, set[str]] = {}
+        for table in {table.listed for table, count in self._deleted.items() if count}:
+            for name in sorted(self._find_listers(table) - {self._name}):
+                row = await self._open_checkpoint(name).read(lock=True)
+                if row and row.handled.position and not row.is_lost:
+                    losses.setdefault(name, set()).add(table)
+        return losses
 
     # -- errors
 
