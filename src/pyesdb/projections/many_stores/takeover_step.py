@@ -153,7 +153,8 @@ class TakeoverStep:
         checkpoint = self._context.open_checkpoint(opened, store_id)
         if await checkpoint.lacks_columns():  # a reader would deadlock with the turn that adds them
             await checkpoint.lock_schema()
-        opened.checkpoints.layout = Layout.POSITIONS  # the table may be gone
+        opened.checkpoints.layout = checkpoint.layout  # as just read: the table may be gone
+        opened.checkpoints.recheck_layout()
         rows = await opened.checkpoints.read(checkpoint.name, [store_id, done_for or store_id])
         is_new = store_id not in rows or self._store.progress.awaits_setup
         if not is_new and done_for in rows:
