@@ -1,6 +1,6 @@
 """The rates of imports and exports, in the working tree and in the latest release.
 
-    .venv/bin/python -m benchmarks.transfers [EVENTS] [TENANTS] [--tables]
+    .venv/bin/python -m benchmarks.transfers [EVENTS] [TENANTS] [--tables | --sql]
 
 Every fifth event belongs to one busy stream, and the others to short streams. Each side runs once,
 in its own process. Linux only, because it reads /proc.
@@ -77,6 +77,22 @@ def measure_tables(db: pyesdb.Database, folder: Path, count: int, tenants: int) 
             assert transfer.import_tenants(db, path, store_by="tenant", prefix="t-").events == count
 
 
+def measure_sql(count: int) -> None:
+    """Print the CPU time that the command `sql --prefix` needs for each small store."""
+    with tempfile.TemporaryDirectory() as folder:
+        with pyesdb.open(folder, durability="os") as db:
+            for n in range(count):
+                db.create_store(f"t-{n}").append("order-1", pyesdb.NewEvent("Placed"))
+        words = "sql", "SELECT count(*) FROM events", "--prefix", "t-", "--csv", "--data", folder
+        before = os.times()
+        output = subprocess.check_output([sys.executable, "-m", "pyesdb", *words])
+        after = os.times()
+    assert output.count(b"\n") == count + 1
+    cpu_s = after.children_user + after.children_system
+    cpu_s -= before.children_user + before.children_system
+    print(f"  sql --prefix in {count} stores: {cpu_s / count * 1e3:.1f} ms of CPU for each")
+
+
 def run_side(count: int, tenants: int) -> None:
     """Measure the package that this process has imported."""
     with tempfile.TemporaryDirectory() as folder:
@@ -97,9 +113,9 @@ def run_side(count: int, tenants: int) -> None:
                 server.terminate()
 
 
-def compare_releases(count: int, tenants: int) -> None:
-    """Run both sides."""
-    program = f"from benchmarks.transfers import run_side; run_side({count}, {tenants})"
+def compare_releases(call: str) -> None:
+    """Run a call of a function of this module on both sides."""
+    program = f"from benchmarks import transfers; transfers.{call}"
     with tempfile.TemporaryDirectory() as folder:
         released = releases.extract(releases.LATEST, Path(folder))
         for name, source in ("working tree", releases.CURRENT), (releases.LATEST, released):
@@ -116,12 +132,15 @@ def main() -> None:
     parser.add_argument("events", type=int, nargs="?", default=1_000_000)
     parser.add_argument("tenants", type=int, nargs="?", default=500)
     parser.add_argument("--tables", action="store_true", help="only the working tree's CSV imports")
+    parser.add_argument("--sql", action="store_true", help="only one statement across the tenants")
     options = parser.parse_args()
     if options.tables:
         with tempfile.TemporaryDirectory() as folder, pyesdb.open(f"{folder}/data") as db:
             measure_tables(db, Path(folder), options.events, options.tenants)
+    elif options.sql:
+        compare_releases(f"measure_sql({options.tenants})")
     else:
-        compare_releases(options.events, options.tenants)
+        compare_releases(f"run_side({options.events}, {options.tenants})")
 
 
 if __name__ == "__main__":

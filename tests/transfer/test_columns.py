@@ -185,3 +185,19 @@ def test_escapes_warn_before_anything_is_stored(
 )
 def test_other_backslashes_do_not_warn(store: pyesdb.Store, text: str) -> None:
     assert load(store, text)
+
+
+@pytest.mark.parametrize("note", ["a\\\tb", "a\\\nb"])
+def test_the_suggestion_reads_escaped_tabs_and_line_ends(
+    store: pyesdb.Store, tmp_path: Path, note: str
+) -> None:
+    (file := tmp_path / "x").write_bytes(f"stream\tnote\ttype\ns\t{note}\tT\n".encode())
+    with pytest.raises(InvalidExport) as raised:
+        import_events(store, file)
+    assert raised.value.options == {"escaped": True, "data_columns": ["note"]}
+
+
+def test_a_first_attempt_says_that_the_times_need_sorting(store: pyesdb.Store) -> None:
+    text = "case_id,activity,timestamp\n1,A,2021-03-04T12:00Z\n2,A,2021-03-01T12:00Z\n"
+    with pytest.raises(InvalidExport, match=r"ORDER BY timestamp.+keep_created=True"):
+        load(store, text)

@@ -2,6 +2,7 @@
 
 from base64 import b64encode
 from collections.abc import Sequence
+from datetime import UTC
 from itertools import islice
 from typing import Any, NamedTuple, cast
 
@@ -85,7 +86,7 @@ class DryStore:
             type=event.type,
             id=event.id,
             time=event.time,
-            created=part.created,
+            created=part.created and part.created.astimezone(UTC),
             content_type=event.content_type,
             tags=event.tags,
             metadata=raw_metadata(event).decode() or "{}",

@@ -62,7 +62,10 @@ def split_rows(lines: Iterator[str], length_max: int) -> Iterator[list[str]]:
 class EscapeCheck:
     """Observes the lines of a tab-separated file that is read without `escaped`."""
 
-    def __init__(self) -> None:
+    def __init__(self, tabs: int = 0) -> None:
+        self.tabs = tabs
+        """The number of tabs in the header."""
+        self._is_continued = False
         self._has_escapes = False
         self._has_proof = False
         self._is_ruled_out = False
@@ -70,7 +73,7 @@ class EscapeCheck:
     def observe(self, lines: Iterator[str]) -> Iterator[str]:
         """Yield the lines unchanged."""
         for line in lines:
-            if not self._is_ruled_out and ("\\" in line or "NULL" in line):
+            if not self._is_ruled_out and ("\\" in line or "NULL" in line or self._is_continued):
                 self._add(line)
             yield line
 
@@ -78,6 +81,10 @@ class EscapeCheck:
         self._is_ruled_out = not _ONLY_ESCAPES.fullmatch(line) or bool(_QUOTED_FIELD.search(line))
         self._has_escapes |= "\\" in line
         self._has_proof |= bool(_ONLY_IF_ESCAPED.search(line))
+        was_continued = self._is_continued
+        self._is_continued = line.endswith("\\\n")
+        if was_continued or self._is_continued or "\\\t" in line:  # as INTO OUTFILE escapes
+            self._has_proof |= line.count("\t") != self.tabs
 
     @property
     def is_possible(self) -> bool:

@@ -143,6 +143,7 @@ class LineReader(Iterator[bytes]):
 
     def __init__(self, source: PathOrFile, encoding: str | None = None) -> None:
         self.number = 0
+        self._encoding = encoding
         self.has_line_end = False
         """Whether the last line had a line end. A truncated file usually has none."""
         if isinstance(source, (str, PathLike)):
@@ -169,6 +170,10 @@ class LineReader(Iterator[bytes]):
         except BaseException:
             self.__exit__()
             raise
+
+    def reopen(self) -> "LineReader":
+        """Return another reader from the start. The source must be a file."""
+        return LineReader(self.name, self._encoding)
 
     def _decompress(self) -> None:
         if self._file.peek().startswith(b"\x1f\x8b"):
@@ -277,7 +282,7 @@ class LineReader(Iterator[bytes]):
         byte = error.object[error.start]
         return self.invalid(
             f"byte 0x{byte:02x} is not UTF-8: save the file as UTF-8, or name its encoding "
-            "(Windows in Western Europe: cp1252)"
+            "(Windows in Western Europe: cp1252). Dump a binary column as hexadecimal text"
         )
 
     def truncated_error(self, reason: str) -> TruncatedExport:

@@ -1,12 +1,11 @@
 """Adds the options that a refused table lacks to its error, after trying them on a sample."""
 
 from collections.abc import Callable, Iterator
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from itertools import islice
 
 import msgspec
 
-import pyesdb
 from pyesdb.transfer.cells import ROW_ERRORS, Cells, Read, get_no_id
 from pyesdb.transfer.created import CreatedTimes
 from pyesdb.transfer.errors import InvalidExport
@@ -77,17 +76,23 @@ class Sample:
     ) -> tuple[list[str], bool]:
         """Return the first problem of each kind, and whether the rows can keep `created`."""
         problems: dict[str, str] = {}
-        dated = 0
-        with suppress(InvalidExport), closing(OrderCheck(layout)) as order:
+        has_times = False
+        with suppress(InvalidExport), ExitStack() as stack:
             read = build_reader(layout)
+            has_times = all(_has_time(read, raw) for _, raw in self._rows)
+            order = stack.enter_context(closing(OrderCheck(layout, keep_created=has_times)))
             for line, raw in self._rows:
                 try:
-                    row = read(raw, get_no_id)
-                    with suppress(pyesdb.InvalidEvent):
-                        CreatedTimes().assign(row.recorded)
-                        dated += 1
-                    order.add(row, line)
+                    order.add(read(raw, get_no_id), line)
                 except ROW_ERRORS as error:
                     kind = str(error)[:8]
                     problems.setdefault(kind, f"Correct line {line}: {str(error).rstrip('.')}.")
-        return list(problems.values())[:5], dated == len(self._rows)
+        return list(problems.values())[:5], has_times
+
+
+def _has_time(read: Read, raw: bytes) -> bool:
+    try:
+        CreatedTimes().assign(read(raw, get_no_id).recorded)
+    except ROW_ERRORS:
+        return False
+    return True
