@@ -9,12 +9,19 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from pyesdb.cluster.logs import new_streams
-from pyesdb.cluster.logs.new_streams import CREATING_MAX, LIFE_US, StreamCreator, parse_deadline
+from pyesdb.cluster.logs.new_streams import (
+    CREATING_MAX,
+    LIFE_US,
+    STUCK_REQUESTS_MAX,
+    StreamCreator,
+    parse_deadline,
+)
 from pyesdb.cluster.nats.connection import NO_SERVERS, StreamError
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.sharing import is_shared, parse_replicas
 from pyesdb.engine.node.cluster.replication import NewStream
 from pyesdb.model.errors import Unavailable
+from tests.support.cluster.fake_stream import until
 
 
 class JetStream:
@@ -23,6 +30,7 @@ class JetStream:
         self.deleted: asyncio.Queue[str] = asyncio.Queue()
         existing = Mock(prefix="pyesdb", request_deletion=self.deleted.put)
         self.streams = StreamCreator(Mock(ask=self._create), Placement("abc", "a", 3), existing)
+        self.streams.is_running = "abc".__contains__
 
     async def _create(self, subject: str, config: dict[str, Any]) -> dict[str, Any]:
         answer = asyncio.get_running_loop().create_future()
@@ -75,6 +83,45 @@ def test_concurrent_stream_creations_are_limited_unless_they_are_stuck(
         key, answer = await servers.requests.get()
         answer.set_result(None)
         assert (await waking[-1]).key == key
+
+    asyncio.run(run())
+
+
+def test_a_stuck_request_is_overtaken_while_a_node_is_down(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(new_streams, "STUCK_S", 0.0)
+
+    async def run() -> None:
+        servers = JetStream()
+        servers.streams.is_running = "ab".__contains__
+        waking = servers.wake()
+        requests = dict([await servers.requests.get() for _ in range(STUCK_REQUESTS_MAX)])
+        *stuck, last = requests
+        requests[last].set_result(None)
+        assert (await waking).key == last
+        assert servers.requests.empty()
+        requests[stuck[0]].set_exception(Unavailable("no answer"))
+        for key in stuck[1:]:
+            requests[key].set_result(None)
+        assert {await servers.deleted.get() for _ in stuck} == set(stuck)
+        assert servers.deleted.empty()
+
+    asyncio.run(run())
+
+
+def test_a_slow_request_is_not_repeated_while_all_nodes_run(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(new_streams, "STUCK_S", 0.0)
+
+    async def run() -> None:
+        servers = JetStream()
+        servers.streams.is_running = is_running = Mock(return_value=True)
+        waking = servers.wake()
+        key, answer = await servers.requests.get()
+        await until(lambda: is_running.call_count > 100)
+        answer.set_result(None)
+        assert (await waking).key == key
+        assert servers.requests.empty()
 
     asyncio.run(run())
 

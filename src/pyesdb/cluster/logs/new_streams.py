@@ -34,6 +34,8 @@ CREATING_MAX = 8
 STUCK_S = 1.0
 """After this time, a request stops counting toward CREATING_MAX. For a while after a crash,
 JetStream still picks the dead server to lead new streams, which then wait for an election."""
+STUCK_REQUESTS_MAX = 4
+"""While a node is down, another stream is requested each STUCK_S, up to this many at once."""
 _MESSAGE_BYTES_MAX = 6 << 20
 _LEADER_S = 1.0
 """How long to wait before retrying a request. A newly elected leader does not answer at first."""
@@ -106,7 +108,36 @@ class StreamCreator:
         self._deletions: set[asyncio.Task[None]] = set()
 
     async def create(self, now: Callable[[], int], replicas: int, *, is_shared: bool) -> NewStream:
-        """Create an empty stream. `now()` is the catalog's time (us). Raises Unavailable."""
+        """Create an empty stream. `now()` is the catalog's time (us). Raises Unavailable.
+
+        If all nodes run, a request is merely slow, and a second one would add to the load.
+        """
+        requests = [asyncio.create_task(self._create_one(now, replicas, is_shared=is_shared))]
+        try:
+            while True:
+                await asyncio.wait(requests, timeout=STUCK_S, return_when=asyncio.FIRST_COMPLETED)
+                for request in [request for request in requests if request.done()]:
+                    requests.remove(request)
+                    if request.exception() is None or not requests:
+                        return request.result()
+                if len(requests) < STUCK_REQUESTS_MAX and self._may_ask_again():
+                    another = self._create_one(now, replicas, is_shared=is_shared)
+                    requests.append(asyncio.create_task(another))
+        finally:
+            for request in requests:
+                request.add_done_callback(self._discard_surplus)
+
+    def _may_ask_again(self) -> bool:
+        is_node_down = not all(map(self.is_running, self._placement.active_nodes))
+        return is_node_down and not self._create_slots.locked()
+
+    def _discard_surplus(self, request: asyncio.Task[NewStream]) -> None:
+        if not request.cancelled() and request.exception() is None:
+            self.discard(request.result().key)
+
+    async def _create_one(
+        self, now: Callable[[], int], replicas: int, *, is_shared: bool
+    ) -> NewStream:
         async with self._create_slots:
             stream = choose_stream_key(now(), replicas, is_shared=is_shared)
             config = self.build_config(stream.key, replicas, 1 + secrets.randbelow(1000))
