@@ -366,3 +366,21 @@ def test_a_reminder_notifies_the_store_without_an_entry() -> None:
         await until(lambda: equals(sizes, [1, 0]))
 
     run(test)
+
+
+def test_a_batch_waits_long_for_its_acknowledgement_but_an_election_resends_it() -> None:
+    timeouts_s: list[float] = []
+
+    class SlowServer(Server):
+        async def request(self, _: str, __: bytes, timeout_s: float) -> bytes:
+            timeouts_s.append(timeout_s)
+            return await asyncio.Future()
+
+    async def test() -> None:
+        log, _ = await proposing(SlowServer(10))
+        await until(lambda: reaches(len(timeouts_s), 1))
+        log.resend()
+        await until(lambda: reaches(len(timeouts_s), 2))
+
+    run(test)
+    assert min(timeouts_s) > 5  # the largest batch needs about 2 s at 100 Mbit/s, if it is alone
