@@ -19,7 +19,7 @@ from pyesdb.worker.aio import AsyncWorker
 from pyesdb.worker.all_stores import SomeStoresFailed
 from pyesdb.worker.all_stores.check_results import CheckResults
 from pyesdb.worker.declaration import Defer
-from pyesdb.worker.status import Failure, Loss, StoreLag, Turn, WorkerStatus
+from pyesdb.worker.status import Failure, Leftover, Loss, StoreLag, Turn, WorkerStatus
 from pyesdb.worker.sync import Worker
 
 __all__ = [
@@ -27,6 +27,7 @@ __all__ = [
     "CheckResults",
     "Defer",
     "Failure",
+    "Leftover",
     "Loss",
     "SomeStoresFailed",
     "StoreLag",

@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from typing import Literal
 
 from pyesdb.model.losses import LossKind, explain_loss
 
@@ -86,3 +87,15 @@ class WorkerStatus:
     """The handlers that still run after their `timeout`, because they cannot be stopped."""
     losses: tuple[Loss, ...] = ()
     """The consumers and projections that lack events, until a rebuild or `Worker.accept_loss`."""
+
+
+@dataclass(frozen=True)
+class Leftover:
+    """A store that is gone, while a projection still has its checkpoint and its rows."""
+
+    store_id: str
+    name: str
+    fate: Literal["trash", "purged", "expired", "unknown"]
+    """A store in the trash can be recovered. A purged one was erased with its backups, and an
+    expired one without them. It is unknown if this database has no record of its end, or if it was
+    recovered under another id."""

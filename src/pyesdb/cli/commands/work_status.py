@@ -7,6 +7,7 @@ import click
 
 from pyesdb.cli import exits, failures
 from pyesdb.cli.commands.work_failures import report_outages
+from pyesdb.cli.commands.work_forget import print_leftovers
 from pyesdb.cli.options.settings import current
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import Document
@@ -40,6 +41,8 @@ class StoreLag(Document):
 
 def print_status(loop: "CommandLoop", worker: "Worker | AsyncWorker", target: str | None) -> int:
     """Print the stores that are not up to date, and return the exit code."""
+    from pyesdb.worker.declaration import ProjectionPlan
+
     count = 0
 
     def on_progress(done: int, total: int) -> None:
@@ -69,6 +72,8 @@ def print_status(loop: "CommandLoop", worker: "Worker | AsyncWorker", target: st
             f"worker serves a frozen store: {', '.join(frozen[:_LISTED_STORES_MAX])}{more}"
         )
         failures.print_warnings([note])
+    names = [name for name, plan in worker.plans.items() if isinstance(plan, ProjectionPlan)]
+    print_leftovers(loop, worker, target, names)
     has_problem = any(entry.error or entry.outdated or entry.loss for entry in entries)
     return exits.FAILED if has_problem else exits.OK
 

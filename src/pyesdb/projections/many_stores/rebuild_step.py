@@ -28,7 +28,8 @@ class RebuildStep:
         store = self._store
         row = cast("CheckpointRow", store.row)
         checks = CheckpointChecks(self._context.declared, store.id)
-        store.refuse(await checks.find_lost_events(store.origin, row))
+        if row.history != store.progress.replaced_history:
+            store.refuse(await checks.find_lost_events(store.origin, row))
         try:
             await self._rebuild()
         except RebuildNotDueError:
@@ -55,6 +56,7 @@ class RebuildStep:
             projection = context.declared.unattended(peers).resuming()
         else:  # `setup` has failed on the previous tables, which `reset` may replace
             projection = context.declared.unattended(peers, self._on_set_up)
+        projection.replaced_history = self._store.progress.replaced_history
         projector = projection.projector(self._store.change.open_store(), context.target)
         context.rebuilder = projector
         if context.is_stopped():  # checked after the line above, so that no stop is missed

@@ -66,6 +66,10 @@ class StoreProgress:
     """As last read."""
     lost_row: CheckpointRow | None = None
     """A checkpoint that was past the head. It stays invalid when new events reach its position."""
+    foreign_row: CheckpointRow | None = None
+    """The checkpoint as last read, if it belongs to another history of the store."""
+    replaced_history: History | None = None
+    """The history that a restore with `replace` has ended. Its rows are rebuilt."""
     highest_position: int = 0
     """If the checkpoint is lower, the read model has gone back."""
     idle_factor: int = 1
@@ -142,6 +146,8 @@ class StoreProgress:
         self.built = None
         self.losses = NO_LOSSES
         self.lost_row = None
+        self.foreign_row = None
+        self.replaced_history = None
         self.highest_position = 0
         self.idle_factor = 1
         self.has_skipped_setup = False

@@ -5,7 +5,7 @@ Only `StoreTurn` assigns a step. The code that runs a step calls the method for 
     step             outcome                                 method            next step
     (a turn begins)                                          begin             1, 2, 3, 4 or DONE
     1 TAKE_OVER      this release may continue the row       on_taken_over     by the position
-                     a lower version has built the rows      on_outdated       7
+                     the rows are outdated or were set back  on_outdated       7
                      a part of a gap is not checked yet                        1
     2 READ_CHECKPOINT
                      this release may continue the row       continue_from     by the position
@@ -235,7 +235,7 @@ class StoreTurn:
         self.step = Step.LAGGING
 
     def on_outdated(self) -> None:
-        """Rebuild rows that a lower version has built."""
+        """Rebuild rows that a lower version has built, or whose store was set back."""
         self.progress.is_set_up = False
         self.progress.was_busy = False
         self.step = Step.REBUILD

@@ -11,7 +11,7 @@ from pyesdb.projections.many_stores.open_model import OpenModel
 from pyesdb.projections.many_stores.store_turn import Step, StoreTurn
 from pyesdb.projections.many_stores.turn_context import TurnContext
 from pyesdb.projections.read_models.interface import is_lock_timeout, is_retryable_conflict
-from pyesdb.projections.rebuilds.automatic import is_outdated
+from pyesdb.projections.rebuilds.automatic import is_outdated, is_set_back
 from pyesdb.projections.transactions.checks import CheckpointChecks
 from pyesdb.projections.transactions.setups import has_written
 from pyesdb.projections.transactions.takeover import Takeover
@@ -242,11 +242,14 @@ class TakeoverStep:
         return bool(self._checks.find_candidates(row.release, after, row.position))
 
     def _is_outdated(self) -> bool:
-        """Whether a lower version has built the store's rows, and this worker rebuilds them."""
+        """Whether this worker rebuilds the rows: of a lower version, or of a replaced store."""
         progress = self._store.progress
         if progress.refusal:
             return False
-        return is_outdated(self._context.declared, self._store.row, progress.history)
+        declared = self._context.declared
+        row = self._store.row
+        is_replaced = is_set_back(declared, row, progress.replaced_history)
+        return is_replaced or is_outdated(declared, row, progress.history)
 
     def _plan_rebuild(self) -> bool:
         """Return whether the store is outdated. If so, it is rebuilt next."""

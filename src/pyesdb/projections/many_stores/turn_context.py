@@ -101,6 +101,7 @@ class TurnContext:
         store.row = row
         if self.opened is not None:
             self.layout = self.opened.checkpoints.layout
+        progress.foreign_row = row if row and row.history != progress.history else None
         progress.built = row.built if row else None
         progress.losses = row.losses if row else NO_LOSSES
         if (row.position if row else 0) < progress.highest_position:

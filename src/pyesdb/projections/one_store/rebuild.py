@@ -21,7 +21,12 @@ from pyesdb.projections.one_store.projector import (
     report_progress,
 )
 from pyesdb.projections.read_models.interface import POSTGRES
-from pyesdb.projections.rebuilds.automatic import RebuildNotDueError, is_outdated, needs_first_reset
+from pyesdb.projections.rebuilds.automatic import (
+    RebuildNotDueError,
+    is_outdated,
+    is_set_back,
+    needs_first_reset,
+)
 from pyesdb.projections.rebuilds.guard import RebuildGuard
 from pyesdb.projections.rebuilds.options import RebuildOptions
 from pyesdb.projections.rebuilds.owned_guard import OwnedGuard
@@ -127,11 +132,13 @@ class RebuildCall(ProjectorCall):
         """Take the checkpoint, and remove the rows. Returns the previous checkpoint."""
         row = await self._lock_for_replay(excludes_projectors=True)
         state = self._declared, row, self._history
-        is_unattended = self._declared.peers is not None
-        if is_unattended and not (is_outdated(*state) or needs_first_reset(*state)):
+        is_replaced = is_set_back(self._declared, row, self._declared.replaced_history)
+        is_due = is_replaced or is_outdated(*state) or needs_first_reset(*state)
+        if self._declared.peers is not None and not is_due:
             raise RebuildNotDueError
         try:
-            await guard.begin(row)
+            # the count of scavenged events says nothing about another history
+            await guard.begin(replace(row, losses=Losses()) if row and is_replaced else row)
             self._row = await self._new_takeover().begin_rebuild(row)
             await guard.remove_rows()
         except Exception as error:

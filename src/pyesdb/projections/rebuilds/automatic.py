@@ -30,6 +30,13 @@ def is_outdated(declared: BaseProjection, row: CheckpointRow | None, history: Hi
     return (row.release.version if row.built is None else row.built) < declared.version
 
 
+def is_set_back(
+    declared: BaseProjection, row: CheckpointRow | None, replaced: History | None
+) -> bool:
+    """Whether a worker rebuilds this store because a restore has replaced the rows' history."""
+    return row is not None and replaced is not None and _may_rebuild(declared, row, replaced)
+
+
 def needs_first_reset(
     declared: BaseProjection, row: CheckpointRow | None, history: History
 ) -> bool:

@@ -1,0 +1,105 @@
+"""What has become of the store that a checkpoint belongs to, by the audit log of its id.
+
+A store's absence proves nothing: the worker may use the wrong database, or the tenant may have
+moved. So rows are deleted only after the audit has recorded an erasure. This module has no I/O.
+"""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from typing import Any, Literal
+
+import pyesdb
+from pyesdb.projections.checkpoints.checkpoint import History
+
+Fate = Literal["live", "trash", "purged", "expired", "unknown"]
+"""The state of the stores that are, or continue, a checkpoint's history. The first match applies.
+
+- "live": one exists, and may be frozen.
+- "trash": one is in the trash.
+- "purged": the newest was erased together with its backups.
+- "expired": the newest was erased, and its backups were kept.
+- "unknown": the audit has none, or the store was recovered under another id.
+"""
+
+_EPOCH = datetime.fromtimestamp(0, UTC)
+_Key = tuple[int, datetime]
+"""An incarnation and its time of creation. Databases of early releases share incarnations."""
+
+
+@dataclass
+class _Store:
+    key: _Key
+    continues: set[_Key]
+    is_replacement: bool
+    fate: Fate = "live"
+    is_purging: bool = False
+    """Earlier releases record a purge only in StoreRemoved."""
+
+
+class StoreAudit:
+    """The stores that have had one id, the oldest first."""
+
+    def __init__(self, events: Iterable[pyesdb.RecordedEvent]) -> None:
+        self._stores: dict[int, _Store] = {}
+        for event in events:
+            if event.stream.startswith("$store-"):
+                self._apply(event, event.json())
+
+    def _apply(self, event: pyesdb.RecordedEvent, data: Any) -> None:
+        if event.type == "StoreCreated":
+            self._add((event.position, event.created), data)
+        elif event.type == "StoreRecovered" and "record" in data:  # from another id
+            self._add(_to_key(data["incarnation"], data["record"]), data["record"])
+        elif self._stores:
+            incarnation = data.get("incarnation", next(reversed(self._stores)))
+            if store := self._stores.get(incarnation):
+                self._change(store, event.type, data)
+
+    def _add(self, key: _Key, fields: Mapping[str, Any]) -> None:
+        continues = {_to_key(item["incarnation"], item) for item in fields.get("continues", ())}
+        self._stores.pop(key[0], None)
+        self._stores[key[0]] = _Store(key, continues, bool(fields.get("replace")))
+
+    def _change(self, store: _Store, kind: str, data: Mapping[str, Any]) -> None:
+        if kind == "StoreCreateFailed":
+            del self._stores[store.key[0]]
+        elif kind == "StoreRemoved":
+            store.fate = "trash"
+            store.is_purging = bool(data.get("purge"))
+        elif kind == "StoreRecovered":  # a token may not see the other id, and then gets "live"
+            store.fate = "unknown" if "as" in data else "live"
+        elif kind == "StoreErased":
+            store.fate = "purged" if data.get("purged") or store.is_purging else "expired"
+
+    @property
+    def has_purge(self) -> bool:
+        """Whether any store of this id was purged."""
+        return any(store.fate == "purged" for store in self._stores.values())
+
+    def find_fate(self, history: History) -> Fate:
+        """Return the fate of a checkpoint with this history."""
+        key = _from_history(history)
+        fates: list[Fate] = [s.fate for s in self._stores.values() if key in {s.key, *s.continues}]
+        if "live" in fates:
+            return "live"
+        if "trash" in fates:
+            return "trash"
+        return fates[-1] if fates else "unknown"
+
+    def is_set_back(self, history: History, current: History) -> bool:
+        """Whether only restores with `replace` have led from one history to the current one."""
+        keys = [store.key for store in self._stores.values()]
+        if _from_history(history) not in keys:
+            return False
+        later = list(self._stores.values())[keys.index(_from_history(history)) + 1 :]
+        has_current = any(store.key == _from_history(current) for store in later)
+        return has_current and all(store.is_replacement for store in later)
+
+
+def _to_key(incarnation: int, fields: Mapping[str, Any]) -> _Key:
+    return incarnation, _EPOCH + timedelta(microseconds=fields["created"])
+
+
+def _from_history(history: History) -> _Key:
+    return history.incarnation, datetime.fromisoformat(history.created)

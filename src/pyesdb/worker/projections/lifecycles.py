@@ -1,0 +1,218 @@
+"""Makes a tenant's rows follow its store: they go with a purge, and are rebuilt after a replace.
+
+This applies only to projections with `owns` and `auto_rebuild`.
+
+Invariant: rows are deleted only if the audit shows that their checkpoint's history was purged, and
+only if the checkpoint still has that history under its lock.
+"""
+
+import time
+from collections.abc import Iterable
+from math import inf
+
+from pyesdb.api.for_workers import EitherDatabase, get_watched_backend
+from pyesdb.model.calls.administration import SummarizeCatalog
+from pyesdb.model.errors import AccessDenied, DatabaseClosed, Forked, NewerFormat
+from pyesdb.model.results import StoreReport
+from pyesdb.platform.mutexes import new_lock
+from pyesdb.projections import ProjectionSuperseded
+from pyesdb.projections.checkpoints.checkpoint import History
+from pyesdb.projections.checkpoints.failures import describe_error
+from pyesdb.projections.checkpoints.fates import StoreAudit
+from pyesdb.projections.one_store.access import ModelAccess
+from pyesdb.projections.rebuilds.automatic import is_set_back
+from pyesdb.runtime.concurrency.backoff import Backoff
+from pyesdb.runtime.concurrency.blocking import result_of
+from pyesdb.runtime.concurrency.signals import EitherWaiter
+from pyesdb.runtime.telemetry.log import worker_logger as logger
+from pyesdb.worker.declaration import Plan, ProjectionPlan
+from pyesdb.worker.jobs.state import ProjectionJob
+from pyesdb.worker.projections.checkpoint_access import (
+    open_access,
+    read_audit,
+    read_histories,
+    read_history,
+)
+from pyesdb.worker.scheduling.schedule import Schedule
+
+RETRY_S, RETRY_MAX_S = 1.0, 300.0
+"""The first and the longest pause before the failed deletions are tried again."""
+
+
+def _follows_lifecycle(plan: ProjectionPlan) -> bool:
+    return plan.projection.auto_rebuild and bool(plan.projection.ownership.owned)
+
+
+class Lifecycles:
+    """One loop of the worker calls `run` or `forget_purged`. The other methods are thread-safe."""
+
+    def __init__(
+        self,
+        database: EitherDatabase,
+        plans: Iterable[Plan],
+        prefix: str,
+        schedule: Schedule,
+        waiter: EitherWaiter,
+    ) -> None:
+        self._database = database
+        projections = [plan for plan in plans if isinstance(plan, ProjectionPlan)]
+        # for a store that is gone, the application's `into` may raise, or create a schema
+        self._plans = [p for p in projections if _follows_lifecycle(p) and p.has_one_target]
+        self._prefix = prefix
+        self._schedule = schedule
+        self._waiter = waiter
+        self._mutex = new_lock()
+        self._needs_scan = False
+        self._candidates: set[str] = set()
+        self._failed: set[str] = set()
+        self._retry_at = inf
+        self._pauses = Backoff(RETRY_S, RETRY_MAX_S)
+        self._logged: set[tuple[str, str]] = set()
+        self._accesses: set[ModelAccess] = set()
+        self._stopped = False
+
+    @property
+    def has_plans(self) -> bool:
+        """Whether `run` can have any work."""
+        return bool(self._plans)
+
+    def stop(self) -> None:
+        """End `run`, and the waits for locks. Safe in a signal handler."""
+        self._stopped = True
+        self._waiter.wake()
+        for access in list(self._accesses):
+            access.stop()
+
+    def on_report(self, report: StoreReport) -> None:
+        """Call this after the schedule has been updated."""
+        if not self._plans:
+            return
+        gone = [store.store_id for store in report.stores if store.state == "gone"]
+        if report.complete or gone:
+            with self._mutex:
+                self._needs_scan |= report.complete
+                self._candidates.update(() if report.complete else gone)
+            self._waiter.wake()
+
+    # -- stores that are gone
+
+    async def run(self) -> None:
+        """Delete the rows of purged stores, until `stop`."""
+        while not self._stopped:
+            await self.forget_purged()
+            wait_s = max(0, self._retry_at - time.monotonic())
+            await result_of(self._waiter.wait(None if wait_s == inf else wait_s))
+
+    async def forget_purged(self) -> None:
+        """Examine the reported stores. Raises only errors that end the worker."""
+        with self._mutex:
+            needs_scan = self._needs_scan
+            candidates = self._candidates
+            self._needs_scan = False
+            self._candidates = set()
+        if time.monotonic() >= self._retry_at:
+            candidates |= self._failed
+            self._failed = set()
+            self._retry_at = inf
+        if needs_scan or "" in candidates:
+            candidates.discard("")
+            candidates |= await self._scan()
+        for store_id in sorted(candidates):
+            if not self._stopped:
+                await self._examine(store_id)
+        if not self._failed:
+            self._pauses.reset()
+        elif self._retry_at == inf:
+            self._retry_at = time.monotonic() + self._pauses.take()
+
+    async def _scan(self) -> set[str]:
+        """Return the ids with a checkpoint that a purge may have ended. This opens no store."""
+        try:
+            request = SummarizeCatalog(knows_expiry=True)
+            summary = await result_of(get_watched_backend(self._database).administer(request))
+        except Exception as error:  # noqa: BLE001  (it stops nothing)
+            self._on_error("", "", error)
+            return set()
+        purged = {id_: old for id_, old in summary.erased.items() if id_.startswith(self._prefix)}
+        candidates = set[str]()
+        for plan in self._plans if purged else ():
+            try:
+                histories = await read_histories(plan, plan.into(""))
+            except Exception as error:  # noqa: BLE001  (it stops nothing)
+                self._on_error(plan.name, "", error)
+                continue
+            for store_id in histories.keys() & purged.keys():
+                is_purged = histories[store_id].incarnation in purged[store_id]
+                if is_purged or self._schedule.find(store_id) is None:
+                    candidates.add(store_id)
+        return candidates
+
+    async def _examine(self, store_id: str) -> None:
+        try:
+            audit = await read_audit(self._database, store_id)
+        except Exception as error:  # noqa: BLE001  (it stops nothing)
+            self._on_error("", store_id, error)
+            return
+        plans = self._plans if audit.has_purge else []
+        errors = await self._forget_each(plans, store_id, audit)
+        # the rows of one projection may refer to the rows of another
+        while 0 < len(errors) < len(plans):
+            plans = [plan for plan in plans if plan.name in errors]
+            errors = await self._forget_each(plans, store_id, audit)
+        for name, error in errors.items():
+            self._on_error(name, store_id, error)
+
+    async def _forget_each(
+        self, plans: Iterable[ProjectionPlan], store_id: str, audit: StoreAudit
+    ) -> dict[str, Exception]:
+        errors: dict[str, Exception] = {}
+        for plan in plans:
+            try:
+                history = await read_history(plan, store_id)
+                if history is not None and audit.find_fate(history) == "purged":
+                    await self._forget(plan, store_id, history)
+            except Exception as error:  # noqa: BLE001  (it stops nothing)
+                errors[plan.name] = error
+        return errors
+
+    async def _forget(self, plan: ProjectionPlan, store_id: str, history: History) -> None:
+        with open_access(plan, store_id, plan.into(store_id)) as access:
+            self._accesses.add(access)
+            try:
+                if not self._stopped:  # checked after the line above, so that no stop is missed
+                    await access.forget(history)
+            finally:
+                self._accesses.discard(access)
+
+    def _on_error(self, name: str, store_id: str, error: Exception) -> None:
+        """Log an error once, and try again later. An empty `store_id` stands for the scan."""
+        if isinstance(error, DatabaseClosed | Forked):
+            raise error
+        if not isinstance(error, ProjectionSuperseded | NewerFormat | AccessDenied):
+            self._failed.add(store_id)
+        if (name, store_id) not in self._logged:
+            self._logged.add((name, store_id))
+            stores = f"store {store_id!r}" if store_id else "purged stores"
+            projections = f"projection {name!r}" if name else "its projections"
+            logger.warning(
+                "The worker has left the rows of %s in %s; see `pyesdb work --status`. %s",
+                *(stores, projections, describe_error(error)),
+            )
+
+    # -- an id that has a new store
+
+    async def resolve_history(self, job: ProjectionJob) -> bool:
+        """After HistoryChanged: returns whether the job's next turn can get past the checkpoint."""
+        progress = job.progress
+        row = progress.foreign_row
+        if row is None or progress.refusal or not _follows_lifecycle(job.plan):
+            return False
+        audit = await read_audit(self._database, progress.store_id)
+        if audit.find_fate(row.history) == "purged":
+            await self._forget(job.plan, progress.store_id, row.history)
+            return True
+        is_new = progress.replaced_history != row.history
+        if is_new and audit.is_set_back(row.history, progress.history):
+            progress.replaced_history = row.history
+            return is_set_back(job.plan.projection, row, row.history)
+        return False

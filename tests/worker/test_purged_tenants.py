@@ -1,0 +1,276 @@
+"""A purged tenant's rows go by themselves. All other rows stay until an operator forgets them."""
+
+from collections.abc import Callable
+from typing import Any
+
+import click
+import pytest
+
+import pyesdb
+from pyesdb.cli.output import show
+from pyesdb.projections import Projection
+from pyesdb.projections.checkpoints.checkpoint import History
+from pyesdb.projections.checkpoints.fates import StoreAudit
+from pyesdb.worker import SomeStoresFailed
+from pyesdb.worker.projections import lifecycles
+from tests.support.worker.harness import Harness, result_of
+from tests.support.worker.tenants import execute, join, list_customers, new_worker, work
+
+Command = Callable[..., Any]
+Logs = pytest.LogCaptureFixture
+NOTES = "CREATE TABLE notes (shop, name, FOREIGN KEY (shop, name) REFERENCES customers)"
+
+
+def start(rig: Harness, *store_ids: str, **options: Any) -> Any:
+    for store_id in store_ids:
+        join(rig, store_id, "ada")
+    return work(new_worker(rig, **options))
+
+
+def list_fates(worker: Any) -> dict[str, str]:
+    return {one.store_id: one.fate for one in result_of(worker.leftovers("customers"))}
+
+
+def leave(rig: Harness, store_id: str, way: str) -> None:
+    db, backup = rig.db, rig.folder / f"{store_id}.backup"
+    db.backup_store(store_id, backup)
+    db.remove_store(store_id, purge=way == "purged")
+    if way == "frozen":
+        db.restore_backup(backup, frozen=True)
+    if way == "moved":
+        db.recover_store(store_id, as_="other")
+        db.remove_store("other", purge=True)
+    if way in ("erased", "expired", "frozen"):
+        db.erase_from_trash(store_id, keep_backups=way == "expired")
+
+
+# -- a worker's own deletions
+
+
+@pytest.mark.parametrize("way", ["purged", "erased"])
+def test_a_starting_worker_deletes_the_rows(rig: Harness, way: str) -> None:
+    worker = start(rig, "t-gone", "t-stays")
+    leave(rig, "t-gone", way)
+    assert list_fates(worker) == {"t-gone": "purged"}
+    work(worker)
+    assert (list_customers(rig, "t-gone"), list_customers(rig, "t-stays")) == ([], ["ada"])
+    assert list_fates(worker) == {}
+
+
+def test_a_running_worker_deletes_the_rows_after_a_purge_and_an_erasure(rig: Harness) -> None:
+    worker = start(rig, "t-a", "t-b", "t-c")
+    with rig.running(worker):
+        rig.until(lambda: worker.status().stores == 3)
+        rig.db.remove_store("t-a")
+        rig.db.remove_store("t-b", purge=True)
+        rig.until(lambda: not list_customers(rig, "t-b"))
+        assert list_customers(rig, "t-a") == ["ada"]
+        rig.db.erase_from_trash("t-a")
+        rig.until(lambda: not list_customers(rig, "t-a"))
+    assert list_customers(rig, "t-c") == ["ada"]
+
+
+@pytest.mark.parametrize(
+    ("way", "fate"),
+    [("trash", "trash"), ("expired", "expired"), ("frozen", None), ("moved", "unknown")],
+)
+def test_the_rows_of_other_departures_stay(local: Harness, way: str, fate: str | None) -> None:
+    local.db.create_store("t-a")
+    local.db.remove_store("t-a", purge=True)  # so that the id is a candidate
+    worker = start(local, "t-a")
+    leave(local, "t-a", way)
+    assert list_fates(work(worker)).get("t-a") == fate
+    assert list_customers(local, "t-a") == ["ada"]
+
+
+@pytest.mark.parametrize("other", ["empty", "purged"])
+def test_a_worker_on_another_database_deletes_nothing(local: Harness, other: str) -> None:
+    worker = start(local, "t-a")
+    with pyesdb.open(":memory:") as db:
+        if other == "purged":
+            db.create_store("t-a")
+            db.remove_store("t-a", purge=True)
+        worker.run_until_idle(db)
+        assert [one.fate for one in worker.leftovers("customers", db)] == ["unknown"]
+        assert worker.forget("customers", db) == []
+    assert list_customers(local, "t-a") == ["ada"]
+
+
+def test_an_equal_incarnation_of_another_database_is_unknown(local: Harness) -> None:
+    info = local.db.create_store("t-a").info()
+    local.db.remove_store("t-a", purge=True)
+    audit = StoreAudit(local.db.audit(store_id="t-a"))
+    assert audit.find_fate(History(info.incarnation, info.created.isoformat())) == "purged"
+    assert audit.find_fate(History(info.incarnation, "2020-01-01T00:00:00+00:00")) == "unknown"
+
+
+@pytest.mark.parametrize("way", ["reset", "manual", "function", "superseded"])
+def test_only_a_current_release_with_owns_and_auto_rebuild_deletes(
+    local: Harness, way: str
+) -> None:
+    called: list[str] = []
+
+    def into(store_id: str) -> Any:
+        called.append(store_id)
+        return local.into("all")
+
+    options: Any = {"function": {"into": into}, "superseded": {}}.get(way, {"way": way})
+    worker = start(local, "t-a", **options)
+    local.db.remove_store("t-a")
+    if way == "superseded":
+        start(local, "t-new", version=1)
+        local.db.freeze_store("t-new")
+    local.db.erase_from_trash("t-a")
+    called.clear()
+    work(worker)
+    assert (list_customers(local, "t-a"), called) == (["ada"], [])
+
+
+@pytest.mark.parametrize("has_function", [False, True])
+def test_a_new_tenant_with_a_purged_id_has_only_its_own_rows(
+    rig: Harness, has_function: bool
+) -> None:
+    worker = start(rig, "t-a", into=(lambda _: rig.into("all")) if has_function else None)
+    rig.db.remove_store("t-a", purge=True)
+    join(rig, "t-a", "bob")
+    assert result_of(work(worker).behind("customers")) == []
+    assert list_customers(rig, "t-a") == ["bob"]
+
+
+def test_a_new_tenant_waits_while_its_predecessor_is_in_the_trash(local: Harness) -> None:
+    worker = start(local, "t-a")
+    local.db.remove_store("t-a")
+    join(local, "t-a", "bob")
+    with pytest.raises(pyesdb.HistoryChanged):
+        work(worker)
+    assert list_customers(local, "t-a") == ["ada"]
+
+
+def test_a_checkpoint_that_a_new_tenant_has_taken_meanwhile_is_kept(
+    local: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def read_then_replace(*arguments: Any) -> Any:
+        history = await read_history(*arguments)
+        join(local, "t-a", "bob")
+        new_worker(local).rebuild("customers")
+        return history
+
+    worker = start(local, "t-a")
+    local.db.remove_store("t-a", purge=True)
+    read_history = lifecycles.read_history
+    monkeypatch.setattr(lifecycles, "read_history", read_then_replace)
+    work(worker)
+    assert list_customers(local, "t-a") == ["bob"]
+
+
+def test_a_refusal_stops_nothing_and_is_tried_again(
+    local: Harness, caplog: Logs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def count_attempts(*arguments: Any) -> Any:
+        attempts.append(arguments[1])
+        return await read_history(*arguments)
+
+    attempts: list[str] = []
+    read_history = lifecycles.read_history
+    monkeypatch.setattr(lifecycles, "read_history", count_attempts)
+    monkeypatch.setattr(lifecycles, "RETRY_S", 0.01)
+    monkeypatch.setattr(lifecycles, "RETRY_MAX_S", 0.01)
+    worker = start(local, "t-a", "t-b")
+    execute(local, NOTES)
+    execute(local, "INSERT INTO notes VALUES ('t-a', 'ada')")
+    for store_id in "t-a", "t-b":
+        local.db.remove_store(store_id, purge=True)
+    with local.running(worker):
+        local.until(lambda: attempts.count("t-a") >= 3)
+        assert list_fates(worker) == {"t-a": "purged"}
+        execute(local, "DELETE FROM notes")
+        local.until(lambda: not list_customers(local, "t-a"))
+    [warning] = [text for text in caplog.messages if "has left the rows" in text]
+    assert "1 row of table notes" in warning
+
+
+def test_a_projection_is_tried_again_after_the_one_that_refers_to_it(local: Harness) -> None:
+    notes = Projection("notes", auto_rebuild=True)
+    notes.owns("notes", store="shop")
+    notes.on("Joined")(lambda tx, e: tx.execute("INSERT INTO notes VALUES (?, 'ada')", [e.store]))
+    worker = start(local, "t-a")
+    execute(local, NOTES)
+    worker.projection(notes, into=local.into("all"))
+    work(worker)
+    local.db.remove_store("t-a", purge=True)
+    work(worker)
+    assert (list_customers(local, "t-a"), execute(local, "SELECT * FROM notes")) == ([], [])
+
+
+# -- an operator's deletions
+
+
+@pytest.mark.parametrize("has_function", [False, True])
+def test_forget_takes_the_erased_stores(rig: Harness, has_function: bool) -> None:
+    ways = "purged", "expired", "trash", "frozen", "moved"
+    into = (lambda _: rig.into("all")) if has_function else None
+    worker = start(rig, "t-stays", *(f"t-{way}" for way in ways), way="reset", into=into)
+    for way in ways:
+        leave(rig, f"t-{way}", way)
+    assert list(list_fates(worker)) == ["t-expired", "t-moved", "t-purged", "t-trash"]
+    assert result_of(worker.forget("customers")) == ["t-expired", "t-purged"]
+    assert result_of(worker.forget("customers", store_id="t-trash")) == ["t-trash"]
+    for store_id in "t-frozen", "t-stays":
+        with pytest.raises(pyesdb.ConflictError, match="exists"):
+            result_of(worker.forget("customers", store_id=store_id))
+    with pytest.raises(pyesdb.RequestError, match="prefix"):
+        result_of(worker.forget("customers", store_id="other"))
+    shops = execute(rig, "SELECT shop FROM customers ORDER BY 1")
+    assert shops == [("t-frozen",), ("t-moved",), ("t-stays",)]
+
+
+def test_forget_continues_past_an_id_whose_read_model_fails(local: Harness) -> None:
+    known = dict.fromkeys(["t-a", "t-b"], local.into("all"))
+    worker = start(local, *known, into=lambda store_id: known[store_id])
+    for store_id in known:
+        local.db.remove_store(store_id, purge=True)
+    del known["t-a"]
+    with pytest.raises(SomeStoresFailed) as raised:
+        worker.forget("customers")
+    assert list(raised.value.errors) == ["t-a"]
+    assert (list_customers(local, "t-a"), list_customers(local, "t-b")) == (["ada"], [])
+
+
+def test_a_store_that_returns_during_the_question_keeps_its_rows(local: Harness) -> None:
+    worker = start(local, "t-a")
+    local.db.remove_store("t-a")
+    with pytest.raises(pyesdb.ConflictError, match="exists"):
+        worker.forget("customers", store_id="t-a", confirm=lambda _: local.db.recover_store("t-a"))
+    assert list_customers(local, "t-a") == ["ada"]
+
+
+def test_the_commands_name_the_leftovers_and_forget_asks(
+    local: Harness, command: Command, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def decline(*_: object, **__: object) -> None:
+        raise click.Abort
+
+    worker = start(local, "t-purged", "t-trash", "t-stays", way="manual")
+    for way in "purged", "trash":
+        leave(local, f"t-{way}", way)
+    for options in ("--status", "--json"), ("--rebuild", "customers"):
+        result = command(worker, *options)
+        assert result.code == 0
+        assert "(purged): t-purged. --forget customers deletes them." in result.err
+        assert "(in the trash): t-trash. If a store will not return" in result.err
+    with monkeypatch.context() as patch:
+        patch.setattr(show, "confirm", decline)
+        assert command(worker, "--forget", "customers").code != 0
+    assert list_customers(local, "t-purged") == ["ada"]
+    result = command(worker, "--forget", "customers", "--yes")
+    assert (result.code, list_customers(local, "t-purged")) == (0, [])
+    assert ("for 1 store: t-purged" in result.out, "t-trash" in result.err) == (True, True)
+
+
+def test_a_refused_forget_fails_the_command(local: Harness, command: Command) -> None:
+    worker = start(local, "t-a")
+    execute(local, NOTES)
+    execute(local, "INSERT INTO notes VALUES ('t-a', 'ada')")
+    local.db.remove_store("t-a", purge=True)
+    result = command(worker, "--forget", "customers", "--yes")
+    assert (result.code != 0, "table notes" in result.err) == (True, True)

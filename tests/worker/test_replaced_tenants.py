@@ -1,0 +1,78 @@
+"""A worker rebuilds the rows of a store that was set back on purpose, and of no other store."""
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import pyesdb
+from tests.support.worker.harness import Harness, result_of
+from tests.support.worker.tenants import join, list_customers, new_worker, work
+
+
+def start(rig: Harness, way: str = "owns") -> tuple[Any, Path]:
+    """Return a worker that has projected Ada and Bob, and a backup that has only Ada."""
+    backup = rig.folder / "early.backup"
+    join(rig, "t-a", "ada")
+    rig.db.backup_store("t-a", backup)
+    join(rig, "t-a", "bob")
+    return work(new_worker(rig, way)), backup
+
+
+def assert_waits(rig: Harness, worker: Any) -> None:
+    with pytest.raises(pyesdb.HistoryChanged):
+        work(worker)
+    assert [entry.loss for entry in worker.behind("customers")] == ["history"]
+    assert list_customers(rig, "t-a") == ["ada", "bob"]
+
+
+def test_a_running_worker_sets_the_rows_back_and_forward(rig: Harness) -> None:
+    worker, early = start(rig)
+    late = rig.folder / "late.backup"
+    rig.db.backup_store("t-a", late)
+    with rig.running(worker):
+        rig.db.restore_backup(early, replace=True)
+        join(rig, "t-a", "cy")
+        rig.until(lambda: list_customers(rig, "t-a") == ["ada", "cy"])
+        rig.db.restore_backup(late, replace=True)
+        rig.until(lambda: list_customers(rig, "t-a") == ["ada", "bob"])
+        rig.until(lambda: not worker.status().losses)
+    assert result_of(worker.behind("customers")) == []
+
+
+def test_a_starting_worker_follows_several_replacements(rig: Harness) -> None:
+    worker, backup = start(rig)
+    for _ in range(2):
+        rig.db.restore_backup(backup, replace=True)
+    assert result_of(work(worker).check("customers"))
+    assert list_customers(rig, "t-a") == ["ada"]
+
+
+@pytest.mark.parametrize("way", ["reset", "manual"])
+def test_other_projections_wait_for_an_operator(local: Harness, way: str) -> None:
+    worker, backup = start(local, way)
+    local.db.restore_backup(backup, replace=True)
+    assert_waits(local, worker)
+
+
+@pytest.mark.parametrize("steps", ["restore", "restore replace", "replace restore"])
+def test_a_plain_restore_waits_for_an_operator(local: Harness, steps: str) -> None:
+    worker, backup = start(local)
+    for step in steps.split():
+        if step == "restore":
+            local.db.remove_store("t-a")
+        local.db.restore_backup(backup, replace=step == "replace")
+    assert_waits(local, worker)
+
+
+def test_a_replay_that_lacks_scavenged_events_waits_for_an_operator(local: Harness) -> None:
+    worker, _ = start(local)
+    local.db.store("t-a").delete_stream("ada")
+    local.db.store("t-a").scavenge()
+    local.db.backup_store("t-a", backup := local.folder / "scavenged.backup")
+    join(local, "t-a", "cy")
+    work(worker)
+    local.db.restore_backup(backup, replace=True)
+    with pytest.raises(pyesdb.HistoryChanged):
+        work(worker)
+    assert list_customers(local, "t-a") == ["ada", "bob", "cy"]
