@@ -14,9 +14,11 @@ from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.lifecycle import stores
 from pyesdb.engine.sqlite import cipher
 from pyesdb.model.calls import administration as a
+from tests.support.cli.fixtures import run_here
 from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.placement import having, hosts
 from tests.support.cluster.restored_store import shop
+from tests.support.cluster.served import Served
 from tests.support.server.repeated_requests import Killed, answer, carrying_out
 from tests.support.shipping import after_each_call
 from tests.support.waiting import equals, until
@@ -54,6 +56,19 @@ def test_a_node_without_a_replica_replaces_a_store(nodes: Nodes, tmp_path: Path)
     assert count_events(nodes) == 1
     host._backend.administer(a.RecoverStore("shop", "undone"))
     assert count_events(nodes, "undone") == 2
+
+
+@pytest.mark.long
+def test_the_command_works_through_every_node(served: Served, tmp_path: Path) -> None:
+    prepare(served.nodes, backup := tmp_path / "backup")
+    for number in range(len(served.nodes.names)):
+        command = "store", "restore", str(backup), "--replace", "--url", served.url(number)
+        answer = run_here(*command, "--dry-run", "--json")
+        assert [plan["undone"] for plan in answer.documents] == [1], answer
+        answer = run_here(*command)
+        assert answer.code == 0, answer
+        with pyesdb.open(served.url(number), timeout=60) as db:
+            assert db.store("shop").append("s", NewEvent("E")).version == 1
 
 
 def test_a_request_that_is_resumed_after_the_removal_creates_the_store(
