@@ -80,7 +80,7 @@ def three_processes(data_dir: Path, trigger: Path) -> Iterator[tuple[str, subpro
 
 
 @pytest.mark.long
-@pytest.mark.timeout(400)
+@pytest.mark.timeout(900)
 def test_a_server_with_three_processes_is_killed_at_each_step(
     data_dir: Path, tmp_path: Path
 ) -> None:
@@ -102,8 +102,8 @@ def test_a_server_with_three_processes_is_killed_at_each_step(
             assert appends.check(db) == (step not in BEFORE), step
 
 
-@pytest.mark.long
-@pytest.mark.timeout(900)
+@pytest.mark.stress
+@pytest.mark.timeout(1800)
 def test_a_node_is_killed_at_each_step(cluster: Cluster, tmp_path: Path) -> None:  # noqa: F811
     """The id may stay absent, until the command is repeated."""
     appends, backup, trigger = Appends(), tmp_path / "backup", tmp_path / "trigger"

@@ -31,6 +31,11 @@ _MEASURED = re.compile(
     r'"(pid|calls|trash_until|lag_s|file_bytes|figures|machine|created)":([\d.e-]+|null|\{.*?\})'
 )
 _HEADERS = "content-type", "etag", "cache-control", "allow", "www-authenticate"
+_ADDED_WARNING = (
+    "Store tour-restored shares events with store tour, and keeps them. If that copy must go too, "
+    "run `pyesdb store remove tour-restored --purge`."
+)
+"""Releases up to 0.5.0 do not name the copies of a scavenged store."""
 
 
 def masked(text: str) -> str:
@@ -123,6 +128,9 @@ def run_reference(document: Any, port: int, token: str) -> dict[str, Any]:
     scavenges = [summaries[name]["body"] for name in ("scavenge_store", "scavenge_store again")]
     for body in *scavenges, *summaries["list_trash"]["body"]["stores"]:
         body["bytes"] = type(body["bytes"])  # the size of a file depends on its format
+    for body in scavenges:
+        if _ADDED_WARNING in body.get("warnings", ()):
+            body["warnings"].remove(_ADDED_WARNING)
     return summaries
 
 
