@@ -33,3 +33,12 @@ def test_only_a_restore_under_a_used_id_names_the_rebuild(shell: Shell, backup: 
     assert rebuild in shell("store", "restore", backup, "--replace").out
     shell("store", "remove", "acme")
     assert rebuild in shell("store", "restore", backup).out
+
+
+@pytest.mark.usefixtures("backup")
+def test_only_a_purge_names_the_command_that_deletes_the_rows(shell: Shell) -> None:
+    forget = "--forget NAME`"
+    assert forget not in shell("store", "remove", "acme").out
+    assert forget not in shell("store", "erase", "acme", "--keep-backups").out
+    shell("store", "create", "acme")
+    assert forget in shell("store", "remove", "acme", "--purge").out
