@@ -106,6 +106,15 @@ def test_a_first_rebuild_by_hand_stops_the_old_name_with_owns(
     assert lite.status(old).loss == loss
 
 
+def test_going_back_to_the_old_name_stops_the_new_one(lite: Kit) -> None:
+    old, new = rename(lite)
+    lite.rebuild(old)
+    place(lite, old, store_ids="s")
+    with pytest.raises(pyesdb.ConflictError, match="'old' has replaced its rows"):
+        work(lite, new)
+    assert lite.rows("SELECT n FROM totals") == [(4,)]
+
+
 def test_the_old_name_does_not_take_a_new_store_from_the_new_name(lite: Kit) -> None:
     old, new = declare_totals(lite, "old"), declare_totals(lite, "new")
     create(lite, TOTALS)

@@ -45,7 +45,7 @@ class RebuildGuard(ABC):
         self._writes: set[Write] = set()
         """The tables that the replay has written."""
         self._rivals: dict[str, CheckpointRow] = {}
-        """Before a store's first batch: the projections of other workers with a common type."""
+        """With `_may_take_over`: the projections of other workers that have a common type."""
         self._affected = set[str]() if options.atomic else {self._name}
         """The projections whose running workers must read their checkpoints again."""
         self._warnings: list[str] = []
@@ -67,11 +67,15 @@ class RebuildGuard(ABC):
         return self._listings.get(self._name, Listing())
 
     @property
-    def _is_first_build(self) -> bool:
-        """Whether the rows may be those of an earlier name. A `reset` may divide a table."""
-        is_new = self._previous is None or not self._previous.position
-        is_certain = self._is_unattended or bool(self._declared.ownership.owned)
-        return is_new and is_certain and self.operation == "rebuild"
+    def _may_take_over(self) -> bool:
+        """Whether the rows may be those of another name: before a first batch, or after a stop."""
+        previous = self._previous
+        if self.operation != "rebuild":
+            return False
+        if self._declared.ownership.owned:
+            return previous is None or not previous.position or bool(previous.successor)
+        # an operator may rebuild projections whose hooks divide a table
+        return self._is_unattended and previous is not None and previous.is_new
 
     def _open_checkpoint(self, name: str) -> Checkpoint:
         return Checkpoint(self._model, name, self._store_id, REBUILD_PREFIX + self._name)
@@ -85,7 +89,7 @@ class RebuildGuard(ABC):
         """Call this with the locked checkpoint, before it is changed. Raises RebuildRefused."""
         self._previous = previous
         self._listings = await self._marker.read()
-        if self._is_first_build:
+        if self._may_take_over:
             await self._lock_rivals()
 
     async def _lock_rivals(self) -> None:
@@ -147,7 +151,7 @@ class RebuildGuard(ABC):
     async def _check_shared(self, table: str, replayed: RowChanges) -> None:
         """Check a table whose rows were removed and written again, for its other writers."""
         others = self._find_listers(table) - {self._name}
-        if self._is_first_build and table in self._changes.deleted and not others & self._peers:
+        if self._may_take_over and table in self._changes.deleted and not others & self._peers:
             has_shrunk = self._changes.growth[table] + replayed.growth[table] < 0
             replaced = others if has_shrunk else others & self._rivals.keys()
             for name in sorted(replaced):

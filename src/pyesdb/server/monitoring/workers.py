@@ -214,7 +214,7 @@ class WorkerView:
             matches = troubled
         elif request.show == "attention":
             matches = list(filter(self._needs_attention, matches))
-        elif request.show == "outdated" and not request.knows_incomplete:
+        elif request.show == "outdated" and not for_console:
             matches = [item for item in matches if item.state in ("outdated", "incomplete")]
         elif request.show != "all":
             matches = [item for item in matches if item.state == request.show]
