@@ -14,6 +14,7 @@ from pyesdb.worker import Worker
 
 _WAIT_S = float(os.environ["JOURNEY_WAIT_S"])
 _POSTGRES = os.environ.get(ledger.POSTGRES)
+_REMOVAL = os.environ.get(ledger.REMOVAL)
 _COUNT = ledger.COUNT if _POSTGRES else ledger.COUNT.replace("%s", "?")
 _consumed, _projected = ledger.open_marks(ledger.CONSUMER), ledger.open_marks(ledger.PROJECTION)
 
@@ -45,9 +46,22 @@ def create_table(tx: Any) -> None:
 @orders.on(*TYPES)
 def count(tx: Any, event: RecordedEvent) -> None:
     """Count the events of each order."""
-    tx.execute(_COUNT, (event.stream,))
+    if _REMOVAL:
+        tx.execute(ledger.COUNT_WITH_TENANT, (event.stream, event.store))
+    else:
+        tx.execute(_COUNT, (event.stream,))
     os.write(_projected, ledger.mark(event.stream, event.version))
 
+
+def delete_orders(tx: Any, tenant: str) -> None:
+    """Delete a tenant's rows."""
+    tx.execute("DELETE FROM orders WHERE tenant = %s", (tenant,))
+
+
+if _REMOVAL == "owns":
+    orders.owns("orders", store="tenant")
+elif _REMOVAL == "reset":
+    orders.reset(delete_orders)
 
 if _POSTGRES:
     from psycopg_pool import ConnectionPool
