@@ -11,6 +11,7 @@ import pyesdb
 from pyesdb import Decider, EventTypes
 from pyesdb.api.decisions import Deadline
 from pyesdb.api.requests import record_snapshot
+from tests.support.contract.tools import new_events, one
 
 folded: list[int] = []
 
@@ -155,20 +156,21 @@ def test_a_decision_that_refills_a_deleted_stream_does_not_restore_its_state(
         assert (len(own_store.list_snapshots()), handle(0)) == (1, appended)
 
 
+@pytest.mark.parametrize("interval", [1, 2], ids=["due", "not due"])
 def test_the_state_survives_the_removal_of_a_long_loads_snapshot(
-    own_store: Any, rival: Any
+    own_store: Any, rival: Any, interval: int
 ) -> None:
     counter = Decider(initial=int, evolve=lambda state, _: state + 1)
-    own_store.append("s", [pyesdb.NewEvent("E") for _ in range(3)])
+    own_store.append("s", new_events(5))
 
     def decide(_: int) -> pyesdb.NewEvent:
         (snapshot,) = rival.list_snapshots()
         rival.delete_snapshot(snapshot.source, "s")
-        rival.set_stream_metadata("s", max_count=3)
+        rival.set_stream_metadata("s", max_count=5)
         return pyesdb.NewEvent("E")
 
-    own_store.handle(counter, "s", decide, snapshot_every=1)
-    assert own_store.handle(counter, "s", lambda _: [], snapshot_every=1).state == 4
+    own_store.handle(counter, "s", decide, snapshot_every=interval)
+    assert own_store.state(counter, "s").state == 6
 
 
 @pytest.mark.parametrize("change", ["snapshots deleted", "stream recovered"])
@@ -197,7 +199,7 @@ def test_a_refused_long_load_does_not_put_the_oldest_event_at_risk(
 
 @pytest.mark.parametrize("limit", ["max_count", "max_age"])
 @pytest.mark.parametrize("owner", ["store", "stream"])
-def test_a_retention_limit_does_not_waste_a_long_load(
+def test_a_retention_limit_postpones_the_snapshot_of_a_long_load(
     db: Any, ledger: Any, owner: str, limit: str
 ) -> None:
     if owner == "store":
@@ -206,7 +208,90 @@ def test_a_retention_limit_does_not_waste_a_long_load(
         ledger.set_stream_metadata("ledger", **{limit: 3600})
     with pytest.raises(ZeroDivisionError):
         book(ledger, lambda _: 1 / 0)
-    assert book(ledger) == (101, 1)
+    assert ledger.list_snapshots() == []
+    assert [book(ledger)[0], book(ledger)] == [101, (102, 1)]
+
+
+COUNTER = Decider(initial=int, evolve=lambda state, _: state + 1, complete=True)
+
+
+def delete_snapshots(store: Any) -> None:
+    for source in {snapshot.source for snapshot in store.list_snapshots()}:
+        store.delete_snapshot(source, "s")
+
+
+def test_a_refused_long_load_does_not_postpone_the_snapshot_of_a_capped_stream(
+    own_store: Any, rival: Any
+) -> None:
+    """After a snapshot of that load, none would be due for the append that hides an event."""
+    own_store.append("s", new_events(5))
+    own_store.set_stream_metadata("s", max_count=5)
+    with pytest.raises(ZeroDivisionError):
+        own_store.handle(COUNTER, "s", lambda _: 1 / 0, snapshot_every=2)
+    own_store.handle(COUNTER, "s", lambda _: delete_snapshots(rival) or one(), snapshot_every=2)
+    assert own_store.state(COUNTER, "s").state == 6
+
+
+def test_a_snapshot_that_is_lost_during_a_decision_is_folded_again(
+    own_store: Any, rival: Any
+) -> None:
+    own_store.handle(COUNTER, "s", lambda _: new_events(3), snapshot_every=1)
+    own_store.set_stream_metadata("s", max_count=3)
+    own_store.handle(COUNTER, "s", lambda _: delete_snapshots(rival) or one(), snapshot_every=1)
+    assert own_store.state(COUNTER, "s").state == 4
+
+
+def test_a_refill_does_not_restore_the_snapshot_of_a_deleted_stream_on_an_older_machine(
+    own_store: Any, rival: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("pyesdb.engine.machine.snapshots._precedes_deletion", lambda *_: False)
+    own_store.handle(COUNTER, "s", lambda _: new_events(2), snapshot_every=1)
+    own_store.set_stream_metadata("s", max_count=3)
+
+    def decide(_: int) -> list[pyesdb.NewEvent]:
+        rival.delete_stream("s")
+        return new_events(3)
+
+    own_store.handle(COUNTER, "s", decide, snapshot_every=1)
+    assert own_store.list_snapshots() == []
+
+
+@pytest.mark.parametrize("changes_state", [False, True])
+def test_a_snapshot_covers_the_events_that_are_scavenged_after_a_load_of_several_pages(
+    own_store: Any, rival: Any, changes_state: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("pyesdb.deciders.state_changes._skips", {})
+    counter = Decider(initial=lambda: [0], evolve=lambda state, _: [state[0] + 1], complete=True)
+    own_store.append("s", new_events(1100))
+
+    def decide(state: list[int]) -> pyesdb.NewEvent:
+        state[0] += changes_state
+        rival.truncate_stream("s", before_version=5)
+        assert rival.scavenge().events == 5
+        return one()
+
+    assert own_store.handle(counter, "s", decide, snapshot_every=1000).state == [1101]
+    assert own_store.state(counter, "s").state == [1101]
+
+
+def test_a_snapshot_that_is_deleted_during_a_long_load_is_not_used_for_the_next_one(
+    own_store: Any, rival: Any
+) -> None:
+    deletions: list[Any] = []
+
+    def add(state: int, _: Any) -> int:
+        if deletions:
+            delete_snapshots(deletions.pop())
+        return state + 1
+
+    counter = Decider(initial=int, evolve=add, version=1)
+    own_store.handle(counter, "s", lambda _: one(), snapshot_every=1)
+    [snapshot] = own_store.list_snapshots()
+    own_store.append("s", new_events(6))
+    own_store.record_snapshot(snapshot.source, "s", 1, {"kind": "int", "state": 77})
+    deletions.append(rival)
+    own_store.handle(counter, "s", lambda _: one(), snapshot_every=1)
+    assert own_store.state(counter, "s").state == 8
 
 
 def test_a_snapshot_that_is_deleted_during_the_decision_is_not_used_for_the_next_one(

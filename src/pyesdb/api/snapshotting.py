@@ -23,7 +23,7 @@ from pyesdb.model.calls.outcomes import Done
 from pyesdb.model.calls.queries import Head
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.events import RecordedEvent
-from pyesdb.model.results import Snapshot, build_snapshot
+from pyesdb.model.results import Snapshot, StreamInfo, build_snapshot
 from pyesdb.model.selectors import select
 from pyesdb.model.states import StreamVersion
 from pyesdb.runtime.concurrency.blocking import result_of
@@ -58,11 +58,22 @@ class SnapshotWriter(Generic[S]):
             info = await result_of(self._store.stream_info(self._stream))
             if info.first_version > version:
                 return  # the stream may have been deleted, and its next events begin a new state
+            if await self._has_retention_limit(info):
+                # A later call could lose this snapshot during its decision, and store no other.
+                # Its append would then hide events that nothing covers.
+                return
+            if fold.snapshot is not None and await self._read_base(fold) is None:
+                return  # a deleted snapshot must not live on in a new one
             fold.visible_from = info.first_version
             self._had_long_load = True
             await self._submit(fold, version)
         except Exception as error:  # noqa: BLE001  (the decision needs no snapshot)
             logger.warning("No snapshot was stored after a long load: %s", _without_name(error))
+
+    async def _has_retention_limit(self, info: StreamInfo) -> bool:
+        config = (await result_of(self._store.info())).config
+        limits = info.max_count, info.max_age, config.max_count, config.max_age
+        return any(limit is not None for limit in limits)
 
     async def record_append(
         self, fold: Fold[S], loaded_version: StreamVersion, result: Result
@@ -160,12 +171,14 @@ class SnapshotWriter(Generic[S]):
             return None
 
     async def _is_deleted(self, fold: Fold[S], loaded_version: int) -> bool:
-        """True if the stream was deleted since the load."""
+        """True if the stream may have been deleted since the load. The fold has no stored base."""
         if not fold.has_old_events:
             return False
         info = await result_of(self._store.stream_info(self._stream))
         if info.first_version <= loaded_version:
             return False
+        if fold.snapshot is not None:  # a deletion drops snapshots, and retention does not
+            return True
         config = (await result_of(self._store.info())).config
         max_count = config.max_count if info.max_count is None else info.max_count
         return max_count is None or info.count < max_count  # otherwise retention hid the events

@@ -1,6 +1,8 @@
 """Folds a snapshot and the events after it into a decider's state."""
 
 import logging
+from contextlib import suppress
+from copy import copy
 from typing import Generic, TypeVar
 
 from pyesdb.deciders.decider import Decider
@@ -33,6 +35,8 @@ class Fold(Generic[S]):
         """The types of the events that this fold has read."""
         self._loaded: list[RecordedEvent] | None = []
         """The loaded events, for `replay`. None if they were not a single page of a stream."""
+        self._encoded_state: bytes | None = None
+        """The loaded state, for a `replay` without those events."""
         self._stored: list[RecordedEvent] = []
         self.visible_from: int | None = None
         """The stream's first visible version at the load, if the server has reported it."""
@@ -56,7 +60,7 @@ class Fold(Generic[S]):
         if not codec.fits(snapshot):  # another process has just replaced the usable snapshot
             return False
         try:
-            self.state = codec.state(snapshot)
+            self.state = codec.decode(snapshot.data)
         except RequestError as error:
             logger.warning("A snapshot of %r is ignored: %s", snapshot.source, error)
             return False
@@ -80,17 +84,26 @@ class Fold(Generic[S]):
             raise RequestError("The state's snapshot can no longer be read.")
         return fold
 
+    def prepare_replay(self) -> None:
+        """Encode the loaded state if its events were not kept: a scavenge may remove them."""
+        if self._loaded is None and self._codec is not None:
+            with suppress(Exception):  # this is logged when a snapshot is due
+                self._encoded_state = self._codec.encode(self.state)
+
     def replay(self) -> "Fold[S] | None":
-        """Fold the same snapshot and events into a new state. None if the events were not kept."""
-        if self._loaded is None:
+        """Return this fold with a new state. None if neither its events nor its state were kept."""
+        fold = copy(self)
+        if self._loaded is not None:
+            loaded = self.restart(self.snapshot)
+            loaded.add_page(self._loaded)
+            fold.state = loaded.state
+        elif self._encoded_state is not None and self._codec is not None:
+            fold.state = self._codec.decode(self._encoded_state)
+        else:
             return None
-        fold = self.restart(self.snapshot)
-        fold.add_page(self._loaded)
+        fold._stored = []
         for event in self._stored:
             fold.add_stored(event)
-        fold.seen_types |= self.seen_types
-        fold.loaded_at = self.loaded_at
-        fold.visible_from = self.visible_from
         return fold
 
     def find_substitute(self, snapshots: list[Snapshot], first: int) -> str | None:

@@ -129,7 +129,7 @@ class SnapshotCodec(Generic[S]):
             )
         data: dict[str, object] = {"kind": kind, "state": state}
         encoded = encoding.encode(data, "the state")
-        copy = self._decode_state(encoded)
+        copy = self.decode(encoded)
         if copy != state and not _has_same_encoding(copy, state, encoded):
             raise RequestError(
                 f"A state of {name_of(type(state))} changes when it is read from a snapshot "
@@ -138,11 +138,12 @@ class SnapshotCodec(Generic[S]):
             )
         return data
 
-    def state(self, snapshot: Snapshot) -> S:
-        """Decode a snapshot's state. Raises RequestError if the data does not fit this decider."""
-        return self._decode_state(snapshot.data)
+    def encode(self, state: S) -> bytes:
+        """Like `data`, but return bytes, which share nothing with the state."""
+        return encoding.encode(self.data(state), "the state")
 
-    def _decode_state(self, data: bytes) -> S:
+    def decode(self, data: bytes) -> S:
+        """Decode a snapshot's data. Raises RequestError if it does not fit this decider."""
         try:
             stored = msgspec.json.decode(data, type=SnapshotData)
             return encoding.decode_as(bytes(stored.state), self._kinds[stored.kind], "the state")
