@@ -344,3 +344,14 @@ def test_stores_that_are_replaced_during_a_status_are_no_problem(
     state = admin.describe("shop")
     assert [store for store in state.stores if not store.ok] == []
     assert [node.problem for node in state.nodes] == ["", "", ""]
+
+
+@pytest.mark.slow
+def test_a_store_that_stays_keeps_its_problem(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    nodes.databases[0].create_store("shop").append("s", NewEvent("E"))
+    admin = of(nodes)
+    list_replicas = admin._list_replicas
+    monkeypatch.setattr(admin, "_list_replicas", lambda *args: {**list_replicas(*args), "b": []})
+    assert [store.ok for store in admin.describe("shop").stores] == [False]
