@@ -193,3 +193,15 @@ def test_a_repeat_with_other_options_says_that_it_changes_nothing(
     (warning,) = load(table, **first | options).warnings
     assert difference in warning
     assert "To begin again" in warning
+
+
+def test_files_of_one_day_may_each_count_their_rows(load: Load) -> None:
+    load(rows("time", 1, 3))
+    assert load(rows("time", 1, 3, data=0)).events == 3
+
+
+def test_a_complete_dump_whose_values_are_read_differently_is_refused(load: Load) -> None:
+    table = rows("time", 1, 1) + rows("time", 2, 3, time="2021-03-05T12:00:00Z")
+    load(table)
+    with pytest.raises(SourceConflict, match="the options differ"):
+        load([row | {"data": str(row["data"])} for row in table])

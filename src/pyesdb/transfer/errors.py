@@ -41,7 +41,7 @@ class InvalidExport(pyesdb.Fault, pyesdb.RequestError):
             text, remedy = to_message(self), f" {before} stored now, so remove this store"
         if to_message(self).get("falling_version"):
             text = to_message(self)
-            remedy = f" {before} stored now, so a sorted file needs a new store"
+            remedy = f"; {before} stored now, so a sorted file needs a new store"
         self.args = (text + remedy + ".",)
 
 

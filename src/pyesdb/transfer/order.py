@@ -213,8 +213,9 @@ def _falling_version_error(problem: str, column: str, order: str) -> pyesdb.Inva
     remedy = (
         f"If the file is in its true order, add --ignore-column {column} "
         f"(ignore_columns=[{column!r}]): versions also fall if they number a schema, or if streams "
-        f"were renamed or joined. Otherwise sort the events, in SQL with ORDER BY {order}"
+        "were renamed or joined. "
     )
+    sorting = f"Otherwise sort the events, in SQL with ORDER BY {order}"
     return pyesdb.InvalidEvent(
-        f"{problem}. " + named("has_remedy", remedy) + named("falling_version", ".")
+        f"{problem}. " + named("has_remedy", remedy) + named("falling_version", sorting)
     )

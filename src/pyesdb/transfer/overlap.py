@@ -26,7 +26,7 @@ from pyesdb.transfer.matching import (
 )
 from pyesdb.transfer.table_progress import TableProgress
 
-_CHUNK_ROWS = 5_000
+_CHUNK_ROWS = 2_000
 _CHUNK_BYTES = 4 << 20
 _DISTINCT_ROWS = 10
 _EQUAL_ROWS = 1_000
@@ -39,6 +39,10 @@ _UNPROVEN_WARNING = (
 _LATE_PROOF_WARNING = (
     "The file begins before the rows that were imported earlier, so its first rows now follow "
     "those. To get the table's order, import a complete dump into a new store."
+)
+_REMEDY = (
+    "Correct the file, or import a complete dump into a new store. If it is another table, give it "
+    "its own `source_id` (--source)."
 )
 
 Events = dict[int, pyesdb.RecordedEvent]
@@ -180,10 +184,24 @@ class Overlap:
         has_end = any(self._imported.ends_with(record.row) for record, _ in searches)
         if is_identifiable(first.row):
             has_own_id = first.row.own_id and bool(equal)
+            if not equal and self._may_restart_numbers(searches, has_lost):
+                return False
             return has_end or is_no_chance or has_own_id or first.position in equal
         positions = [event.position for event in equal.values()]
         is_complete = all(r.position in equal or has_lost(r.stream) for r, _ in searches)
         return (has_end or is_no_chance) and is_complete and positions == sorted(positions)
+
+    def _may_restart_numbers(
+        self, searches: list[tuple[FileEvent, int]], has_lost: Callable[[str], bool]
+    ) -> bool:
+        """True if each file may count its own rows, and the times are too coarse to tell."""
+        first = searches[0][0]
+        if first.row.own_id or _get_position(first) > self._imported.first:
+            return False
+        ends = [record for record, _ in searches if self._imported.ends_with(record.row)]
+        return all(
+            r.row.event.time == first.row.event.time and not has_lost(r.stream) for r in ends
+        )
 
     def _check_new_source(self, first: FileEvent, equal: Events) -> None:
         if self._has_new_rows:
@@ -233,7 +251,7 @@ class Overlap:
             f"The file repeats rows of an earlier import, but its event {record.position} "
             f"({record.row.event.type!r} of {record.stream!r}) {problem}. A row was changed or "
             f"committed late, or the query or the options differ. {state} stored. "
-            + named("has_remedy", "Correct the file, or import a complete dump into a new store."),
+            + named("has_remedy", _REMEDY),
             source=self._source,
             position=record.position,
         )
