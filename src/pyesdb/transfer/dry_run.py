@@ -7,8 +7,7 @@ from itertools import islice
 from typing import Any, NamedTuple, cast
 
 import pyesdb
-from pyesdb.model.events import raw_metadata
-from pyesdb.transfer.export_format import EVENTS, is_json
+from pyesdb.transfer.export_format import EVENTS, get_raw_metadata, is_json
 from pyesdb.transfer.results import PreviewedEvent
 
 PREVIEW_EVENTS = 5
@@ -89,6 +88,6 @@ class DryStore:
             created=part.created and part.created.astimezone(UTC),
             content_type=event.content_type,
             tags=event.tags,
-            metadata=raw_metadata(event).decode() or "{}",
+            metadata=get_raw_metadata(event).decode() or "{}",
             data=data.decode(errors="replace"),
         )

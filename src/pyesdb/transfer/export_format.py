@@ -145,6 +145,11 @@ def _get_metadata(event: pyesdb.RecordedEvent) -> JsonDict:
     return decode_metadata(stored) if stored else {}
 
 
+def get_raw_metadata(event: pyesdb.NewEvent | pyesdb.RecordedEvent) -> bytes:
+    """Return the metadata as JSON, with all its digits, or b"" if there is none."""
+    return event._record[5] if isinstance(event, pyesdb.NewEvent) else event._metadata
+
+
 def can_embed_as_json(data: bytes, content_type: str) -> bool:
     """True if the data is JSON that fits into a line unchanged: no line breaks or outer spaces."""
     if not content_type.startswith(JSON) or b"\n" in data or b"\r" in data:

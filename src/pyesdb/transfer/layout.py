@@ -13,7 +13,6 @@ from zoneinfo import ZoneInfo
 import msgspec
 
 import pyesdb
-from pyesdb.model.events import raw_metadata
 from pyesdb.model.names import check_store_id, is_store_id_prefix
 from pyesdb.transfer import export_format
 from pyesdb.transfer.cells import (
@@ -26,6 +25,7 @@ from pyesdb.transfer.cells import (
     parse_time,
 )
 from pyesdb.transfer.escapes import unescape
+from pyesdb.transfer.export_format import get_raw_metadata
 
 Columns = Mapping[str, str | Sequence[str]]
 FIELDS = export_format.Line.__struct_fields__
@@ -246,7 +246,7 @@ def _unwrap_data(fields: dict[str, Any]) -> None:
 
 
 def _add_columns(event: pyesdb.NewEvent, rewritten: Rewritten) -> pyesdb.NewEvent:
-    metadata = export_format.decode_metadata(raw_metadata(event) or b"{}")
+    metadata = export_format.decode_metadata(get_raw_metadata(event) or b"{}")
     for name, raw in rewritten.metadata.items():
         value = _decode_exactly(raw)
         if metadata.setdefault(name, value) not in (value, _to_text(raw)):

@@ -5,12 +5,11 @@ from collections.abc import Hashable, Iterable, Mapping
 from typing import NamedTuple
 
 import pyesdb
-from pyesdb.model.events import raw_metadata
 from pyesdb.model.formats.encoding import is_object
 from pyesdb.transfer.cells import Row
 from pyesdb.transfer.created import ADJUSTMENT_MAX
 from pyesdb.transfer.csv_and_json import normalise_json
-from pyesdb.transfer.export_format import EVENTS
+from pyesdb.transfer.export_format import EVENTS, get_raw_metadata
 from pyesdb.transfer.sources import read_visible
 
 _CURSORS_MAX = 65_536
@@ -106,7 +105,7 @@ def _list_event_keys(event: pyesdb.RecordedEvent) -> list[Hashable]:
 
 
 def _to_content(event: pyesdb.NewEvent | pyesdb.RecordedEvent) -> Hashable:
-    metadata = normalise_json(raw_metadata(event))
+    metadata = normalise_json(get_raw_metadata(event))
     return event.type, event.content_type, event.tags, normalise_json(event.data), metadata
 
 

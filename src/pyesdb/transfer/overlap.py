@@ -13,7 +13,6 @@ from itertools import islice
 
 import pyesdb
 from pyesdb.model.error_text import named
-from pyesdb.model.wording import plural
 from pyesdb.transfer.cells import Row
 from pyesdb.transfer.engine import has_lost_events
 from pyesdb.transfer.errors import InvalidExport, SourceConflict
@@ -266,8 +265,9 @@ class Overlap:
         """Return each warning once."""
         warnings = list(dict.fromkeys(self._warnings))
         if self._lost:
+            rows = "1 row" if self._lost == 1 else f"{self._lost:,} rows"
             warnings.append(
-                f"The import has left out {plural(self._lost, 'row')} of streams that were deleted "
+                f"The import has left out {rows} of streams that were deleted "
                 "or truncated since an earlier import. To store such rows again, import a file "
                 "with only these rows under its own `source_id` (--source)."
             )

@@ -4,7 +4,6 @@ from collections.abc import Iterator
 from functools import lru_cache
 
 import pyesdb
-from pyesdb.model.wording import plural
 from pyesdb.transfer.export_format import EVENTS
 from pyesdb.transfer.sources import SourceEvent, read_visible
 
@@ -63,8 +62,9 @@ class SharedHistory:
         remedy = "To store them again, give this transfer its own `source_id` (--source)."
         if self._restores_lost:
             remedy = "Their streams are tombstoned, so they cannot return."
+        events = "1 event" if self._left_out == 1 else f"{self._left_out:,} events"
         problem = (
-            f"The transfer has left out {plural(self._left_out, 'event')} that the target once "
+            f"The transfer has left out {events} that the target once "
             "had, but has deleted, truncated or expired since."
         )
         return (f"{problem} {remedy}",)
