@@ -235,3 +235,23 @@ def test_a_check_works_beside_a_running_projector(kit: Kit) -> None:
             projection.wait_for(kit.store, kit.target, count, timeout=60)
             result = check(kit, declare_orders(kit))
             assert (result.ok, result.rows) == (True, count)
+
+
+def test_a_balance_near_zero_has_an_absolute_tolerance(lite: Kit) -> None:
+    create(lite, "CREATE TABLE orders (shop PRIMARY KEY, balance REAL)")
+    projection = declare(lite, "REPLACE INTO orders VALUES (:shop, 0.1 + 0.2 - 0.3)")
+    projection.owns("orders", store="shop")
+    place(lite, projection)
+    lite.change("UPDATE orders SET balance = 0.1 + (0.2 - 0.3)")
+    assert check(lite, projection).ok
+
+
+@on("async-alchemy-postgres-asyncpg-session")
+def test_one_connection_checks_tables_with_different_types(kit: Kit) -> None:
+    projections: list[Any] = []
+    for kind in "integer", "bigint":
+        create(kit, f"CREATE TABLE {kind}s (shop TEXT, n {kind})")
+        projections.append(declare(kit, f"INSERT INTO {kind}s VALUES (:shop, :n)", name=kind))
+        projections[-1].owns(f"{kind}s", store="shop")
+    place(kit, *projections)
+    assert all(check(kit, projection).ok for projection in projections * 2)

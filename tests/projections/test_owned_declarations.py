@@ -268,3 +268,21 @@ def test_a_handler_that_writes_an_undeclared_table_warns_once(kit: Kit, caplog: 
     place(kit, projection)
     [warning] = caplog.messages
     assert "writes table totals, which it does not declare" in warning
+
+
+def test_a_path_needs_the_value_of_the_table_in_which_it_ends(lite: Kit) -> None:
+    create(lite, ORDERS, "CREATE TABLE lines (order_id REFERENCES orders)")
+    projection = declare(lite, PLACE)
+    projection.owns("orders", store="shop", value=str.upper)
+    projection.owns("lines", store="order.shop")
+    with pytest.raises(pyesdb.RequestError, match=r"needs the same value=.*owns\('lines'"):
+        place(lite, projection)
+
+
+def test_forget_warns_if_the_declaration_finds_no_row(lite: Kit, caplog: Logs) -> None:
+    create(lite, ORDERS)
+    projection = declare(lite, PLACE)
+    projection.owns("orders", store="shop", value=str.upper)
+    place(lite, projection)
+    assert projection.forget("s", lite.target)
+    assert "has found no rows" in caplog.text

@@ -112,7 +112,7 @@ def test_a_statement_that_changes_no_row_needs_no_declaration(kit: Kit) -> None:
 
 
 def create_audit(kit: Kit) -> None:
-    log = "INSERT INTO audit VALUES (OLD.id);"
+    log = "INSERT INTO audit (id) VALUES (OLD.id);"
     trigger = "CREATE TRIGGER log AFTER DELETE ON orders FOR EACH ROW"
     create(kit, ORDERS, "CREATE TABLE audit (id TEXT)")
     if kit.schema:
@@ -369,3 +369,91 @@ def test_forget_reports_its_counts_and_the_undeclared_tables(kit: Kit, caplog: L
     report, warning = caplog.messages
     assert report.endswith("rows of store 's': 2 of orders.")
     assert "has left table totals alone" in warning
+
+
+# -- rows that the handlers do not insert
+
+
+@on("sqlite", "psycopg")
+def test_rows_that_the_handlers_only_update_are_not_deleted(kit: Kit) -> None:
+    def declare_counter(statement: str, **options: Any) -> Any:
+        projection = declare(kit, statement, **options)
+        projection.owns("totals", store="shop")
+        return projection
+
+    create(kit, ORDERS, TOTALS, "INSERT INTO totals VALUES ('s', 0)")
+    update = "UPDATE totals SET n = n + 1 WHERE shop = :shop"
+    place(kit, store_ids="s")
+    with pytest.raises(RebuildRefused, match="no handler has inserted"):
+        work(kit, declare_counter(update, auto_rebuild=True))
+    kit.catch_up(declare_counter(update))
+    assert_refused(kit, declare_counter(update), "no handler has inserted", "totals")
+    kit.rebuild(declare_counter(COUNT))
+    assert kit.rows("SELECT n FROM totals") == [(2,)]
+
+
+@DATABASES
+def test_a_table_that_a_trigger_fills_again_is_emptied(kit: Kit) -> None:
+    create_audit(kit)
+    kit.change("ALTER TABLE audit ADD shop TEXT DEFAULT 's'")
+    projection = declare(kit, PLACE)
+    projection.owns("audit", store="shop")
+    projection.owns("orders", store="shop")
+    place(kit, projection, store_ids="s")
+    assert check(kit, projection).ok
+    assert projection.forget("s", kit.target)
+    assert kit.rows("SELECT * FROM audit") == []
+
+
+def test_a_row_that_had_lost_its_parent_gives_a_warning(lite: Kit, caplog: Logs) -> None:
+    create(lite, ORDERS, LINES)
+    projection = declare_orders(lite, "INSERT INTO lines VALUES (:id, 'item')")
+    projection.owns("lines", store="order.shop")
+    place(lite, projection)
+    lite.change("DELETE FROM orders WHERE id = 's/1'")
+    for _ in range(2):
+        lite.rebuild(projection)
+    assert ["A second rebuild" in text for text in caplog.messages] == [True]
+    assert check(lite, projection).ok
+
+
+# -- only in PostgreSQL
+
+
+@on("psycopg")
+def test_a_cycle_of_immediate_keys_is_emptied(kit: Kit) -> None:
+    lines = "CREATE TABLE lines (id TEXT PRIMARY KEY REFERENCES orders)"
+    create(kit, ORDERS, lines, "ALTER TABLE orders ADD last TEXT REFERENCES lines")
+    link = "UPDATE orders SET last = id WHERE id = :id"
+    projection = declare_orders(kit, "INSERT INTO lines VALUES (:id)", link)
+    projection.owns("lines", store="id.shop")
+    place(kit, projection)
+    kit.rebuild(projection)
+    assert projection.forget("s", kit.target)
+    assert kit.rows("SELECT count(*) FROM lines") == [(2,)]
+
+
+@on("psycopg")
+def test_the_replay_may_not_truncate_an_undeclared_table(kit: Kit) -> None:
+    create(kit, ORDERS, TOTALS)
+    place(kit, declare_orders(kit))
+    assert_refused(kit, declare_orders(kit, "TRUNCATE totals"), "table totals")
+
+
+@on("psycopg")
+def test_undone_inserts_do_not_hide_the_deletion_of_another_stores_row(kit: Kit) -> None:
+    create(kit, ORDERS)
+    place(kit, declare_orders(kit))
+    undone = "SAVEPOINT a", "INSERT INTO orders VALUES ('undone', :shop, 0)", "ROLLBACK TO a"
+    careless = declare_orders(kit, *undone, "DELETE FROM orders WHERE id = 's2/1'")
+    assert_refused(kit, careless, "store's value")
+
+
+@on("psycopg-connection")
+def test_a_cascade_may_not_reach_rows_that_the_role_cannot_count(kit: Kit) -> None:
+    projection = with_note(kit, "CASCADE")
+    projection.also_writes("notes")
+    kit.change("GRANT ALL ON orders, pyesdb_checkpoint TO pg_write_all_data")
+    kit.target.execute("SET ROLE pg_write_all_data")
+    kit.target.commit()
+    assert_refused(kit, projection, "which this role cannot read", "notes")

@@ -6,6 +6,7 @@ import pytest
 
 import pyesdb
 from pyesdb.projections import RebuildRefused
+from pyesdb.projections.transactions.setups import SetupTrace
 from tests.support.projections import incidents
 from tests.support.projections.kits import Kit
 from tests.support.projections.owning import (
@@ -40,7 +41,7 @@ def test_only_a_scavenge_after_the_last_build_prevents_an_automatic_one(
         lite.catch_up(declare_orders(lite))
     erase(lite, "bob")
     if build == "first":
-        lite.catch_up(declare_orders(lite))
+        work(lite, declare_orders(lite, auto_rebuild=True))
     else:
         lite.rebuild(declare_orders(lite), atomic=build == "atomic")
     for version in 1, 2:
@@ -136,3 +137,32 @@ def test_wait_for_names_a_rebuild_that_is_due_or_unfinished(lite: Kit) -> None:
     with pytest.raises(pyesdb.Ended):
         lite.rebuild(new, atomic=False, on_progress=lambda *_: new.stop())
     assert "must reach position 4" in explain_delay(lite, new)
+
+
+def test_a_build_over_existing_rows_may_have_the_scavenged_events(lite: Kit) -> None:
+    create(lite, ORDERS)
+    lite.append("bob", 1, type="Placed")
+    place(lite, declare_orders(lite), store_ids="s")
+    erase(lite, "bob")
+    renamed = declare(lite, PLACE.replace("INSERT", "REPLACE"), name="renamed")
+    lite.catch_up(renamed)
+    [entry] = work(lite, declare_orders(lite, name="renamed", version=1, auto_rebuild=True))
+    assert "totals could fall" in entry.error
+
+
+@pytest.mark.parametrize(
+    ("statement", "is_plain"),
+    [
+        ("CREATE TABLE IF NOT EXISTS t (a); create unique index if not exists i ON t (a);", True),
+        ("\nALTER TABLE t ADD COLUMN IF NOT EXISTS b int", True),
+        ("SELECT shop FROM totals", False),
+        ("CREATE TABLE IF NOT EXISTS t (a); CALL add_tenants()", False),
+        ("CREATE OR REPLACE VIEW shop_1 AS TABLE t", False),
+        ("CREATE TABLE IF NOT EXISTS t1 PARTITION OF t FOR VALUES IN (1)", False),
+    ],
+)
+def test_only_a_setup_of_plain_definitions_may_be_skipped(statement: str, is_plain: bool) -> None:
+    trace = SetupTrace()
+    trace.add(statement)
+    trace.add("CREATE INDEX IF NOT EXISTS j ON t (a)")
+    assert trace.is_plain == is_plain

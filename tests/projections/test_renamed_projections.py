@@ -6,7 +6,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.projections import RebuildRefused
+from pyesdb.projections import Projection, RebuildRefused
 from pyesdb.worker import Worker
 from tests.support.projections.kits import Kit
 from tests.support.projections.owning import ORDERS, create, declare, on, place, work
@@ -16,8 +16,8 @@ TOTALS = "CREATE TABLE totals (shop TEXT PRIMARY KEY, n INTEGER)"
 COUNT = "INSERT INTO totals VALUES (:shop, 1) ON CONFLICT (shop) DO UPDATE SET n = totals.n + 1"
 
 
-def declare_totals(kit: Kit, name: str, way: str = "owns") -> Any:
-    projection = declare(kit, COUNT, name=name, auto_rebuild=True)
+def declare_totals(kit: Kit, name: str, way: str = "owns", version: int = 0) -> Any:
+    projection = declare(kit, COUNT, name=name, auto_rebuild=True, version=version)
     if way == "owns":
         projection.owns("totals", store="shop")
     else:
@@ -161,3 +161,33 @@ def test_the_old_name_cannot_commit_a_batch_during_the_first_build(kit: Kit) -> 
     new.reset(clear)
     assert work(kit, new) == []
     assert free[-1] == []
+
+
+@pytest.mark.parametrize("way", ["owns", "reset"])
+def test_a_higher_version_under_the_old_name_goes_back(lite: Kit, way: str) -> None:
+    _, new = rename(lite, way)
+    place(lite, new, store_ids="s s0 s2")
+    assert work(lite, declare_totals(lite, "old", way, version=1)) == []
+    assert lite.rows("SELECT n FROM totals ORDER BY shop") == [(4,), (2,), (2,)]
+    assert lite.status(new).loss == "table"
+
+
+@pytest.mark.parametrize("stock_types", [("Placed",), ("Placed", "Shipped")])
+def test_a_rename_does_not_stop_a_projection_that_divides_the_table(
+    lite: Kit, stock_types: tuple[str, ...]
+) -> None:
+    def declare_part(name: str, part: int, *types: str) -> Any:
+        projection = Projection(name, auto_rebuild=True)
+        insert = f"INSERT INTO parts VALUES (?, {part})"
+        projection.on(*types)(lambda tx, event: tx.execute(insert, [event.store]))
+        projection.reset(
+            lite.hook(f"DELETE FROM parts WHERE shop = :store AND n = {part}", "store")
+        )
+        return projection
+
+    create(lite, "CREATE TABLE parts (shop, n)")
+    sales, stock = declare_part("sales", 1, "Placed"), declare_part("stock", 2, *stock_types)
+    place(lite, sales, stock, store_ids="s")
+    assert work(lite, declare_part("revenue", 1, "Placed")) == []
+    is_distinct = len(stock_types) == 2
+    assert (lite.status(stock).loss, bool(lite.status(sales).loss)) == (None, is_distinct)

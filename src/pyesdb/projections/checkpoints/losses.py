@@ -44,8 +44,8 @@ class Losses(msgspec.Struct, frozen=True, omit_defaults=True):
     examined: str = ""
     """The head at which the store still had the last handled event; see `examined_head`."""
     lacked: int = 0
-    """How many scavenged events the build has passed. If the store has removed no more than that,
-    a rebuild cannot lower a total. Earlier releases drop this field."""
+    """How many events were gone when a build began without rows. If the store has removed no more
+    than that, a rebuild cannot lower a total. Earlier releases drop this field."""
 
     @property
     def kind(self) -> LossKind | None:
@@ -61,11 +61,12 @@ class Losses(msgspec.Struct, frozen=True, omit_defaults=True):
         allowed = (excused or 0) if after < self.start else 0
         if removed.passed > allowed and not removed.is_harmless:
             scavenged = scavenged[0] if scavenged else after + 1, upto
-        lacked = self.lacked + min(removed.passed, allowed)
         if upto >= self.start:
-            return Losses(self.tables, scavenged, refusal=self.refusal, lacked=lacked)
+            return Losses(self.tables, scavenged, refusal=self.refusal, lacked=self.lacked)
         remaining = excused and max(0, excused - removed.passed)
-        return Losses(self.tables, scavenged, self.start, remaining, self.refusal, lacked=lacked)
+        return Losses(
+            self.tables, scavenged, self.start, remaining, self.refusal, lacked=self.lacked
+        )
 
     def with_tables(self, tables: Iterable[str]) -> "Losses":
         """Add tables that were created again."""

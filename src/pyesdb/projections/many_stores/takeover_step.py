@@ -13,7 +13,7 @@ from pyesdb.projections.many_stores.turn_context import TurnContext
 from pyesdb.projections.read_models.interface import is_lock_timeout, is_retryable_conflict
 from pyesdb.projections.rebuilds.automatic import is_outdated, is_set_back
 from pyesdb.projections.transactions.checks import CheckpointChecks
-from pyesdb.projections.transactions.setups import has_written
+from pyesdb.projections.transactions.setups import SetupTrace, has_written
 from pyesdb.projections.transactions.takeover import Takeover
 
 
@@ -25,6 +25,7 @@ class TakeoverStep:
         self._store = store
         self._checks = CheckpointChecks(context.declared, store.id)
         self._setups = context.setups
+        self._trace = SetupTrace()
         self._needs_setup = False
         """Whether the open transaction must run `setup`."""
         self._may_skip_setup = False
@@ -100,6 +101,8 @@ class TakeoverStep:
         checkpoint = context.open_checkpoint(opened, store.id)
         selection = context.projection.selection
         takeover = Takeover(context.declared, selection, checkpoint, store.progress.history)
+        if not opened.model.dialect.has_one_writer:
+            takeover.trace = self._trace
         if self._is_outdated():
             if self._needs_setup:
                 await self._set_up_for_rebuilds(opened, takeover)
@@ -175,13 +178,15 @@ class TakeoverStep:
         return not (self._setups.may_have_written or self._store.progress.awaits_setup)
 
     async def _may_have_written(self, opened: OpenModel) -> bool:
-        """Whether this transaction's `setup` may have changed a row or created a table."""
+        """Whether this transaction's `setup` may change rows or create tables for a store."""
         if not self._needs_setup or self._skips_setup:
             return False
         if opened.model.dialect.has_one_writer:  # its lock would also block the batches
             return True
         if self._context.declared.setup_hook is None:
             return False
+        if not self._trace.is_plain:
+            return True
         return self._setups.may_have_written or await has_written(opened.model)
 
     def _on_setup_committed(self, *, may_have_written: bool) -> None:

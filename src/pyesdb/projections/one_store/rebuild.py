@@ -85,7 +85,8 @@ class RebuildCall(ProjectorCall):
             previous = await self._run(self._take_and_reset(guard))
             stats = await self._origin.stats()  # under the lock, so that no row goes back
             head = stats.position
-            start = replace(self._row, losses=Losses(start=head, excused=head - stats.events))
+            removed = head - stats.events
+            start = replace(self._row, losses=Losses(start=head, excused=removed, lacked=removed))
             upto = head if options.atomic else 0  # the ordinary batches do the rest
             row = await self._replay(guard, start, upto, on_progress)
             finish = partial(self._finish_rebuild, guard, previous, row)

@@ -65,6 +65,8 @@ class TableInfo(msgspec.Struct):
     hides_rows: bool = False
     is_virtual: bool = False
     is_partitioned: bool = False
+    collations: dict[str, str] = {}
+    """In SQLite: the collations of the unique keys' columns."""
 
     def find_column(self, name: str) -> Column | None:
         """Return the column with exactly this name."""
@@ -131,9 +133,9 @@ _SQLITE_TABLE = """SELECT name, rootpage = 0 FROM sqlite_master
 WHERE type = 'table' AND name = :name COLLATE NOCASE"""
 _SQLITE_COLUMNS = """SELECT name, upper(type), pk FROM pragma_table_xinfo(:name, 'main')
 WHERE hidden <> 1 ORDER BY cid"""
-_SQLITE_UNIQUE_KEYS = """SELECT l.name, i.name
-FROM pragma_index_list(:name, 'main') l, pragma_index_info(l.name, 'main') i
-WHERE l."unique" AND NOT l.partial ORDER BY l.seq DESC, i.seqno"""
+_SQLITE_UNIQUE_KEYS = """SELECT l.name, i.name, i.coll
+FROM pragma_index_list(:name, 'main') l, pragma_index_xinfo(l.name, 'main') i
+WHERE i.key AND l."unique" AND NOT l.partial ORDER BY l.seq DESC, i.seqno"""
 _SQLITE_FOREIGN_KEYS = """
 SELECT t.name, k.id, p.name, on_delete, (SELECT foreign_keys FROM pragma_foreign_keys), k."from",
     (SELECT name FROM pragma_table_xinfo(p.name, 'main')
@@ -184,11 +186,13 @@ class Catalog:
         keys = [tuple(column for _, column in places)]
         indexes = await model.fetch_all(_SQLITE_UNIQUE_KEYS, name=table)
         for _, group in groupby(indexes, lambda row: row[0]):
-            keys.append(tuple(column for _, column in group))
+            keys.append(tuple(column for _, column, _ in group))
         unique_keys = [key for key in dict.fromkeys(keys) if key and all(key)]  # no expressions
         foreign_keys = await self._read_sqlite_keys(table)
         relation = _to_sqlite_relation(table)
-        return TableInfo(relation, columns, unique_keys, foreign_keys, is_virtual=bool(is_virtual))
+        info = TableInfo(relation, columns, unique_keys, foreign_keys, is_virtual=bool(is_virtual))
+        info.collations = {column: collation for _, column, collation in indexes}
+        return info
 
     async def _read_sqlite_keys(self, table: str) -> list[ForeignKey]:
         keys: list[ForeignKey] = []

@@ -5,8 +5,10 @@ compares them, so this process needs no memory for the rows.
 """
 
 import math
+import zlib
 from typing import NamedTuple
 
+import pyesdb
 from pyesdb.projections.check_result import RowDifference, Value
 from pyesdb.projections.owned.catalog import Column, ForeignKey
 from pyesdb.projections.owned.rows import OwnedRows
@@ -16,8 +18,10 @@ from pyesdb.projections.read_models.interface import SQLITE, Row
 
 EXAMPLES = 5
 TOLERANCE = 1e-12
-"""A sum of floats depends on where the batches have ended."""
-_STORED, _REPLAYED = 0, 1
+"""A sum of floats depends on where the batches have ended. Below 1, this is absolute."""
+_STORED = 0
+_REPLAYED = 1
+_MAY_COPY = "SELECT has_database_privilege(current_database(), 'TEMPORARY')"
 
 
 class TableDifferences(NamedTuple):
@@ -49,7 +53,9 @@ class Comparison:
         self._model = rows.model
         self._is_sqlite = rows.model.dialect is SQLITE
         self._table = table
-        self._copy = f"pyesdb_check_{table.number}"
+        types = zlib.crc32(repr((table.info.columns, sorted(table.generated))).encode())
+        self._copy = f"pyesdb_check_{table.number}_{types}"
+        """A driver may cache a statement by its text, so other columns need another name."""
         self._key = _list_key_columns(table)
         self._others = [
             column
@@ -65,6 +71,10 @@ class Comparison:
             names = "".join(f", c{index}" for index in range(len(self._key + self._others)))
             await self._model.execute(f"CREATE TEMP TABLE {self._copy} (side{names})")
         else:
+            if not (await self._model.fetch(_MAY_COPY))[0]:
+                raise pyesdb.RequestError(
+                    "A check needs temporary tables. Run GRANT TEMPORARY ON DATABASE for this role."
+                )
             query = self._select_rows(_STORED)
             await self._model.execute(f"CREATE TEMP TABLE {self._copy} AS {query} WITH NO DATA")
         return await self._copy_rows(_STORED)
@@ -159,11 +169,11 @@ class Comparison:
     def _test_difference(self, column: Column, old: str, new: str) -> str:
         if self._is_sqlite:
             are_floats = f"typeof({old}) = 'real' AND typeof({new}) = 'real'"
-            is_near = f"abs({old} - {new}) <= {TOLERANCE} * min(abs({old}), abs({new}))"
+            is_near = f"abs({old} - {new}) <= {TOLERANCE} * max(1, min(abs({old}), abs({new})))"
             return f"({old} IS NOT {new} AND CASE WHEN {are_floats} THEN NOT {is_near} ELSE 1 END)"
         if column.kind != "float":
             return f"({old} IS DISTINCT FROM {new})"
-        is_near = f"abs({old} - {new}) <= {TOLERANCE} * least(abs({old}), abs({new}))"
+        is_near = f"abs({old} - {new}) <= {TOLERANCE} * greatest(1, least(abs({old}), abs({new})))"
         return f"({old} IS DISTINCT FROM {new} AND ({is_near}) IS NOT TRUE)"
 
     def _to_example(self, row: Row) -> RowDifference:

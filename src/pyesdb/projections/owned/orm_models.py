@@ -55,7 +55,9 @@ def find_attribute(source: Any, name: str) -> Attribute:
     for column in table.columns:
         if name in (column.name, column.key) or attributes.get(name) is column:
             parent = next((key.column.table for key in column.foreign_keys), None)
-            return Attribute(column.name, column, parent)
+            mappers: Any = () if mapper is None else mapper.registry.mappers
+            classes = [m.class_ for m in mappers if m.local_table is parent and not m.single]
+            return Attribute(column.name, column, classes[0] if classes else parent)
     return Attribute(name)
 
 

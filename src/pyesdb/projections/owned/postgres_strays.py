@@ -61,21 +61,23 @@ class PostgresStrays:
             await self._model.execute(f"DECLARE pyesdb_touched NO SCROLL CURSOR FOR {query}")
 
     async def finish(
-        self, growth: Mapping[OwnedTable, int], updated: set[str]
+        self, growth: Mapping[OwnedTable, int], updated: set[str], deleted: set[str]
     ) -> OwnedTable | None:
         """Return a table with stray rows. `growth` has the tables that the replay has changed."""
         tables = [table for table in self._tables if table in growth]
-        shrunk: list[OwnedTable] = []
+        may_have_removed = False
         for table, count in zip(tables, await self._rows.count(tables), strict=True):
-            if growth[table] < count:
-                shrunk.append(table)
             is_updated = table.listed in updated
+            if table.info.is_partitioned and growth[table] < count:
+                self.unconfirmed.append(table)
+            elif growth[table] != count and not table.info.is_partitioned:
+                # undone inserts can outnumber the removed rows
+                may_have_removed |= is_updated or table.listed in deleted
             is_suspect = growth[table] != count or (is_updated and not count)
             must_scan = is_suspect or (is_updated and await self._is_small(table, count))
             if must_scan and await self._has_written(table):
                 return table
-        self.unconfirmed = [table for table in shrunk if table.info.is_partitioned]
-        return await self._find_removal() if shrunk != self.unconfirmed else None
+        return await self._find_removal() if may_have_removed else None
 
     async def _is_small(self, table: OwnedTable, count: int) -> bool:
         return (await self._model.fetch(_IS_SMALL, table=table.sql, pages=SCAN_PAGES + count))[0]

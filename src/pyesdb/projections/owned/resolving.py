@@ -2,6 +2,7 @@
 
 import uuid
 from contextlib import suppress
+from itertools import permutations
 from typing import Any
 
 from pyesdb.projections.checkpoints.checkpoint import Checkpoint
@@ -42,6 +43,7 @@ class _Resolver:
             await self._resolve_table(owned, infos[owned], number)
             for number, owned in enumerate(ownership.owned)
         ]
+        _refuse_other_values(tables)
         rows = OwnedRows(self._model, tables, {info.relation.listed for info in infos.values()})
         ownership.listed |= rows.declared
         ownership.referrers |= rows.referrers
@@ -193,6 +195,18 @@ def shared_table_error(owned: Owned, reason: str) -> Exception:
         f"With store=None, a rebuild deletes all rows of table {owned.name}, but {reason}. Name "
         "the column that has the store's id, or give each store its own read model."
     )
+
+
+def _refuse_other_values(tables: list[OwnedTable]) -> None:
+    """A path that ends in an owned table's column must look for that table's value."""
+    for child, parent in permutations(tables, 2):
+        is_direct = not parent.path and parent.column == child.column
+        ends_there = child.path and child.path[-1].parent == parent.info.relation
+        if is_direct and ends_there and str(child.value) != str(parent.value):
+            raise child.declaration.error(
+                f"Its path ends in the column of {parent.declaration.line}, so it needs the same "
+                "value=."
+            )
 
 
 def _refuse_row_security(owned: Owned, info: TableInfo) -> None:

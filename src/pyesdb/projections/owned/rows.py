@@ -86,10 +86,23 @@ class OwnedRows:
         remaining = list(self.tables)
         while remaining:
             table = min(remaining, key=lambda table: _count_blockers(table, remaining))
+            _, immediate_keys, _ = _count_blockers(table, remaining)
+            if immediate_keys:
+                return counts | await self._delete_together(remaining)
             remaining.remove(table)
-            statement = f"DELETE FROM {table.sql} AS t WHERE {table.select_rows('t')}"
-            counts[table] = await self.model.execute(statement, **self.values)
+            counts[table] = await self.model.execute(_to_deletion(table), **self.values)
         return counts
+
+    async def _delete_together(self, tables: Sequence[OwnedTable]) -> dict[OwnedTable, int]:
+        """For a cycle of keys. PostgreSQL checks them at the end of the statement."""
+        deletions = [f"d{t.number} AS ({_to_deletion(t)} RETURNING 1)" for t in tables]
+        counts = [f"(SELECT count(*) FROM d{table.number})" for table in tables]
+        statement = f"WITH {', '.join(deletions)} SELECT {', '.join(counts)}"
+        return dict(zip(tables, await self.model.fetch(statement, **self.values), strict=True))
+
+
+def _to_deletion(table: OwnedTable) -> str:
+    return f"DELETE FROM {table.sql} AS t WHERE {table.select_rows('t')}"
 
 
 def _count_blockers(table: OwnedTable, remaining: Sequence[OwnedTable]) -> tuple[int, int, int]:

@@ -83,6 +83,7 @@ def _list_triggers(table: OwnedTable) -> list[tuple[str, str, str]]:
 
 
 def _find_conflict(table: OwnedTable, key: Sequence[str], value: str) -> str:
-    is_same = " AND ".join(f"t.{quote(name)} = NEW.{quote(name)}" for name in key)
+    collations = {name: quote(table.info.collations.get(name, "BINARY")) for name in key}
+    is_same = " AND ".join(f"t.{quote(c)} = NEW.{quote(c)} COLLATE {collations[c]}" for c in key)
     is_foreign = table.test_row("t", "<>", value)
     return f"EXISTS (SELECT 1 FROM {table.sql} AS t WHERE {is_same} AND {is_foreign})"

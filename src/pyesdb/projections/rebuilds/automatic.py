@@ -19,7 +19,11 @@ class RebuildNotDueError(Exception):
 
 def _may_rebuild(declared: BaseProjection, row: CheckpointRow, history: History) -> bool:
     """A loss needs an operator, because the rows may be all that is left of some events."""
-    has_loss = row.history != history or row.is_lost or row.losses.kind is not None
+    if row.successor:  # a higher version under the old name goes back after a rename
+        has_loss = row.losses.scavenged is not None or row.release.version == declared.version
+    else:
+        has_loss = row.is_lost or row.losses.kind is not None
+    has_loss = has_loss or row.history != history
     return declared.auto_rebuild and not has_loss and row.release.version <= declared.version
 
 

@@ -72,10 +72,9 @@ class RebuildGuard(ABC):
         previous = self._previous
         if self.operation != "rebuild":
             return False
-        if self._declared.ownership.owned:
-            return previous is None or not previous.position or bool(previous.successor)
-        # an operator may rebuild projections whose hooks divide a table
-        return self._is_unattended and previous is not None and previous.is_new
+        if not (self._is_unattended or self._declared.ownership.owned):
+            return False  # an operator may rebuild projections whose hooks divide a table
+        return previous is None or not previous.position or bool(previous.successor)
 
     def _open_checkpoint(self, name: str) -> Checkpoint:
         return Checkpoint(self._model, name, self._store_id, REBUILD_PREFIX + self._name)
@@ -108,7 +107,7 @@ class RebuildGuard(ABC):
     async def repeat_setup(self) -> None:
         """Run a `setup` that has failed on the previous rows. Its writes are not the handlers'."""
         await self._handlers.run_setup()
-        await self._counter.finish()
+        self._changes.exclusive |= (await self._counter.finish()).exclusive
 
     @abstractmethod
     async def before_replay(self) -> None:
@@ -153,7 +152,9 @@ class RebuildGuard(ABC):
         others = self._find_listers(table) - {self._name}
         if self._may_take_over and table in self._changes.deleted and not others & self._peers:
             has_shrunk = self._changes.growth[table] + replayed.growth[table] < 0
-            replaced = others if has_shrunk else others & self._rivals.keys()
+            replaced = self._choose_predecessors(
+                others if has_shrunk else others & self._rivals.keys()
+            )
             for name in sorted(replaced):
                 await self._stop_projection(name, table)
             others = others - replaced
@@ -164,18 +165,27 @@ class RebuildGuard(ABC):
                 may_be_retired=not others & self._peers,
             )
 
+    def _choose_predecessors(self, names: set[str]) -> set[str]:
+        """`owns` has deleted the rows of all writers. A hook may have spared all but one."""
+        names = {
+            name for name in names if not (name in self._rivals and self._rivals[name].is_lost)
+        }
+        if len(names) < 2 or self._declared.ownership.owned:
+            return names
+        selection = self._declared.selection()
+        rivals = names & self._rivals.keys()
+        equal = {
+            name for name in rivals if self._rivals[name].release.uses[-1].selection == selection
+        }
+        return equal if len(equal) == 1 else set()
+
     async def _stop_projection(self, name: str, table: str) -> None:
         """In a rolling deploy, the old name of a projection would count each event again."""
         other = self._open_checkpoint(name)
         row = await other.read(lock=True)
         if row is None or row.is_lost:
             return
-        names = list(self._listings)  # in the order of their first batches
-        if (
-            self._is_unattended
-            and name in self._rivals
-            and self._name in names[: names.index(name)]
-        ):
+        if self._is_unattended and name in self._rivals and await self._is_older_than(name):
             raise self._refusal(
                 f"would replace the rows of the newer projection {name!r} in table {table}. After "
                 "a rename, retire the workers that have the old name."
@@ -184,14 +194,26 @@ class RebuildGuard(ABC):
         error = (
             f"Projection {name!r} has stopped for store {self._store_id!r}, because projection "
             f"{self._name!r} has replaced its rows in table {table}. After a rename, retire the "
-            "workers that have the old name. Accept the loss or rebuild only if both projections "
-            "divide that table, or events will count twice."
+            "workers that have the old name. To go back, deploy it with a higher version. Accept "
+            "the loss only if both projections divide that table, or events will count twice."
         )
         failure = KnownFailure("lost", error, row.position, row.owner, successor=self._name)
         await other.record_failure(failure)
         await other.record_losses(row.losses.with_tables([table]))
         self._affected.add(name)
         self._warn(f"has replaced the rows of projection {name!r}, which stops for this store.")
+
+    async def _is_older_than(self, name: str) -> bool:
+        """Whether this is the old name in a rename, and no deploy that goes back to it."""
+        names = list(self._listings)  # in the order of their first batches
+        if self._name not in names[: names.index(name)] or (
+            self._previous and self._previous.successor
+        ):
+            return False
+        own = await self._checkpoint.read_handled(self._name)
+        if any(row.successor and row.release.version < self._declared.version for row in own):
+            return False
+        return all(row.successor != self._name for row in await self._checkpoint.read_handled(name))
 
     async def _record_losses(self, losses: dict[str, set[str]]) -> None:
         """Record the tables that other projections have lost rows of, by the projection's name."""

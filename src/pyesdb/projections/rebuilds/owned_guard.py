@@ -1,6 +1,7 @@
 """Deletes the rows that a projection has declared, and refuses to change any others."""
 
 import sqlite3
+from collections import Counter
 
 from pyesdb.model.wording import plural
 from pyesdb.projections.checkpoints.checkpoint import Checkpoint, CheckpointRow
@@ -42,7 +43,7 @@ class OwnedGuard(RebuildGuard):
         self.rows = OwnedRows(self._model, (), set())
         """Set by `begin`."""
         self._references: dict[Reference, int] = {}
-        self._deleted: dict[OwnedTable, int] = {}
+        self._deleted = Counter[OwnedTable]()
         self._observed: set[str] = set()
         """In SQLite: the tables whose changes are counted."""
         self._strays: SqliteStrays | PostgresStrays = SqliteStrays(self.rows)
@@ -85,7 +86,7 @@ class OwnedGuard(RebuildGuard):
                 reference,
                 count,
                 "They refer to a generated key, which the replay would change. To keep them, let "
-                "the handlers take that key from the events.",
+                "the handlers take that key from the events. In Django, also declare its field.",
             )
 
     async def _delete(self) -> None:
@@ -93,21 +94,41 @@ class OwnedGuard(RebuildGuard):
         if isinstance(counter, SqliteCounter):
             related = self.rows.declared | self.rows.referrers | self._listing.tables
             self._observed = await counter.select_tables(related)
-        await counter.start(self._observed)
+        owned = {table.listed for table in self.rows.tables}
+        for _ in range(len(owned) + 1):  # a trigger may fill a table that was already emptied
+            changes = await self._delete_once()
+            self._check_deletion(changes)
+            may_have_rows = self._model.dialect is SQLITE or changes.inserted & owned
+            if not (may_have_rows and await self.rows.exist()):
+                return
+        raise self._refusal("cannot delete the store's rows, because triggers or rules keep them.")
+
+    async def _delete_once(self) -> RowChanges:
+        await self._counter.start(self._observed)
         try:
-            self._deleted = await self.rows.delete()
+            self._deleted.update(await self.rows.delete())
         except Exception as error:
             if not _is_key_violation(error):
                 raise
-            names = sorted(
-                {ref.key.child.listed for ref in self._references} or self.rows.referrers
-            )
-            holder = describe_tables(names) if names else "the owned tables"
+            referrers = {reference.key.child.listed for reference in self._references}
+            names = sorted(referrers or self.rows.referrers or self.rows.declared)
             raise self._refusal(
-                f"cannot delete the store's rows, because rows of {holder} refer to them. {_DEFER}"
+                f"cannot delete the store's rows, because rows of {describe_tables(names)} refer "
+                f"to them. {_DEFER}"
             ) from error
-        self._changes = changes = await counter.finish()
-        changes.deleted |= {table.listed for table, count in self._deleted.items() if count}
+        changes = await self._counter.finish()
+        self._changes.growth.update(changes.growth)
+        self._changes.exclusive |= changes.exclusive
+        self._changes.deleted |= {table.listed for table, count in self._deleted.items() if count}
+        return changes
+
+    def _check_deletion(self, changes: RowChanges) -> None:
+        for key, parent, _ in self.rows.references:
+            if key.cascades and not key.child.is_readable and key.child.listed in changes.altered:
+                raise self._refusal(
+                    f"would carry the deletion in {parent.listed} into table {key.child.listed}, "
+                    f"which this role cannot read. {_DEFER}"
+                )
         if tables := sorted(changes.tables - self.rows.declared):
             raise self._undeclared_error(tables, "would change, by deleting the store's rows,")
 
@@ -124,7 +145,7 @@ class OwnedGuard(RebuildGuard):
     # -- after the replay
 
     async def _check_replay(self, replayed: RowChanges) -> None:
-        written = replayed.tables
+        written = replayed.tables | (replayed.exclusive - self._changes.exclusive)  # by TRUNCATE
         if self._model.dialect is SQLITE:  # a virtual table has no triggers, for example
             named = self._marker.normalize(name for name, _ in self._writes) - self._observed
             written |= (await self._marker.find_existing(named - self.rows.declared)).keys()
@@ -132,6 +153,8 @@ class OwnedGuard(RebuildGuard):
             raise self._undeclared_error(tables, "would write")
         await self._refuse_strays(replayed)
         await self._refuse_lost_references()
+        self._refuse_lost_seeds(replayed)
+        await self._check_adopted_rows(replayed)
         await self._check_other_writers(replayed)
 
     async def _refuse_strays(self, replayed: RowChanges) -> None:
@@ -142,7 +165,7 @@ class OwnedGuard(RebuildGuard):
         else:
             changed = [table for table in self.rows.tables if table.listed in replayed.tables]
             growth = {table: replayed.growth[table.listed] for table in changed}
-            stray = await search.finish(growth, replayed.updated)
+            stray = await search.finish(growth, replayed.updated, replayed.deleted)
             unconfirmed = search.unconfirmed
         if stray is not None:
             raise self._refusal(
@@ -166,9 +189,38 @@ class OwnedGuard(RebuildGuard):
                     problem = "Only an atomic rebuild can keep them."
                 raise self._reference_error(reference, lost, problem)
 
+    def _refuse_lost_seeds(self, replayed: RowChanges) -> None:
+        """Handlers that only update a table need the rows that `setup` or a migration inserts."""
+        inserted = self._marker.normalize(name for name, is_insert in self._writes if is_insert)
+        inserted = inserted.union(
+            replayed.inserted, *(one.with_inserts for one in self._listings.values())
+        )
+        updated = self._marker.normalize(name for name, _ in self._writes) | self._listing.tables
+        for table, count in self._deleted.items():
+            is_needed = self._is_unattended or table.listed in updated
+            if count and is_needed and table.listed not in inserted:
+                raise self._refusal(
+                    f"would delete {plural(count, 'row')} of table {table.listed}, into which no "
+                    "handler has inserted a row. If `setup` or a migration inserts them, let the "
+                    f"handlers do that, or remove {table.declaration.line}. If the rows are wrong, "
+                    "delete them."
+                )
+
+    async def _check_adopted_rows(self, replayed: RowChanges) -> None:
+        """Where SQLite does not enforce a key, a row without a parent escapes the deletion."""
+        if self._model.dialect is not SQLITE or not self._options.atomic:
+            return
+        tables = [table for table in self.rows.tables if table.path]
+        for table, count in zip(tables, await self.rows.count(tables), strict=True):
+            if count > replayed.growth[table.listed]:
+                self._doubt(
+                    f"keeps rows of table {table.listed} that had lost their parent, and now "
+                    "belong to the store again. A second rebuild removes them."
+                )
+
     async def _check_other_writers(self, replayed: RowChanges) -> None:
         losses: dict[str, set[str]] = {}
-        for table in sorted(table.listed for table, count in self._deleted.items() if count):
+        for table in sorted(self._changes.deleted):
             if table in replayed.tables or table in self._listing.tables:
                 await self._check_shared(table, replayed)
                 continue
@@ -196,6 +248,9 @@ class OwnedGuard(RebuildGuard):
         self.report = (
             f"Projection {self._name!r} has deleted the rows of store {self._store_id!r}: {counts}."
         )
+        has_handled = self._previous is not None and self._previous.handled.position
+        if has_handled and not (successor or self._changes.deleted):
+            self._warn("has found no rows. If the handlers have written any, check `owns`.")
         if tables := await self._list_undeclared():
             self._warn(
                 f"has left {describe_tables(tables)} alone, which the projection has written but "
@@ -206,7 +261,7 @@ class OwnedGuard(RebuildGuard):
     async def _find_lost_tables(self) -> dict[str, set[str]]:
         """Return the emptied tables by the other projections that have rows of this store."""
         losses: dict[str, set[str]] = {}
-        for table in {table.listed for table, count in self._deleted.items() if count}:
+        for table in self._changes.deleted:
             for name in sorted(self._find_listers(table) - {self._name}):
                 row = await self._open_checkpoint(name).read(lock=True)
                 if row and row.handled.position and not row.is_lost:
@@ -230,8 +285,8 @@ class OwnedGuard(RebuildGuard):
         if self._options.allow_cascade:
             advice += " allow_cascade does not apply to `owns`."
         return self._refusal(
-            f"would take from {plural(count, 'row')} of table {child} the rows of "
-            f"{reference.parent.listed} that they refer to. {problem} {advice}"
+            f"would delete rows of {reference.parent.listed} that are referred to by "
+            f"{plural(count, 'row')} of table {child}. {problem} {advice}"
         )
 
 
