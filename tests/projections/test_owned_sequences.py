@@ -59,7 +59,7 @@ class Scenario:
 
     def assert_refused(self, call: Callable[[], object]) -> None:
         before = self.shop.dump()
-        with pytest.raises(RebuildRefused, match="(?i)notes"):
+        with pytest.raises(RebuildRefused, match=r"(?i)notes"):
             call()
         assert self.shop.dump() == before
 
@@ -188,7 +188,7 @@ def kinds(mark: pytest.MarkDecorator, *names: str) -> list[Any]:
 
 
 OTHER_LIBRARIES = (
-    *("alchemy-postgres-session", "django-postgres"),
+    *("alchemy-sqlite", "alchemy-postgres-session", "django-sqlite", "django-postgres"),
     *("async-sqlite", "async-psycopg-pool", "async-alchemy-postgres-asyncpg-session"),
 )
 
