@@ -16,7 +16,9 @@ class InvalidExport(pyesdb.Fault, pyesdb.RequestError):
     options: dict[str, Any] | None = None
     """The arguments that the call probably lacks, if the file is a table with other columns."""
 
-    def suggest(self, obstacles: list[str], options: dict[str, Any], *, has_times: bool) -> None:
+    def suggest(
+        self, obstacles: list[str], options: dict[str, Any], *, has_times: bool = False
+    ) -> None:
         """Add a table's obstacles to this error, and the arguments that would remove them."""
         self.options = options
         listed = " ".join(f"({number}) {text}" for number, text in enumerate(obstacles, 1))
