@@ -1,6 +1,7 @@
 """A purged tenant's rows go by themselves. All other rows stay until an operator forgets them."""
 
 from collections.abc import Callable
+from threading import Event
 from typing import Any
 
 import click
@@ -8,17 +9,47 @@ import pytest
 
 import pyesdb
 from pyesdb.cli.output import show
+from pyesdb.engine.node.catalog.catalog import Catalog
 from pyesdb.projections import Projection
 from pyesdb.projections.checkpoints.checkpoint import History
 from pyesdb.projections.checkpoints.fates import StoreAudit
 from pyesdb.worker import SomeStoresFailed
 from pyesdb.worker.projections import lifecycles
+from pyesdb.worker.projections.runner import ProjectionRunner
+from tests.support.summaries import is_quiet
+from tests.support.waiting import until
 from tests.support.worker.harness import Harness, result_of
-from tests.support.worker.tenants import execute, join, list_customers, new_worker, work
+from tests.support.worker.tenants import (
+    declare_customers,
+    execute,
+    join,
+    list_customers,
+    new_worker,
+    work,
+)
 
 Command = Callable[..., Any]
 Logs = pytest.LogCaptureFixture
 NOTES = "CREATE TABLE notes (shop, name, FOREIGN KEY (shop, name) REFERENCES customers)"
+
+
+@pytest.fixture(autouse=True)
+def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lifecycles, "PAUSE_S", 0.01)
+
+
+def record_calls(monkeypatch: pytest.MonkeyPatch, name: str) -> list[Any]:
+    """Return a list that gets the first argument of each finished call of a worker's method."""
+
+    async def record(self: Any, argument: Any, **options: Any) -> Any:
+        result = await method(self, argument, **options)
+        calls.append(argument)
+        return result
+
+    calls: list[Any] = []
+    method = getattr(lifecycles.Lifecycles, name)
+    monkeypatch.setattr(lifecycles.Lifecycles, name, record)
+    return calls
 
 
 def start(rig: Harness, *store_ids: str, **options: Any) -> Any:
@@ -202,7 +233,82 @@ def test_a_projection_is_tried_again_after_the_one_that_refers_to_it(local: Harn
     assert (list_customers(local, "t-a"), execute(local, "SELECT * FROM notes")) == ([], [])
 
 
+def test_rows_that_a_turn_commits_after_the_purge_are_deleted(
+    local: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def pause_first_turn(runner: Any, *arguments: Any, **options: Any) -> Any:
+        if not began.is_set():
+            began.set()
+            until(lambda: "t-a" in examined)
+            execute(local, "INSERT INTO pyesdb_checkpoint SELECT * FROM saved")
+            execute(local, "INSERT INTO customers VALUES ('t-a', 'late')")
+            committed.set()
+        return await run(runner, *arguments, **options)
+
+    worker = start(local, "t-a")
+    execute(local, "CREATE TABLE saved AS SELECT * FROM pyesdb_checkpoint")
+    examined = record_calls(monkeypatch, "_examine")
+    began = Event()
+    committed = Event()
+    run = ProjectionRunner.run
+    monkeypatch.setattr(ProjectionRunner, "run", pause_first_turn)
+    with local.running(worker):
+        join(local, "t-a", "bob")
+        local.until(began.is_set)
+        local.db.remove_store("t-a", purge=True)
+        local.until(committed.is_set)
+        local.until(lambda: not list_customers(local, "t-a"))
+
+
+def test_a_purge_is_found_although_the_answering_catalog_lags(
+    local: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    worker = start(local, "t-a")
+    local.db.remove_store("t-a")
+    rounds = record_calls(monkeypatch, "_find_candidates")
+    monkeypatch.setattr(lifecycles, "RECHECKS_S", [0.05 * count for count in range(1, 2000)])
+    with local.running(worker):
+        local.until(lambda: rounds)
+        with monkeypatch.context() as patch:
+            patch.setattr(Catalog, "purged_by_id", lambda _: {})
+            local.db.erase_from_trash("t-a")
+            local.until(lambda: {"t-a"} in rounds)
+        local.until(lambda: not list_customers(local, "t-a"))
+
+
+def test_the_commits_of_a_store_without_the_tags_cost_no_audit(
+    local: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    worker = local.worker(tags=["eu"])
+    worker.projection(declare_customers(local), into=local.into("all"))
+    rounds = record_calls(monkeypatch, "_find_candidates")
+    examined = record_calls(monkeypatch, "_examine")
+    with local.running(worker):
+        local.until(lambda: is_quiet(worker) and rounds)
+        for _ in range(3):
+            rounds.clear()
+            join(local, "t-us", "ada")
+            local.until(lambda: {"t-us"} in rounds)
+    assert examined == []
+
+
 # -- an operator's deletions
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_confirm_that_returns_false_cancels(rig: Harness, is_async: bool) -> None:
+    async def decline(_: object) -> bool:
+        return False
+
+    worker = start(rig, "t-a")
+    rig.db.remove_store("t-a", purge=True)
+    if is_async and not rig.is_async:
+        with pytest.raises(pyesdb.RequestError, match="AsyncWorker"):
+            worker.forget("customers", confirm=decline)
+    else:
+        confirm = decline if is_async else lambda _: False
+        assert result_of(worker.forget("customers", confirm=confirm)) == []
+    assert list_customers(rig, "t-a") == ["ada"]
 
 
 @pytest.mark.parametrize("has_function", [False, True])

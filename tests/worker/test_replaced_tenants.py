@@ -76,3 +76,24 @@ def test_a_replay_that_lacks_scavenged_events_waits_for_an_operator(local: Harne
     with pytest.raises(pyesdb.HistoryChanged):
         work(worker)
     assert list_customers(local, "t-a") == ["ada", "bob", "cy"]
+
+
+def test_a_store_that_had_the_id_for_a_moment_does_not_prevent_the_rebuild(local: Harness) -> None:
+    worker, backup = start(local)
+    local.db.remove_store("t-a")
+    intruder = local.db.create_store("t-a").info().incarnation
+    local.db.remove_store("t-a")
+    local.db.erase_from_trash("t-a", incarnation=intruder)
+    local.db.recover_store("t-a")
+    local.db.restore_backup(backup, replace=True)
+    work(worker)
+    assert list_customers(local, "t-a") == ["ada"]
+
+
+def test_a_replaced_new_tenant_leaves_the_rows_of_its_predecessor(local: Harness) -> None:
+    worker, _ = start(local)
+    local.db.remove_store("t-a")
+    join(local, "t-a", "cy")
+    local.db.backup_store("t-a", backup := local.folder / "new.backup")
+    local.db.restore_backup(backup, replace=True)
+    assert_waits(local, worker)

@@ -89,12 +89,18 @@ class StoreAudit:
 
     def is_set_back(self, history: History, current: History) -> bool:
         """Whether only restores with `replace` have led from one history to the current one."""
+        key = _from_history(history)
         keys = [store.key for store in self._stores.values()]
-        if _from_history(history) not in keys:
+        if key not in keys:
             return False
-        later = list(self._stores.values())[keys.index(_from_history(history)) + 1 :]
-        has_current = any(store.key == _from_history(current) for store in later)
-        return has_current and all(store.is_replacement for store in later)
+        later = list(self._stores.values())[keys.index(key) + 1 :]
+        successor = next((store for store in later if store.key == _from_history(current)), None)
+        if successor is None:
+            return False
+        if key in successor.continues:
+            # in a cluster, a program may create an unrelated store while the id is absent
+            later = [store for store in later if store.continues]
+        return all(store.is_replacement for store in later)
 
 
 def _to_key(incarnation: int, fields: Mapping[str, Any]) -> _Key:

@@ -1,5 +1,6 @@
 """Finds the checkpoints whose stores are gone, and deletes their rows."""
 
+import inspect
 from collections.abc import Callable, Generator, Iterable
 from contextlib import contextmanager, suppress
 
@@ -86,6 +87,8 @@ async def forget_stores(
     check_progress(on_progress)
     if confirm is not None and not callable(confirm):
         raise RequestError(f"confirm must be a function, not {confirm!r:.60}.")
+    if inspect.iscoroutinefunction(confirm) and not worker.is_async:
+        raise RequestError("An asynchronous `confirm` needs AsyncWorker.")
     plan = worker.resolved(database).projection_plan(name)
     plan.projection.check_can_rebuild()
     removal = _Removal(plan, database, keep_going=only_id is None)
@@ -94,8 +97,8 @@ async def forget_stores(
             await removal.add(store_id, needs_erasure=only_id is None)
     leftovers = list(removal.histories)
     total = len(leftovers) + len(removal.errors)
-    if leftovers and confirm is not None:
-        confirm(leftovers.copy())
+    if leftovers and confirm is not None and await result_of(confirm(leftovers.copy())) is False:
+        return []
     forgotten: list[str] = []
     for index, leftover in enumerate(leftovers):
         with removal.collect_error(leftover.store_id):

@@ -1,7 +1,7 @@
 """Reads the audit and the checkpoints of stores that may be gone, for the sync and async API."""
 
 from collections.abc import Generator, Iterable
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 
 from pyesdb.api.for_workers import EitherDatabase
@@ -22,15 +22,31 @@ async def read_audit(database: EitherDatabase, store_id: str) -> StoreAudit:
     return StoreAudit([event async for event in events])
 
 
+class _LimitedAccess(ModelAccess):
+    """A deletion that fails if PostgreSQL does not grant one of its locks in time."""
+
+    lock_wait_s: float | None = None
+
+    async def _lock_transaction(self) -> bool:
+        statement = self._model.dialect.limit_lock_waits
+        if statement and self.lock_wait_s is not None:
+            await self._model.fetch(statement, wait=f"{round(self.lock_wait_s * 1000)}ms")
+        return await super()._lock_transaction()
+
+
 @contextmanager
-def open_access(plan: ProjectionPlan, store_id: str, target: Target) -> Generator[ModelAccess]:
+def open_access(
+    plan: ProjectionPlan, store_id: str, target: Target, lock_wait_s: float | None = None
+) -> Generator[ModelAccess]:
     """Prepare one operation on a store's rows, outside the worker's open read models."""
-    create = partial(ModelAccess, plan.projection, store_id)
-    if plan.projection.is_async:
-        with access_model(target, create) as access:
-            yield access
-    else:
-        yield create(read_model(target, is_async=False), run_inline)
+    create = partial(_LimitedAccess, plan.projection, store_id)
+    with ExitStack() as stack:
+        if plan.projection.is_async:
+            access = stack.enter_context(access_model(target, create))
+        else:
+            access = create(read_model(target, is_async=False), run_inline)
+        access.lock_wait_s = lock_wait_s
+        yield access
 
 
 async def read_history(plan: ProjectionPlan, store_id: str) -> History | None:

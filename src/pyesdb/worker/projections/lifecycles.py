@@ -37,6 +37,16 @@ from pyesdb.worker.scheduling.schedule import Schedule
 
 RETRY_S, RETRY_MAX_S = 1.0, 300.0
 """The first and the longest pause before the failed deletions are tried again."""
+PAUSE_S = 1.0
+"""The pause between rounds. Each commit of a store without the worker's tags requests a round."""
+RECHECKS_S = 5.0, 60.0
+"""The rounds that follow a report, because the node that answers may lag behind the reporter."""
+LOCK_WAIT_S = 2.0
+"""How long a deletion waits for a row or a table. A stop cannot interrupt that wait."""
+_SCAN = ""
+"""Stands for the scan among the ids that have failed."""
+_Purges = dict[str, tuple[int, ...]]
+"""The purged incarnations of each id."""
 
 
 def _follows_lifecycle(plan: ProjectionPlan) -> bool:
@@ -62,8 +72,11 @@ class Lifecycles:
         self._schedule = schedule
         self._waiter = waiter
         self._mutex = new_lock()
+        self._is_requested = False
         self._needs_scan = False
-        self._candidates: set[str] = set()
+        self._reported: set[str] = set()
+        self._purged: _Purges | None = None
+        self._rechecks: list[float] = []
         self._failed: set[str] = set()
         self._retry_at = inf
         self._pauses = Backoff(RETRY_S, RETRY_MAX_S)
@@ -85,13 +98,24 @@ class Lifecycles:
 
     def on_report(self, report: StoreReport) -> None:
         """Call this after the schedule has been updated."""
+        if report.complete:
+            self._request_round((), needs_scan=True)
+        elif absent := [store.store_id for store in report.stores if store.state != "running"]:
+            self._request_round(absent)
+
+    def on_last_turn(self, store_id: str) -> None:
+        """Examine a removed store again, because a turn may have written rows since its report."""
+        self._request_round([store_id])
+
+    def _request_round(self, store_ids: Iterable[str], *, needs_scan: bool = False) -> None:
         if not self._plans:
             return
-        gone = [store.store_id for store in report.stores if store.state == "gone"]
-        if report.complete or gone:
-            with self._mutex:
-                self._needs_scan |= report.complete
-                self._candidates.update(() if report.complete else gone)
+        with self._mutex:
+            was_requested = self._is_requested
+            self._is_requested = True
+            self._needs_scan |= needs_scan
+            self._reported.update(store_ids)
+        if not was_requested:
             self._waiter.wake()
 
     # -- stores that are gone
@@ -100,23 +124,34 @@ class Lifecycles:
         """Delete the rows of purged stores, until `stop`."""
         while not self._stopped:
             await self.forget_purged()
-            wait_s = max(0, self._retry_at - time.monotonic())
-            await result_of(self._waiter.wait(None if wait_s == inf else wait_s))
+            not_before = time.monotonic() + PAUSE_S
+            while not self._stopped:
+                due = 0 if self._is_requested else min([self._retry_at, *self._rechecks])
+                wait_s = max(due, not_before) - time.monotonic()
+                if wait_s <= 0:
+                    break
+                await result_of(self._waiter.wait(None if wait_s == inf else wait_s))
 
     async def forget_purged(self) -> None:
-        """Examine the reported stores. Raises only errors that end the worker."""
+        """Run one round. Raises only errors that end the worker."""
+        now = time.monotonic()
         with self._mutex:
+            is_requested = self._is_requested
             needs_scan = self._needs_scan
-            candidates = self._candidates
+            reported = self._reported
+            self._is_requested = False
             self._needs_scan = False
-            self._candidates = set()
-        if time.monotonic() >= self._retry_at:
-            candidates |= self._failed
-            self._failed = set()
-            self._retry_at = inf
-        if needs_scan or "" in candidates:
-            candidates.discard("")
-            candidates |= await self._scan()
+            self._reported = set()
+        candidates = self._take_retries(now)
+        if _SCAN in candidates:
+            candidates.remove(_SCAN)
+            needs_scan = True
+        if is_requested or needs_scan or any(due <= now for due in self._rechecks):
+            candidates |= await self._find_candidates(reported, needs_scan=needs_scan)
+        if is_requested:
+            self._rechecks = [now + delay_s for delay_s in RECHECKS_S]
+        else:
+            self._rechecks = [due for due in self._rechecks if due > now]
         for store_id in sorted(candidates):
             if not self._stopped:
                 await self._examine(store_id)
@@ -125,21 +160,37 @@ class Lifecycles:
         elif self._retry_at == inf:
             self._retry_at = time.monotonic() + self._pauses.take()
 
-    async def _scan(self) -> set[str]:
-        """Return the ids with a checkpoint that a purge may have ended. This opens no store."""
+    def _take_retries(self, now: float) -> set[str]:
+        if now < self._retry_at:
+            return set()
+        failed = self._failed
+        self._failed = set()
+        self._retry_at = inf
+        return failed
+
+    async def _find_candidates(self, reported: set[str], *, needs_scan: bool) -> set[str]:
+        """Return the ids whose checkpoints a purge may have ended. This opens no store."""
         try:
             request = SummarizeCatalog(knows_expiry=True)
             summary = await result_of(get_watched_backend(self._database).administer(request))
         except Exception as error:  # noqa: BLE001  (it stops nothing)
-            self._on_error("", "", error)
+            self._on_error("", _SCAN, error)
             return set()
+        known = self._purged
         purged = {id_: old for id_, old in summary.erased.items() if id_.startswith(self._prefix)}
+        self._purged = purged
+        if needs_scan or known is None:
+            return await self._scan(purged)
+        return {id_ for id_ in purged if id_ in reported or purged[id_] != known.get(id_)}
+
+    async def _scan(self, purged: _Purges) -> set[str]:
+        """Compare all checkpoints with the purges."""
         candidates = set[str]()
         for plan in self._plans if purged else ():
             try:
                 histories = await read_histories(plan, plan.into(""))
             except Exception as error:  # noqa: BLE001  (it stops nothing)
-                self._on_error(plan.name, "", error)
+                self._on_error(plan.name, _SCAN, error)
                 continue
             for store_id in histories.keys() & purged.keys():
                 is_purged = histories[store_id].incarnation in purged[store_id]
@@ -176,7 +227,7 @@ class Lifecycles:
         return errors
 
     async def _forget(self, plan: ProjectionPlan, store_id: str, history: History) -> None:
-        with open_access(plan, store_id, plan.into(store_id)) as access:
+        with open_access(plan, store_id, plan.into(store_id), LOCK_WAIT_S) as access:
             self._accesses.add(access)
             try:
                 if not self._stopped:  # checked after the line above, so that no stop is missed
@@ -185,7 +236,7 @@ class Lifecycles:
                 self._accesses.discard(access)
 
     def _on_error(self, name: str, store_id: str, error: Exception) -> None:
-        """Log an error once, and try again later. An empty `store_id` stands for the scan."""
+        """Log an error once, and try again later."""
         if isinstance(error, DatabaseClosed | Forked):
             raise error
         if not isinstance(error, ProjectionSuperseded | NewerFormat | AccessDenied):
@@ -210,6 +261,7 @@ class Lifecycles:
         audit = await read_audit(self._database, progress.store_id)
         if audit.find_fate(row.history) == "purged":
             await self._forget(job.plan, progress.store_id, row.history)
+            progress.foreign_row = None
             return True
         is_new = progress.replaced_history != row.history
         if is_new and audit.is_set_back(row.history, progress.history):
