@@ -14,6 +14,7 @@ from asyncio import BaseTransport
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from pyesdb.config.settings import HTTP_KEEP_ALIVE_S
 from pyesdb.model.errors import RequestError
 from pyesdb.model.limits import CONNECTIONS_MAX
 from pyesdb.platform.resources import raise_descriptor_limit
@@ -54,6 +55,8 @@ class Listener(socket.socket):
         self._unauthenticated: dict[int, _Accepted] = {}
         """The unauthenticated connections by descriptor, the oldest first."""
         self.unauthenticated_max = UNAUTHENTICATED_MAX
+        self.keep_alive_s = HTTP_KEEP_ALIVE_S
+        """How long a connection may take to send the head of its next request."""
         self._attempts = 0
         self._connections: list[socket.socket] = []
         """All open connections. Tracked only if the system limits the sockets of an event loop."""

@@ -81,6 +81,7 @@ class Server:
         listener.unauthenticated_max = max(
             1, min(listener.unauthenticated_max, options.connections_max // 4)
         )
+        listener.keep_alive_s = options.keep_alive_s
         shared = self._application.service.shared
         if joined is None:  # a node has only one process
             shared.database.node.open_stores.budget.processes = shared.shares.processes
@@ -242,7 +243,7 @@ def build_uvicorn_config(application: App, listener: Listener) -> uvicorn.Config
         loop=f"{ServerLoop.__module__}:{ServerLoop.__name__}",
         http="h11",
         reset_contextvars=False,  # a request finds its connection in a context variable
-        timeout_keep_alive=86_400,  # `HttpConnection` has the limit, because it sees all requests
+        timeout_keep_alive=1 << 30,  # `HttpConnection` has the limit, because it sees all requests
         lifespan="off",
         proxy_headers="FORWARDED_ALLOW_IPS" in os.environ,  # or clients could forge addresses
         timeout_graceful_shutdown=10,

@@ -11,6 +11,7 @@ import weakref
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from http.client import HTTPConnection, HTTPResponse
+from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
@@ -18,12 +19,13 @@ import pytest
 from websockets.sync.client import connect
 
 from pyesdb import NewEvent, operations
+from pyesdb.config.settings import HTTP_KEEP_ALIVE_S
 from pyesdb.model import limits
 from pyesdb.server.calls.shared import ServiceOptions
 from pyesdb.server.gateway import bodies, connection, exchange
 from pyesdb.server.gateway.throttling import Traffic
 from tests.support.server.fixtures import database, own_state
-from tests.support.server.http import head, http_client, raw_request, read_to_end
+from tests.support.server.http import head, http_client, http_server, raw_request, read_to_end
 from tests.support.server.small_site import SmallSite
 from tests.support.server.tools import Serving, serving
 from tests.support.waiting import equals, until
@@ -117,10 +119,25 @@ def test_slow_headers_close_a_new_connection(shop: Shop, monkeypatch: pytest.Mon
         assert read_to_end(slow) == b""
 
 
+@pytest.mark.slow
+def test_the_setting_http_keep_alive_closes_an_idle_connection(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PYESDB_HTTP_KEEP_ALIVE", "1s")
+    with (
+        http_server(tmp_path / "data") as server,
+        raw_request(server.port, "GET /api/v1", server.token) as idle,
+    ):
+        idle.settimeout(HTTP_KEEP_ALIVE_S - 15)
+        response = read_to_end(idle)
+    assert response.startswith(b"HTTP/1.1 200")
+    assert b"connection: close" not in response
+
+
 def test_slow_headers_close_a_keep_alive_connection(
     shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(connection, "KEEP_ALIVE_S", 0.05)
+    monkeypatch.setattr(connection.HttpConnection, "keep_alive_s", 0.05)
     with shop.request("GET /name") as slow:
         answer(slow)
         with suppress(ConnectionError):

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec.structs import replace
 
+from pyesdb.config.settings import HTTP_KEEP_ALIVE_S
 from pyesdb.config.validation import validate
 from pyesdb.engine.node.lifecycle.handlers import Handler
 from pyesdb.engine.node.lifecycle.listing import Visible
@@ -66,6 +67,7 @@ class ServiceOptions(NamedTuple):
     connections_max: int = limits.CONNECTIONS_MAX
     max_transfer_bytes: int | None = None
     keep_free_bytes: int | None = None
+    keep_alive_s: float = HTTP_KEEP_ALIVE_S
     certificate: Callable[[], CertificateState | None] = lambda: None
     backups: Mapping[str, float] | None = None
     """The start time of each store's latest scheduled backup."""

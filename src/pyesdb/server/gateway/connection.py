@@ -38,11 +38,6 @@ STEP_S = 0.001
 """After parsing for this long, a connection yields to other connections."""
 HEAD_S = 10.0
 """How long a new connection may take to send the head of its first request."""
-KEEP_ALIVE_S = 75
-"""How long a connection may take to send the head of its next request.
-
-Must exceed the minute for which load balancers often reuse idle connections, or requests fail.
-"""
 LINGER_S = 1.0
 """How long a client may continue to send after a response that closes its connection."""
 
@@ -139,6 +134,11 @@ class HttpConnection(asyncio.BufferedProtocol):
         self._disconnected = asyncio.Event()
         self._stop_listening: Callable[[], object] | None = None
 
+    @property
+    def keep_alive_s(self) -> float:
+        """How long the connection may be idle after a request."""
+        return self._listener.keep_alive_s
+
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Wait for the first request."""
         self.protocol.connection_made(transport)
@@ -217,7 +217,7 @@ class HttpConnection(asyncio.BufferedProtocol):
     def _refuse(self, response: bytes) -> None:
         del self._unparsed[self]
         self._transport.write(response)
-        self._abort_after(KEEP_ALIVE_S)
+        self._abort_after(self.keep_alive_s)
 
     def parse_queued_request(self) -> None:
         """Give an unparsed request to uvicorn now. It then joins its queue again."""
@@ -332,7 +332,7 @@ class HttpConnection(asyncio.BufferedProtocol):
         if self._is_websocket():
             self._release_resources()
         elif not self._disconnected.is_set():
-            self._abort_after(KEEP_ALIVE_S)
+            self._abort_after(self.keep_alive_s)
             self._close_in_outage(exchange.health)
             if self.backlog - self.settled > BACKLOG_BYTES_MAX // 2:
                 asyncio.get_running_loop().call_soon(self._settle_backlog)

@@ -16,7 +16,7 @@ from h2.errors import ErrorCodes
 from h2.settings import SettingCodes, Settings
 
 from pyesdb.model import limits
-from pyesdb.server.gateway.connection import HEAD_S, KEEP_ALIVE_S
+from pyesdb.server.gateway.connection import HEAD_S
 from pyesdb.server.gateway.exchange import PART_BYTES
 from pyesdb.server.kurrent.call import WINDOW_BYTES, Call, Headers
 from pyesdb.wire import transports
@@ -156,7 +156,8 @@ class Http2Connection(asyncio.Protocol):
         """
         self._outer.admit(traffic)
         if not self._is_admitted and not self._transport.is_closing():
-            self._is_admitted, self._unused_max_s = True, KEEP_ALIVE_S
+            self._is_admitted = True
+            self._unused_max_s = self._outer.keep_alive_s
             self._h2.increment_flow_control_window(4 * WINDOW_BYTES + self._window_used)
             self._window_used = 0
             self._flush_soon()
@@ -317,7 +318,7 @@ class Http2Connection(asyncio.Protocol):
             self._flush_soon()
         self.calls.pop(call.stream_id, None)
         if call.has_sent:  # a program may make its first call long after gossip or features
-            self._unused_max_s = KEEP_ALIVE_S
+            self._unused_max_s = self._outer.keep_alive_s
         if call.traffic is not None:
             self._used_at = self._loop.time()
             self.credit_frames(0)
