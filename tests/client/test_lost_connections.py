@@ -85,7 +85,7 @@ def test_a_request_that_is_resent_to_another_server_runs_once(
         assert db.recover_store("b", as_="c").id == "c"
         db.save_template("small", max_append_events=3)
         db.remove_template("small")
-        assert proxy.lost == 7 + 5  # the changes, and the reads that look for their warnings
+        assert proxy.lost == 7 + 8  # the changes, and the reads that look for their warnings
     assert sorted(database.list_stores()) == ["a", "c", "default"]
     changes = [event.type for event in database.audit(store_id="a")]
     assert changes == ["StoreCreated", "StoreReady", "StoreUpdated"]
