@@ -95,7 +95,8 @@ class StateLoader(Generic[S]):
 
     async def _check_retention(self, stream: str, first_version: int) -> None:
         """Warn if a retention limit, and not the application, has hidden the first events."""
-        store, check = self._store, get_retention_check(self._call.decider)
+        store = self._store
+        check = get_retention_check(self._call.decider)
         if check.begin(store._place, stream, first_version):
             with suppress(e.PyesdbError):  # a warning must not fail the call
                 info = await result_of(store.stream_info(stream))

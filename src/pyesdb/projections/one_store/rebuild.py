@@ -228,10 +228,12 @@ class RebuildCall(ProjectorCall):
 
     async def _wait_for_other_owner(self, head: int, on_progress: OnProgress | None) -> None:
         """Wait while the checkpoint moves. Two owners would discard each other's batches."""
-        position, deadline = self._row.position, time.monotonic() + STALLED_S
+        position = self._row.position
+        deadline = time.monotonic() + STALLED_S
         while position < head and not self.stopped and time.monotonic() < deadline:
             await self._origin.sleep(POLL_S[1])
             row = await self._run(self._transact(self._checkpoint.read))  # it waits for SQLite
             if row and row.position != position:
-                position, deadline = row.position, time.monotonic() + STALLED_S
+                position = row.position
+                deadline = time.monotonic() + STALLED_S
                 report_progress(on_progress, position, head)

@@ -69,7 +69,8 @@ class Replacement:
 
     def _take_step(self, data: dict[str, Any], continues: ancestors.Ancestors) -> int | None:
         """Record the new store and return its incarnation, or else prepare for that."""
-        node, store_id = self._node, self._store_id
+        node = self._node
+        store_id = self._store_id
         _, position = node.catalog.count()
         record = node.catalog.get(store_id)
         if record is not None and not reconcile.matches(node, record):
@@ -139,7 +140,8 @@ class Replacement:
 
     def _recover_old_store(self) -> bool:
         """If the id is left without a store, recover the old one. Returns False if that fails."""
-        node, store_id = self._node, self._store_id
+        node = self._node
+        store_id = self._store_id
         if not self._removed:
             return True
         try:
