@@ -91,6 +91,8 @@ def test_every_step_of_the_demo_passes_its_check(ran: Ran) -> None:
     assert first[8]["store"] == "airline-us"
     assert first[9]["kinds"]["StoreRemoved"] == 1
     assert first[10]["erased"] == first[10]["recovered"] > 0
+    before, after_the_mistake, restored = first[10]["arrivals"]
+    assert before == restored < after_the_mistake
 
 
 @pytest.mark.parametrize(

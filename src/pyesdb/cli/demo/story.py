@@ -32,7 +32,7 @@ STEPS: tuple[Callable[[DemoRun], Step], ...] = (
     manage_stores.race_for_gates,
     manage_stores.remove_an_airline,
     manage_stores.read_the_audit,
-    undo_a_mistake.undo_a_deletion,
+    undo_a_mistake.set_a_store_back,
 )
 
 
