@@ -29,9 +29,9 @@ VIEWS = {
 """The views that a statement may read, with their columns."""
 
 _FORMULA = compile_lazily(r"[\t\r\n]|[\s\x00-\x1f\ufeff]*[=+\-@\uff1d\uff0b\uff0d\uff20]")
+"""Prefixes that spreadsheets treat as formulas. Some also accept the full-width signs."""
 _NEGATIVE_NUMBER = compile_lazily(r"-[0-9]+(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?")
 """A Decimal is stored as text. A leading + is still guarded, or a phone number would lose it."""
-"""Prefixes that spreadsheets treat as formulas. Some also accept the full-width signs."""
 
 
 class SqlResult(msgspec.Struct, frozen=True):
