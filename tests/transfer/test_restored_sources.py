@@ -186,7 +186,9 @@ def test_lost_events_return_only_under_an_own_source_name(
     assert "2 events" in warning
     assert "--source" in warning
     results = [archive.transfer("before", "undo") for _ in range(2)]
-    assert [(result.events, result.warnings) for result in results] == [(2, ()), (0, ())]
+    assert [(result.events, len(result.warnings)) for result in results] == [(2, 1), (0, 0)]
+    assert "brought back 2 events" in results[0].warnings[0]
+    assert "first in 's'" in results[0].warnings[0]
     assert [event.json() for event in archive.store.read("s")] == list("cdab")
 
 

@@ -14,7 +14,7 @@ class SharedHistory:
     """The positions up to `end`, at which both stores once had the same events.
 
     The target may have hidden or scavenged some of them since. That may have been an erasure, so
-    they return only with `restores_lost`.
+    they return only with `restores_lost`, and with a warning.
     """
 
     def __init__(self, target: pyesdb.Store, end: int, *, restores_lost: bool) -> None:
@@ -23,6 +23,8 @@ class SharedHistory:
         self._restores_lost = restores_lost
         self._is_tombstoned = lru_cache(_CACHED_STREAMS_MAX)(self._read_is_tombstoned)
         self._left_out = 0
+        self._restored = 0
+        self._first_restored_stream = ""
         self.skipped = 0
         self.position = 0
         """The last shared position that was compared."""
@@ -45,6 +47,8 @@ class SharedHistory:
             if shown == event.position:
                 self.skipped += 1
             elif self._restores_lost and not self._is_tombstoned(event.stream or EVENTS):
+                self._restored += 1
+                self._first_restored_stream = self._first_restored_stream or event.stream or EVENTS
                 yield event
             else:
                 self._left_out += 1
@@ -56,15 +60,21 @@ class SharedHistory:
             return False
 
     def list_warnings(self) -> tuple[str, ...]:
-        """Return a warning if the target still lacks shared events."""
-        if not self._left_out:
-            return ()
-        remedy = "To store them again, give this transfer its own `source_id` (--source)."
-        if self._restores_lost:
-            remedy = "Their streams are tombstoned, so they cannot return."
-        events = "1 event" if self._left_out == 1 else f"{self._left_out:,} events"
-        problem = (
-            f"The transfer has left out {events} that the target once "
-            "had, but has deleted, truncated or expired since."
-        )
-        return (f"{problem} {remedy}",)
+        """Return warnings of the lost events that have returned, and of those that have not."""
+        warnings: list[str] = []
+        if self._restored:
+            warnings.append(
+                f"The transfer has brought back {_describe_lost(self._restored)}, first in "
+                f"{self._first_restored_stream!r}. If they were erased, erase them again."
+            )
+        if self._left_out:
+            remedy = "To store them again, give this transfer its own `source_id` (--source)."
+            if self._restores_lost:
+                remedy = "Their streams are tombstoned, so they cannot return."
+            warnings.append(f"The transfer has left out {_describe_lost(self._left_out)}. {remedy}")
+        return tuple(warnings)
+
+
+def _describe_lost(count: int) -> str:
+    events = "1 event" if count == 1 else f"{count:,} events"
+    return f"{events} that the target once had, but has deleted, truncated or expired since"
