@@ -205,3 +205,58 @@ def test_a_complete_dump_whose_values_are_read_differently_is_refused(load: Load
     load(table)
     with pytest.raises(SourceConflict, match="the options differ"):
         load([row | {"data": str(row["data"])} for row in table])
+
+
+@pytest.mark.parametrize(("morning", "afternoon"), [("ab", "bc"), ("abc", "bac")])
+def test_files_of_one_day_that_count_their_rows_may_have_equal_rows(
+    store: pyesdb.Store, load: Load, morning: str, afternoon: str
+) -> None:
+    for doors in morning, afternoon:
+        table = [rows("time", n, n, stream=door, data=0)[0] for n, door in enumerate(doors, 1)]
+        result = load(table)
+        assert len(result.warnings) == (doors == afternoon)
+    assert [event.stream for event in store.read_all()] == list(morning + afternoon)
+
+
+@pytest.mark.parametrize("is_first_dump", [False, True])
+def test_rows_without_identity_warn_if_an_interrupted_import_may_have_them(
+    load: Load, is_first_dump: bool
+) -> None:
+    if not is_first_dump:
+        load(rows("neither", 1, 4))
+    with pytest.raises(KeyboardInterrupt):
+        load(rows("neither", 5, 12), batch=4, on_progress=interrupt)
+    (warning,) = load(rows("neither", 6 if is_first_dump else 3, 12)).warnings
+    assert "If they are repeats" in warning
+
+
+def test_a_dump_of_only_erased_rows_warns(store: pyesdb.Store, load: Load, kind: str) -> None:
+    load(rows(kind, 1, 6))
+    store.delete_stream("s-0")
+    store.scavenge()
+    (warning,) = load(rows(kind, 3, 3)).warnings
+    assert "first in 's-0'" in warning
+    assert load(rows(kind, 7, 9, stream="s-0")).warnings == ()
+    assert load(rows(kind, 1, 2, stream="s-0", type="Other")).warnings == ()
+
+
+@pytest.mark.parametrize("kind", ["id", "time"])
+def test_an_erased_row_at_the_end_of_an_interrupted_import_warns(
+    store: pyesdb.Store, load: Load, kind: str
+) -> None:
+    with pytest.raises(KeyboardInterrupt):
+        load(rows(kind, 1, 9), batch=6, on_progress=interrupt)
+    store.delete_stream("s-0")
+    (warning,) = load(rows(kind, 4, 9)).warnings
+    assert "erase them again" in warning
+
+
+def test_the_search_continues_past_many_truncated_rows(
+    store: pyesdb.Store, load: Load, kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(overlap, "_CHUNK_ROWS", 12)
+    load(rows(kind, 1, 30, stream="s"))
+    store.truncate_stream("s", before_version=16)
+    (warning,) = load(rows(kind, 5, 32, stream="s")).warnings
+    assert "erase them again" in warning
+    assert [n for n in numbers(store) if n > 16] == list(range(17, 33))

@@ -31,9 +31,13 @@ _DISTINCT_ROWS = 10
 _EQUAL_ROWS = 1_000
 """No other table has so many of a store's events by chance: distinct ones, or any."""
 _UNPROVEN_WARNING = (
-    "The file begins with rows that equal stored events. They have no id and no time, so they may "
-    "be other events, and the import has stored them. If they are repeats, import a complete dump "
-    "into a new store."
+    "The first new rows of the file equal stored events. They have no id and no time that tells "
+    "them apart, so they may be other events, and the import has stored them. If they are repeats, "
+    "import a complete dump into a new store."
+)
+_ERASED_WARNING = (
+    "The import has stored rows in streams that were deleted or truncated, first in {stream!r}. "
+    "Nothing shows whether an earlier import had these rows. If they were erased, erase them again."
 )
 _LATE_PROOF_WARNING = (
     "The file begins before the rows that were imported earlier, so its first rows now follow "
@@ -83,6 +87,7 @@ class Overlap:
         self._finder = EventFinder(store, self._head)
         self._is_continued = False
         self._has_new_rows = False
+        self._may_repeat_erased = False
         self._resume_at = 0
         self._resume_head = 0
         self._searched_to = -1
@@ -129,7 +134,8 @@ class Overlap:
 
     def _may_overlap_later(self) -> bool:
         begins_earlier = self._first < self._imported.first
-        return self._last < self._imported.last and (self._is_continued or begins_earlier)
+        may_overlap = self._is_continued or begins_earlier or self._may_repeat_erased
+        return may_overlap and self._last < self._imported.last
 
     def _select_new(self, chunk: list[FileEvent]) -> list[FileEvent]:
         searches = list(self._list_searches(chunk))
@@ -138,13 +144,15 @@ class Overlap:
         has_lost = cache(partial(has_lost_events, self._store))
         if not self._is_continued:
             self._is_continued = self._proves_continuation(searches, equal, has_lost)
-            if self._is_continued and self._has_new_rows:
+            if self._is_continued and self._has_new_rows and not self._may_repeat_erased:
                 self._warnings.append(_LATE_PROOF_WARNING)
         if self._is_continued:
             new_rows = self._leave_out_stored(chunk, events, equal, has_lost)
         else:
-            self._check_new_source(chunk[0], equal)
+            self._check_new_source(chunk[0])
             new_rows = chunk
+        if new_rows and not self._has_new_rows:
+            self._check_first_new_row(new_rows[0], equal, has_lost)
         if new_rows and self.skipped and not self.is_marked:
             self._store.append(None, [], tracking=(self._mark, 1))
             self.is_marked = True
@@ -181,34 +189,53 @@ class Overlap:
         distinct = {(e.stream, e.type, e.data) for e in equal.values()}
         is_no_chance = len(distinct) >= _DISTINCT_ROWS or len(equal) >= _EQUAL_ROWS
         has_end = any(self._imported.ends_with(record.row) for record, _ in searches)
-        if is_identifiable(first.row):
+        if is_identifiable(first.row) and not self._may_restart_numbers(searches, equal):
             has_own_id = first.row.own_id and bool(equal)
-            if not equal and self._may_restart_numbers(searches, has_lost):
-                return False
             return has_end or is_no_chance or has_own_id or first.position in equal
         positions = [event.position for event in equal.values()]
-        is_complete = all(r.position in equal or has_lost(r.stream) for r, _ in searches)
+        is_complete = all(
+            record.position in equal or has_lost(record.stream)
+            for record, _ in searches
+            if self._imported.first <= _get_position(record) <= self._imported.last
+        )
         return (has_end or is_no_chance) and is_complete and positions == sorted(positions)
 
-    def _may_restart_numbers(
-        self, searches: list[tuple[FileEvent, int]], has_lost: Callable[[str], bool]
-    ) -> bool:
+    def _may_restart_numbers(self, searches: list[tuple[FileEvent, int]], equal: Events) -> bool:
         """True if each file may count its own rows, and the times are too coarse to tell."""
         first = searches[0][0]
         if first.row.own_id or _get_position(first) > self._imported.first:
             return False
-        ends = [record for record, _ in searches if self._imported.ends_with(record.row)]
         return all(
-            r.row.event.time == first.row.event.time and not has_lost(r.stream) for r in ends
+            record.row.event.time == first.row.event.time
+            for record, _ in searches
+            if record.position in equal or self._imported.ends_with(record.row)
         )
 
-    def _check_new_source(self, first: FileEvent, equal: Events) -> None:
+    def _check_first_new_row(
+        self, record: FileEvent, equal: Events, has_lost: Callable[[str], bool]
+    ) -> None:
+        """Warn if the row may be a repeat. If it is certainly new, the later rows are too."""
+        if (record.position in equal and not self._resume_at) or self._has_unrecorded_twin(record):
+            self._warnings.append(_UNPROVEN_WARNING)
+        position = _get_position(record)
+        is_end_unknown = not (self._imported.last or self._resume_at)
+        may_be_imported = is_end_unknown or position <= self._imported.last
+        if may_be_imported and position > max(self._imported.first, 1) and has_lost(record.stream):
+            self._may_repeat_erased = True
+            self._warnings.append(_ERASED_WARNING.format(stream=record.stream))
+
+    def _has_unrecorded_twin(self, record: FileEvent) -> bool:
+        """True if a killed import or an earlier release may have stored a row without identity."""
+        if is_identifiable(record.row):
+            return False
+        after = max(self._imported.head, self._resume_head)
+        return bool(EventFinder(self._store, self._head).find([(record, after)]))
+
+    def _check_new_source(self, first: FileEvent) -> None:
         if self._has_new_rows:
             return
         if self._refusal is not None:
             raise self._refusal
-        if first.position in equal and not self._resume_at:
-            self._warnings.append(_UNPROVEN_WARNING)
         # The positions of KurrentDB count bytes, so they always have gaps.
         is_serial = first.row.numbers.fields[2] != "commit_position"
         last = self._imported.last
