@@ -108,6 +108,25 @@ def test_a_stuck_request_is_overtaken_while_a_node_is_down(monkeypatch: pytest.M
     asyncio.run(run())
 
 
+def test_a_creation_ends_if_all_its_requests_fail(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without a majority, each request times out while later ones are still waiting."""
+    monkeypatch.setattr(new_streams, "STUCK_S", 0.0)
+
+    async def run() -> None:
+        servers = JetStream()
+        servers.streams.is_running = "a".__contains__
+        waking = servers.wake()
+        requests = dict([await servers.requests.get() for _ in range(STUCK_REQUESTS_MAX)])
+        for key, answer in requests.items():
+            answer.set_exception(Unavailable("no answer"))
+            assert await servers.deleted.get() == key
+        await until(lambda: waking.done() or not servers.requests.empty())
+        assert servers.requests.empty()
+        assert isinstance(waking.exception(), Unavailable)
+
+    asyncio.run(run())
+
+
 def test_a_slow_request_is_not_repeated_while_all_nodes_run(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

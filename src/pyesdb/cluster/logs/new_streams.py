@@ -35,7 +35,7 @@ STUCK_S = 1.0
 """After this time, a request stops counting toward CREATING_MAX. For a while after a crash,
 JetStream still picks the dead server to lead new streams, which then wait for an election."""
 STUCK_REQUESTS_MAX = 4
-"""While a node is down, another stream is requested each STUCK_S, up to this many at once."""
+"""While a node is down, another stream is requested each STUCK_S, up to this many in all."""
 _MESSAGE_BYTES_MAX = 6 << 20
 _LEADER_S = 1.0
 """How long to wait before retrying a request. A newly elected leader does not answer at first."""
@@ -113,6 +113,7 @@ class StreamCreator:
         If all nodes run, a request is merely slow, and a second one would add to the load.
         """
         requests = [asyncio.create_task(self._create_one(now, replicas, is_shared=is_shared))]
+        request_count = 1
         try:
             while True:
                 await asyncio.wait(requests, timeout=STUCK_S, return_when=asyncio.FIRST_COMPLETED)
@@ -120,7 +121,8 @@ class StreamCreator:
                     requests.remove(request)
                     if request.exception() is None or not requests:
                         return request.result()
-                if len(requests) < STUCK_REQUESTS_MAX and self._may_ask_again():
+                if request_count < STUCK_REQUESTS_MAX and self._may_ask_again():
+                    request_count += 1
                     another = self._create_one(now, replicas, is_shared=is_shared)
                     requests.append(asyncio.create_task(another))
         finally:
