@@ -353,5 +353,27 @@ def test_a_store_that_stays_keeps_its_problem(
     nodes.databases[0].create_store("shop").append("s", NewEvent("E"))
     admin = of(nodes)
     list_replicas = admin._list_replicas
-    monkeypatch.setattr(admin, "_list_replicas", lambda *args: {**list_replicas(*args), "b": []})
+    other_ids = (f"other-{n}" for n in range(10))
+
+    def list_while_another_store_appears(*arguments: Any) -> Any:
+        nodes.databases[0].create_store(next(other_ids))
+        return {**list_replicas(*arguments), "b": []}
+
+    monkeypatch.setattr(admin, "_list_replicas", list_while_another_store_appears)
+    assert [store.ok for store in admin.describe("shop").stores] == [False]
+
+
+@pytest.mark.slow
+def test_a_replica_that_an_unchanged_catalog_lacks_is_a_problem(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A node whose catalog has stalled still lists a store that was removed long ago."""
+    db, admin = nodes.databases[0], of(nodes)
+    db.create_store("shop").append("s", NewEvent("E"))
+    list_replicas = admin._list_replicas
+    outdated = list_replicas([])["a"]
+    db.remove_store("shop")
+    monkeypatch.setattr(
+        admin, "_list_replicas", lambda *args: {**list_replicas(*args), "b": outdated}
+    )
     assert [store.ok for store in admin.describe("shop").stores] == [False]
