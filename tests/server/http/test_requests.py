@@ -58,6 +58,17 @@ def test_a_get_route_answers_head_without_a_body(shop: Shop, path: str) -> None:
         assert head.headers.get(name) == got.headers.get(name)
 
 
+def test_head_writes_no_backup(api: Api, shop: Shop) -> None:
+    head = shop.client.head(f"{shop.path}/backup")
+    assert head.status_code == 200
+    assert {"repr-digest", "content-length"}.isdisjoint(head.headers)
+    assert shop.client.head("/stores/missing/backup").status_code == 404
+    for right, status in ("read", 403), ("manage", 200):
+        token = operations.add_token(api.db, f"head-{right}", stores=["*"], may=[right])
+        with http_client(api.port, token) as client:
+            assert client.head(f"{shop.path}/backup").status_code == status
+
+
 def test_head_ends_an_event_stream_at_once_and_changes_nothing(shop: Shop) -> None:
     head = shop.client.head(f"{shop.path}/follow")
     assert head.headers["content-type"].startswith("text/event-stream")

@@ -127,6 +127,12 @@ async def erase_from_trash(request: Request, query: ErasureQuery) -> None:
 )
 async def download_backup(request: Request) -> Response:
     """Download a backup of a store, as `pyesdb store backup` writes it."""
+    if request.scope["method"] == "HEAD":  # the length and the digest would cost a whole backup
+        request.handle.require(request.store_id, "manage")
+        await request.administer(a.DescribeStore(request.store_id))
+        response = Response(media_type=OCTETS)
+        del response.headers["content-length"]
+        return response
     return await backups.download(request.scope, request.handle, request.store_id)
 
 
