@@ -27,6 +27,10 @@ EVENT_BYTES = 1_000_000
 PATIENCE_S = 120
 TRANSFERS = 5
 """A batch travels to the leader, and from there to two log servers and two nodes."""
+ENTRIES_MAX = 1.2
+"""For each batch. Every entry may travel that way once."""
+FRAMING = 1.05
+"""The headers and acknowledgements of TCP, TLS and NATS."""
 
 
 @pytest.fixture
@@ -71,5 +75,5 @@ def test_bursts_of_large_appends_are_not_multiplied(
         assert {store.version("scans") for store in stores} == {bursts * events - 1}
     transfers = (traffic.bytes - bytes_before) / (batches * events * EVENT_BYTES)
     print(f"{entries} entries for {batches} batches; each byte travelled {transfers:.1f} times")
-    assert entries <= 1.2 * batches
-    assert transfers <= 2 * TRANSFERS
+    assert entries <= ENTRIES_MAX * batches
+    assert transfers <= ENTRIES_MAX * TRANSFERS * FRAMING
