@@ -83,6 +83,17 @@ def test_a_small_cache_counts_with_its_measured_size(database: Any) -> None:
     assert measure() - small_bytes > 0.8 * (apsw.memory_used() - sqlite_bytes) > 0
 
 
+def test_a_small_cache_that_was_used_since_its_measurement_counts_in_full(database: Any) -> None:
+    store, opened = written_stores(database, 6)[-1], node_of(database).open_stores
+    store_files = runtime_of(store).files
+    opened.resize()
+    opened.close_idle()
+    measured_bytes = store_files.memory
+    store.append("s", NewEvent("E"))
+    opened.resize()
+    assert store_files.memory > measured_bytes + 50_000
+
+
 def test_a_small_store_empties_its_wal_before_it_closes_unless_it_was_replaced(
     database: Any, monkeypatch: Any
 ) -> None:
