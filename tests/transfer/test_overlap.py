@@ -236,7 +236,7 @@ def test_a_dump_of_only_erased_rows_warns(store: pyesdb.Store, load: Load, kind:
     store.scavenge()
     (warning,) = load(rows(kind, 3, 3)).warnings
     assert "first in 's-0'" in warning
-    assert load(rows(kind, 7, 9, stream="s-0")).warnings == ()
+    assert load(rows(kind, 7, 9, stream="s-0", type="Later")).warnings == ()
     assert load(rows(kind, 1, 2, stream="s-0", type="Other")).warnings == ()
 
 
@@ -260,3 +260,12 @@ def test_the_search_continues_past_many_truncated_rows(
     (warning,) = load(rows(kind, 5, 32, stream="s")).warnings
     assert "erase them again" in warning
     assert [n for n in numbers(store) if n > 16] == list(range(17, 33))
+
+
+@pytest.mark.parametrize("kind", ["id", "time"])
+def test_a_dump_with_other_options_than_an_interrupted_import_warns(load: Load, kind: str) -> None:
+    table = rows(kind, 1, 9, actor="ann")
+    with pytest.raises(KeyboardInterrupt):
+        load(table, ignore_columns=["actor"], batch=6, on_progress=interrupt)
+    (warning,) = load(table[3:], metadata_columns=["actor"]).warnings
+    assert "stored twice" in warning

@@ -23,6 +23,7 @@ from pyesdb.transfer.matching import (
     has_other_created,
     is_same,
 )
+from pyesdb.transfer.sources import read_visible
 from pyesdb.transfer.table_progress import TableProgress
 
 _CHUNK_ROWS = 2_000
@@ -34,6 +35,11 @@ _UNPROVEN_WARNING = (
     "The first new rows of the file equal stored events. They have no id and no time that tells "
     "them apart, so they may be other events, and the import has stored them. If they are repeats, "
     "import a complete dump into a new store."
+)
+_CHANGED_WARNING = (
+    "A stored event has the id or the time of the file's first new row, but other values. The "
+    "import has stored the row as another event. If an earlier import has read the same rows with "
+    "other options, they are now stored twice: import a complete dump into a new store."
 )
 _ERASED_WARNING = (
     "The import has stored rows in streams that were deleted or truncated, first in {stream!r}. "
@@ -215,8 +221,11 @@ class Overlap:
         self, record: FileEvent, equal: Events, has_lost: Callable[[str], bool]
     ) -> None:
         """Warn if the row may be a repeat. If it is certainly new, the later rows are too."""
-        if (record.position in equal and not self._resume_at) or self._has_unrecorded_twin(record):
+        if record.position in equal and not self._resume_at:
             self._warnings.append(_UNPROVEN_WARNING)
+        elif self._has_unrecorded_twin(record):
+            is_changed = is_identifiable(record.row)
+            self._warnings.append(_CHANGED_WARNING if is_changed else _UNPROVEN_WARNING)
         position = _get_position(record)
         is_end_unknown = not (self._imported.last or self._resume_at)
         may_be_imported = is_end_unknown or position <= self._imported.last
@@ -225,10 +234,15 @@ class Overlap:
             self._warnings.append(_ERASED_WARNING.format(stream=record.stream))
 
     def _has_unrecorded_twin(self, record: FileEvent) -> bool:
-        """True if a killed import or an earlier release may have stored a row without identity."""
-        if is_identifiable(record.row):
-            return False
+        """True if a killed import or an earlier release may have stored the row."""
         after = max(self._imported.head, self._resume_head)
+        event = record.row.event
+        if event.time is not None and not record.row.own_id:
+            if self._is_continued:
+                return False
+            select = pyesdb.select.stream(record.stream)
+            _, events = read_visible(self._store, after=after, before=self._head + 1, select=select)
+            return any((e.type, e.time) == (event.type, event.time) for e in events)
         return bool(EventFinder(self._store, self._head).find([(record, after)]))
 
     def _check_new_source(self, first: FileEvent) -> None:
