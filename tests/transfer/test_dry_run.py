@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import io
 from pathlib import Path
+from typing import Any
 
 import pytest
 from msgspec.structs import replace
 
 import pyesdb
-from pyesdb.transfer import InvalidExport, export_events, import_events
+from pyesdb.transfer import InvalidExport, export_events, import_events, import_tenants
 from tests.support.transfer.fixtures import Two, counted, fill, lines
 
 
@@ -55,3 +56,39 @@ def test_a_dry_run_fails_where_the_real_run_would(
     shared.freeze_store(store.id)
     with pytest.raises(pyesdb.StoreFrozen):
         import_events(store, dump(1, 2), dry_run=True)
+
+
+@pytest.mark.parametrize("setting", ["max_events", "max_bytes", "max_streams", "max_event_bytes"])
+def test_a_dry_run_foresees_a_limit_exactly(shared: pyesdb.Database, setting: str) -> None:
+    def table() -> io.BytesIO:
+        row = '{"stream":"s-%d","type":"\u00c4","data":"%s","tags":["t"],"metadata":{"a":1}}\n'
+        return io.BytesIO("".join(row % (n % 3, "x" * 2_000) for n in range(6)).encode())
+
+    limits: dict[str, Any] = {setting: 1_500 if setting.endswith("bytes") else 2}
+    store = shared.create_store(f"dry-{setting}", **limits)
+    store.append("s-0", pyesdb.NewEvent("Own"))
+    with pytest.raises(pyesdb.LimitExceeded) as dry:
+        import_events(store, table(), dry_run=True)
+    with pytest.raises(pyesdb.LimitExceeded) as real:
+        import_events(store, table())
+    assert (dry.value.setting, dry.value.value) == (setting, real.value.value)
+    limits[setting] = real.value.value
+    shared.update_store(store.id, **limits)
+    assert import_events(store, table(), dry_run=True).events == 6
+    shared.remove_store(store.id)
+
+
+def test_a_dry_run_foresees_a_tombstone(store: pyesdb.Store) -> None:
+    store.append("s-0", pyesdb.NewEvent("Own"))
+    store.tombstone_stream("s-0")
+    assert import_events(store, dump(1, 1), dry_run=True).events == 1
+    with pytest.raises(pyesdb.StreamTombstoned, match="s-0"):
+        import_events(store, dump(1, 2), dry_run=True)
+
+
+def test_a_dry_run_foresees_the_quota_of_a_template() -> None:
+    table = io.BytesIO(b"tenant,stream,type\na,s,T\nb,s,T\nb,s,U\n")
+    with pyesdb.open(":memory:") as db:
+        db.save_template("small", max_events=1)
+        with pytest.raises(pyesdb.LimitExceeded, match="store 'b'"):
+            import_tenants(db, table, store_by="tenant", template="small", dry_run=True)

@@ -7,6 +7,7 @@ from itertools import islice
 from typing import Any, NamedTuple, cast
 
 import pyesdb
+from pyesdb.transfer.dry_limits import DryLimits
 from pyesdb.transfer.export_format import EVENTS, get_raw_metadata, is_json
 from pyesdb.transfer.results import PreviewedEvent
 
@@ -26,6 +27,7 @@ class DryStore:
     def __init__(self, store: pyesdb.Store, store_id: str | None = None) -> None:
         self._store = store
         self._store_id = store_id or store.id
+        self._limits = DryLimits(store, self._store_id)
         self._tracked: dict[str, int] = {}
         self._has_written = False
         self._is_empty = not store.read_all(backwards=True, limit=1).head
@@ -59,6 +61,7 @@ class DryStore:
             raise pyesdb.StoreFrozen(
                 f"Store {self._store_id!r} is frozen, so the import would store nothing."
             )
+        self._limits.add(appends)
         self._has_written = True
         self.append(None, [], tracking=tracking)
         events = (self._preview(part, event) for part in appends for event in part.events)

@@ -6,6 +6,7 @@ Invariant: an import restores the same bytes.
 
 # pyright: reportPrivateUsage=false
 
+from collections.abc import Iterable
 from datetime import datetime
 from functools import lru_cache
 from hashlib import blake2b
@@ -148,6 +149,11 @@ def _get_metadata(event: pyesdb.RecordedEvent) -> JsonDict:
 def get_raw_metadata(event: pyesdb.NewEvent | pyesdb.RecordedEvent) -> bytes:
     """Return the metadata as JSON, with all its digits, or b"" if there is none."""
     return event._record[5] if isinstance(event, pyesdb.NewEvent) else event._metadata
+
+
+def count_stored_bytes(events: Iterable[pyesdb.NewEvent]) -> int:
+    """Return the size of one append's events, as `max_bytes` counts it."""
+    return len(msgspec.msgpack.encode([event._record for event in events]))
 
 
 def can_embed_as_json(data: bytes, content_type: str) -> bool:

@@ -10,6 +10,7 @@ from contextlib import ExitStack, closing, contextmanager
 from datetime import tzinfo
 from functools import partial
 from hashlib import blake2b
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -127,8 +128,9 @@ def import_tenants(
         fill = partial(_fill, rows, name, batch, progress, keep_created=keep_created)
         empty_store = None
         if dry_run:
-            _check_template(db, template, is_needed=len(existing) < len(rows.tenants))
-            empty_store = stack.enter_context(pyesdb.open(":memory:")).store()
+            has_new_stores = len(existing) < len(rows.tenants)
+            limits = _read_limits(db, template if has_new_stores else None)
+            empty_store = stack.enter_context(pyesdb.open(":memory:")).create_store("new", **limits)
         for store_id, tenant in sorted(rows.tenants.items()):
             with _naming(store_id):
                 if empty_store is not None:
@@ -144,9 +146,14 @@ def import_tenants(
     return replace(result, dry_run=dry_run, first_events=tuple(first_events))
 
 
-def _check_template(db: pyesdb.Database, template: str | None, *, is_needed: bool) -> None:
-    if is_needed and template is not None and template not in db.templates():
+def _read_limits(db: pyesdb.Database, template: str | None) -> dict[str, Any]:
+    """Return the limits that a template gives to a new store."""
+    if template is None:
+        return {}
+    settings = db.templates().get(template)
+    if settings is None:
         raise pyesdb.RequestError(f"There is no template {template!r:.60}. Save it first.")
+    return {key: value for key, value in settings.items() if key.startswith("max_")}
 
 
 def _fill(
