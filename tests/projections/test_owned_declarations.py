@@ -83,7 +83,7 @@ def test_a_projection_has_either_owns_or_reset() -> None:
         ("order", {"store": "shop"}, "has no table order"),
         ("listing", {"store": "shop"}, "has no table listing"),
         ("orders", {"store": "tenant"}, "no column tenant, only id, shop, n"),
-        ("orders", {"store": "n.shop"}, "Column n of table orders is no foreign key"),
+        ("orders", {"store": "n.shop"}, "Column n of table orders has no foreign key"),
         ("orders", {"store": "shop", "generated": ["seen"]}, "no column seen"),
         ("orders", {"store": "shop", "value": int}, "gives no value.*ValueError"),
         ("orders", {"store": "shop", "value": {}.get}, "the result is None"),

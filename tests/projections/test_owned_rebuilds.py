@@ -392,6 +392,13 @@ def test_rows_that_the_handlers_only_update_are_not_deleted(kit: Kit) -> None:
     assert kit.rows("SELECT n FROM totals") == [(2,)]
 
 
+def test_a_table_of_users_is_not_emptied_by_a_wrong_declaration(lite: Kit) -> None:
+    projection = with_note(lite, DEFERRED)
+    projection.owns("notes", store="id.shop")
+    assert_refused(lite, projection, "If users write them", "notes")
+    assert check(lite, projection).extra == 1
+
+
 @DATABASES
 def test_a_table_that_a_trigger_fills_again_is_emptied(kit: Kit) -> None:
     create_audit(kit)

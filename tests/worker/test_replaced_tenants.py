@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 import pyesdb
+from pyesdb.projections import RebuildRefused
 from tests.support.worker.harness import Harness, result_of
 from tests.support.worker.tenants import join, list_customers, new_worker, work
 
@@ -73,9 +74,24 @@ def test_a_replay_that_lacks_scavenged_events_waits_for_an_operator(local: Harne
     join(local, "t-a", "cy")
     work(worker)
     local.db.restore_backup(backup, replace=True)
-    with pytest.raises(pyesdb.HistoryChanged):
+    with pytest.raises(RebuildRefused):
         work(worker)
+    [entry] = worker.behind("customers")
+    assert (entry.loss, "totals could fall" in entry.error) == ("history", True)
     assert list_customers(local, "t-a") == ["ada", "bob", "cy"]
+
+
+def test_an_erasure_that_was_rebuilt_does_not_prevent_a_later_set_back(local: Harness) -> None:
+    worker, _ = start(local)
+    local.db.store("t-a").delete_stream("ada")
+    local.db.store("t-a").scavenge()
+    worker.rebuild("customers")
+    local.db.backup_store("t-a", backup := local.folder / "scavenged.backup")
+    join(local, "t-a", "cy")
+    work(worker)
+    local.db.restore_backup(backup, replace=True)
+    work(worker)
+    assert list_customers(local, "t-a") == ["bob"]
 
 
 def test_a_store_that_had_the_id_for_a_moment_does_not_prevent_the_rebuild(local: Harness) -> None:

@@ -25,7 +25,7 @@ def report_failed_stores(advice: str) -> Generator[None]:
         codes = [_report(store_id, error) for store_id, error in summary.errors.items()]
         if not current().json:
             click.echo(
-                f"Failed for {text.plural(len(codes), 'store')}: {', '.join(summary.errors)}. The "
+                f"Failed for {text.plural(len(codes), 'store')}: {', '.join(summary.errors)}. Any "
                 f"other stores are done. {advice}",
                 err=True,
             )

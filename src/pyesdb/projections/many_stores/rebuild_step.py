@@ -38,6 +38,8 @@ class RebuildStep:
             if row.is_new:  # its events would count twice
                 raise
             store.progress.refusal = describe_error(error)
+            if row.history != store.progress.history:  # it has stopped, so record the reason
+                raise
             log.warning("%s", error)
         except pyesdb.Ended:
             if not self._context.is_stopped():

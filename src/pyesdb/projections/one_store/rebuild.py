@@ -138,8 +138,9 @@ class RebuildCall(ProjectorCall):
         if self._declared.peers is not None and not is_due:
             raise RebuildNotDueError
         try:
-            # the count of scavenged events says nothing about another history
-            await guard.begin(replace(row, losses=Losses()) if row and is_replaced else row)
+            # the count of scavenged events says nothing about another branch of the history
+            is_related = row and row.history in (self._history, *dict(self._history.continues))
+            await guard.begin(replace(row, losses=Losses()) if row and not is_related else row)
             self._row = await self._new_takeover().begin_rebuild(row)
             await guard.remove_rows()
         except Exception as error:

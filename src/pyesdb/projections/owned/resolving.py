@@ -121,7 +121,9 @@ class _Resolver:
             name = f"{name}_id"
         key = info.find_parent_key(self._find_column(owned, info, name).name)
         if key is None:
-            raise owned.error(f"Column {name} of table {info.relation.listed} is no foreign key.")
+            raise owned.error(
+                f"Column {name} of table {info.relation.listed} has no foreign key in the database."
+            )
         return key
 
     async def _refuse_shared_table(self, owned: Owned, info: TableInfo) -> None:

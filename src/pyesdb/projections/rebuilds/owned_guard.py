@@ -196,14 +196,16 @@ class OwnedGuard(RebuildGuard):
             replayed.inserted, *(one.with_inserts for one in self._listings.values())
         )
         updated = self._marker.normalize(name for name, _ in self._writes) | self._listing.tables
+        # without the marker, the table may just have become empty; a check shows extra rows
+        is_conclusive = bool(self._listing.tables) and self.operation == "rebuild"
         for table, count in self._deleted.items():
-            is_needed = self._is_unattended or table.listed in updated
+            is_needed = self._is_unattended or table.listed in updated or is_conclusive
             if count and is_needed and table.listed not in inserted:
                 raise self._refusal(
                     f"would delete {plural(count, 'row')} of table {table.listed}, into which no "
-                    "handler has inserted a row. If `setup` or a migration inserts them, let the "
-                    f"handlers do that, or remove {table.declaration.line}. If the rows are wrong, "
-                    "delete them."
+                    "handler has inserted a row. If users write them, remove "
+                    f"{table.declaration.line}. If `setup` or a migration inserts them, let the "
+                    "handlers do that. If the rows are wrong, delete them."
                 )
 
     async def _check_adopted_rows(self, replayed: RowChanges) -> None:
@@ -279,7 +281,10 @@ class OwnedGuard(RebuildGuard):
 
     def _reference_error(self, reference: Reference, count: int, problem: str) -> RebuildRefused:
         child = reference.key.child.listed
-        advice = _advise(child)
+        advice = (
+            f"Only if the handlers write all these rows, add `owns({child!r}, store=...)`, which "
+            "DELETES them."
+        )
         if reference.child is not None:
             advice = f"They are not this store's rows by {reference.child.declaration.line}."
         if self._options.allow_cascade:

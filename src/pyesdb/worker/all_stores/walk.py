@@ -73,9 +73,12 @@ class StoreWalk:
             except Exception as error:
                 if not keep_going or self._is_fatal(error, store_id, store_ids[index - 1]):
                     note = f". It had failed for: {', '.join(errors)}" if errors else ""
+                    progress = (
+                        f" {label} has stopped after {index} of {len(store_ids)} stores, and has "
+                        f"not reached those with later ids{note}"
+                    )
                     error.add_note(
-                        f"In store {store_id!r}. {label} has stopped after {index} of "
-                        f"{len(store_ids)} stores, and has not reached those with later ids{note}"
+                        f"In store {store_id!r}.{progress if len(store_ids) > 1 else ''}"
                     )
                     raise
                 errors[store_id] = error
