@@ -18,7 +18,8 @@ from tests.support.docs.examples import ADDRESS, BLOCK, ROOT
 
 README = (ROOT / "README.md").read_text("utf-8")
 (EXAMPLE,) = BLOCK.findall(README)
-COMMANDS, *_ = re.findall(r"^```text\n(.*?)^```$", README, re.MULTILINE | re.DOTALL)
+_BLOCKS = re.findall(r"^```text\n(.*?)^```$", README, re.MULTILINE | re.DOTALL)
+(COMMANDS,) = [block for block in _BLOCKS if "pyesdb serve" in block]
 INSTALL, SERVE = map(shlex.split, COMMANDS.splitlines())
 
 
