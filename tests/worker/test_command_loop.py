@@ -45,10 +45,11 @@ def test_all_calls_of_a_command_share_one_loop(local: Harness, command: Callable
     other.on("E")(lambda *_: None)
     worker.projection(local.projection(), into=into)
     worker.projection(other, into=into)
-    for options in ["--status"], ["--accept-loss", "counts", "--store", "t-1"]:
+    # the status of each projection also looks for the rows of stores that are gone
+    for options, calls in (["--status"], 4), (["--accept-loss", "counts", "--store", "t-1"], 2):
         loops.clear()
         assert command(worker, *options).code == 0
-        assert (len(loops), len(set(loops)), loops[0].is_closed()) == (2, 1, True)
+        assert (len(loops), len(set(loops)), loops[0].is_closed()) == (calls, 1, True)
 
 
 @pytest.mark.slow
