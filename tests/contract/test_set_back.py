@@ -120,6 +120,30 @@ def test_only_a_backup_from_before_a_redaction_is_refused(db: Any, backup: Path)
     assert names(db) == ["***", "Bob"]
 
 
+def test_a_later_backup_of_an_earlier_copy_is_refused_until_it_is_redacted_too(
+    db: Any, backup: Path
+) -> None:
+    copy = db.restore_backup(backup, as_="copy")
+    db.store("shop").redact(1, data={"name": "***"}, reason="ticket 7")
+    copy.append("other", NewEvent("Noted"))
+    db.backup_store("copy", early := backup.with_name("early.backup"))
+    with pytest.raises(pyesdb.ConflictError, match="redact again"):
+        db.restore_backup(early, as_="shop", replace=True)
+    copy.redact(1, data={"name": "***"}, reason="ticket 7")
+    db.backup_store("copy", late := backup.with_name("late.backup"))
+    db.restore_backup(late, as_="shop", replace=True)
+    assert names(db) == ["***"]
+
+
+def test_a_copy_from_after_a_redaction_may_replace_its_original(db: Any, backup: Path) -> None:
+    db.store("shop").redact(1, data={"name": "***"}, reason="ticket 7")
+    db.backup_store("shop", redacted := backup.with_name("redacted.backup"))
+    db.restore_backup(redacted, as_="copy").append("other", NewEvent("Noted"))
+    db.backup_store("copy", late := backup.with_name("late.backup"))
+    db.restore_backup(late, as_="shop", replace=True)
+    assert names(db) == ["***", "Bob"]
+
+
 def test_a_damaged_backup_or_a_wrong_argument_changes_nothing(db: Any, backup: Path) -> None:
     before = state(db)
     with pytest.raises(pyesdb.RequestError, match="replace"):

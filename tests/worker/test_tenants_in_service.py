@@ -196,7 +196,10 @@ def test_on_three_nodes(tmp_path: Path, model: ReadModel, is_encrypted: bool) ->
     cluster = Cluster(tmp_path, *options)
     try:
         cluster.start()
-        set_back_and_purge(tmp_path, cluster.address("abc"), model, [TODAY])
+        with pyesdb.open(cluster.address("abc"), timeout=120) as db:
+            token = add_token(db, "operator", stores=["t-*"], may=["manage"])
+        url = to_url([member.port for member in cluster.members.values()], token)
+        set_back_and_purge(tmp_path, url, model, [TODAY])
     finally:
         cluster.stop()
     assert has_encrypted_files(tmp_path) == is_encrypted

@@ -99,12 +99,36 @@ def check_allowed(node: Node, record: Record, content: BackupContent) -> None:
 
 def find_missing_redaction(node: Node, store_id: str, content: BackupContent) -> datetime | None:
     """The time of the id's last redaction that a backup lacks, wholly or in part."""
-    times = [
-        event.created
-        for event in _read_actions(node, store_id)
-        if event.type in (REDACTION_STARTED, REDACTION_FINISHED) and _is_after(event, content)
-    ]
-    return max(times, default=None)
+    events = _list_redactions(node, store_id)
+    missing = [event for event in events if _is_after(event, content)]
+    if content.continues and not _has_own_redaction(node, content):
+        # a copy never gets the later redactions of its original, however recent its backup is
+        source = content.continues[-1]
+        missing += [
+            event
+            for event in events
+            if to_us(event.created) > source.created and not _is_of(event, content)
+        ]
+    return max((event.created for event in missing), default=None)
+
+
+def _list_redactions(node: Node, store_id: str) -> list[RecordedEvent]:
+    kinds = REDACTION_STARTED, REDACTION_FINISHED
+    return [event for event in _read_actions(node, store_id) if event.type in kinds]
+
+
+def _is_of(event: RecordedEvent, content: BackupContent) -> bool:
+    return event.json().get("incarnation", content.incarnation) == content.incarnation
+
+
+def _has_own_redaction(node: Node, content: BackupContent) -> bool:
+    """Whether the backup's own store was redacted before the backup. An operator may repeat one."""
+    return any(
+        event.type == REDACTION_FINISHED
+        and _is_of(event, content)
+        and not _is_after(event, content)
+        for event in _list_redactions(node, content.continues[-1].store_id)
+    )
 
 
 def _is_after(event: RecordedEvent, content: BackupContent) -> bool:
