@@ -10,7 +10,7 @@ import pytest
 import pyesdb
 from pyesdb.cli.output import show
 from pyesdb.engine.node.catalog.catalog import Catalog
-from pyesdb.projections import Projection
+from pyesdb.projections import Projection, RebuildRefused
 from pyesdb.projections.checkpoints.checkpoint import History
 from pyesdb.projections.checkpoints.fates import StoreAudit
 from pyesdb.worker import SomeStoresFailed
@@ -20,6 +20,7 @@ from tests.support.summaries import is_quiet
 from tests.support.waiting import until
 from tests.support.worker.harness import Harness, result_of
 from tests.support.worker.tenants import (
+    TABLE,
     declare_customers,
     execute,
     join,
@@ -380,3 +381,20 @@ def test_a_refused_forget_fails_the_command(local: Harness, command: Command) ->
     local.db.remove_store("t-a", purge=True)
     result = command(worker, "--forget", "customers", "--yes")
     assert (result.code != 0, "table notes" in result.err) == (True, True)
+
+
+def test_forget_refuses_a_reset_that_empties_the_shared_table(local: Harness) -> None:
+    projection: Any = Projection("customers")
+    projection.setup(lambda tx: tx.execute(TABLE))
+    projection.reset(lambda tx, _store_id: tx.execute("DELETE FROM customers"))
+    insert = "INSERT INTO customers VALUES (?, ?)"
+    projection.on("Joined")(lambda tx, event: tx.execute(insert, (event.store, event.stream)))
+    worker = local.worker()
+    worker.projection(projection, into=local.into("all"))
+    for store_id in "t-gone", "t-stays":
+        join(local, store_id, "ada")
+    work(worker)
+    local.db.remove_store("t-gone", purge=True)
+    with pytest.raises(RebuildRefused, match="other stores"):
+        worker.forget("customers", store_id="t-gone")
+    assert list_customers(local, "t-stays") == ["ada"]

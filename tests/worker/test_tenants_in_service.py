@@ -7,12 +7,14 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from threading import Event
+from typing import Any
 
 import pytest
 
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.operations import add_token
+from pyesdb.projections import Projection
 from pyesdb.worker.projections import lifecycles
 from tests.support.cluster.serving import Cluster
 from tests.support.programs import library
@@ -229,3 +231,18 @@ def test_a_locked_row_delays_neither_other_deletions_nor_the_stop(
         assert model.count_visits("t-locked") == {"ada": 1}
     worker.run_until_idle(timeout=100)
     assert model.find_rows("t-locked") == []
+
+
+def test_forget_calls_a_reset_hook_in_postgresql(local: Harness, model: ReadModel) -> None:
+    visits: Any = Projection("visits")
+    insert = "INSERT INTO visits VALUES (%s, %s, 1)"
+    visits.on("Joined")(lambda tx, event: tx.execute(insert, (event.store, event.stream)))
+    visits.reset(lambda tx, id_: tx.execute("DELETE FROM visits WHERE shop = %s", [id_]))
+    worker = local.worker()
+    worker.projection(visits, into=model.url)
+    for store_id in "t-gone", "t-stays":
+        local.db.create_store(store_id).append("ada", NewEvent("Joined"))
+    worker.run_until_idle(timeout=100)
+    local.db.remove_store("t-gone", purge=True)
+    assert worker.forget("visits") == ["t-gone"]
+    assert (model.find_rows("t-gone"), model.count_visits("t-stays")) == ([], {"ada": 1})

@@ -6,10 +6,15 @@ from functools import partial
 
 from pyesdb.api.for_workers import EitherDatabase
 from pyesdb.projections.aio import access_model
-from pyesdb.projections.checkpoints.checkpoint import History
+from pyesdb.projections.checkpoints.checkpoint import CheckpointRow, History
 from pyesdb.projections.checkpoints.fates import StoreAudit
 from pyesdb.projections.drivers.target import Target, read_model
+from pyesdb.projections.errors import RebuildRefused
 from pyesdb.projections.one_store.access import ModelAccess
+from pyesdb.projections.read_models.marker import Marker
+from pyesdb.projections.rebuilds.automatic import check_reset_scope
+from pyesdb.projections.rebuilds.owned_guard import OwnedGuard
+from pyesdb.projections.rebuilds.row_counters import new_counter
 from pyesdb.runtime.concurrency.blocking import run_inline
 from pyesdb.worker.declaration import ProjectionPlan
 
@@ -23,7 +28,7 @@ async def read_audit(database: EitherDatabase, store_id: str) -> StoreAudit:
 
 
 class _LimitedAccess(ModelAccess):
-    """A deletion that fails if PostgreSQL does not grant one of its locks in time."""
+    """A deletion that is refused if it would reach other stores, or waits too long for a lock."""
 
     lock_wait_s: float | None = None
 
@@ -32,6 +37,25 @@ class _LimitedAccess(ModelAccess):
         if statement and self.lock_wait_s is not None:
             await self._model.fetch(statement, wait=f"{round(self.lock_wait_s * 1000)}ms")
         return await super()._lock_transaction()
+
+    async def _remove_rows(self, guard: OwnedGuard, row: CheckpointRow | None) -> None:
+        if not self._declared.ownership.owned and self._declared.reset_hook()[1]:
+            await self._check_reset()
+        await super()._remove_rows(guard, row)
+
+    async def _check_reset(self) -> None:
+        listings = await Marker(self._model).read()
+        counter = new_counter(self._model)
+        try:
+            await check_reset_scope(self._handlers, self._checkpoint, listings, counter)
+        except RebuildRefused:
+            raise RebuildRefused(
+                f"The `reset` of projection {self._name!r} empties a table for any store, so the "
+                "other stores would lose their rows. Nothing was deleted. Let it delete only the "
+                "rows of the store that it gets.",
+                projection=self._name,
+                store=self._store_id,
+            ) from None
 
 
 @contextmanager
