@@ -1,6 +1,8 @@
 """A purged tenant's rows go by themselves. All other rows stay until an operator forgets them."""
 
+import sqlite3
 from collections.abc import Callable
+from contextlib import closing
 from threading import Event
 from typing import Any
 
@@ -14,7 +16,7 @@ from pyesdb.projections import Projection, RebuildRefused
 from pyesdb.projections.checkpoints.checkpoint import History
 from pyesdb.projections.checkpoints.fates import StoreAudit
 from pyesdb.worker import SomeStoresFailed
-from pyesdb.worker.projections import lifecycles
+from pyesdb.worker.projections import lifecycles, model_checks
 from pyesdb.worker.projections.runner import ProjectionRunner
 from tests.support.summaries import is_quiet
 from tests.support.waiting import until
@@ -291,6 +293,24 @@ def test_the_commits_of_a_store_without_the_tags_cost_no_audit(
             join(local, "t-us", "ada")
             local.until(lambda: {"t-us"} in rounds)
     assert examined == []
+
+
+def test_the_rows_that_a_restored_read_model_brings_back_are_deleted_again(
+    local: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(model_checks, "CHECK_S", 0.05)
+    worker = start(local, "t-a", "t-b")
+    with closing(sqlite3.connect(":memory:")) as dump:
+        with closing(sqlite3.connect(local.into("all"))) as model:
+            model.backup(dump)
+        with local.running(worker):
+            local.db.remove_store("t-a", purge=True)
+            join(local, "t-b", "bob")
+            local.until(lambda: len(list_customers(local, "t-b")) == 2)
+            local.until(lambda: not list_customers(local, "t-a"))
+            with closing(sqlite3.connect(local.into("all"), timeout=60)) as model:
+                dump.backup(model)
+            local.until(lambda: not list_customers(local, "t-a"))
 
 
 # -- an operator's deletions

@@ -103,7 +103,7 @@ async def check_reset_scope(
     emptied = await marker.find_filled(empty)
     if emptied:
         raise RebuildRefused(
-            f"Projection {checkpoint.name!r} was not rebuilt for store {checkpoint.store_id!r}. "
+            f"Projection {checkpoint.name!r} has kept the rows of store {checkpoint.store_id!r}. "
             f"Its `reset` empties {describe_tables(sorted(emptied))} for any store, so the other "
             "stores would lose their rows. Let it delete only the rows of the store that it gets.",
             projection=checkpoint.name,

@@ -107,6 +107,10 @@ class Lifecycles:
         """Examine a removed store again, because a turn may have written rows since its report."""
         self._request_round([store_id])
 
+    def on_model_change(self) -> None:
+        """Compare all checkpoints again, because a restored read model may have purged rows."""
+        self._request_round((), needs_scan=True)
+
     def _request_round(self, store_ids: Iterable[str], *, needs_scan: bool = False) -> None:
         if not self._plans:
             return
@@ -227,7 +231,8 @@ class Lifecycles:
         return errors
 
     async def _forget(self, plan: ProjectionPlan, store_id: str, history: History) -> None:
-        with open_access(plan, store_id, plan.into(store_id), LOCK_WAIT_S) as access:
+        with open_access(plan, store_id, plan.into(store_id)) as access:
+            access.lock_wait_s = LOCK_WAIT_S
             self._accesses.add(access)
             try:
                 if not self._stopped:  # checked after the line above, so that no stop is missed

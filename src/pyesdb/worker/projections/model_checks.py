@@ -6,7 +6,7 @@ of them has changed, all checkpoints are read again. See `ModelWatch`.
 
 import time
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from math import inf
 
 from pyesdb.platform.mutexes import new_lock
@@ -29,6 +29,8 @@ class ModelChecks:
     def __init__(self, schedule: Schedule, runner: ProjectionRunner, *, is_periodic: bool) -> None:
         self._schedule = schedule
         self._runner = runner
+        self.on_change: Callable[[], None] = lambda: None
+        """Called when a read model may have gone back."""
         self._mutex = new_lock()
         self._next_check = time.monotonic() + CHECK_S if is_periodic else inf
         self._waiting = deque[ModelWatch]()
@@ -44,6 +46,7 @@ class ModelChecks:
                 watch = self._runner.changed.pop()
                 watch.round += 1
                 self._reread(watch, list(watch.stores), now)
+                self.on_change()
             if now >= self._next_check:
                 self._next_check = now + CHECK_S
                 self._check_next_models(now)
