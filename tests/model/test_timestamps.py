@@ -4,6 +4,7 @@ import io
 import json
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta, timezone
+from itertools import count
 from uuid import uuid4
 from zoneinfo import ZoneInfo
 
@@ -102,9 +103,12 @@ FILES = {
 @pytest.mark.parametrize("name", FILES)
 def test_every_import_format_parses_times_correctly(store: pyesdb.Store, name: str) -> None:
     def read(text: str) -> datetime:
-        import_events(store, io.BytesIO(FILES[name](text).encode()))
+        # each file is its own source, or an equal time would make its row a repeat
+        source_id = f"file-{next(numbers)}"
+        import_events(store, io.BytesIO(FILES[name](text).encode()), source_id=source_id)
         return list(store.read("a"))[-1].time
 
+    numbers = count()
     assert misread(read, IMPORTED | (times.WITHOUT_ZONE if name == "Message DB" else {})) == {}
 
 

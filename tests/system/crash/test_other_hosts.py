@@ -9,6 +9,7 @@ import pytest
 
 import pyesdb
 from pyesdb import operations
+from pyesdb.engine.store.reading.sql_process import close_idle_processes
 from pyesdb.platform import locks
 
 
@@ -39,6 +40,7 @@ def test_doctor_reports_a_store_that_litestream_replicates(tmp_path: Path) -> No
 def test_sql_runs_in_an_embedded_python(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
+    close_idle_processes()  # or another test's process would run the statement
     if name:
         (tmp_path / name).touch(0o700)
     monkeypatch.setattr(sys, "executable", name and str(tmp_path / name))
@@ -49,6 +51,7 @@ def test_sql_runs_in_an_embedded_python(
 def test_sql_without_an_executable_fails_permanently(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    close_idle_processes()
     with pyesdb.open(":memory:") as db:
         for name in "executable", "exec_prefix", "base_exec_prefix":
             monkeypatch.setattr(sys, name, str(tmp_path))

@@ -68,13 +68,14 @@ def _locate(node: Context, incarnation: int, trashed: set[int]) -> _Copy | None:
 
 
 def _find_sharing_stores(node: Context, store_id: str, *, is_purge: bool) -> set[int]:
-    """The incarnations that continue a store of this id, or that have had the id themselves."""
+    """The incarnations that continue a store of this id, or that have had it and another id."""
     catalog = node.catalog
     namesakes = catalog.ids_by_incarnation(store_id)
     ids = {store_id}.union(*namesakes.values())
     continuations = [pair for id_ in ids for pair in catalog.list_continuations(id_)]
     if is_purge:
-        return namesakes.keys() | {
+        moved = {incarnation for incarnation, own_ids in namesakes.items() if len(own_ids) > 1}
+        return moved | {
             incarnation
             for incarnation, source in continuations
             if source.store_id == store_id or source.incarnation in namesakes
