@@ -19,7 +19,8 @@ from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.upkeep import commit_detector
 from pyesdb.engine.node.watching.store_watch import StoreWatch
 from pyesdb.engine.sqlite.locks import LockFile
-from pyesdb.engine.store.writing.applier import Applier, CommitInDoubtError
+from pyesdb.engine.store.writing.applier import Applier
+from pyesdb.engine.store.writing.write_connection import CommitInDoubtError
 from pyesdb.model.calls.administration import ChangedStores
 from pyesdb.operations import add_token, remove_token
 from pyesdb.platform.inotify import DirectoryWatcher

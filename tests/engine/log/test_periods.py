@@ -13,7 +13,7 @@ from pyesdb.cluster.upkeep import sleeping
 from pyesdb.engine.log.periods import End, LogRecord, Period
 from pyesdb.engine.node.cluster.periods import log_of
 from pyesdb.engine.store.reading import progress
-from pyesdb.engine.store.writing.applier import parse_last_close
+from pyesdb.engine.store.writing.known_state import parse_last_close
 from pyesdb.model import commands as c
 from pyesdb.model.calls.outcomes import Appended, Done
 from pyesdb.model.errors import DeadlineExceeded, OutcomeUnknown, PyesdbError, Unavailable

@@ -175,7 +175,7 @@ class FailingCommit:
 
 @pytest.mark.parametrize("after", [False, True], ids=["lost", "done"])
 def test_a_failed_commit_is_resolved_from_the_recorded_state(lab: Lab, after: bool) -> None:
-    from pyesdb.engine.store.writing.applier import CommitInDoubtError
+    from pyesdb.engine.store.writing.write_connection import CommitInDoubtError
 
     lab.append("s")
     command = lab.appending(("s", ANY, events(1)))

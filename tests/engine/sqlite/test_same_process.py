@@ -15,7 +15,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.engine.sqlite import files
-from pyesdb.engine.store.writing import applier
+from pyesdb.engine.store.writing import write_connection
 from tests.support.stress.tools import environment
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs locks of open files")
@@ -140,7 +140,7 @@ def test_the_last_close_empties_the_wal_and_keeps_no_descriptor(tmp_path: Path) 
 
 @pytest.fixture
 def always_looked_at(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(applier, "WAL_CHECK_S", 0.0)
+    monkeypatch.setattr(write_connection, "WAL_CHECK_S", 0.0)
 
 
 @pytest.mark.usefixtures("always_looked_at")

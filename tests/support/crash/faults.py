@@ -13,6 +13,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.engine.store.writing import applier
+from pyesdb.engine.store.writing.write_connection import WriteConnection
 
 
 class Connection:
@@ -38,15 +39,15 @@ def put_fault(
 ) -> None:
     """Let `fault(statement, run)` decide what becomes of the statements of this store's writes."""
     mine = applier_of(store)
-    real_open = applier.WriteConnection.open
+    real_open = WriteConnection.open
 
-    def opened(self: applier.WriteConnection, **options: Any) -> Any:
+    def opened(self: WriteConnection, **options: Any) -> Any:
         connection = real_open(self, **options)
         if self is mine.file:
             self.connection = Connection(connection, fault)  # type: ignore[assignment]
         return self.connection
 
-    patch.setattr(applier.WriteConnection, "open", opened)
+    patch.setattr(WriteConnection, "open", opened)
     mine.close()
 
 

@@ -13,6 +13,7 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.engine.machine import Tx
 from pyesdb.engine.store.writing import applier
+from pyesdb.engine.store.writing.known_state import KnownState
 from tests.support.stress.tools import contents
 
 DEPTHS = range(1, 90)
@@ -67,7 +68,7 @@ def test_a_failed_append_leaves_no_gap_if_its_clean_up_fails_too(data_dir: Path)
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(applier, "apply", lambda *arguments: run_out(apply(*arguments)))
             patch.setattr(Tx, "reload", run_out)
-            patch.setattr(applier.KnownState, "unload", run_out)
+            patch.setattr(KnownState, "unload", run_out)
             with pytest.raises(pyesdb.Internal):
                 store.append("s", NewEvent("E"))
         result = store.append("s", NewEvent("E"))

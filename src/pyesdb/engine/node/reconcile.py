@@ -41,7 +41,8 @@ from pyesdb.engine.sqlite.errors import FAILURES, MovedError, format_remedy, map
 from pyesdb.engine.sqlite.files import content_stamp
 from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.reading import answers
-from pyesdb.engine.store.writing.applier import CommitInDoubtError, Control
+from pyesdb.engine.store.writing.applier import Control
+from pyesdb.engine.store.writing.write_connection import CommitInDoubtError
 from pyesdb.model.commands import Seal, catalog_command
 from pyesdb.model.error_text import to_message
 from pyesdb.model.errors import (

@@ -14,7 +14,8 @@ from weakref import WeakSet
 from pyesdb.engine.node.upkeep.open_stores import OpenStores
 from pyesdb.engine.store.cache_sizes import SMALL
 from pyesdb.engine.store.open_files import OpenFiles
-from pyesdb.engine.store.writing.applier import Applier, WriteConnection
+from pyesdb.engine.store.writing.applier import Applier
+from pyesdb.engine.store.writing.write_connection import WriteConnection
 from tests.support.crash.power import vfs
 
 PHASES = ("opening", "promotion", "shrinking", "small checkpoint", "lent read", "eviction")

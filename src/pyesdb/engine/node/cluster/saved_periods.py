@@ -26,7 +26,8 @@ from pyesdb.engine.node.cluster.file_states import add_checksum, strip_checksum
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.sqlite.forking import in_sqlite
-from pyesdb.engine.store.writing.applier import Applier, CommitInDoubtError
+from pyesdb.engine.store.writing.applier import Applier
+from pyesdb.engine.store.writing.write_connection import CommitInDoubtError
 from pyesdb.model.commands import Entry
 from pyesdb.model.errors import Corrupt
 from pyesdb.model.limits import POSITION_MAX

@@ -19,8 +19,9 @@ from pyesdb.engine.sqlite.cipher import Keys, read_owner
 from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.store.damage import try_repair
 from pyesdb.engine.store.reader import open_file
-from pyesdb.engine.store.writing.applier import Applier, Control, parse_last_close
+from pyesdb.engine.store.writing.applier import Applier, Control
 from pyesdb.engine.store.writing.journal import JournalSwitch
+from pyesdb.engine.store.writing.known_state import parse_last_close
 from pyesdb.model.commands import Adopt, Command, catalog_command, digest_of
 from pyesdb.model.errors import Corrupt, PyesdbError
 

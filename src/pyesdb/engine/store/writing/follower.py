@@ -11,9 +11,10 @@ from typing import Literal, NamedTuple
 from pyesdb.engine.log.contract import Deliver, Log, NotYetError
 from pyesdb.engine.sqlite.errors import MovedError
 from pyesdb.engine.sqlite.forking import in_sqlite
-from pyesdb.engine.store.writing.applier import Applier, CommitInDoubtError
+from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.engine.store.writing.batch import explain_move, internal_error
 from pyesdb.engine.store.writing.group_commit import Pause
+from pyesdb.engine.store.writing.write_connection import CommitInDoubtError
 from pyesdb.model.calls.outcomes import Outcome
 from pyesdb.model.commands import (
     Entry,
