@@ -8,7 +8,6 @@ Add a page: a function that gives its text, and a line in GENERATED.
 """
 
 import ast
-import json
 import re
 import sys
 from collections.abc import Iterable, Iterator
@@ -20,7 +19,7 @@ import click
 ROOT = Path(__file__).parents[1]
 sys.path.insert(0, str(ROOT))
 
-from tools import excerpts, http_reference, kurrent_messages  # noqa: E402  (needs the path above)
+from tools import crash_reports, excerpts, http_reference, kurrent_messages  # noqa: E402
 
 
 def _bytes(value: float) -> str:
@@ -285,84 +284,10 @@ def settings_page() -> str:
     return "\n".join(lines) + "\n"
 
 
-_FAULTS_HEAD = """# Faults
-
-This page lists faults that were injected into a running database, the errors that its user saw, and
-any acknowledged data that was lost. Each row is a test that makes calls before, during and after
-the fault. A new process then checks that every acknowledged event exists exactly once at its
-version and position, that batches are complete, and that no call stored anything if its error said
-"nothing was stored". It also runs `verify()` and compares the catalog with the disk.
-
-Faults below SQLite are injected as result codes of its file functions. Small disks, read-only file
-systems, modes, descriptor limits and flipped bits are real. If the user saw "nothing", no call
-failed.
-"""
-_REPORTS = "tests/support/crash/reports"
-
-
-def _report(name: str) -> dict[str, Any]:
-    """A report of the crash laboratory."""
-    return json.loads((ROOT / _REPORTS / f"{name}.json").read_text("utf-8"))
-
-
-def _cell(value: object) -> str:
-    """Text for a table."""
-    lines = [str(line) for line in value] if isinstance(value, list) else [str(value)]
-    return "<br>".join(line.replace("|", "\\|").replace("<", "&lt;") for line in lines) or "nothing"
-
-
-def _faults_tables(rows: list[dict[str, Any]]) -> Iterator[str]:
-    chapters: dict[str, list[dict[str, Any]]] = {}
-    for row in rows:
-        chapters.setdefault(row["chapter"], []).append(row)
-    for chapter, members in chapters.items():
-        yield from ["", f"## {chapter}", ""]
-        yield from ["| fault | what the user saw | lost | afterwards |", "|---|---|---|---|"]
-        for row in members:
-            cells = [_cell(row[name]) for name in ("fault", "seen", "lost", "then")]
-            yield f"| {' | '.join(cells)} |"
-
-
-def _lab_table(report: dict[str, Any]) -> Iterator[str]:
-    """A laboratory's report: title, runs {seed, figures {name: value}, rows [{fault, ...}]}."""
-    yield from ["", f"## {report['title']}", ""]
-    for run in report["runs"]:
-        figures = ", ".join(f"{name}: {value:,}" for name, value in run["figures"].items())
-        yield f"- Seed {run['seed']}. {figures}."
-    yield from ["", "| fault | times | what the user saw | lost |", "|---|---:|---|---|"]
-    for row in _together(report["runs"]):
-        yield f"| {' | '.join(_cell(row[name]) for name in ('fault', 'times', 'seen', 'lost'))} |"
-
-
-def _together(runs: list[dict[str, Any]]) -> Iterable[dict[str, Any]]:
-    """One row per fault: its times in all runs, and what any of them has lost."""
-    found: dict[str, dict[str, Any]] = {}
-    for row in (row for run in runs for row in run["rows"]):
-        one = found.setdefault(row["fault"], {**row, "times": 0})
-        one["times"] += row["times"]
-        if row["lost"] != "nothing":
-            one["lost"] = row["lost"]
-    return found.values()
-
-
-def faults_page() -> str:
-    """docs/reference/faults.md, from the reports of the crash laboratory."""
-    lines = [_FAULTS_HEAD.rstrip()]
-    lines += _faults_tables(_report("faults")["rows"])
-    for name in ("kills", "power", "tenants"):
-        lines += _lab_table(_report(name))
-    lines += [
-        "",
-        f"Generated from `{_REPORTS}` by `tools/generated.py`. The tests check each injected fault",
-        "against its row. The last three sections are long runs of `make stress`, recorded",
-    ]
-    return "\n".join([*lines, "by `tools/crash_reports.py`."]) + "\n"
-
-
 GENERATED = {
     "docs/reference/limits.md": limits_page,
     "docs/reference/cli.md": command_page,
-    "docs/reference/faults.md": faults_page,
+    crash_reports.PAGE: crash_reports.page,
     "docs/reference/settings.md": settings_page,
     "docs/reference/http.md": http_reference.page,
     "docs/reference/openapi.json": http_reference.openapi_file,
