@@ -34,11 +34,11 @@ def explain_other_ids(
     if not is_purge:
         incarnations -= {record.incarnation for record in find_copies(node, store_id)}
     trashed = {record.incarnation for record in node.catalog.trash()}
-    copies = [
-        copy
-        for incarnation in sorted(incarnations)
-        if (copy := _locate(node, incarnation, trashed)) and copy.store_id != store_id
-    ]
+    copies: list[_Copy] = []
+    for incarnation in sorted(incarnations):
+        copy = _locate(node, incarnation, trashed)
+        if copy is not None and copy.store_id != store_id:
+            copies.append(copy)
     shown = [copy for copy in copies if visible(copy.store_id)]
     texts = [
         f"{copy.place} shares events with store {store_id}, and keeps them. If that copy must go "

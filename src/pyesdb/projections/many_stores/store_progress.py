@@ -83,7 +83,7 @@ class StoreProgress:
 
     # -- what the worker reports and requests between turns
     checkpoint: int | None = None
-    """The last position with which a turn has ended. It may be that of another lock holder."""
+    """The last position with which a turn has ended. Another lock holder may have set it."""
     stopping_loss: LossKind | None = None
     """The loss that stops the projection. The checkpoint records the other losses."""
     was_refused: bool = False

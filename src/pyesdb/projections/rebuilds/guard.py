@@ -68,7 +68,7 @@ class RebuildGuard(ABC):
 
     @property
     def _may_take_over(self) -> bool:
-        """Whether the rows may be those of another name: before a first batch, or after a stop."""
+        """Whether the rows may belong to another name: before a first batch, or after a stop."""
         previous = self._previous
         if self.operation != "rebuild":
             return False

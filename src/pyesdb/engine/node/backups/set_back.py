@@ -135,7 +135,7 @@ def _is_after(event: RecordedEvent, content: BackupContent) -> bool:
     """Whether the start or the end of a redaction came after a backup.
 
     Entry numbers decide if possible, because the catalog and the store have different clocks.
-    Earlier releases record none, and those of another incarnation are not comparable.
+    Earlier releases record none, and the numbers of two incarnations are not comparable.
     """
     data = event.json()
     is_start = event.type == REDACTION_STARTED

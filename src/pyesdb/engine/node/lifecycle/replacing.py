@@ -51,7 +51,7 @@ class Replacement:
         """The stores that this replacement has tried to move to the trash."""
 
     def run(self, data: dict[str, Any], continues: ancestors.Ancestors) -> None:
-        """Create the store. The arguments are those of `stores.create_from_draft`."""
+        """Create the store. `stores.create_from_draft` describes the arguments."""
         incarnation = None
         try:
             while incarnation is None:
