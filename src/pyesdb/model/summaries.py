@@ -6,7 +6,7 @@ from pyesdb.model.results import RecoveryResult, RedactionResult
 from pyesdb.model.wording import plural, printable
 
 REWRITE_BYTES_PER_S = 50 << 20
-"""A rewrite's bytes per second of CPU time in `benchmarks.large_store`, rounded down."""
+"""A cautious speed for estimates. "Costs in a large store" in the manual has the measurement."""
 _PREVIEW_BYTES = 2000
 
 

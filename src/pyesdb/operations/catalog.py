@@ -21,7 +21,7 @@ from pyesdb.model.calls.administration import VerifyCatalog
 def verify_catalog(
     db: pyesdb.Database, *, on_progress: Callable[[int, int], None] | None = None
 ) -> pyesdb.VerifyResult:
-    """Verify the catalog, like `Store.verify`. This only reads, and the database stays in use.
+    """Verify the catalog, like `Store.verify`. The database stays in use.
 
     Args:
         db: An open database.
