@@ -18,7 +18,10 @@ from pyesdb.worker.declaration import ConsumerPlan
 async def fetch_summaries(
     backend: WatchedDatabase, store_ids: Iterable[str]
 ) -> dict[str, StoreSummary]:
-    """Return the available summaries of one page of stores. A server of 0.4.0 has none."""
+    """Return the available summaries of one page of stores.
+
+    A server of 0.4.0 has none. It refuses this request, which therefore is not part of `Pull`.
+    """
     try:
         return await result_of(backend.administer(SummarizeStores(tuple(store_ids))))
     except NewerFormat:

@@ -23,7 +23,10 @@ def choose_window(stored: Window | None, wanted: int | None, index: Index, now: 
 
 
 def _infer_window(wanted: int | None, index: Index, now: int) -> Window:
-    """The window to assume for a new backup, or for one whose release has not recorded it."""
+    """The window to assume for a new backup, or for one of 0.2.0, which recorded none.
+
+    A base that the assumed window would have deleted proves a longer window. Then nothing expires.
+    """
     if index.catalog is not None and index.catalog.window:  # the catalog was rebuilt
         return Window(index.catalog.window)
     length = wanted if wanted is not None and wanted >= GRACE_US else DEFAULT_WINDOW_US

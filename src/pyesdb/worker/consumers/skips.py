@@ -6,6 +6,8 @@ holds no scavenge. It has the consumer's previous selector, and a `_Record` as c
 Invariants:
 - A worker stores a record before it changes a selector.
 - A worker settles the records before each poll that may move the cursor past a skipped event.
+
+A worker of 0.3.0 ignores the records. It can cause a false alarm, but cannot hide a loss.
 """
 
 from collections.abc import AsyncGenerator
@@ -184,6 +186,6 @@ async def _find_start(plan: ConsumerPlan, store: EitherStore, name: str) -> int:
     try:
         query = q.SubscriptionCreated(name)
         start_us = await result_of(backend.ask(query)) if after == "end" else to_us(after)
-    except NewerFormat:  # the server is too old to know
+    except NewerFormat:  # a server of 0.3.0 cannot say, so the worker may raise a false alarm
         return 0
     return (await result_of(backend.ask(PositionsAt((start_us,)))))[0]
