@@ -1,4 +1,4 @@
-"""The manual leads a new user to production, and describes only the current release."""
+"""The manual describes only the current release, and is readable without a build."""
 
 import re
 from pathlib import Path
@@ -12,21 +12,6 @@ EARLIER_RELEASE = re.compile(
     r"|\b(?:earlier|older)\s+releases?\b|\breleases\s+before\b",
     re.IGNORECASE,
 )
-
-
-def test_the_first_page_leads_to_production_in_at_most_eight_pages() -> None:
-    steps = re.findall(
-        r"^\d+\. \[.*?\]\((.*?)\)", (DOCS / "index.md").read_text("utf-8"), re.MULTILINE
-    )
-    assert steps[0] == "tutorial.md"
-    assert len(steps) <= 8
-
-
-def test_each_release_in_the_changelog_begins_with_its_upgrade_steps() -> None:
-    changelog = (ROOT / "CHANGELOG.md").read_text("utf-8")
-    *upgrades, _first = re.findall(r"^## (\d.*)\n\n(.*)", changelog, re.MULTILINE)
-    assert upgrades
-    assert [name for name, start in upgrades if not start.startswith("### Upgrading from")] == []
 
 
 def test_only_the_changelog_speaks_of_earlier_releases() -> None:

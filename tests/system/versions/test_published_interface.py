@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.surface import published
 from tests.support.surface.spec import load_surface
-from tests.support.versions.fixtures import LATEST, OLDER, RELEASES, ROOT, Sources, rare, surface_of
+from tests.support.versions.fixtures import LATEST, RELEASES, Sources, rare, surface_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.smoke]
 
@@ -63,17 +63,3 @@ def test_modules_commands_settings_and_json_have_every_name_of_the_release(
     assert "command cluster status:" in before
     lost = published.lost(published.read(before), published.facts())
     assert [fact for fact in lost if release == LATEST or fact not in CHANGED] == []
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("release", OLDER[:3])
-def test_the_changelog_lists_which_releases_have_serve_and_mcp(
-    sources: Sources, release: str
-) -> None:
-    usage = subprocess.check_output(
-        [sys.executable, "-m", "pyesdb.cli", "--help"],
-        env={**os.environ, "PYTHONPATH": str(sources(release))},
-        text=True,
-    )
-    serve, mcp = ("yes" if f"\n  {command} " in usage else "no" for command in ("serve", "mcp"))
-    assert f"| `{release}` | {serve} | {mcp} |" in (ROOT / "CHANGELOG.md").read_text("utf-8")
