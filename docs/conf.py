@@ -4,6 +4,8 @@ import sys
 from importlib.metadata import version as installed
 from pathlib import Path
 
+from sphinx.application import Sphinx
+
 sys.path.insert(0, str(Path(__file__).parent / "_extensions"))
 
 project = "PyESDB"
@@ -30,3 +32,27 @@ python_display_short_literal_types = True
 
 default_role = "code"
 nitpicky = True  # a link to an unknown Python name is a warning
+
+MOVED: dict[str, str] = {}
+"""Each released page that has joined another page, and the page and section that replace it."""
+
+
+def write_redirects(app: Sphinx, error: Exception | None) -> None:
+    """Keep the address of each moved page, so that links from outside the manual still work."""
+    if error is not None or app.builder.name != "html":
+        return
+    for old_page, target in MOVED.items():
+        new_page, _, section = target.partition("#")
+        address = app.builder.get_relative_uri(old_page, new_page)
+        if section:
+            address += f"#{section}"
+        html = (
+            '<!doctype html>\n<meta charset="utf-8">\n<title>Moved</title>\n'
+            f'<meta http-equiv="refresh" content="0; url={address}">\n'
+            f'<a href="{address}">This page has moved.</a>\n'
+        )
+        Path(app.outdir, f"{old_page}.html").write_text(html, "utf-8")
+
+
+def setup(app: Sphinx) -> None:
+    app.connect("build-finished", write_redirects)
