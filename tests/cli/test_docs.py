@@ -18,11 +18,6 @@ PAGES = {
     "session": "",
     "command-line": "",
     "many-stores": "pyesdb store create tenant-acme --tags gold --data saas > /dev/null\n",
-    "retention": """
-export PYESDB_DATA_DIR=shop
-pyesdb store create shop > /dev/null
-pyesdb append customer-7 Moved '{"name": "Ada"}' --store shop > /dev/null
-""",
 }
 """Each page, and what its blocks begin from."""
 FORKED = Path(__file__).parents[1] / "support" / "cli" / "forked.py"

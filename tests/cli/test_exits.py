@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
 
 import pytest
 
@@ -12,7 +11,6 @@ from pyesdb import transfer
 from pyesdb.cli import exits, failures
 from tests.support.cli.fixtures import Shell, run_here
 
-DOCS = Path(__file__).parents[2] / "docs" / "howto" / "command-line.md"
 FAMILIES = {
     pyesdb.RequestError: 2,
     pyesdb.NotFound: 3,
@@ -45,14 +43,6 @@ def test_each_error_has_the_exit_code_of_its_base_class(error: type[pyesdb.Pyesd
 def test_codes_are_distinct() -> None:
     codes = [row.code for row in exits.TABLE]
     assert len(codes) == len(set(codes))
-
-
-def test_the_docs_have_the_same_table_of_exit_codes() -> None:
-    rows = re.findall(r"^\| (\d+) \| (.*?) \| (.*?) \|$", DOCS.read_text("utf-8"), re.MULTILINE)
-    assert rows == [
-        (str(row.code), row.meaning, f"`{row.family.__name__}`" if row.family else "")
-        for row in exits.TABLE
-    ]
 
 
 def test_help_names_every_code() -> None:

@@ -30,7 +30,7 @@ from tests.support.waiting import until
 
 PAGES = sorted([*HOWTO.glob("server*.md"), *HOWTO.glob("cluster*.md"), HOWTO / "deploy-server.md"])
 PAGES += [HOWTO / "console.md", HOWTO.parent / "coming-from" / "kurrentdb.md"]
-PAGES += sorted(HOWTO.glob("backup*.md"))
+PAGES += [*sorted(HOWTO.glob("backup*.md")), HOWTO / "erasure.md"]
 
 
 def parse(command: click.Command, words: list[str], parent: click.Context | None = None) -> None:
@@ -50,8 +50,9 @@ def test_every_documented_command_line_parses(page: Path, tmp_path: Path) -> Non
         parse(main, [str(tmp_path) if word.startswith("/backups/") else word for word in words])
 
 
-def test_the_commands_that_undo_or_erase_have_the_documented_options() -> None:
-    lines = re.findall(r"`pyesdb (.*?)`", (HOWTO / "undo.md").read_text("utf-8"))
+@pytest.mark.parametrize("page", ["undo.md", "erasure.md", "backup.md"])
+def test_the_commands_that_undo_or_erase_have_the_documented_options(page: str) -> None:
+    lines = re.findall(r"`pyesdb (.*?)`", (HOWTO / page).read_text("utf-8"))
     assert lines
     for words in map(str.split, lines):
         command: click.Command = main
