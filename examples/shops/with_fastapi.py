@@ -1,4 +1,4 @@
-"""A shop with async FastAPI: `alembic upgrade head`, then `uvicorn with_fastapi:app`."""
+"""A shop with async FastAPI. docs/howto/fastapi.md says how to run it."""
 
 import asyncio
 import os
@@ -57,10 +57,14 @@ orders = Decider(initial=Order, evolve=evolve, complete=True)
 
 # -- open
 
+engine = create_async_engine(os.environ.get("READ_MODEL_URL", "sqlite+aiosqlite:///totals.db"))
+sessions = async_sessionmaker(engine)
+worker = AsyncWorker(prefix="shop-", types=types)
+
 
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
-    async with pyesdb.open_async("shop-data", types=types) as db:
+    async with pyesdb.open_async(types=types) as db:
         app.state.db = db
         working = asyncio.create_task(worker.run(db))
         yield
@@ -77,7 +81,7 @@ app = FastAPI(lifespan=lifespan)
 
 async def tenant_store(request: Request, tenant: str) -> pyesdb.AsyncStore:
     db: pyesdb.AsyncDatabase = request.app.state.db
-    store = db.store(f"tenant-{tenant}")
+    store = db.store(f"shop-{tenant}")
     await store.info()  # raises StoreNotFound, also for a route that only reads rows
     return store
 
@@ -87,7 +91,7 @@ Tenant = Annotated[pyesdb.AsyncStore, Depends(tenant_store)]
 
 @app.post("/{tenant}", status_code=201)
 async def sign_up(request: Request, tenant: str) -> None:
-    await request.app.state.db.create_store(f"tenant-{tenant}", exist_ok=True)
+    await request.app.state.db.create_store(f"shop-{tenant}", exist_ok=True)
 
 
 # -- errors
@@ -163,7 +167,6 @@ async def take_note(
 
 # -- background
 
-worker = AsyncWorker(prefix="tenant-", types=types)
 sent: list[tuple[str, str]] = []
 
 
@@ -186,8 +189,6 @@ class Totals(Base):
     amount: Mapped[int]
 
 
-engine = create_async_engine("sqlite+aiosqlite:///totals.db")  # or postgresql+asyncpg://...
-sessions = async_sessionmaker(engine)
 totals = AsyncProjection("totals", auto_rebuild=True)
 totals.owns(Totals, store="tenant")
 worker.projection(totals, into=sessions)
@@ -207,7 +208,7 @@ async def placed(session: AsyncSession, event: TypedEvent[OrderPlaced]) -> None:
 
 @app.get("/{tenant}/totals")
 async def read_totals(store: Tenant, position: int | None = None) -> dict[str, int]:
-    await totals.wait_for(store, sessions, position)
+    await totals.wait_for(store, sessions, position, timeout=20)
     async with sessions() as session:
         row = await load_totals(session, store.id)
     return {"orders": row.orders, "amount": row.amount}

@@ -69,16 +69,16 @@ def test_background_work_updates_totals_and_sends_mails():
         answers = (client.get(query) for _ in range(20))  # repeated as Retry-After asks
         answer = next(answer for answer in answers if answer.status_code != 503)
         assert answer.json() == {"orders": 10, "amount": 50}
-        wait_until(lambda: len({mail for mail in sent if mail[0] == "tenant-globex"}) == 10)
+        wait_until(lambda: len({mail for mail in sent if mail[0] == "shop-globex"}) == 10)
 
-        result = client.portal.call(totals.check, app.state.db.store("tenant-globex"), sessions)
+        result = client.portal.call(totals.check, app.state.db.store("shop-globex"), sessions)
         assert (result.ok, result.events) == (True, 10), result.describe()
 
 
 def test_a_removed_tenant_gets_404_although_its_rows_remain():
     with TestClient(app) as client:
         assert client.get("/globex/totals").json()["orders"] == 10
-        client.portal.call(app.state.db.remove_store, "tenant-globex")
+        client.portal.call(app.state.db.remove_store, "shop-globex")
         assert client.get("/globex/totals").status_code == 404
         assert client.get("/globex/feed").status_code == 404
 
@@ -132,9 +132,10 @@ def test_two_workers_lose_no_order():
         server.communicate(timeout=60)
 
     with pyesdb.open("shop-data") as db:
-        assert sum(1 for _ in db.store("tenant-initech").read_all()) == placed  # nothing is lost
+        assert sum(1 for _ in db.store("shop-initech").read_all()) == placed  # nothing is lost
 
 
+os.environ["PYESDB_DATA_DIR"] = "shop-data"
 alembic("upgrade", "head")
 test_orders_are_placed_and_read()
 test_if_match_guards_a_note()
