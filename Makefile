@@ -139,7 +139,7 @@ chaos: $(VENV)/.test nats ## inject faults into three nodes, and change their me
 
 # --- other tasks -----------------------------------------------------------------------------
 
-bench: .venv-bench/.made nats ## measure PyESDB beside other event stores, and write the report (hours); BENCH="--quick --row NAME" only prints
+bench: .venv-bench/.made nats ## measure PyESDB beside other event stores, and write the report (up to 90 minutes); BENCH="--row NAME" renews one benchmark
 	.venv-bench/bin/python -m benchmarks $(BENCH)
 
 dist: $(VENV)/.check ## build the source archive and the wheel of this commit in dist/, and check them; publishes nothing

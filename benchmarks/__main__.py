@@ -10,13 +10,13 @@ import tempfile
 import time
 import traceback
 from collections.abc import Callable
-from functools import partial
+from dataclasses import replace
 from pathlib import Path
 
 from benchmarks.measuring import plan
 from benchmarks.reporting import files, labels, machine, report, results
 from benchmarks.reporting.results import KEPT, Result
-from benchmarks.rows import ROWS, import_row
+from benchmarks.rows import PUBLISHED, ROWS, import_row
 
 LAST_OUT = Path("build", "bench")
 """The results of the last run, whatever became of them."""
@@ -48,25 +48,35 @@ def _measure(row: str, make: Callable[[Path], plan.Plan], home: Path) -> Result:
     )
 
 
+def _is_trial(arguments: argparse.Namespace) -> bool:
+    """Whether the run differs from the published method, and so must publish nothing."""
+    return arguments.quick or arguments.variants
+
+
 def _run(arguments: argparse.Namespace) -> list[str]:
-    """Measure the rows, and store each complete result of a full run. Returns the problems."""
-    sized, problems = plan.quick if arguments.quick else plan.full, list[str]()
+    """Measure the rows, and store each complete result for the report. Returns the problems."""
+    sized = plan.quick if arguments.quick else plan.full
+    problems: list[str] = []
     with tempfile.TemporaryDirectory(prefix="bench-", dir=arguments.scratch) as scratch:
         home = Path(scratch)
         home.chmod(0o711)  # a server with an account of its own must get through
-        make = partial(sized, prepared=home / "prepared", cache=arguments.prepared)
-        for row in [row for row in ROWS if row in (arguments.row or ROWS)]:
+
+        def make(folder: Path) -> plan.Plan:
+            chosen = sized(folder, prepared=home / "prepared", cache=arguments.prepared)
+            return replace(chosen, has_variants=arguments.variants)
+
+        for row in [row for row in ROWS if row in (arguments.row or PUBLISHED)]:
             try:
                 result = _measure(row, make, home)
-            except Exception as error:  # noqa: BLE001  (the other rows take hours, and still run)
+            except Exception as error:  # noqa: BLE001  (the other rows take long, and still run)
                 traceback.print_exc()
                 shutil.rmtree(home / row, ignore_errors=True)
                 problems.append(f"{row}: {type(error).__name__}: {error}")
                 continue
             results.save(result, LAST_OUT)
-            if gaps := result.failures() if arguments.quick else report.gaps(result):
+            if gaps := report.gaps(result):
                 problems += gaps
-            elif not arguments.quick:
+            elif row in PUBLISHED and not _is_trial(arguments):
                 results.save(result, KEPT)
     if problems:
         problems.append(f"These rows keep their earlier results. This run's are in {LAST_OUT}.")
@@ -76,12 +86,14 @@ def _run(arguments: argparse.Namespace) -> list[str]:
 def _publish(*, only_check: bool) -> list[str]:
     """Write the report from the stored results, or compare it with them. Returns the problems."""
     stored = results.load(KEPT)
-    problems = [f"{row}: no stored result" for row in ROWS if row not in stored]
+    problems = [f"{row}: no stored result" for row in PUBLISHED if row not in stored]
     problems += [gap for result in stored.values() for gap in report.gaps(result)]
     if problems:
         return [*problems, "The report needs these figures. Measure their rows with --row."]
     if not only_check:
         files.write(stored)
+    if outdated := results.find_outdated(stored, machine.read_version()):
+        print("Before a release, measure these rows again:", *outdated, sep="\n  ")
     return [
         f"{path.relative_to(files.ROOT)} is out of date. Run: python -m benchmarks --docs"
         for path in files.stale(stored)
@@ -95,7 +107,10 @@ def main() -> int:
         description=__doc__,
     )
     parser.add_argument(
-        "--row", action="append", choices=ROWS, help="only this benchmark; may be repeated"
+        "--row",
+        action="append",
+        choices=ROWS,
+        help="only this benchmark; may be repeated (default: the published ones)",
     )
     parser.add_argument(
         "--scratch", type=Path, help="where databases are made, on the disk to measure"
@@ -103,13 +118,18 @@ def main() -> int:
     parser.add_argument(
         "--prepared", type=Path, help="a folder that keeps directories of tenants for later runs"
     )
+    parser.add_argument(
+        "--variants",
+        action="store_true",
+        help="also measure the cases that the report does not show, and publish nothing",
+    )
     add_mode = parser.add_mutually_exclusive_group().add_argument
     add_mode("--quick", action="store_true", help="a shorter, smaller run that is not published")
     add_mode("--docs", action="store_true", help="only write the report from the stored results")
     add_mode("--check-docs", action="store_true", help="only compare the report with them")
     arguments = parser.parse_args()
     problems = [] if arguments.docs or arguments.check_docs else _run(arguments)
-    if not arguments.quick:
+    if not _is_trial(arguments):
         problems += _publish(only_check=arguments.check_docs)
     if problems:
         print("FAILED:", *problems, sep="\n  ")

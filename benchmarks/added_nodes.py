@@ -5,8 +5,6 @@
 All nodes run on this machine, so the figures are work per node, not throughput. The appends are
 paced, so that both sizes get the same batches and the same idle time. They continue during the
 growth. A failed append fails the run, and so do logs that do not spread.
-
-Writes its figures into the manual's reference of clusters.
 """
 
 import asyncio
@@ -28,8 +26,6 @@ from pyesdb.cluster.members import Member
 from pyesdb.cluster.nats.ports import LOOPBACK, free_ports
 from pyesdb.operations import cluster as operations
 
-PAGE = Path(__file__).parents[1] / "docs" / "reference" / "cluster.md"
-START, END = "<!-- added nodes: start -->", "<!-- added nodes: end -->"
 STORES = [f"tenant-{number}" for number in range(32)]
 APPENDS_PER_S, APPENDS = 50, 1600
 GROWTH_MAX_S = 600.0
@@ -149,7 +145,7 @@ def render(before: Figures, after: Figures, growth: tuple[float, float], cpu: ob
         rows.append([title, *[", ".join(f"{value:,}" for value in size) for size in sizes]])
     table = "\n".join(f"| {' | '.join(row)} |" for row in rows)
     return (
-        f"{table}\n\n`python -m benchmarks.added_nodes` wrote these figures. In one run, "
+        f"{table}\n\nIn one run, "
         f"{len(STORES)} stores with three replicas took {APPENDS_PER_S} appends a second.\n"
         f"All nodes shared one machine ({cpu}), and each figure includes the node's nats-server.\n"
         f"Under that load, spreading the logs to the added nodes takes {growth[0]:.0f} s, and an "
@@ -158,7 +154,7 @@ def render(before: Figures, after: Figures, growth: tuple[float, float], cpu: ob
 
 
 def main() -> int:
-    """Measure, and print and save the figures."""
+    """Measure, and print the figures."""
     if not syncs.can_count():
         sys.exit(syncs.UNAVAILABLE)
     with tempfile.TemporaryDirectory(prefix="bench-") as folder:
@@ -167,9 +163,7 @@ def main() -> int:
             before = _measure(cluster)
             growth = asyncio.run(grow_under_load(cluster))
             after = _measure(cluster)
-    print(text := render(before, after, growth, f"{about['cpu']}, {about['cores']} cores"))
-    head, _, rest = PAGE.read_text("utf-8").partition(START)
-    PAGE.write_text(f"{head}{START}\n{text}\n{END}{rest.partition(END)[2]}", "utf-8")
+    print(render(before, after, growth, f"{about['cpu']}, {about['cores']} cores"))
     return 0
 
 

@@ -1,4 +1,4 @@
-"""The CPU time and the memory of `Projection.check` in PostgreSQL, beside those of a rebuild.
+"""How much CPU time and memory `Projection.check` and a rebuild need in PostgreSQL.
 
     python -m benchmarks.check_costs [--rows 200000] [--handler on on_batch] [--rounds 3]
 

@@ -3,7 +3,9 @@
 Prints how late the rows were during each step. The run fails if a command fails, if a restarted
 node misses an acknowledged event, if the consumer misses one, or if a row is not exact.
 
-A run of the default size writes its figures into the manual's sizing of a cluster.
+The worker has a consumer and a projection into PostgreSQL. A delay lasts from the start of a
+command until its row can be read. The last column counts from a node's start until the cluster's
+status has no problem.
 """
 
 import argparse
@@ -27,14 +29,11 @@ from benchmarks.contestants.peers import jetstream, postgres
 from benchmarks.measuring import journey_ledger as ledger
 from benchmarks.measuring import releases
 from benchmarks.measuring.processes import peak_memory
-from benchmarks.reporting import machine
 from benchmarks.rows.cluster import existing_tenants
 from benchmarks.rows.tenants.tenants import limit_of_descriptors
 from benchmarks.rows.worker.journey_callers import Shop
 from benchmarks.rows.worker.journey_sides import READ_MODEL, WORK, Application
 
-PAGE = releases.ROOT / "docs" / "howto" / "cluster.md"
-START, END = "<!-- restarts: start -->", "<!-- restarts: end -->"
 TENANTS = 10_000
 _TIMEOUT_S, _POLL_S = 900, 0.1
 _IDLE_READS = 30
@@ -189,24 +188,13 @@ class Run:
         return time.monotonic() - began
 
     def render(self) -> str:
-        """Return the table of the steps, and paragraphs about the resources and the method."""
-        options, rows = self._options, [_COLUMNS, ["---"] * len(_COLUMNS), *self._rows.values()]
+        """Return the table of the steps, and a sentence about a node's resources."""
+        rows = [_COLUMNS, ["---"] * len(_COLUMNS), *self._rows.values()]
         table = "\n".join(f"| {' | '.join(row)} |" for row in rows)
         disk_mb = _measure_disk(self._cluster.nodes[0].data) / 1e6
-        computer = f"{machine.get_cpu_name()}, {machine.count_cores()} cores"
-        computer += ", busy with other programs" if options.busy else ""
         return (
-            f"In this run, three nodes held {options.tenants:,} small stores, of which "
-            f"{options.active:,} got {options.rate:g} commands per second in total.\nA node with "
-            f"its nats-server used up to {self._peak_mb:,.0f} MB of memory, and {disk_mb:,.0f} "
-            f"MB of disk space. No event was lost, and all rows were exact.\n\n{table}\n\n"
-            "`python -m benchmarks.cluster_restarts` wrote these figures in one run, with all "
-            f"processes on one machine ({computer}).\nThe worker has a consumer and a projection "
-            "into PostgreSQL. A delay lasts from the start of a command until its row can be read."
-            f"\nEach node was down for {options.pause:g} s, and the last column counts from its "
-            "start until the cluster's status has no problem.\nThe cluster had taken the stores "
-            "over from a single server, so the idle ones slept. Each node's metrics were scraped "
-            "before the first step."
+            f"{table}\n\nA node with its nats-server used up to {self._peak_mb:,.0f} MB of memory, "
+            f"and {disk_mb:,.0f} MB of disk space."
         )
 
 
@@ -217,12 +205,6 @@ def _measure_disk(folder: Path) -> int:
             with suppress(FileNotFoundError):  # the node is running
                 total += 512 * os.lstat(os.path.join(parent, name)).st_blocks
     return total
-
-
-def save(text: str) -> None:
-    """Replace the figures in the manual."""
-    head, _, rest = PAGE.read_text("utf-8").partition(START)
-    PAGE.write_text(f"{head}{START}\n{text}\n{END}{rest.partition(END)[2]}", "utf-8")
 
 
 async def _check(store: pyesdb.AsyncStore, expected: dict[str, int]) -> None:
@@ -238,9 +220,8 @@ def main() -> int:
     parser.add_argument("--active", type=int, default=300, help="the tenants that get commands")
     parser.add_argument("--rate", type=float, default=10, help="commands in a second")
     parser.add_argument("--pause", type=float, default=30, help="seconds down, and between steps")
-    parser.add_argument("--upgrade", action="store_true", help="begin with release 0.4.0")
+    parser.add_argument("--upgrade", action="store_true", help="begin with the latest release")
     parser.add_argument("--keep", type=Path, help="a folder for the data; a later run reuses it")
-    parser.add_argument("--busy", action="store_true", help="state that other programs were busy")
     options = parser.parse_args()
     if not 0 < options.active <= options.tenants:
         parser.error("--active must be between 1 and --tenants")
@@ -263,9 +244,7 @@ def main() -> int:
         run.set_up()
         with postgres.driver().connect(os.environ[ledger.POSTGRES], autocommit=True) as read_model:
             asyncio.run(run.run(read_model))
-        print(text := run.render(), flush=True)
-        if options.tenants == TENANTS and not options.upgrade:
-            save(text)
+        print(run.render(), flush=True)
     return 0
 
 

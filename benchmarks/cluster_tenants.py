@@ -1,4 +1,4 @@
-"""Many tenants on three nodes, beside release 0.4.0.
+"""Many tenants on three nodes, beside the latest release.
 
 `calls` counts the calls for an event of the journey, with one read model in PostgreSQL. A call
 between two nodes counts too. `wiped` times a node that starts with an empty directory, until it has
@@ -154,7 +154,7 @@ def main() -> int:
     parser.add_argument("case", choices=["calls", "wiped"])
     parser.add_argument("--tenants", type=int, help="default: 1,500 for calls, 1,000 for wiped")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--alone", action="store_true", help="skip 0.4.0")
+    parser.add_argument("--alone", action="store_true", help="skip the latest release")
     arguments = parser.parse_args()
     measure = measure_calls if arguments.case == "calls" else measure_wiped
     size = {"tenants": arguments.tenants} if arguments.tenants else {}
@@ -163,7 +163,7 @@ def main() -> int:
         folder.chmod(0o711)  # PostgreSQL may have an account of its own
         sources = {"pyesdb": releases.CURRENT}
         if not arguments.alone:
-            sources["pyesdb 0.4.0"] = releases.extract(releases.LATEST, folder)
+            sources["pyesdb released"] = releases.extract(releases.LATEST, folder)
         cases = measure(folder, sources, arguments.rounds, **size)
     for case in cases:
         print("\n".join(case_lines(case)))

@@ -26,8 +26,6 @@ import pyesdb
 from benchmarks.measuring import releases
 from pyesdb.client.store import RemoteStore
 
-RELEASE = "de45b318"
-"""Release 0.5.0, the last one that loads a state with several queries."""
 COMMANDS = 200
 EVENTS_MAX = 20_000
 """A round prepares at most this many events. Long streams therefore get several commands."""
@@ -211,7 +209,7 @@ def compare(commit: str, cases: list[Case], rounds: int) -> None:
 def main() -> None:
     """Compare the sides, or run one of them."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("commit", nargs="?", default=RELEASE)
+    parser.add_argument("commit", nargs="?", default=releases.LATEST)
     parser.add_argument("--rounds", type=int, default=7)
     parser.add_argument("--only", default="", help="run only the cases whose name has this text")
     parser.add_argument("--side", type=Path, help=argparse.SUPPRESS)

@@ -1,4 +1,4 @@
-"""What many tenants cost a server and its worker while few of them change, beside release 0.4.0.
+"""What many mostly idle tenants cost a server and its worker, beside the latest release.
 
     python -m benchmarks.idle_tenants [--tenants 10000]
 
@@ -6,7 +6,7 @@ Each release creates its own tenants, with one event each, beside a worker with 
 projection into one SQLite file. The releases run one after the other, once. A missing or doubled
 row fails the run. Linux only.
 
-Writes its figures into the manual's reference of the server.
+CPU times are the server's. It counts as idle once it has closed the unused stores.
 """
 
 import argparse
@@ -19,13 +19,10 @@ from random import Random
 
 from benchmarks.measuring import releases
 from benchmarks.measuring.processes import processor
-from benchmarks.reporting import machine
 from benchmarks.rows.tenants.tenants import limit_of_descriptors
 from benchmarks.rows.worker.idle_tenants_side import Side
 from pyesdb.engine.node.statistics import BUDGET_S
 
-PAGE = releases.ROOT / "docs" / "reference" / "server.md"
-START, END = "<!-- idle tenants: start -->", "<!-- idle tenants: end -->"
 SCRAPE_S, PROBE_S, _WARM_UPS_MAX = 15.0, 0.5, 60
 
 Figures = Iterator[tuple[str, float]]
@@ -121,49 +118,34 @@ def _format(value: float) -> str:
     return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
 
 
-def render(figures: dict[str, dict[str, float]], tenants: int, setup: str) -> str:
-    """Return the table of each release's figures, and a paragraph about its method."""
+def render(figures: dict[str, dict[str, float]], tenants: int) -> str:
+    """Return the table of each release's figures."""
     rows = [[f"with {tenants:,} tenants", *figures], ["---"] * (1 + len(figures))]
     titles = next(iter(figures.values()))
     rows += [[title, *[_format(side[title]) for side in figures.values()]] for title in titles]
-    table = "\n".join(f"| {' | '.join(row)} |" for row in rows)
-    return (
-        f"{table}\n\n`python -m benchmarks.idle_tenants --tenants {tenants}` wrote these figures "
-        f"in one run ({setup}).\nEach tenant has one event, and the worker has a consumer and a "
-        "projection into one SQLite file. CPU times are the server's. It counts as idle once "
-        "it has closed the unused stores."
-    )
+    return "\n".join(f"| {' | '.join(row)} |" for row in rows)
 
 
 def main() -> int:
-    """Measure, and print and save the figures."""
+    """Measure, and print the figures."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.idle_tenants", description=__doc__)
     parser.add_argument("--tenants", type=int, default=10_000, help="default: 10000")
     parser.add_argument("--scrapes", type=int, default=8, help="of the idle server; default: 8")
-    parser.add_argument("--alone", action="store_true", help="skip 0.4.0, and write no figures")
-    parser.add_argument("--busy", action="store_true", help="state that other programs were busy")
+    parser.add_argument("--alone", action="store_true", help="skip the latest release")
     arguments = parser.parse_args()
     if arguments.tenants < 10 or arguments.scrapes < 1:
         parser.error("at least 10 tenants and one scrape are needed")
     figures: dict[str, dict[str, float]] = {}
     with tempfile.TemporaryDirectory(prefix="bench-") as scratch, limit_of_descriptors() as limit:
-        about, sources = machine.describe(Path(scratch)), {"PyESDB": releases.CURRENT}
+        sources = {"PyESDB": releases.CURRENT}
         if not arguments.alone:
-            sources = {
-                "0.4.0": releases.extract(releases.LATEST, Path(scratch, "release")),
-                **sources,
-            }
+            sources["released"] = releases.extract(releases.LATEST, Path(scratch, "release"))
         for name, source in sources.items():
             side, figures[name] = Side(Path(scratch, name), source, limit), {}
             for title, value in measure(side, arguments.tenants, arguments.scrapes):
                 figures[name][title] = value
                 print(f"{name}: {title}: {_format(value)}", flush=True)
-    if not arguments.alone:
-        setup = f"{about['cpu']}, {about['cores']} cores, {limit:,} open files"
-        setup += ", busy with other programs" if arguments.busy else ""
-        text = render(figures, arguments.tenants, setup)
-        head, _, rest = PAGE.read_text("utf-8").partition(START)
-        PAGE.write_text(f"{head}{START}\n{text}\n{END}{rest.partition(END)[2]}", "utf-8")
+    print(render(figures, arguments.tenants))
     return 0
 
 

@@ -1,4 +1,4 @@
-"""The journey into one table in PostgreSQL, with `owns`, beside release 0.5.0 with `reset`.
+"""The journey into one table in PostgreSQL, with `owns`, beside the latest release with `reset`.
 
     python -m benchmarks.owned_journey [--tenants 2000] [--rounds 5] [--seconds 10]
 
@@ -24,9 +24,7 @@ from benchmarks.reporting.unpublished import write_table
 from benchmarks.rows.worker import journey_sides as sides
 from benchmarks.rows.worker.journey import started
 
-RELEASE = "de45b318"
-"""Release 0.5.0, the last one without `owns`."""
-THEN, NOW = "0.5.0, reset", "now, owns"
+THEN, NOW = "released, reset", "now, owns"
 
 Figures = dict[str, float]
 
@@ -50,7 +48,7 @@ def run(folder: Path, tenants: int, rounds: int, seconds: float) -> Iterator[lis
     """Yield the rows of the table. Raises Missing."""
     deploy = partial(sides.Deployment, tenants, has_postgres=True, keeps_idle_files=True)
     deployments = {
-        THEN: deploy(releases.extract(RELEASE, folder / "release"), removal="reset"),
+        THEN: deploy(releases.extract(releases.LATEST, folder / "release"), removal="reset"),
         NOW: deploy(releases.CURRENT, removal="owns"),
     }
     starters = {

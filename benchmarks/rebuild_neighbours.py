@@ -1,4 +1,4 @@
-"""How long other tenants wait for their rows during eight large rebuilds, beside release 0.5.0.
+"""How long other tenants wait for rows during eight large rebuilds, beside the latest release.
 
     python -m benchmarks.rebuild_neighbours [--events 20000 200000]
 
@@ -25,7 +25,6 @@ from typing import Any
 import pyesdb
 from benchmarks.contestants.peers import postgres
 from benchmarks.measuring import releases
-from benchmarks.rebuild_statements import RELEASE
 from benchmarks.reporting.unpublished import write_table
 from pyesdb.projections import Projection
 from pyesdb.worker import Worker
@@ -40,7 +39,7 @@ _OUTDATED = "SELECT 1 FROM pyesdb_checkpoint WHERE store ~ 'large' AND built = 1
 
 
 def _new_worker(db: pyesdb.Database, address: str, version: int, begun: threading.Event) -> Worker:
-    """This uses only the public API of release 0.5.0. Version 1 writes no rows, to save time."""
+    """This must also work with the latest release. Version 1 writes no rows, to save time."""
     orders = Projection("orders", version=version, auto_rebuild=True)
     orders.setup(lambda tx: (tx.execute(_TABLE), tx.execute(_INDEX)))
     orders.reset(lambda tx, id_: tx.execute("DELETE FROM orders WHERE tenant = %s", [id_]))
@@ -110,7 +109,8 @@ def measure(data: str, address: str, events: int) -> dict[str, float]:
 
 def run(folder: Path, sizes: Sequence[int]) -> Iterator[list[str]]:
     """Yield the rows of the table."""
-    sources = {"0.5.0": releases.extract(RELEASE, folder / "release"), "now": releases.CURRENT}
+    released = releases.extract(releases.LATEST, folder / "release")
+    sources = {"released": released, "now": releases.CURRENT}
     with postgres.cluster(folder) as cluster:
         address = f"postgresql://{postgres.USER}@/?host={cluster.host}"
         for events in sorted(set(sizes)):

@@ -1,4 +1,4 @@
-"""PyESDB's own statements for each tenant in an automatic rebuild, beside release 0.5.0.
+"""PyESDB's own statements for each tenant in an automatic rebuild, beside the latest release.
 
     python -m benchmarks.rebuild_statements [--tenants 20 200] [--list]
 
@@ -25,8 +25,6 @@ from benchmarks.measuring import releases
 from benchmarks.reporting.unpublished import write_table
 from benchmarks.rows.worker import rebuild_side as side
 
-RELEASE = "de45b318"
-"""Release 0.5.0, the last one without `owns`."""
 _STATEMENT = re.compile(r"LOG:  (?:statement|execute [^:]+): (.*(?:\n\t.*)*)")
 _LISTED_CHARACTERS = 110
 
@@ -67,7 +65,7 @@ def count_statements(
 
 def run(folder: Path, sizes: Sequence[int], *, lists_statements: bool) -> Iterator[list[str]]:
     """Yield the rows of the table."""
-    released = releases.extract(RELEASE, folder / "release")
+    released = releases.extract(releases.LATEST, folder / "release")
     sides = (released, side.RESET), (releases.CURRENT, side.RESET), (releases.CURRENT, side.OWNS)
     with postgres.cluster(folder) as cluster:
         address = f"postgresql://{postgres.USER}@/?host={cluster.host}"
@@ -92,7 +90,7 @@ def main() -> None:
         parser.error("--tenants must be at least 1")
     with tempfile.TemporaryDirectory(prefix="bench-") as scratch:
         Path(scratch).chmod(0o711)  # PostgreSQL may run as another user
-        titles = "tenants", "0.5.0, reset", "now, reset", "now, owns"
+        titles = "tenants", "released, reset", "now, reset", "now, owns"
         rows = run(Path(scratch), options.tenants, lists_statements=options.list)
         write_table("rebuild_statements", titles, rows)
 

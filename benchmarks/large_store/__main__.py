@@ -1,7 +1,7 @@
 """Compares a shop's store at two sizes, and with the last release. Linux only.
 
-All ratios compare CPU times, which a busy machine changes least. At the default sizes, the costs
-of the long operations are written into the manual. It exits with 1 if a required figure is missed.
+All ratios compare CPU times, which a busy machine changes least. It exits with 1 if a required
+figure is missed.
 """
 
 import argparse
@@ -179,14 +179,12 @@ def compare_restores(report: Report, folder: Path, checks: int, rounds: int) -> 
 def measure_long_operations(
     report: Report, options: argparse.Namespace, events: int, *only: str
 ) -> None:
-    """Print and publish the costs of all long operations, or of the named ones."""
+    """Print the costs of all long operations, or of the named ones."""
     print(f"== {events:,} events: elapsed time, the server's and the client's CPU time, and memory")
-    costs: dict[str, long_operations.Cost] = {}
     with copy_filled(options, events) as folder:
         for name, cost in long_operations.measure(folder, only):
-            costs[name], details = cost, "{:.1f}, {:.1f} and {:.1f} s; MB".format(*cost)
+            details = "{:.1f}, {:.1f} and {:.1f} s; MB".format(*cost)
             report.at_most(name, details, cost.memory_mb, MEMORY_MB, MEMORY_MB)
-    long_operations.publish(costs, events, prepare(options, events))
 
 
 def compare_small_stores(report: Report, folder: Path, release: Path, rounds: int) -> None:

@@ -1,8 +1,7 @@
-"""Measures the operations that grow with a store, and writes their table into the manual."""
+"""Measures the operations that grow with a store."""
 
-import os
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
 from functools import partial
@@ -13,11 +12,8 @@ import pyesdb
 from benchmarks.contestants.served import server_process
 from benchmarks.large_store import shop
 from benchmarks.measuring.processes import memory, processor, with_children
-from benchmarks.measuring.releases import ROOT
-from benchmarks.reporting import machine
 from pyesdb import transfer
 
-PAGE = ROOT / "docs" / "reference" / "large-stores.md"
 SHORT_CALLS = "open the store, and make each short call"
 READ, REWRITE = "read all events", "scavenge with a rewrite"
 PAUSE = "the slowest append during that scavenge"
@@ -105,22 +101,3 @@ def measure(folder: Path, only: Collection[str] = ()) -> Iterator[tuple[str, Cos
             if name == REWRITE:
                 yield PAUSE, max(appends)
             db.remove_store("other", purge=True, missing_ok=True)
-
-
-def publish(costs: Mapping[str, Cost], events: int, filled: Path) -> None:
-    """Replace the page's table for this size, if it has one. `filled` has the unchanged store."""
-    start, end = f"<!-- {events} events: start -->", f"<!-- {events} events: end -->"
-    head, has_table, rest = PAGE.read_text("utf-8").partition(start)
-    if not has_table:
-        return
-    about, load = machine.describe(filled), os.getloadavg()[1]
-    size = (filled / "data" / "stores" / "default" / "store.db").stat().st_size
-    lines = [
-        f"The store's file has {size >> 20:,} MiB.",
-        f"The machine: {about['cpu']}, {about['cores']} cores, load average {load:.1f}.",
-        "",
-        "| operation | elapsed (s) | server's CPU (s) | client's CPU (s) | server's memory (MB) |",
-        "|---|--:|--:|--:|--:|",
-        *("| {} | {:.1f} | {:.1f} | {:.1f} | {:.0f} |".format(n, *c) for n, c in costs.items()),
-    ]
-    PAGE.write_text("\n".join([head + start, *lines, end + rest.partition(end)[2]]), "utf-8")

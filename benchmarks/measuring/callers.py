@@ -18,7 +18,7 @@ class Writer(Protocol):
     """Appends; returns when the events are durable."""
 
     def append(self, stream: str, version: int, bodies: Sequence[Body]) -> None:
-        """Append to the end of a stream; `version` is that of the first event, from 0."""
+        """Append to the end of a stream; `version` is the first event's version, from 0."""
         ...
 
 

@@ -32,10 +32,12 @@ class Plan:
     """Keeps what `prepared.tenants` creates for later runs."""
     journey_s: float = 0.0
     """The shortest round of a journey. Acks are stored late, which flatters a short round."""
+    has_variants: bool = True
+    """Whether a published row also measures the cases that the report does not show."""
 
 
 def quick(folder: Path, prepared: Path | None = None, cache: Path | None = None) -> Plan:
-    """About half an hour on two cores."""
+    """Shorter rounds and smaller stores, to try a row."""
     return Plan(
         QUICK,
         folder,
@@ -48,11 +50,12 @@ def quick(folder: Path, prepared: Path | None = None, cache: Path | None = None)
         sizes=(SMALL, 100_000, 1_000_000),
         effort=1,
         cache=cache,
+        has_variants=False,
     )
 
 
 def full(folder: Path, prepared: Path | None = None, cache: Path | None = None) -> Plan:
-    """Three to four hours on two cores."""
+    """The plan of the published figures."""
     return Plan(
         "full",
         folder,
@@ -66,4 +69,5 @@ def full(folder: Path, prepared: Path | None = None, cache: Path | None = None) 
         effort=2,
         cache=cache,
         journey_s=60,
+        has_variants=False,
     )

@@ -9,8 +9,8 @@ from benchmarks.measuring.sides import Missing
 
 ROOT = Path(__file__).resolve().parents[2]
 CURRENT = ROOT / "src"
-LATEST = "11d2fca5"
-"""Release 0.4.0."""
+LATEST = "de45b318"
+"""The commit of the latest release."""
 
 
 def extract(commit: str, folder: Path) -> Path:

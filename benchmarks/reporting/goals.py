@@ -9,7 +9,7 @@ from statistics import median
 from benchmarks.reporting import results
 from benchmarks.reporting.results import Result
 from benchmarks.rows.cluster import failover
-from benchmarks.rows.operations import continuous_backup, recovery
+from benchmarks.rows.operations import continuous_backup
 from benchmarks.rows.tenants import tenants, volume
 from benchmarks.rows.worker import journey, journey_scale
 
@@ -62,8 +62,6 @@ GOALS = [
     Goal("backup-many", "appends to 2,000 stores with continuous backup: ratio to no backup",
          "continuous_backup", continuous_backup.APPENDS[tenants.MANY],
          continuous_backup.WITH, continuous_backup.WITHOUT, 0.9),
-    Goal("recovery", "open and append after a kill, 10 million events (ms)",
-         "recovery", recovery.APPEND, "pyesdb 10M", None, 1000),
     Goal("node-killed", "slowest append when a node is killed (ms)",
          "failover", failover.KILLED, failover.FEW, None, 10_000),
 ]  # fmt: skip

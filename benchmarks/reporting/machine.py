@@ -4,18 +4,19 @@ import platform
 import statistics
 import sys
 import time
+import tomllib
 from importlib import metadata
 from pathlib import Path
 
 from benchmarks.contestants import bare
 from benchmarks.contestants.peers import message_db, postgres
+from benchmarks.measuring.releases import ROOT
 from pyesdb.operations.environment import ForeignCpuUsage, system
 from pyesdb.platform.resources import count_cores, get_cpu_name
 
-__all__ = ["PACKAGES", "ForeignCpuUsage", "describe", "versions"]
+__all__ = ["PACKAGES", "ForeignCpuUsage", "describe", "read_version", "versions"]
 
 PACKAGES = (
-    "pyesdb",
     "apsw",
     "msgspec",
     "umadb",
@@ -48,9 +49,15 @@ def describe(folder: Path) -> dict[str, object]:
     }
 
 
+def read_version() -> str:
+    """The version of the working tree. An environment's metadata may still have an earlier one."""
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
+    return project["version"]
+
+
 def versions() -> dict[str, str]:
     """Installed versions; a package that runs from its sources has none."""
-    found: dict[str, str] = {}
+    found = {"pyesdb": read_version()}
     for package in PACKAGES:
         try:
             found[package] = metadata.version(package)

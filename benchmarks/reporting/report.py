@@ -1,18 +1,27 @@
 """The text of the report: the manual's page, and its excerpt in the README."""
 
 import tomllib
+from collections.abc import Callable
 from dataclasses import dataclass, replace
-from functools import partial
 from pathlib import Path
 from statistics import median
 
 from benchmarks.measuring import volume_emulator
 from benchmarks.reporting import results
-from benchmarks.reporting.goals import GOALS, verdicts
+from benchmarks.reporting.goals import GOALS, Goal, verdicts
 from benchmarks.reporting.labels import number
-from benchmarks.reporting.lines import COSTS, HEADLINES, PEERS, RATES, SETUPS, Line
+from benchmarks.reporting.lines import (
+    COSTS,
+    HEADLINES,
+    LINES,
+    OPERATIONS,
+    PEERS,
+    RATES,
+    SETUPS,
+    Line,
+)
 from benchmarks.reporting.results import Result
-from benchmarks.rows import ROWS
+from benchmarks.rows import PUBLISHED
 
 NOTES = Path(__file__).parents[1] / "notes.toml"
 BUSY_CORES = 0.1
@@ -34,9 +43,11 @@ UmaDB and PostgreSQL always run as a single server on the same machine, and mess
 PostgreSQL. `eventsourcing` on SQLite is embedded. Each event has 256 bytes of JSON, and every
 append is on disk before it returns. Peers use threads where PyESDB uses asyncio tasks.
 
-The contestants take turns, and each figure is the median of several repetitions. A dash means not
-measured. The last column is PyESDB's figure divided by the best peer's, and the better of these two
-figures is bold.
+The contestants take turns, and a figure is the median of several repetitions, unless its method
+says otherwise. A dash means not measured. The last column is PyESDB's figure divided by the best
+peer's, and the better of these two figures is bold.
+
+{provenance}
 
 ## Throughput
 
@@ -49,36 +60,33 @@ subscribes, and it keeps one copy where a cluster keeps three.
 
 Lower is better. {costs}
 
+## Operations on a whole store
+
+Higher is better. The time of these operations [grows with the store](large-stores.md).
+
+{operations}
+
 ## Goals
 
 {goals}
 
 ## Methods
 
-Each entry begins with the name that `--row` takes, the date of the run, and PyESDB's version.
+`make bench BENCH="--row NAME"` runs one of these benchmarks.
 
 {methods}
 
-## The machine
-
-{machine}
-
-{versions}
-
-The rows come from separate runs, and the speed of the disk varied between them. Compare figures
-within a row.
+The peers and libraries: {versions}.
 
 ## Repeat the measurements
 
 ```sh
 make bench
-make bench BENCH="--quick --row server"
 ```
 
-Run these commands in a clone. The first takes several hours, stores every sample in
-`benchmarks/results`, and writes this page. The second only prints the figures of one benchmark.
-`benchmarks/DESIGN.md` has the details of the method. To test your own disk, see
-[Measure the speed](../howto/measuring.md).
+In a clone, this takes up to 90 minutes, stores every sample in `benchmarks/results`, and writes
+this page. `benchmarks/DESIGN.md` has the details of the method, and more benchmarks.
+To test your own disk, run [`pyesdb bench`](../howto/measuring.md).
 """
 _EMULATED = f"""
 **The cloud volume is emulated.** A library delays the syncs of both servers as a volume would
@@ -98,7 +106,7 @@ def reasons() -> dict[str, str]:
 
 def gaps(result: Result) -> list[str]:
     """Why a result cannot be published: failed contestants, or figures that the report lacks."""
-    needed = {(line.row, line.case, line.ours) for line in [*RATES, *COSTS]}
+    needed = {(line.row, line.case, line.ours) for line in LINES}
     needed |= {(g.row, g.case, who) for g in GOALS for who in (g.ours, g.theirs) if who}
     present = {
         (case.name, who) for case in result.cases for who in case.samples if case.samples[who]
@@ -131,13 +139,13 @@ class _Compared:
 def _compare(line: Line, stored: dict[str, Result]) -> _Compared:
     case = stored[line.row].case(line.case)
     rounds = {
-        peer: case.samples[peer + variant]
+        peer: case.samples[peer + ending]
         for peer in PEERS
-        for variant in reversed(line.variants)
-        if peer + variant in case.samples
+        for ending in line.endings
+        if peer + ending in case.samples
     }
     peers, ours = {p: median(r) for p, r in rounds.items()}, results.figure(case, line.ours)
-    setup = line.setup or SETUPS.get(line.row, "embedded")
+    setup = SETUPS.get(line.row, "embedded")
     compared = _Compared(setup, f"{line.text} ({case.unit})", ours, peers)
     if ours is None or not peers or not line.is_alike:
         return compared
@@ -173,35 +181,47 @@ def _table(lines: list[Line], stored: dict[str, Result]) -> str:
     return f"A peer is better than PyESDB in {sum(losses)} of {len(losses)} comparisons.\n\n{table}"
 
 
-def _distinct(used: dict[str, Result], key: str) -> str:
-    return " and ".join(sorted({str(result.machine[key]) for result in used.values()}))
+def _operations(stored: dict[str, Result]) -> str:
+    rows = ["| operation | PyESDB |", "| --- | ---: |"]
+    for line in measured(OPERATIONS, stored):
+        compared = _compare(line, stored)
+        rows.append(f"| {compared.workload} | {number(compared.ours)} |")
+    return "\n".join(rows)
 
 
-def _results_of(lines: list[Line], stored: dict[str, Result]) -> dict[str, Result]:
-    return {line.row: stored[line.row] for line in measured(lines, stored)}
-
-
-def machine(used: dict[str, Result]) -> str:
-    """What these results were measured on."""
-    distinct = partial(_distinct, used)
-    syncs = sorted(float(str(result.machine["fdatasync_us"])) for result in used.values())
-    text = (
-        f"{distinct('cpu')} with {distinct('cores')} cores, {distinct('system')}, "
-        f"Python {distinct('python')}. One `fdatasync` took {syncs[0]:.0f} to {syncs[-1]:.0f} us. "
-        "Clients, servers and nodes all share these cores and one disk."
-    )
-    return "\n".join([text, *_exceptions(used, "cpu"), *_exceptions(used, "system")])
-
-
-def _exceptions(used: dict[str, Result], key: str) -> list[str]:
-    """Name the rows whose machine differs from the usual one in this key."""
-    rows: dict[object, list[str]] = {}
+def _state(sentence: str, used: dict[str, Result], fact: Callable[[Result], str]) -> list[str]:
+    """Fill in the most frequent value of a fact, and name the benchmarks with another value."""
+    rows: dict[str, list[str]] = {}
     for result in used.values():
-        rows.setdefault(result.machine[key], []).append(f"`{result.row}`")
-    most_used_first = sorted(rows.items(), key=lambda item: -len(item[1]))
-    return [
-        f"Only these ran on {value}: {', '.join(names)}." for value, names in most_used_first[1:]
+        rows.setdefault(fact(result), []).append(f"`{result.row}`")
+    usual, *others = sorted(rows, key=lambda value: -len(rows[value]))
+    exceptions = [f"For {', '.join(rows[value])}, it was {value}." for value in others]
+    return [sentence.format(usual), *exceptions]
+
+
+def _state_version(used: dict[str, Result]) -> list[str]:
+    return _state("The measured version of PyESDB was {}.", used, lambda result: result.version)
+
+
+def provenance(used: dict[str, Result]) -> str:
+    """The version and the machine of these results."""
+    syncs = [float(str(result.machine["fdatasync_us"])) for result in used.values()]
+    sentences = [
+        *_state_version(used),
+        *_state("The machine was {}.", used, lambda result: result.machine_name),
+        "Clients, servers and nodes shared its cores and one disk.",
+        f"An `fdatasync` took {min(syncs):.0f} to {max(syncs):.0f} us.",
+        "That time varied between the benchmarks, so compare figures within a row.",
     ]
+    return "\n".join(sentences)
+
+
+def _is_in_a_table(goal: Goal) -> bool:
+    """Whether a line has the goal's figure, or its ratio to a peer."""
+    if goal.theirs and not goal.theirs.startswith(tuple(PEERS)):
+        return False
+    figure = goal.row, goal.case, goal.ours
+    return any((line.row, line.case, line.ours) == figure for line in LINES)
 
 
 def _goals(stored: dict[str, Result]) -> str:
@@ -216,17 +236,16 @@ def _goals(stored: dict[str, Result]) -> str:
         goal = verdict.goal
         limit = f"{'at least' if verdict.is_rate else 'at most'} {goal.limit:,g}"
         value = f"{verdict.value:.2f}" if goal.theirs else number(verdict.value)
+        if _is_in_a_table(goal):
+            value = "see above"
         outcome = "Met." if verdict.is_met else f"Missed. {why.get(goal.key, 'Not profiled.')}"
         lines.append(f"| {goal.text} | {limit} | {value} | {outcome} |")
     return "\n".join(lines)
 
 
 def _method(result: Result) -> str:
-    """How a row was measured, and when."""
-    sentences = [
-        f"- `{result.row}` ({result.taken[:10]}, {result.versions['pyesdb']}).",
-        methods()[result.row],
-    ]
+    """How a row was measured."""
+    sentences = [f"- `{result.row}`.", methods()[result.row]]
     others = result.machine["others_cores"]
     if not isinstance(others, float):
         sentences.append("The load of other programs is unknown.")
@@ -242,7 +261,7 @@ def _versions(stored: dict[str, Result]) -> str:
         for name, version in result.versions.items()
         if name != "pyesdb" and version != "not installed"
     }
-    return f"Versions: {', '.join(sorted(installed))}."
+    return ", ".join(sorted(installed))
 
 
 def page(stored: dict[str, Result]) -> str:
@@ -251,11 +270,16 @@ def page(stored: dict[str, Result]) -> str:
         rates=_table(RATES, stored),
         emulated=_EMULATED if "volume" in stored else "",
         costs=_table(COSTS, stored),
+        operations=_operations(stored),
         goals=_goals(stored),
-        methods="\n".join(_method(stored[row]) for row in ROWS if row in stored),
-        machine=machine(stored),
+        methods="\n".join(_method(stored[row]) for row in PUBLISHED if row in stored),
+        provenance=provenance(stored),
         versions=_versions(stored),
     )
+
+
+def _name_processor(result: Result) -> str:
+    return f"{result.machine['cpu']} with {result.machine['cores']} cores"
 
 
 def headlines(stored: dict[str, Result]) -> str:
@@ -266,11 +290,12 @@ def headlines(stored: dict[str, Result]) -> str:
         for c in compared
         for rival in [f"{PEERS[c.rival]}: {_number(c.peers[c.rival])}" if c.rival else "-"]
     ]
-    used = _results_of(HEADLINES, stored)
-    cores = f"{_distinct(used, 'cores')} cores ({_distinct(used, 'cpu')})"
-    notes = [f"Clients and servers shared {cores}, and each append was synced to disk."]
-    if len({result.machine["cpu"] for result in used.values()}) > 1:
-        notes.append("Rows come from different machines, so compare only their ratios.")
+    used = {line.row: stored[line.row] for line in measured(HEADLINES, stored)}
+    notes = [
+        *_state_version(used),
+        *_state("The machine was {}.", used, _name_processor),
+        "Clients and servers shared it, and each append was synced to disk.",
+    ]
     if "volume" in used:
         notes.append(f"The cloud volume is emulated: {volume_emulator.DESCRIPTION}.")
     notes.append(

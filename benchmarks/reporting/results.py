@@ -36,6 +36,20 @@ class Result:
                 return case
         raise KeyError(f"{self.row} has no case {name!r}")
 
+    @property
+    def version(self) -> str:
+        """The version of PyESDB."""
+        return self.versions["pyesdb"]
+
+    @property
+    def machine_name(self) -> str:
+        """The facts that must be equal for results to count as from one machine."""
+        about = self.machine
+        return (
+            f"{about['cpu']} with {about['cores']} cores, {about['system']}, "
+            f"Python {about['python']}"
+        )
+
     def failures(self) -> list[str]:
         """The contestants that should have a figure and have none, each with the reason."""
         return [
@@ -87,3 +101,15 @@ def figure(case: Case, who: str) -> float | None:
 def ratio(ours: list[float], theirs: list[float]) -> float:
     """The quotient of the two medians, so that a reader can check it from the figures."""
     return median(ours) / median(theirs)
+
+
+def find_outdated(stored: dict[str, Result], version: str) -> list[str]:
+    """Describe each result that is of another version, or of another machine than the newest."""
+    newest = max(stored.values(), key=lambda result: result.taken)
+    outdated: list[str] = []
+    for row, result in stored.items():
+        if result.version != version:
+            outdated.append(f"{row}: measured with {result.version}, not with {version}")
+        elif result.machine_name != newest.machine_name:
+            outdated.append(f"{row}: measured on another machine than {newest.row}")
+    return outdated

@@ -3,30 +3,34 @@
 from importlib import import_module
 from types import ModuleType
 
-ROWS = {
+PUBLISHED = {
     "single_writer": "embedded",
     "concurrent_writers": "embedded",
     "batches": "embedded",
-    "reads": "embedded",
-    "conditions": "embedded",
     "following": "embedded",
-    "server": "server",
-    "cluster": "cluster",
-    "tenants": "tenants",
-    "volume": "tenants",
-    "journey": "worker",
-    "journey_scale": "worker",
-    "growth": "embedded",
-    "disk_usage": "embedded",
-    "recovery": "operations",
-    "continuous_backup": "operations",
     "busy_callers": "embedded",
     "start": "operations",
-    "failover": "cluster",
+    "whole_store": "operations",  # before the rows that append to its filled store
+    "disk_usage": "embedded",
+    "recovery": "operations",
+    "server": "server",
+    "tenants": "tenants",
+    "volume": "tenants",
+    "continuous_backup": "operations",
+    "cluster": "cluster",
     "tenants_cluster": "cluster",
+    "failover": "cluster",
+    "journey": "worker",
+    "journey_scale": "worker",
+}
+"""The folder of each row that the report shows, in the order in which the rows run."""
+ROWS = PUBLISHED | {
+    "reads": "embedded",
+    "conditions": "embedded",
+    "growth": "embedded",
     "sleeping_stores": "cluster",
 }
-"""The folder of each row, in the order in which the rows run."""
+"""Also the rows that run only if `--row` names them."""
 
 
 def import_row(row: str) -> ModuleType:

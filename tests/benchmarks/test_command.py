@@ -8,8 +8,10 @@ from pathlib import Path
 import pytest
 
 from benchmarks import __main__ as bench
-from benchmarks.reporting import files, results
+from benchmarks.measuring.plan import Plan
+from benchmarks.reporting import files, machine, results
 from benchmarks.reporting.results import Result
+from benchmarks.rows import PUBLISHED
 from tests.support.benchmarks.samples import ROW, result, write_readme
 
 Run = Callable[..., int]
@@ -77,8 +79,41 @@ def test_a_row_that_raises_fails_the_run_after_the_other_rows(run: Run, capsys: 
     assert results.load(bench.KEPT) == before | {"batches": batches}
 
 
-def test_a_quick_run_publishes_nothing(run: Run) -> None:
-    assert run("--quick", single_writer=result()) == 0
+def test_a_run_without_rows_measures_only_the_published_cases(
+    run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stored = results.load(bench.KEPT)
+    has_variants: dict[str, bool] = {}
+
+    def measure(row: str, make: Callable[[Path], Plan], home: Path) -> Result:
+        has_variants[row] = make(home).has_variants
+        return stored[row]
+
+    monkeypatch.setattr(bench, "_measure", measure)
+    monkeypatch.setattr("sys.argv", ["bench"])
+    assert bench.main() == 0
+    assert has_variants == dict.fromkeys(PUBLISHED, False)
+
+
+def test_an_unpublished_row_is_not_kept(run: Run) -> None:
+    assert run(reads=replace(result(), row="reads")) == 0
+    assert results.load(bench.LAST_OUT).keys() == {"reads"}
+    assert is_unchanged()
+
+
+def test_a_batch_names_the_rows_that_are_still_outdated(
+    run: Run, monkeypatch: pytest.MonkeyPatch, capsys: Capture
+) -> None:
+    monkeypatch.setattr(machine, "read_version", lambda: "99.0.0")
+    renewed = replace(result(), taken="2099-01-01 00:00", versions={"pyesdb": "99.0.0"})
+    assert run(single_writer=renewed) == 0
+    printed = capsys.readouterr().out
+    assert [row for row in PUBLISHED if f"  {row}: measured" not in printed] == [ROW]
+
+
+@pytest.mark.parametrize("option", ["--quick", "--variants"])
+def test_a_run_with_another_method_publishes_nothing(run: Run, option: str) -> None:
+    assert run(option, single_writer=result()) == 0
     assert results.load(bench.LAST_OUT) == {ROW: result()}
     assert is_unchanged()
     assert not files.PAGE.exists()
@@ -87,9 +122,9 @@ def test_a_quick_run_publishes_nothing(run: Run) -> None:
 @pytest.mark.parametrize("option", ["--docs", "--check-docs"])
 def test_the_report_needs_a_result_for_every_row(run: Run, option: str, capsys: Capture) -> None:
     assert (run("--docs"), run(option)) == (0, 0)
-    (bench.KEPT / "reads.json").unlink()
+    (bench.KEPT / "batches.json").unlink()
     assert run(option) == 1
-    assert "reads: no stored result" in capsys.readouterr().out
+    assert "batches: no stored result" in capsys.readouterr().out
 
 
 def test_a_readme_without_markers_is_not_up_to_date(run: Run) -> None:

@@ -17,10 +17,9 @@ def test_a_small_run_has_its_figures(tmp_path: Path, monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(idle_tenants, "SCRAPE_S", 0.1)
     side = idle_tenants.Side(tmp_path / "side", CURRENT, 1024)
     figures = dict(idle_tenants.measure(side, tenants=10, scrapes=1))
-    print(text := idle_tenants.render({"PyESDB": figures}, 10, "a machine"))
+    print(text := idle_tenants.render({"PyESDB": figures}, 10))
     assert figures["a worker's start: calls"] > 0
     assert "| the last tenth against the first | " in text
-    assert idle_tenants.START in idle_tenants.PAGE.read_text("utf-8")
     assert side.take_opened() == 10  # by the new projection
     with side.serving():
         side.place_order(0)

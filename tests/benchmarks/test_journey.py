@@ -3,6 +3,7 @@
 import os
 import sqlite3
 from contextlib import closing, nullcontext
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -72,8 +73,9 @@ def test_each_published_round_lasts_a_minute(
     for name in "_record_costs", "_measure_idle", "quiet":
         monkeypatch.setattr(journey.Journey, name, Mock())
     monkeypatch.setattr("benchmarks.measuring.rounds.gc", Mock())
+    with_variants = replace(plan.full(tmp_path), has_variants=True)
     for row in journey, journey_scale:
-        assert not any(case.absent for case in row.run(plan.full(tmp_path)))
+        assert not any(case.absent for case in row.run(with_variants))
     for method in application.rate, application.measure:
         assert {call.args[0] for call in method.call_args_list} == {60}
 

@@ -12,9 +12,9 @@ from benchmarks import __main__ as bench
 from benchmarks.measuring.rounds import Case
 from benchmarks.reporting import files, report, results
 from benchmarks.reporting.goals import GOALS, verdicts
-from benchmarks.reporting.lines import COSTS, PEERS, RATES
+from benchmarks.reporting.lines import LINES, PEERS
 from benchmarks.reporting.results import Result
-from benchmarks.rows import ROWS
+from benchmarks.rows import PUBLISHED
 from benchmarks.rows.tenants import volume
 from benchmarks.rows.worker import journey, journey_scale
 from tests.support.benchmarks.samples import ROW, result, write_readme
@@ -81,8 +81,11 @@ def test_results_that_are_not_comparable_are_shown_without_a_ratio() -> None:
 
 def with_journey_and_volume() -> dict[str, Result]:
     rates = [
-        Case(volume.case_name(load, disk), "appends/s", {volume.OURS: [rate], volume.UMADB: [10.0]})
-        for load in volume.STORES
+        Case(
+            volume.case_name(volume.MANY, disk),
+            "appends/s",
+            {volume.OURS: [rate], volume.UMADB: [10.0]},
+        )
         for disk, rate in ((volume.REAL, 71.0), (volume.EMULATED, 77.7))
     ]
     samples = {journey.OURS: [30.0], journey.POSTGRES: [20.0], journey.PEER: [10.0]}
@@ -113,7 +116,7 @@ def test_each_result_on_the_emulated_volume_is_marked_as_emulated() -> None:
 
 def test_every_line_of_the_summary_has_a_result() -> None:
     found = results.load(results.KEPT)
-    for line in report.measured([*RATES, *COSTS], found):
+    for line in report.measured(LINES, found):
         assert results.figure(found[line.row].case(line.case), line.ours), line
 
 
@@ -133,19 +136,40 @@ def test_every_missed_goal_has_a_reason() -> None:
 
 def test_every_note_refers_to_an_existing_goal_or_row() -> None:
     assert report.reasons().keys() - {goal.key for goal in GOALS} == set()
-    assert report.methods().keys() == set(ROWS)
+    assert report.methods().keys() == set(PUBLISHED)
 
 
-@pytest.mark.parametrize("key", ["cpu", "system"])
-def test_the_pages_name_the_benchmarks_that_ran_on_another_machine(key: str) -> None:
-    machine = results.load(results.KEPT)[ROW].machine
-    used = {
-        row: replace(result(), row=row, machine=machine | {key: value})
-        for row, value in {"A": "Slow", "B": "Fast", "C": "Fast"}.items()
+def three_alike() -> dict[str, Result]:
+    """Results of version 9.0.0 from one machine. The last one is the newest."""
+    return {
+        row: replace(result(), row=row, taken=f"2030-01-0{day}", versions={"pyesdb": "9.0.0"})
+        for day, row in enumerate("ABC", start=1)
     }
-    assert report.machine(used).splitlines()[1:] == ["Only these ran on Slow: `A`."]
-    del used["A"]
-    assert "Only" not in report.machine(used)
+
+
+def test_the_page_states_the_version_and_the_machine_once() -> None:
+    used = three_alike()
+    text = report.provenance(used)
+    assert text.count("9.0.0") == 1
+    assert text.count(used["A"].machine_name) == 1
+    assert "`A`" not in text
+    assert results.find_outdated(used, "9.0.0") == []
+    assert len(results.find_outdated(used, "9.0.1")) == len(used)
+
+
+def test_a_result_of_another_version_is_marked_and_outdated() -> None:
+    used = three_alike()
+    used["A"].versions = {"pyesdb": "8.0.0"}
+    assert "was 9.0.0.\nFor `A`, it was 8.0.0." in report.provenance(used)
+    assert results.find_outdated(used, "9.0.0") == ["A: measured with 8.0.0, not with 9.0.0"]
+
+
+@pytest.mark.parametrize("key", ["cpu", "cores", "system", "python"])
+def test_a_result_from_another_machine_is_marked_and_outdated(key: str) -> None:
+    used = three_alike()
+    used["A"].machine = used["A"].machine | {key: "another"}
+    assert f"For `A`, it was {used['A'].machine_name}." in report.provenance(used)
+    assert results.find_outdated(used, "9.0.0") == ["A: measured on another machine than C"]
 
 
 def test_every_case_with_a_peer_is_in_the_report() -> None:
@@ -159,12 +183,13 @@ def test_every_case_with_a_peer_is_in_the_report() -> None:
     }
     shown = {
         (line.row, line.case, peer)
-        for line in [*RATES, *COSTS]
+        for line in LINES
         for peer in report._compare(line, stored).peers
     }
     # That case only counts the appends that were checked after the kill.
     assert measured_peers - shown == {("recovery", "acknowledged, all of them kept", "umadb")}
 
 
-def test_every_row_supplies_a_line_of_the_report() -> None:
-    assert {line.row for line in [*RATES, *COSTS]} == set(ROWS)
+def test_only_the_published_rows_have_lines_and_stored_results() -> None:
+    assert {line.row for line in LINES} == set(PUBLISHED)
+    assert {path.stem for path in results.KEPT.iterdir()} == set(PUBLISHED)

@@ -88,6 +88,7 @@ def test_events_for_umadb_get_the_expected_number_of_tags(tagged: bool, tags: in
 
 LONG_ROWS = {
     "server",
+    "whole_store",
     "cluster",
     "tenants",
     "volume",

@@ -43,24 +43,25 @@ Record = Callable[[str, float], None]
 
 
 def run(plan: Plan) -> list[Case]:
-    """Measure one cluster, first with few stores and then with many."""
+    """Measure one cluster, first with few stores and then, as a variant, with many."""
     cases = {name: Case(name, unit) for name, unit in UNITS.items()}
 
     def record(who: str, case: str, sample: float) -> None:
         cases[case].samples.setdefault(who, []).append(sample)
 
+    stores = STORES if plan.has_variants else {FEW: STORES[FEW]}
     try:
         if not Path("/proc/self").exists():
             raise Missing("it reads /proc, which only Linux has")
         with nodes(plan.folder) as cluster:
             appended: Counter[str] = Counter()
-            for who, count in STORES.items():
+            for who, count in stores.items():
                 if new := range(len(appended), min(count, plan.stores)):
                     _create(cluster, [f"tenant-{n}" for n in new], appended, partial(record, who))
                     _measure(plan, cluster, appended, partial(record, who))
     except Missing as reason:
         for case in cases.values():
-            case.absent = dict.fromkeys(STORES, str(reason))
+            case.absent = dict.fromkeys(stores, str(reason))
     return list(cases.values())
 
 

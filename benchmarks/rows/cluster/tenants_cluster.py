@@ -46,28 +46,36 @@ def _measure(url: str, callers: Callers, seconds: float) -> list[float]:
     return figures
 
 
+def _measure_rotations(plan: Plan, setup: Setup, callers: Callers) -> None:
+    for _ in range(max(1, plan.rounds - 4)):
+        start = time.perf_counter()
+        rate, percentile = callers.measure("erase", 0)
+        for figure, unit, sample in (
+            (ROTATION, "calls/s", rate),
+            (f"{ROTATION}, 99th percentile", "ms", percentile),
+            (ERASURE, "ms", 1000 * (time.perf_counter() - start)),
+        ):
+            setup.case(figure, unit).samples.setdefault(MANY, []).append(sample)
+
+
 def run(plan: Plan) -> list[Case]:
-    """Rates and 99th percentiles; then the same while an erasure retires the shared stream."""
+    """Rates and 99th percentiles; as a variant, also while an erasure retires the shared stream."""
     setup = Setup(plan, CLUSTER)
     with ExitStack() as stack:
+        urls: dict[str, str] = {}
         try:
-            small, large = (stack.enter_context(nodes(plan.folder / name)).url for name in "ab")
+            if plan.has_variants:
+                small = stack.enter_context(nodes(plan.folder / "a"))
+                urls = dict.fromkeys(STORES, small.url)
+            urls[MANY] = stack.enter_context(nodes(plan.folder / "b")).url
         except Missing as reason:
             setup.case(APPEND, "calls/s").absent = dict.fromkeys(STORES, str(reason))
             return list(setup.cases.values())
-        urls = dict.fromkeys(STORES, small) | {MANY: large}
         running = {
             who: stack.enter_context(_tenants(plan, url, who, 1000 * place))
             for place, (who, url) in enumerate(urls.items())
         }
         setup.compare(APPEND, {who: partial(_measure, urls[who], running[who]) for who in urls})
-        for _ in range(max(1, plan.rounds - 4)):
-            start = time.perf_counter()
-            rate, percentile = running[MANY].measure("erase", 0)
-            for figure, unit, sample in (
-                (ROTATION, "calls/s", rate),
-                (f"{ROTATION}, 99th percentile", "ms", percentile),
-                (ERASURE, "ms", 1000 * (time.perf_counter() - start)),
-            ):
-                setup.case(figure, unit).samples.setdefault(MANY, []).append(sample)
+        if plan.has_variants:
+            _measure_rotations(plan, setup, running[MANY])
     return list(setup.cases.values())

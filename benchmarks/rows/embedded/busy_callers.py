@@ -77,7 +77,8 @@ def _beside(rate: Callable[[float], float], seconds: float) -> float:
 
 def run(plan: Plan) -> list[Case]:
     """Appends per second, each contestant alone and beside what is busy."""
-    return [_case(plan, name, openers) for name, openers in OPENERS.items()]
+    names = list(OPENERS) if plan.has_variants else [MANY]
+    return [_case(plan, name, OPENERS[name]) for name in names]
 
 
 def _case(plan: Plan, name: str, openers: dict[str, Opener]) -> Case:

@@ -25,6 +25,8 @@ OPENERS: dict[str, Opener] = {
 
 def run(plan: Plan) -> list[Case]:
     """Appends per second of 64 and 512 callers that each wait for their answer."""
+    if not plan.has_variants:
+        return [case_of(plan, WRITERS[0], OPENERS)]
     cases = [case_of(plan, count, OPENERS) for count in WRITERS]
     return [*cases, spread_case(plan, ours.embedded_tenants)]
 

@@ -120,7 +120,7 @@ def run(plan: Plan) -> list[Case]:
 def case_of(
     plan: Plan, name: str, fillers: Fillers, shared: dict[str, Writer], missing: dict[str, str]
 ) -> Case:
-    """One caller or many of each contestant; those of `shared` are open and filled already."""
+    """One caller or many of each contestant; the contestants in `shared` are open and filled."""
     writers = WRITERS[name]
     openers = _openers(plan, fillers)
     with ExitStack() as stack:

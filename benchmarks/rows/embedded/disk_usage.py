@@ -44,12 +44,13 @@ _PLACES = {
     "eventsourcing": eventsourcing_sqlite.recorder,
 }
 _KEPT = ("pyesdb", "pyesdb tagged", "umadb", "umadb tagged")
-"""Those whose filled store can be opened again."""
+"""The contestants whose filled store can be opened again."""
+_PUBLISHED = ("pyesdb", "umadb", "eventsourcing")
 _POSTGRES = ("eventsourcing pg", "message-db")
 _SHARED = "not comparable: it shares its files with PostgreSQL's own tables and log"
 _CHECKPOINTS = (
-    "not comparable: PostgreSQL writes whole pages after a checkpoint, of which there is one in "
-    "minutes, so that the figure would be that of the moment"
+    "not comparable: PostgreSQL writes whole pages after each checkpoint, so the figure would "
+    "depend on the moment"
 )
 
 
@@ -118,9 +119,16 @@ def _fresh(plan: Plan, who: str) -> Opener:
     return opened
 
 
+def _contestants(plan: Plan) -> tuple[str, ...]:
+    return tuple(_PLACES) if plan.has_variants else _PUBLISHED
+
+
 def _openers(plan: Plan) -> dict[str, dict[str, Opener]]:
-    alone = {who: _kept(plan, who) for who in _KEPT}
-    alone |= {who: _fresh(plan, who) for who in ("apsw", "eventsourcing")}
+    alone = {
+        who: _kept(plan, who) if who in _KEPT else _fresh(plan, who) for who in _contestants(plan)
+    }
+    if not plan.has_variants:
+        return {ALONE: alone}
     tasks = {"": ours.embedded_async, TAG: ours.embedded_async_tagged}
     many = {f"pyesdb tasks{tag}": _kept(plan, f"pyesdb{tag}", tasks[tag]) for tag in tasks}
     many |= {f"umadb threads{tag}": _kept(plan, f"umadb{tag}") for tag in tasks}
@@ -144,11 +152,11 @@ def _case(plan: Plan, name: str, openers: dict[str, Opener]) -> Case:
 def _files(plan: Plan) -> Case:
     """What the files of a closed store take, when it was filled and nothing else was done."""
     case = Case(FILE, UNIT, absent=dict.fromkeys(_POSTGRES, _SHARED))
-    for who, opener in _PLACES.items():
+    for who in _contestants(plan):
         name = who if who.endswith(TAG) else f"{who} plain"
         try:
             _, size = prepared.filled(
-                plan.prepared, name, opener, plan.events, prepared.many_streams
+                plan.prepared, name, _PLACES[who], plan.events, prepared.many_streams
             )
         except Missing as error:
             case.absent[who] = str(error)

@@ -141,11 +141,10 @@ def _measure_size(plan: Plan, who: str, events: int, cases: Cases) -> None:
         for batch in prepared.many_streams(events):
             ours.Ours(db.store()).fill(batch)
         operations.ship(db, entries)
-    for step, action, data, url in (
-        (BASE, "ship", "data", base),
-        (RESTORE, "restore", "restored", base),
-        (REPLAY, "restore", "replayed", entries),
-    ):
+    steps = [(BASE, "ship", "data", base), (RESTORE, "restore", "restored", base)]
+    if plan.has_variants:
+        steps.append((REPLAY, "restore", "replayed", entries))
+    for step, action, data, url in steps:
         arguments = action, str(folder / data), url
         stored, seconds, peak_mb = fresh.answer(plan, _PROCESS, *arguments)
         if stored != events:
@@ -157,13 +156,15 @@ def _measure_size(plan: Plan, who: str, events: int, cases: Cases) -> None:
 def run(plan: Plan) -> list[Case]:
     """Count requests, compare appends with and without a backup, and restore two stores."""
     cases = Cases()
+    counts = list(APPENDS) if plan.has_variants else [MANY]
+    sizes = list(EVENTS) if plan.has_variants else [LARGE]
     with limit_of_descriptors():
-        for count in APPENDS:
+        for count in counts:
             for who in WITH, WITHOUT:
                 create_stores(plan.folder / count / who, stores_of(plan, count))
         _count_requests(plan, cases)
-        for count in APPENDS:
+        for count in counts:
             _compare_appends(plan, count, cases)
-    for who, events in EVENTS.items():
-        _measure_size(plan, who, round(events * min(1, plan.effort)), cases)
+    for who in sizes:
+        _measure_size(plan, who, round(EVENTS[who] * min(1, plan.effort)), cases)
     return list(cases.values())

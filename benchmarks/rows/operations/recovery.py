@@ -129,14 +129,15 @@ def _contestants(plan: Plan) -> tuple[dict[str, Round], dict[str, str]]:
     """Who takes part with a filled store, and who does not, and why."""
     rounds: dict[str, Round] = {}
     missing: dict[str, str] = {}
-    if LARGEST not in plan.sizes:
+    if plan.has_variants and LARGEST not in plan.sizes:
         missing[name_of(LARGEST)] = (
             f"not offered: a {plan.size} run ends at {max(plan.sizes):,} events"
         )
+    sizes = [size for size in plan.sizes if size >= min(_EVENTS_MIN, max(plan.sizes))]
+    if not plan.has_variants:
+        sizes = [min(sizes)]
     stores: list[tuple[str, str, Any, int, Callable[..., dict[str, float]]]] = [
-        (name_of(size), "pyesdb plain", ours.embedded, size, _ours)
-        for size in plan.sizes
-        if size >= min(_EVENTS_MIN, max(plan.sizes))
+        (name_of(size), "pyesdb plain", ours.embedded, size, _ours) for size in sizes
     ]
     stores.append(("umadb", "umadb plain", umadb.server, plan.events, _umadb))
     for who, name, opener, events, work in stores:

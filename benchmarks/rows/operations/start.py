@@ -1,8 +1,8 @@
 """Start: what importing, opening and the first append cost a process that does nothing else.
 
 Each figure is of a fresh process. `python` is the interpreter alone, and what every other figure of
-memory and of the whole process contains. Three short programs are also compared with release 0.2.0,
-by the CPU time of their whole process.
+memory and of the whole process contains. As variants, three short programs are also compared with
+the latest release, by the CPU time of their whole process.
 """
 
 import importlib.util
@@ -44,7 +44,7 @@ _UNOFFERED = {
 }
 HELP, APPEND = "CPU time of pyesdb --help", "CPU time of pyesdb append"
 SCRIPT = "CPU time of a script that opens and appends"
-RELEASED, _RELEASED_COMMIT = "pyesdb 0.2.0", "c22b414e"
+RELEASED = "pyesdb released"
 _SCRIPT = """import pyesdb
 with pyesdb.open("data") as db:
     db.store().append("order-1", pyesdb.NewEvent("OrderPlaced"))"""
@@ -73,7 +73,7 @@ def _compare_releases(plan: Plan) -> list[Case]:
     """The round that warms up compiles the modules, and creates each release's directory."""
     sources, absent = {"pyesdb": releases.CURRENT}, dict[str, str]()
     try:
-        sources[RELEASED] = releases.extract(_RELEASED_COMMIT, plan.folder.resolve() / "released")
+        sources[RELEASED] = releases.extract(releases.LATEST, plan.folder.resolve() / "released")
     except Missing as error:
         absent[RELEASED] = str(error)
     cases: list[Case] = []
@@ -129,4 +129,6 @@ def run(plan: Plan) -> list[Case]:
             case.samples.pop(who, None)
             case.absent[who] = why
         case.absent |= {w: why for w, why in _UNOFFERED.items() if w not in case.samples}
+    if not plan.has_variants:
+        return [cases[name] for name in (IMPORT, OLD, OPENED)]
     return [*cases.values(), *_compare_releases(plan)]

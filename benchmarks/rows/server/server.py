@@ -35,15 +35,15 @@ CONDITIONS: dict[str, conditions.Fillers] = {
 
 def run(plan: Plan) -> list[Case]:
     """Appends, events and streams per second, as in those rows."""
-    conditional = replace(plan, folder=plan.folder / "conditional")
-    return [
+    cases = [
         batches.case_of(plan, 1, ALONE),
         concurrent_writers.case_of(plan, WRITERS, MANY),
-        concurrent_writers.spread_case(plan, served.client_tenants),
         batches.case_of(plan, batches.SIZE, ALONE),
         *reads.cases_of(plan, ALONE),
-        *(
-            conditions.case_of(conditional, name, fillers, {}, {})
-            for name, fillers in CONDITIONS.items()
-        ),
     ]
+    if plan.has_variants:
+        cases.append(concurrent_writers.spread_case(plan, served.client_tenants))
+        conditional = replace(plan, folder=plan.folder / "conditional")
+        for name, fillers in CONDITIONS.items():
+            cases.append(conditions.case_of(conditional, name, fillers, {}, {}))
+    return cases

@@ -205,10 +205,16 @@ class Setup:
             self.record(who, costs | {STOP: 1000 * (time.perf_counter() - start)})
 
 
+def _counts(plan: Plan) -> list[str]:
+    return list(STORES) if plan.has_variants else [FEW, MANY]
+
+
 def _measure_counts(plan: Plan, name: str, server: Sequence[str] | None) -> Setup:
     setup = Setup(plan, name)
     with ExitStack() as stack:
-        running = {who: stack.enter_context(closing(setup.start(who, server))) for who in STORES}
+        running = {
+            who: stack.enter_context(closing(setup.start(who, server))) for who in _counts(plan)
+        }
 
         def loads(load: str, *names: str) -> dict[str, Measure]:
             return {who: partial(running[who].measure, load) for who in names or running}
@@ -223,7 +229,7 @@ def _measure_counts(plan: Plan, name: str, server: Sequence[str] | None) -> Setu
             setup.compare(APPEND, loads(APPEND) | {UMADB: Peer(peer, STORES[MANY]).measure})
             setup.record(UMADB, _process_costs(peer.pid))
         setup.compare(HANDLE, loads(HANDLE))
-        if server is not None:
+        if server is not None and plan.has_variants:
             setup.compare(BUSY, loads(BUSY, ONE, MANY))
         for who, application in running.items():
             setup.finish(who, application)
@@ -232,18 +238,20 @@ def _measure_counts(plan: Plan, name: str, server: Sequence[str] | None) -> Setu
 
 def run(plan: Plan) -> list[Case]:
     """Rates, 99th percentiles and costs; then the same for a server with tight limits."""
+    cases: list[Case] = []
     with limit_of_descriptors() as limit:
-        for who, stores in STORES.items():
-            create_stores(plan.folder / str(stores), stores_of(plan, who), int(10 * plan.effort**3))
+        orders = int(10 * plan.effort**3)
+        for who in _counts(plan):
+            create_stores(plan.folder / str(STORES[who]), stores_of(plan, who), orders)
         usual = ["prlimit", f"--nofile={limit}"]
-        directory = _measure_counts(plan, DIRECTORY, None)
+        tight = {LITTLE_MEMORY: [*usual, "env", "PYESDB_MEMORY_BUDGET_BYTES=512MB"]}
+        if plan.has_variants:
+            tight[FEW_FILES] = ["prlimit", "--nofile=1024"]
+            cases += _measure_counts(plan, DIRECTORY, None).cases.values()
         server = _measure_counts(plan, SERVER, usual)
-        for who, prefix in {
-            LITTLE_MEMORY: [*usual, "env", "PYESDB_MEMORY_BUDGET_BYTES=512MB"],
-            FEW_FILES: ["prlimit", "--nofile=1024"],
-        }.items():
+        for who, prefix in tight.items():
             with closing(server.start(MANY, prefix)) as application:
                 for load in (APPEND, HANDLE):
                     server.compare(load, {who: partial(application.measure, load)})
                 server.finish(who, application)
-    return [*directory.cases.values(), *server.cases.values()]
+    return [*cases, *server.cases.values()]

@@ -189,5 +189,6 @@ class Comparison:
 
 def run(plan: Plan) -> list[Case]:
     """Appends per second for each number of stores, on both disks."""
+    loads = list(STORES) if plan.has_variants else [MANY]
     with limit_of_descriptors():
-        return [case for load in STORES for case in Comparison(plan, load).run()]
+        return [case for load in loads for case in Comparison(plan, load).run()]

@@ -25,6 +25,7 @@ ALONE, BESIDE = "pyesdb alone", "pyesdb beside"
 
 MANY, CLUSTER = "many tenants", "three nodes"
 CALLS, SYNCS, DELAY = "calls for an event", "syncs for an event", "delay of a lone command"
+CPU = "CPU time for an event"
 IDLE_MEMORY = "memory of an idle worker"
 WAITING = "a consumer that waits 20 ms"
 QUIET = "99th percentile of a quiet tenant"
@@ -92,14 +93,16 @@ class Journey:
         with started(case, starters) as running:
             alternate(case, {who: partial(rate, running[who]) for who in running}, sizes.rounds)
 
-    def many(self) -> None:
+    def many(self, *, with_postgres: bool) -> None:
         """Rates, costs and delays with many tenants; then the same worker while it is idle."""
         sizes, case = self._sizes, self._add_case(MANY, "events/s")
         starters = {
             OURS: self._ours("many", Deployment(sizes.tenants)),
-            POSTGRES: self._ours("postgres", Deployment(sizes.tenants, has_postgres=True)),
             PEER: partial(sides.peer, self._folder / "peer", sizes.tenants),
         }
+        if with_postgres:
+            deployment = Deployment(sizes.tenants, has_postgres=True)
+            starters[POSTGRES] = self._ours("postgres", deployment)
         rounds: dict[str, list[tuple[Round, float]]] = {who: [] for who in starters}
 
         def rate(who: str, application: Application) -> float:
@@ -122,7 +125,7 @@ class Journey:
     ) -> None:
         calls = self._add_case(CALLS, "calls", {w: why for w, why in absent.items() if w != PEER})
         synced, delay = self._add_case(SYNCS, "syncs", absent), self._add_case(DELAY, "ms", absent)
-        cpu = self._add_case("CPU time for an event", "us", absent)
+        cpu = self._add_case(CPU, "us", absent)
         for who, measured in rounds.items():
             costs = [cost for cost, _ in measured]
             delay.samples[who] = [delay_ms for _, delay_ms in measured]
@@ -169,15 +172,16 @@ class Journey:
 
 
 def run(plan: Plan) -> list[Case]:
-    """All parts. Only the smallest plan, for tests, has fewer tenants."""
+    """All parts but the first are variants. Only the tests' plan has fewer tenants."""
     sizes = Sizes(
         rounds=max(1, plan.rounds - 2), seconds=5 * plan.seconds, journey_s=plan.journey_s
     )
     if plan.effort < 1:
         sizes = Sizes(plan.stores, sizes.rounds, sizes.seconds, idle_after_s=0)
     journey = Journey(plan.folder, sizes)
-    journey.many()
-    journey.workers()
-    journey.cluster()
-    journey.quiet()
+    journey.many(with_postgres=plan.has_variants)
+    if plan.has_variants:
+        journey.workers()
+        journey.cluster()
+        journey.quiet()
     return journey.cases

@@ -1,4 +1,4 @@
-"""The worker of `benchmarks.rebuild_statements`. It uses only the public API of release 0.5.0.
+"""The worker of `benchmarks.rebuild_statements`. It must also work with the latest release.
 
     python -m benchmarks.rows.worker.rebuild_side DATA ADDRESS WAY VERSION
 
