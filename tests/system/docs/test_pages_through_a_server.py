@@ -23,7 +23,7 @@ OFTEN = ("decisions", "projections", "transfer", "typed-events")
 """What is built on the public names alone."""
 RARELY = (
     "appending", "async", "backup-files", "consuming", "dcb", "following", "many-stores",
-    "reading", "retention", "scheduled", "snapshots", "testing",
+    "reading", "retention", "snapshots", "testing",
 )  # fmt: skip
 
 
