@@ -33,7 +33,10 @@ python_display_short_literal_types = True
 default_role = "code"
 nitpicky = True  # a link to an unknown Python name is a warning
 
-MOVED: dict[str, str] = {}
+MOVED = {
+    "howto/measuring": "operating#measure-the-speed",
+    "howto/scheduled": "howto/many-stores#clean-up-on-a-schedule",
+}
 """Each released page that has joined another page, and the page and section that replace it."""
 
 
