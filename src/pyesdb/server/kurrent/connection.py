@@ -48,6 +48,8 @@ _FRAME_HEAD_BYTES, _DATA, _HEADERS, _PUSH_PROMISE, _CONTINUATION = 9, 0, 1, 5, 9
 _GOAWAY_TYPE, _IGNORED_TYPE = 7, b"\xff"
 _GOAWAY = struct.Struct(">3sBB4xII")
 _STREAM_ID_MAX = (1 << 31) - 1
+_UNCOUNTED_MAX = 32
+"""h2 frees a connection's closed streams when it counts the open ones."""
 _CONFIGURATION = H2Configuration(
     client_side=False,
     # Headers are only looked up by name, never passed on, and `call` escapes those that are sent.
@@ -60,6 +62,24 @@ _CONFIGURATION = H2Configuration(
 
 class _H2(H2Connection):
     MAX_CLOSED_STREAMS = 2 * limits.CLIENT_CALLS_MAX  # the default would take megabytes
+    _counted = 0
+    _uncounted = 0
+    """The open streams at the last count, and how many may have opened since."""
+
+    @property
+    def open_inbound_streams(self) -> int:
+        """An upper bound on the open streams, which is exact at their limit.
+
+        h2 asks before each new stream, and would visit all streams each time. With many queued
+        calls, that would be the largest cost of a refusal.
+        """
+        is_at_limit = self._counted + self._uncounted >= limits.CLIENT_CALLS_MAX
+        if is_at_limit or self._uncounted >= _UNCOUNTED_MAX:
+            self._counted = super().open_inbound_streams
+            self._uncounted = 0
+        bound = self._counted + self._uncounted
+        self._uncounted += 1
+        return bound
 
 
 class _FrameCounter:
