@@ -195,6 +195,28 @@ def test_a_refused_append_of_kurrentdb_is_not_stored(
     assert set(list_streams(database)) == {"first", *served}
 
 
+def test_queued_calls_on_one_connection_keep_their_patience(
+    kurrent: Any, stopped: StoppedClock, hold_commit: Any
+) -> None:
+    """More calls wait than the token may have connections, but they occupy only one."""
+    m = messages()
+    parts = m.AppendRequest(target={"stream": {"name": "s"}}), m.AppendRequest(event=proposed())
+    body = b"".join(map(framed, parts))
+    headers = {"grpc-timeout": f"{PATIENCE_S}S"}
+    kurrent.app.service.shared.shares.connections_max = SURPLUS
+    with RawClient(kurrent) as raw:
+        raw.call(STREAMS + "Append", body, headers)
+        [admission] = [traffic.admission for traffic in kurrent.app.handles._traffic.values()]
+        gate = hold_commit()
+        begin_overload(admission.overload)
+        calls = [raw.start(STREAMS + "Append", body, headers) for _ in range(CROWD)]
+        until(lambda: reaches(admission.in_flight + sum(count_rejections(kurrent).values()), CROWD))
+        stopped.now += 0.4 * PATIENCE_S
+        begin_overload(admission.overload)
+        gate.go_on.set()
+        assert [raw.response(call).status[0] for call in calls] == [0] * CROWD
+
+
 def test_native_calls_are_dropped_only_if_they_would_be_late_and_acks_never(
     database: Any, token: str, server: Serving, stopped: Any, hold_commit: Any, monkeypatch: Any
 ) -> None:

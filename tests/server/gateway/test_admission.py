@@ -25,7 +25,7 @@ class Requests:
     def __init__(self, runner: asyncio.Runner) -> None:
         self._runner, self.rejections = runner, RejectionCounter()
         self.overload = OverloadDetector(self.rejections, "app")
-        self.admission = Admission(self.overload, 2, lambda writes: asyncio.sleep(0))
+        self.admission = Admission(self.overload, 2, lambda writes: asyncio.sleep(0), lambda: 0)
         self.tasks: list[asyncio.Task[None]] = []
         self.started: dict[int, asyncio.Event] = {}
         self.refused: list[int] = []

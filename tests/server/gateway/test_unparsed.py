@@ -175,6 +175,25 @@ def test_the_limit_on_connections_applies(busy: Overloaded) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("token_connections_max", "refused"), [(100, 1), (200, 0)])
+def test_requests_wait_less_before_their_queue_takes_all_connections(
+    busy: Overloaded, stopped: StoppedClock, token_connections_max: int, refused: int
+) -> None:
+    shares = busy.server.app.service.shared.shares
+    shares.connections_max = 2 * token_connections_max
+    busy.queue(busy.build_append("oldest"))
+    stopped.now += 0.4 * PATIENCE_S
+    begin_overload(busy.admission.overload)
+    for _ in range(70):
+        busy.connect(busy.build_append("later"))
+    until(lambda: equals(busy.admission.queued + shares.rejections.totals.total(), 71))
+    assert len(busy.finish()) == 71 - refused
+    status, headers, _ = read_response(busy.known)
+    assert status == (503 if refused else 200)
+    assert "connection" not in headers
+
+
+@pytest.mark.slow
 def test_an_invalid_request_frees_its_place(busy: Overloaded) -> None:
     busy.queue(busy.build_append("s", "Content-Encoding: gzip"))
     assert busy.finish() == []

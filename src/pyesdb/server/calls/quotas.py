@@ -383,11 +383,16 @@ class TokenShares:
         self._connections += 1
         return share
 
+    @property
+    def token_connections_max(self) -> int:
+        """How many connections one token may have."""
+        return max(1, self.connections_max // 2)
+
     def find_connection_limit(self, share: Share, identity: Identity) -> str:
         """Return why a token may not have another connection, or ""."""
         if self._connections >= self.connections_max:
             return "The server has reached its connection limit: try again later."
-        if share.connections >= max(1, self.connections_max // 2):
+        if share.connections >= self.token_connections_max:
             return (
                 f"The clients of {identity.name!r} have {share.connections:,} connections, half of "
                 "the server's limit: close unused connections, and share one database object "

@@ -47,17 +47,38 @@ def overload_error() -> Unavailable:
 
 
 class Admission:
-    """The requests of one token. `start(writes=)` waits until the event loop has time for one."""
+    """The requests of one token.
+
+    `start(writes=)` waits until the event loop has time for a request. `measure_crowding()` returns
+    the share of the token's limit on connections that the queued requests occupy.
+    """
 
     def __init__(
-        self, overload: OverloadDetector, processes: int, start: Callable[..., Awaitable[None]]
+        self,
+        overload: OverloadDetector,
+        processes: int,
+        start: Callable[..., Awaitable[None]],
+        measure_crowding: Callable[[], float],
     ) -> None:
-        self.overload, self._processes, self.start = overload, processes, start
+        self.overload = overload
+        self._processes = processes
+        self.start = start
+        self._measure_crowding = measure_crowding
         self.in_flight = self.queued = 0
         """How many requests that may be refused have not ended, and how many of them are queued."""
         self.late_stores: set[tuple[str, bool]] = set()
         """The stores whose last read (False) or write (True) has started, but ended too late."""
         self._queues: dict[object, _RequestQueue] = defaultdict(lambda: _RequestQueue(self))
+
+    @property
+    def wait_share(self) -> float:
+        """The share of its timeout that a request may spend in a queue during an overload.
+
+        It falls to zero while the queued requests take the second half of the token's connections.
+        Past that limit, each refusal would cost a new connection, and little time would remain.
+        """
+        free = 1 - self._measure_crowding()
+        return WAIT_SHARE * min(1.0, 2 * free)
 
     def choose_queue(self, store_id: str, *, writes: bool) -> _RequestQueue:
         """Return a request's queue. A stalled disk, process or store must not block the others."""
@@ -198,8 +219,9 @@ class _RequestQueue:
 
     def _is_surplus(self, ticket: Ticket) -> bool:
         admission = self._admission
-        is_overdue = monotonic() > ticket.arrived_at + WAIT_SHARE * ticket.patience_s
-        return is_overdue and admission.overload.is_active and admission.in_flight > MODEST_CALLS
+        if admission.in_flight <= MODEST_CALLS or not admission.overload.is_active:
+            return False
+        return ticket.waited_s > admission.wait_share * ticket.patience_s
 
     def _advance(self) -> None:
         """Refuse the requests that have waited too long, and start the next ones."""

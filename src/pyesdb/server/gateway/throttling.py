@@ -39,7 +39,9 @@ class Traffic:
         # Reads and appends have their own lock, so that an ack does not wait for a flood of them.
         self._admission_lock = asyncio.Lock()
         self._write_places = asyncio.Semaphore(WRITES_PER_TURN)
-        self.admission = Admission(self.share.overload, shares.processes, self._start_admitted)
+        self.admission = Admission(
+            self.share.overload, shares.processes, self._start_admitted, self._measure_crowding
+        )
 
     @property
     def may_join(self) -> bool:
@@ -53,6 +55,11 @@ class Traffic:
     def leave(self) -> None:
         """Stop counting a connection."""
         self._shares.leave(self.share)
+
+    def _measure_crowding(self) -> float:
+        # Calls of gRPC share their connections.
+        occupied = min(self.admission.queued, self.share.connections)
+        return occupied / self._shares.token_connections_max
 
     async def start(self) -> None:
         """Wait to start a request. One request starts per turn of the loop, so turns stay short."""
