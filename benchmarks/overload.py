@@ -1,6 +1,6 @@
 """How much useful work a server does at three times its capacity, beside the latest release.
 
-    .venv/bin/python -m benchmarks.overload [--processes N | --cluster | --tls] [LOAD ...]
+    .venv/bin/python -m benchmarks.overload [OPTIONS] [LOAD ...]
 
 Sixteen patient callers measure the capacity. Then calls arrive at three times that rate, whatever
 the server answers, and each gives up after its timeout. The figure is the answers in time for each
@@ -17,7 +17,7 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager, contextmanager
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from itertools import cycle
@@ -25,10 +25,13 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import parse_qs, urlsplit
 
+from h2.connection import H2Connection
+from h2.events import ResponseReceived, StreamEnded, StreamReset, TrailersReceived
 from msgspec.structs import replace
 
 import pyesdb
 from benchmarks.contestants.nodes import nodes
+from benchmarks.contestants.proxies import PROXIES, run_proxy
 from benchmarks.contestants.served import server_process
 from benchmarks.measuring.processes import processor, with_children
 from benchmarks.measuring.releases import CURRENT, LATEST, extract
@@ -40,11 +43,15 @@ from pyesdb.model.calls.queries import ContinueRead, ReadStream
 from pyesdb.model.commands import append_events
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.platform.resources import raise_descriptor_limit
+from pyesdb.server.kurrent import messages
+from pyesdb.server.kurrent.call import frame_message
 from pyesdb.wire import codec
 
 REQUIRED, FACTOR, CALLERS = 0.5, 3, 16
 PATIENT_S = 60.0
 PAGE_EVENTS = 300
+GRPC_CALLS_MAX = 900
+"""For each connection. nginx closes a connection after 1,000 requests."""
 LOADS = (
     "http-read",
     "http-append-100",
@@ -58,6 +65,7 @@ are missing: more callers share more commits, so three times the rate is no over
 
 Call = Callable[[float], Awaitable[str]]
 """Makes one call with a timeout. Returns "ok", or the name of a failure."""
+Connect = Callable[[], Awaitable[tuple[asyncio.StreamReader, asyncio.StreamWriter]]]
 
 
 class Result(NamedTuple):
@@ -83,17 +91,47 @@ def run_server(folder: Path, source: Path, processes: int) -> Generator[tuple[st
         yield url, with_children(pid)
 
 
+def write_certificate(folder: Path) -> None:
+    """Write `events.pem` and `events.key` for this machine, and their authority's `ca.pem`."""
+    until = datetime.now(UTC) + timedelta(days=90)
+    key = ca.generate_key()
+    authority = ca.Authority.create(ca.generate_key(), "load", until)
+    certificate = authority.sign(key, "load", "server", ["127.0.0.1", "localhost"], until)
+    files = {"ca.pem": authority.certificate, "events.pem": certificate, "events.key": key}
+    for name, value in files.items():
+        (folder / name).write_text(ca.to_pem(value), "ascii")
+
+
 @contextmanager
 def run_tls_server(folder: Path, source: Path) -> Generator[tuple[str, list[int]]]:
     """Like `run_server`, with one process and a new certificate."""
-    until, key = datetime.now(UTC) + timedelta(days=90), ca.generate_key()
-    authority = ca.Authority.create(ca.generate_key(), "load", until)
-    certificate = authority.sign(key, "load", "server", ["127.0.0.1"], until)
-    for name, value in {"ca": authority.certificate, "cert": certificate, "key": key}.items():
-        (folder / name).write_text(ca.to_pem(value), "ascii")
-    options = "--insecure", f"--tls-cert={folder / 'cert'}", f"--tls-key={folder / 'key'}"
+    write_certificate(folder)
+    options = [
+        "--insecure",
+        "--kurrent",
+        f"--tls-cert={folder / 'events.pem'}",
+        f"--tls-key={folder / 'events.key'}",
+    ]
     with server_process(folder, *options, prefix=["env", f"PYTHONPATH={source}"]) as (url, pid):
-        yield f"pyesdb://127.0.0.1:{urlsplit(url).port}?tls_ca={folder / 'ca'}", [pid]
+        yield f"pyesdb://127.0.0.1:{urlsplit(url).port}?tls_ca={folder / 'ca.pem'}", [pid]
+
+
+@contextmanager
+def run_behind_proxy(
+    folder: Path, source: Path, name: str, load: str
+) -> Generator[tuple[str, list[int]]]:
+    """Like `run_server`, with one process behind a proxy. The proxy's CPU time does not count.
+
+    HTTP loads use no TLS, because the client could not open their connections fast enough.
+    """
+    tls = not load.startswith("http")
+    write_certificate(folder)
+    with (
+        run_server(folder, source, processes=1) as (url, pids),
+        run_proxy(name, folder, urlsplit(url).port or 0, tls=tls) as port,
+    ):
+        query = f"?tls=on&tls_ca={folder / 'ca.pem'}" if tls else ""
+        yield f"pyesdb://localhost:{port}{query}", pids
 
 
 @contextmanager
@@ -106,6 +144,32 @@ def run_cluster(folder: Path, source: Path) -> Generator[tuple[str, list[int]]]:
         yield cluster.nodes[0].url.replace("//", f"//{token}@"), pids
 
 
+def deploy(
+    options: argparse.Namespace, load: str, folder: Path, source: Path
+) -> AbstractContextManager[tuple[str, list[int]]]:
+    """Return the deployment that the options select."""
+    if options.cluster:
+        return run_cluster(folder, source)
+    if options.tls:
+        return run_tls_server(folder, source)
+    if options.proxy:
+        return run_behind_proxy(folder, source, options.proxy, load)
+    return run_server(folder, source, options.processes)
+
+
+def build_connector(url: str, protocol: str) -> Connect:
+    """Return a function that connects to `url`. With TLS, it asks for `protocol`."""
+    address = urlsplit(url)
+    [authority] = parse_qs(address.query).get("tls_ca", [None])
+    if authority is None:
+        return partial(asyncio.open_connection, "127.0.0.1", address.port)
+    tls = ssl.create_default_context(cafile=authority)
+    tls.set_alpn_protocols([protocol])
+    return partial(
+        asyncio.open_connection, "127.0.0.1", address.port, ssl=tls, server_hostname="localhost"
+    )
+
+
 @asynccontextmanager
 async def call_http(url: str, events: int = 0) -> AsyncGenerator[Call]:
     """A client with an unlimited pool of connections. A library would be slower than the server."""
@@ -114,11 +178,9 @@ async def call_http(url: str, events: int = 0) -> AsyncGenerator[Call]:
     method, query = (
         ("POST", "stream=new") if events else ("GET", f"stream=page&limit={PAGE_EVENTS}")
     )
-    port, token = urlsplit(url).port, urlsplit(url).username
+    token = urlsplit(url).username
     bearer = f"Authorization: Bearer {token}\r\n" if token else ""
-    [authority] = parse_qs(urlsplit(url).query).get("tls_ca", [None])
-    tls = ssl.create_default_context(cafile=authority) if authority else None
-    connect = partial(asyncio.open_connection, "127.0.0.1", port, ssl=tls)
+    connect = build_connector(url, "http/1.1")
     idle: list[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = []
 
     async def call(timeout_s: float) -> str:
@@ -126,7 +188,7 @@ async def call_http(url: str, events: int = 0) -> AsyncGenerator[Call]:
         try:
             writer.write(
                 f"{method} /api/v1/stores/default/stream/events?{query}&timeout={timeout_s} "
-                "HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Type: application/json\r\n"
+                "HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
                 f"{bearer}Content-Length: {len(body)}\r\n\r\n{body}".encode()
             )
             head = (await reader.readuntil(b"\r\n\r\n")).decode().lower()
@@ -175,46 +237,86 @@ async def call_native(url: str, events: int = 0) -> AsyncGenerator[Call]:
         yield append if events else read
 
 
+class GrpcConnection:
+    """Makes calls on one HTTP/2 connection. It finds the status without decoding the answer."""
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self._writer = writer
+        self._h2 = H2Connection()
+        self._statuses: dict[int | None, asyncio.Future[str]] = {}
+        self._calls = 0
+        self._h2.initiate_connection()
+        self._h2.increment_flow_control_window(1 << 30)
+        self._receiving = asyncio.create_task(self._receive(reader))
+
+    @property
+    def is_free(self) -> bool:
+        """True if the peer will take another call."""
+        if self._receiving.done() or self._calls >= GRPC_CALLS_MAX:
+            return False
+        return len(self._statuses) < self._h2.remote_settings.max_concurrent_streams
+
+    async def call(self, headers: dict[str, str], body: bytes) -> str:
+        """Return "ok", or the name of a failure."""
+        self._calls += 1
+        stream = self._h2.get_next_available_stream_id()
+        self._h2.send_headers(stream, list(headers.items()))
+        self._h2.send_data(stream, body, end_stream=True)
+        self._writer.write(self._h2.data_to_send())
+        status = asyncio.get_running_loop().create_future()
+        self._statuses[stream] = status
+        return await status
+
+    def close(self) -> None:
+        """Close the connection."""
+        self._receiving.cancel()
+        self._writer.close()
+
+    async def _receive(self, reader: asyncio.StreamReader) -> None:
+        while data := await reader.read(1 << 20):
+            for event in self._h2.receive_data(data):
+                if isinstance(event, (ResponseReceived, TrailersReceived)):
+                    status = dict[Any, Any](event.headers).get(b"grpc-status")
+                    if status is not None:
+                        self._end(event.stream_id, f"status {int(status)}")
+                elif isinstance(event, (StreamEnded, StreamReset)):
+                    self._end(event.stream_id, "no status")
+            self._writer.write(self._h2.data_to_send())
+
+    def _end(self, stream: int | None, outcome: str) -> None:
+        status = self._statuses.pop(stream, None)
+        if status is not None and not status.done():
+            status.set_result("ok" if outcome == "status 0" else outcome)
+
+
 @asynccontextmanager
 async def call_kurrent(url: str) -> AsyncGenerator[Call]:
-    """A gRPC client that reads a stream. It finds the status without decoding the events."""
-    from h2 import events
-    from h2.connection import H2Connection
-
-    from pyesdb.server.kurrent import messages
-    from pyesdb.server.kurrent.call import frame_message
-
+    """A gRPC client that reads a stream. It opens another connection if all are busy."""
     options = {"stream": {"stream": {"name": "page"}}, "count": PAGE_EVENTS}
     body = frame_message(messages.ReadRequest(options=options).SerializeToString())
     headers = {
-        ":method": "POST", ":scheme": "http", ":authority": "127.0.0.1",
-        ":path": "/event_store.client.streams.Streams/Read", "content-type": "application/grpc",
-    }  # fmt: skip
-    reader, writer = await asyncio.open_connection("127.0.0.1", urlsplit(url).port)
-    h2, statuses = H2Connection(), dict[Any, asyncio.Future[str]]()
-    h2.initiate_connection()
-    h2.increment_flow_control_window(1 << 30)
-
-    async def receive() -> None:
-        while data := await reader.read(1 << 20):
-            for event in h2.receive_data(data):
-                if isinstance(event, (events.ResponseReceived, events.TrailersReceived)):
-                    status = dict[Any, Any](event.headers).get(b"grpc-status")
-                    if status and not (future := statuses.pop(event.stream_id)).done():
-                        future.set_result("ok" if status == b"0" else f"status {int(status)}")
+        ":method": "POST",
+        ":scheme": "https" if "tls_ca" in url else "http",
+        ":authority": "localhost",
+        ":path": "/event_store.client.streams.Streams/Read",
+        "content-type": "application/grpc",
+        "te": "trailers",
+    }
+    connect = build_connector(url, "h2")
+    connections: list[GrpcConnection] = []
+    choosing = asyncio.Lock()
 
     async def call(timeout_s: float) -> str:
-        stream = h2.get_next_available_stream_id()
-        h2.send_headers(stream, [*headers.items(), ("grpc-timeout", f"{timeout_s:.0f}S")])
-        h2.send_data(stream, body, end_stream=True)
-        writer.write(h2.data_to_send())
-        statuses[stream] = status = asyncio.get_running_loop().create_future()
-        return await status
+        async with choosing:
+            connection = next((each for each in connections if each.is_free), None)
+            if connection is None:
+                connection = GrpcConnection(*await connect())
+                connections.append(connection)
+        return await connection.call(headers | {"grpc-timeout": f"{timeout_s:.0f}S"}, body)
 
-    receiving = asyncio.create_task(receive())
     yield call
-    receiving.cancel()
-    writer.close()
+    for connection in connections:
+        connection.close()
 
 
 async def measure(call: Call, pids: list[int], seconds: float, patience_s: int) -> Result:
@@ -278,14 +380,13 @@ def main() -> int:
     deployment.add_argument("--processes", type=int, default=1)
     deployment.add_argument("--cluster", action="store_true", help="load one of three nodes")
     deployment.add_argument("--tls", action="store_true", help="load one process through TLS")
-    options, is_met = parser.parse_args(), True
+    deployment.add_argument("--proxy", choices=PROXIES, help="use the manual's recipe for it")
+    options = parser.parse_args()
     if unknown := set(options.loads) - set(LOADS):
         parser.error(f"Unknown loads: {', '.join(sorted(unknown))}")
-    serve = partial(run_server, processes=options.processes)
-    if options.cluster or options.tls:
-        serve = run_cluster if options.cluster else run_tls_server
-        if "kurrent-read" in options.loads:
-            parser.error("With --cluster or --tls, name the loads, and leave out kurrent-read.")
+    if options.cluster and "kurrent-read" in options.loads:
+        parser.error("With --cluster, name the loads, and leave out kurrent-read.")
+    is_met = True
     raise_descriptor_limit()
     with tempfile.TemporaryDirectory() as folder:
         sources = {} if options.only_current else {LATEST: extract(LATEST, Path(folder))}
@@ -293,7 +394,7 @@ def main() -> int:
             for name, source in (sources | {"current": CURRENT}).items():
                 with (
                     tempfile.TemporaryDirectory() as data,
-                    serve(Path(data), source) as (url, pids),
+                    deploy(options, load, Path(data), source) as (url, pids),
                 ):
                     result = asyncio.run(
                         run_load(load, url, pids, options.seconds, options.timeout)

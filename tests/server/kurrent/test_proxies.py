@@ -1,10 +1,7 @@
 """The manual's recipes, in real nginx, HAProxy and Caddy, carry all protocols and the console."""
 
 import os
-import re
-import socket
 import ssl
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
@@ -13,14 +10,13 @@ import httpx
 import pytest
 
 import pyesdb
+from benchmarks.contestants.proxies import PROXIES, run_proxy
 from tests.support.cluster.authority import Authority
-from tests.support.docs.commands import HOWTO
 from tests.support.kurrent.raw import GOSSIP, RawClient, framed, messages
 from tests.support.kurrent.server import KurrentServer, event, official
 from tests.support.programs import program
 from tests.support.server.console import Browser
 from tests.support.server.http import PATIENCE_S, http_server
-from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -46,71 +42,22 @@ class Proxy(NamedTuple):
         )
 
 
-def read_recipe(first_line: str, upstream: int, folder: Path) -> str:
-    manual = (HOWTO / "deploy-server.md").read_text("utf-8")
-    [recipe] = re.findall(rf"\n({re.escape(first_line)}\n.*?)```", manual, re.DOTALL)
-    return recipe.replace(":2115", f":{upstream}").replace("/etc/ssl", str(folder))
-
-
-def configure_nginx(folder: Path, port: int, upstream: int) -> list[str | Path]:
-    recipe = read_recipe("map $http_upgrade $pyesdb_connection {", upstream, folder)
-    assert recipe.count("listen") == recipe.count("listen 443") == 1
-    recipe = recipe.replace("listen 443", f"listen 127.0.0.1:{port}")
-    modules = "client_body", "proxy", "fastcgi", "uwsgi", "scgi"
-    paths = "".join(f"{name}_temp_path {name};" for name in modules)
-    (folder / "config").write_text(
-        "daemon off; master_process off; pid pid; error_log stderr; events {}"
-        f"http {{ access_log off; {paths} {recipe} }}"
-    )
-    return [program("nginx", "/usr/sbin/nginx"), "-e", "stderr", "-p", folder, "-c", "config"]
-
-
-def configure_caddy(folder: Path, port: int, upstream: int) -> list[str | Path]:
-    site = "events.example.com {"
-    recipe = read_recipe(site, upstream, folder)
-    recipe = recipe.replace(site, f"localhost:{port} {{\nbind 127.0.0.1")
-    (folder / "Caddyfile").write_text("{\nadmin off\nauto_https off\n}\n" + recipe)
-    return [program("caddy"), "run", "--config", folder / "Caddyfile"]
-
-
-def configure_haproxy(folder: Path, port: int, upstream: int) -> list[str | Path]:
-    recipe = read_recipe("defaults", upstream, folder)
-    assert recipe.count("bind") == recipe.count("bind :443") == 1
-    recipe = recipe.replace("bind :443", f"bind 127.0.0.1:{port}")
-    parts = [(folder / name).read_bytes() for name in ("events.pem", "events.key")]
-    (folder / "events-and-key.pem").write_bytes(b"".join(parts))
-    (folder / "config").write_text(f"global\n maxconn 200\n{recipe}")
-    return [program("haproxy", "/usr/sbin/haproxy"), "-f", folder / "config"]
-
-
-PROXIES = {"nginx": configure_nginx, "haproxy": configure_haproxy, "caddy": configure_caddy}
-
-
-@pytest.fixture(scope="module", params=PROXIES.values(), ids=list(PROXIES))
+@pytest.fixture(scope="module", params=list(PROXIES))
 def proxy(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Proxy]:
+    name = request.param
+    program(name, f"/usr/sbin/{name}")  # skips the test without it
     folder = tmp_path_factory.mktemp("proxy") / "files"
     authority = Authority(folder)
     authority.sign("events", "DNS:localhost")
-
-    def is_listening() -> bool:
-        assert process.poll() is None
-        with socket.socket() as probe:
-            return probe.connect_ex(("127.0.0.1", port)) == 0
-
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("FORWARDED_ALLOW_IPS", "127.0.0.1")
-        with http_server(folder / "data", "--kurrent", "--name", "events.example.com") as server:
-            with socket.create_server(("127.0.0.1", 0)) as unused:
-                port = unused.getsockname()[1]
-            command = request.param(folder, port, server.port)
-            with subprocess.Popen(command, env={"HOME": str(folder)}) as process:
-                try:
-                    until(is_listening)
-                    yield Proxy(f"localhost:{port}", server.token, authority.ca)
-                finally:
-                    process.kill()
+        with (
+            http_server(folder / "data", "--kurrent", "--name", "events.example.com") as server,
+            run_proxy(name, folder, server.port) as port,
+        ):
+            yield Proxy(f"localhost:{port}", server.token, authority.ca)
 
 
 def test_the_native_protocol_works_through_a_proxy(proxy: Proxy) -> None:
