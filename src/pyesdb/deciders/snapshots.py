@@ -1,7 +1,7 @@
 """`SnapshotCodec`: converts a decider's states to snapshots and back.
 
 Invariants: a snapshot is used only if the same decider would compute the same state today, with its
-current `evolve`, initial state and event types. A state that changes when it is read back is not
+current `evolve`, initial state and event types. A state that is unequal when it is read back is not
 stored. So the source of a snapshot has the decider's name and a digest of everything that
 determines the state, and each state is read back before it is stored.
 """
@@ -14,6 +14,7 @@ from typing import Any, Generic, Protocol, TypeVar, Union, get_args, get_origin,
 import msgspec
 
 from pyesdb.deciders.legacy import legacy_sources, unwrap_function
+from pyesdb.deciders.snapshot_changes import ChangeCheck
 from pyesdb.model.errors import PyesdbError, RequestError
 from pyesdb.model.event_classes import name_of
 from pyesdb.model.fingerprints import describe_shape, describe_value, digest
@@ -53,7 +54,10 @@ class SnapshotCodec(Generic[S]):
         initial_state = initial()
         self._evolve = evolve
         self._kinds = _find_state_classes(initial_state, evolve)
-        self.data(initial_state)
+        function = unwrap_function(evolve)
+        name = f"{getattr(function, '__module__', '')}.{getattr(function, '__qualname__', '')}"
+        self._changes = ChangeCheck(name, initial_state)
+        self._round_trip(initial_state)  # without warnings: `state` needs a codec, too
         code = version is None
         self._base_digest = digest(
             describe_value(evolve, code=code),
@@ -64,8 +68,6 @@ class SnapshotCodec(Generic[S]):
             self._encode_initial_state(initial_state, initial()),
         )
         self._shapes: Mapping[str, str] = {} if types is None else types.shapes(code=code)
-        function = unwrap_function(evolve)
-        name = f"{getattr(function, '__module__', '')}.{getattr(function, '__qualname__', '')}"
         self.prefix = name[-_NAME_MAX:]
         """The start of the sources of all versions of this decider."""
         self._name = self.prefix + ("" if version is None else f"@{version}")
@@ -119,28 +121,37 @@ class SnapshotCodec(Generic[S]):
     # -- states and their data
 
     def data(self, state: S) -> dict[str, object]:
-        """Encode a state. Raises RequestError if it would decode to a different state."""
-        kind = type(state).__name__
-        if kind not in self._kinds:
+        """Return a snapshot's data. Raises RequestError if it would decode to an unequal state."""
+        self.encode(state)
+        return _to_data(state)
+
+    def encode(self, state: S) -> bytes:
+        """Like `data`, but return bytes, which share nothing with the state."""
+        encoded, copy = self._round_trip(state)
+        self._changes.warn_if_due(state, copy, len(encoded))
+        return encoded
+
+    def _round_trip(self, state: S) -> tuple[bytes, S]:
+        """Return the encoded and the decoded state. Raises RequestError if that is unequal."""
+        if type(state).__name__ not in self._kinds:
             names = ", ".join(sorted(self._kinds))
             raise RequestError(
                 f"The state is a {name_of(type(state))}, but the type for snapshots is {names}: "
                 "annotate evolve with its return type."
             )
-        data: dict[str, object] = {"kind": kind, "state": state}
-        encoded = encoding.encode(data, "the state")
+        encoded = encoding.encode(_to_data(state), "the state")
         copy = self.decode(encoded)
         if copy != state and not _has_same_encoding(copy, state, encoded):
-            raise RequestError(
+            message = (
                 f"A state of {name_of(type(state))} changes when it is read from a snapshot "
                 f"({copy!r:.200} instead of {state!r:.200}): annotate each field with the type of "
                 "its values (tuple, not Sequence), and evolve with its return type."
             )
-        return data
-
-    def encode(self, state: S) -> bytes:
-        """Like `data`, but return bytes, which share nothing with the state."""
-        return encoding.encode(self.data(state), "the state")
+            # The two texts are the same if a private attribute differs.
+            if change := next(self._changes.iter_changes(state, copy), None):
+                message += f" Here, {change.field} {change.text}"
+            raise RequestError(message)
+        return encoded, copy
 
     def decode(self, data: bytes) -> S:
         """Decode a snapshot's data. Raises RequestError if it does not fit this decider."""
@@ -156,17 +167,20 @@ class SnapshotCodec(Generic[S]):
 
 
 def get_first_version(snapshot: Snapshot) -> int:
-    """Return the first version that a snapshot has folded. Releases up to 0.5.0 record none."""
+    """Return the first version that a snapshot has folded. A complete one records none."""
     first_version = snapshot.metadata.get("first_version")
     return first_version if isinstance(first_version, int) else 0
+
+
+def _to_data(state: object) -> dict[str, object]:
+    return {"kind": type(state).__name__, "state": state}
 
 
 def _has_same_encoding(decoded: object, state: object, encoded: bytes) -> bool:
     """Return True if a state without `__eq__` has the same encoding after a round trip."""
     if type(state).__eq__ is not object.__eq__ or type(decoded) is not type(state):
         return False
-    data = {"kind": type(decoded).__name__, "state": decoded}
-    return encoding.encode(data, "the state") == encoded
+    return encoding.encode(_to_data(decoded), "the state") == encoded
 
 
 def _find_state_classes(initial_state: object, evolve: Callable[..., object]) -> dict[str, Any]:

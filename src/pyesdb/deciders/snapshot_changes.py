@@ -1,0 +1,224 @@
+"""Finds what a snapshot changes in a state although `==` does not show it.
+
+Such a change is harmless if the program never relies on the lost part, so it is only logged.
+Invariant: a message names fields and classes, but no values, which may be personal data.
+"""
+
+import logging
+from collections import defaultdict, deque
+from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Set as AbstractSet
+from contextlib import suppress
+from datetime import date, datetime
+from decimal import Decimal
+from functools import lru_cache
+from random import Random
+from types import MemberDescriptorType
+from typing import Any, NamedTuple, cast
+from uuid import UUID
+
+from pyesdb.model.event_classes import kind_of
+from pyesdb.model.fingerprints import describe_value
+
+logger = logging.getLogger("pyesdb")
+
+FIRST_BUDGET_BYTES = 100_000
+"""A check costs more than a snapshot, so only a decider's first snapshots are all checked."""
+BYTES_PER_SNAPSHOT = 32
+"""Each snapshot that is not checked adds this to the budget."""
+
+_SCALARS = frozenset((type(None), bool, int, float, str, bytes, Decimal, UUID, date))
+_SEQUENCES: tuple[type, ...] = list, tuple, deque
+_CONTAINERS: tuple[type, ...] = Mapping, AbstractSet, *_SEQUENCES
+_MISSING = object()
+_NOT_RESTORED = "is not restored. Make it a stored field, or compute it from the fields."
+
+_reported: set[tuple[str, str]] = set()
+"""The deciders and fields that a warning has named. A program may create a decider per call."""
+
+
+class Change(NamedTuple):
+    """A field, and the rest of a sentence about it, followed by the remedy."""
+
+    field: str
+    text: str
+
+
+class _Part(NamedTuple):
+    """A part of a state, and the same part after a conversion to JSON and back."""
+
+    field: str
+    original: object
+    decoded: object
+
+
+class ChangeCheck:
+    """Compares the states of a decider with their decoded snapshots."""
+
+    def __init__(self, decider_name: str, initial_state: object) -> None:
+        self._decider_name = decider_name
+        self._budget_bytes = FIRST_BUDGET_BYTES
+        self._field_keys: Collection[object] = ()
+        """The keys that serve as field names. Other keys are values."""
+        if isinstance(initial_state, dict):
+            self._field_keys = set(cast("dict[object, object]", initial_state))
+
+    def warn_if_due(self, state: object, decoded: object, size: int) -> None:
+        """Log each changed field once. `size` is the length of the encoded state."""
+        if self._budget_bytes < 0:
+            self._budget_bytes += BYTES_PER_SNAPSHOT
+            return
+        self._budget_bytes -= size
+        for change in self.iter_changes(state, decoded):
+            key = self._decider_name, change.field
+            if key not in _reported:
+                _reported.add(key)
+                logger.warning(
+                    "A snapshot changes the state of %s, so later decisions may be wrong: %s %s "
+                    "This is logged once per field.",
+                    self._decider_name,
+                    change.field,
+                    change.text,
+                )
+
+    def iter_changes(self, state: object, decoded: object) -> Iterator[Change]:
+        """Yield the changes. This never raises, because a stream may depend on its snapshot."""
+        pending = deque([_Part("state", state, decoded)])
+        visited: dict[tuple[int, int], _Part] = {}  # holds the objects, so that no id is reused
+        first_parts: dict[int, _Part] = {}
+        while pending:
+            part = pending.popleft()
+            identity = id(part.original), id(part.decoded)
+            if part.original is part.decoded or identity in visited:
+                continue
+            visited[identity] = part
+            first = first_parts.setdefault(id(part.original), part)
+            with suppress(Exception):  # the program's properties and comparisons may raise
+                if text := _describe_change(part, first):
+                    yield Change(part.field, text)
+                elif _has_parts(type(part.original)):
+                    pending.extend(self._iter_members(part))
+                    pending.extend(_iter_attributes(part))
+
+    def _iter_members(self, part: _Part) -> Iterator[_Part]:
+        """Yield the members and keys of a container, unless all are equal scalars."""
+        field = part.field
+        original: Any = part.original
+        decoded: Any = part.decoded
+        if not isinstance(part.original, _CONTAINERS):
+            return
+        is_mapping = isinstance(part.original, Mapping)
+        values: Collection[object] = original.values() if is_mapping else ()
+        if _are_scalars(original) and _are_scalars(values) and original == decoded:
+            return
+        if isinstance(part.original, _SEQUENCES):
+            for member, decoded_member in zip(original, decoded, strict=True):
+                yield _Part(f"{field}[...]", member, decoded_member)
+            return
+        decoded_keys = {key: key for key in decoded}
+        for key in original:
+            if key.__class__ not in _SCALARS or key not in decoded_keys:
+                yield _Part(f"a key of {field}", key, decoded_keys.get(key, _MISSING))
+            if is_mapping and key in decoded_keys:
+                name = repr(key) if key in self._field_keys else "..."
+                yield _Part(f"{field}[{name}]", original[key], decoded[key])
+
+
+def _are_scalars(values: Collection[object]) -> bool:
+    return _SCALARS.issuperset(map(type, values))
+
+
+def _iter_attributes(part: _Part) -> Iterator[_Part]:
+    """Yield an object's attributes. Only the decoded object computes its cached properties."""
+    cls = type(part.original)
+    attributes: dict[str, Any] = dict(getattr(part.original, "__dict__", {}))
+    for slot in _find_slots(cls):
+        with suppress(AttributeError):  # the slot is empty
+            attributes[slot.__name__] = slot.__get__(part.original)
+    for name in ("__pydantic_private__", "__pydantic_extra__"):
+        attributes.update(attributes.get(name) or {})
+    for name, value in attributes.items():
+        if name.startswith("__"):  # a library's own record
+            continue
+        decoded = getattr(part.decoded, name, _MISSING)
+        if value.__class__ not in _SCALARS or value != decoded:
+            yield _Part(f"{cls.__name__}.{name}", value, decoded)
+
+
+def _describe_change(part: _Part, first: _Part) -> str | None:
+    """Describe a change of the object itself. `first` is where the state first has that object."""
+    _, original, decoded = part
+    cls = type(original)
+    if decoded is _MISSING:
+        return _NOT_RESTORED
+    if cls in _SCALARS:  # this accepts the 0 in `balance: float = 0`
+        return None if original == decoded else _NOT_RESTORED
+    if _get_class_name(original) != _get_class_name(decoded):
+        return (
+            f"is restored as {type(decoded).__name__} instead of {cls.__name__}. Use the type that "
+            "the field is restored as, or annotate the field with the type of its value."
+        )
+    if first.decoded is not decoded and _is_mutable(cls):
+        return (
+            f"is the same {cls.__name__} as {first.field}, but is restored as a separate copy. "
+            "Keep the object in one place and refer to it by a key, or use an immutable type."
+        )
+    if setting := _find_lost_setting(original, decoded):
+        return f"loses its {setting}. Apply that in evolve instead."
+    return None if _has_same_content(original, decoded) else _NOT_RESTORED
+
+
+def _get_class_name(value: object) -> str:
+    """Omit type arguments, because pydantic creates a class for `Box[int]`."""
+    return type(value).__name__.partition("[")[0]
+
+
+def _find_lost_setting(original: object, decoded: Any) -> str | None:
+    if isinstance(original, defaultdict):
+        factory = cast("defaultdict[object, object]", original).default_factory
+        if describe_value(factory, code=True) != describe_value(decoded.default_factory, code=True):
+            return "default_factory"
+    elif isinstance(original, deque):
+        if original.maxlen != decoded.maxlen:
+            return "maxlen"
+    elif isinstance(original, datetime) and original.tzinfo is not None:
+        has_fixed_offset = original.tzinfo.utcoffset(None) is not None
+        if not has_fixed_offset and original.tzinfo != decoded.tzinfo:
+            return "time zone"
+    return None
+
+
+def _has_same_content(original: Any, decoded: Any) -> bool:
+    """Compare two objects of one class, apart from their parts."""
+    value: object = original
+    if isinstance(value, (Iterator, Random)):  # their position has no public form
+        return False
+    if isinstance(value, _CONTAINERS):
+        return len(original) == len(decoded)
+    return callable(value) or _has_parts(type(value)) or bool(original == decoded)
+
+
+@lru_cache(maxsize=1024)
+def _has_parts(cls: type) -> bool:
+    """Return False for a value that is compared as a whole, such as a date or a path."""
+    return bool(kind_of(cls)) or issubclass(cls, _CONTAINERS) or cls.__eq__ is object.__eq__
+
+
+@lru_cache(maxsize=1024)
+def _find_slots(cls: type) -> list[MemberDescriptorType]:
+    bases = [base for base in cls.__mro__ if "__slots__" in vars(base)]
+    members = [member for base in bases for member in vars(base).values()]
+    return [member for member in members if isinstance(member, MemberDescriptorType)]
+
+
+@lru_cache(maxsize=1024)
+def _is_mutable(cls: Any) -> bool:
+    match kind_of(cls):
+        case "struct":
+            return not cls.__struct_config__.frozen
+        case "pydantic":
+            return not cls.model_config.get("frozen")
+        case "dataclass" | "attrs":  # a frozen class replaces this method
+            return cls.__delattr__ is object.__delattr__
+        case None:
+            return cls.__hash__ is None
