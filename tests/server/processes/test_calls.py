@@ -155,8 +155,21 @@ def test_only_a_marked_websocket_leaves_the_first_process(server: ServerGroup) -
     assert get_status(b"GET /health/live HTTP/1.1\r\n" + text) == b"200"
 
 
-def test_a_cursor_covers_the_stores_of_all_processes(db: pyesdb.Database) -> None:
+@pytest.fixture
+def unwatched_db(tmp_path: Path) -> Iterator[pyesdb.Database]:
+    """A client of a new server, which watches no store before the first `ChangedStores`."""
+    with running(ServerGroup(tmp_path)) as group, pyesdb.open(group.url, timeout=60) as database:
+        yield database
+
+
+def test_a_cursor_covers_the_stores_of_all_processes(
+    unwatched_db: pyesdb.Database, tmp_path: Path
+) -> None:
+    db = unwatched_db
     ids = create(db, "cursor")
+    for path in tmp_path.rglob("cursor-*/store.db"):  # a file this new would be reported twice
+        earlier = path.stat().st_mtime - 60
+        os.utime(path, (earlier, earlier))
     report = ask(db, ChangedStores("cursor", (), b""))
     assert report.complete
     assert sorted(store.store_id for store in report.stores) == sorted(ids)
