@@ -12,10 +12,14 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
+from pyesdb.api.sync.database import backend_of
 from pyesdb.cluster.placement import Placement
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node import reconcile
+from pyesdb.engine.node.backups import set_back
+from pyesdb.engine.node.lifecycle import stores as lifecycle
 from pyesdb.engine.node.replicas import files as replica_files
+from pyesdb.model.calls.administration import PlanReplacement
 from pyesdb.model.calls.browsing import Previews
 from pyesdb.model.calls.monitoring import ListStoreRows, SumUpStores
 from pyesdb.operations.activity import sample
@@ -136,6 +140,36 @@ def test_a_restore_does_not_replace_a_default_store_that_is_in_use_on_other_node
         with pyesdb.open(served.url(nodes.names.index(name))) as db:
             assert db.store().read("s").first()
     until(lambda: equals(having(nodes, "default"), hosts(nodes, "default")))
+
+
+@pytest.mark.parametrize("store_id", ["default", "shop"])
+def test_a_replica_stays_while_a_restore_examines_it(
+    served: Served, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, store_id: str
+) -> None:
+    """The node does not host the store, so its reconciler may delete the replica at any time."""
+    nodes = served.nodes
+    catch_up = replica_files.catch_up
+    deletions: list[bool] = []
+
+    def catch_up_and_release(node: Any, record: Any) -> None:
+        catch_up(node, record)
+        deadline = time.monotonic() + LONGEST_S
+        deletions.append(replica_files.release_replica(node, record, deadline))
+
+    with pyesdb.open(served.url(0)) as db:
+        db.create_store("shop").append("s", NewEvent("E"))
+        db.backup_store("shop", tmp_path / "backup")
+    until(lambda: equals(having(nodes, store_id), hosts(nodes, store_id)))
+    outsider = min(set(FIVE) - hosts(nodes, store_id))
+    database = nodes.databases[nodes.names.index(outsider)]
+    for module in (replica_files, set_back, lifecycle):
+        monkeypatch.setattr(module, "catch_up", catch_up_and_release)
+    backend_of(database).administer(PlanReplacement(tmp_path / "backup", store_id))
+    database.restore_backup(tmp_path / "backup", as_=store_id, replace=True)
+    assert set(deletions) == {False}
+    until(lambda: equals(having(nodes, store_id), hosts(nodes, store_id)))
+    with pyesdb.open(served.url(0)) as db:
+        assert len(list(db.store(store_id).read("s"))) == 1
 
 
 def test_the_only_replica_is_not_deleted(

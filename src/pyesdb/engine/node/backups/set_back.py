@@ -12,7 +12,7 @@ from typing import NamedTuple
 from pyesdb.engine.node.catalog import ancestors
 from pyesdb.engine.node.catalog.catalog import REDACTION_FINISHED, REDACTION_STARTED, Record
 from pyesdb.engine.node.node import Node
-from pyesdb.engine.node.replicas.files import catch_up
+from pyesdb.engine.node.replicas.files import catch_up, pin_replica
 from pyesdb.engine.sqlite.backup_format import Manifest
 from pyesdb.engine.sqlite.cipher import Keys
 from pyesdb.engine.store.reader import open_file
@@ -157,9 +157,10 @@ def _read_actions(node: Node, store_id: str) -> Iterator[RecordedEvent]:
 def count_undone(node: Node, record: Record, content: BackupContent) -> int | None:
     """Count the events of a store that a backup lacks. None if the store cannot be read."""
     try:
-        if node.replication is not None:
-            catch_up(node, record)
-        head = node.runtime(record.store_id).peek(progress.head)
+        with pin_replica(node, record.store_id):
+            if node.replication is not None:
+                catch_up(node, record)
+            head = node.runtime(record.store_id).peek(progress.head)
     except (Corrupt, StoreFailed, StoreNotFound):
         return None
     finally:

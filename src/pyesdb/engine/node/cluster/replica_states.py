@@ -66,6 +66,8 @@ class ReplicaStates:
     def __init__(self) -> None:
         self._changed = threading.Condition()
         self._replicas: dict[int, Replica] = {}
+        self._pinned: list[int] = []
+        """The incarnation of each `pin` that has not ended."""
         self._failures: dict[str, str] = {}
         self._unexamined: set[StoreRuntime] = set()
 
@@ -108,6 +110,22 @@ class ReplicaStates:
             yield
         finally:
             self.change(incarnation, "task ended")
+
+    @contextmanager
+    def pin(self, incarnation: int, wait_s: float) -> Generator[None]:
+        """Keep a replica from leaving during a block. First wait for a leave that has begun."""
+        with self._changed:
+            self._changed.wait_for(lambda: self.of(incarnation).task != "leaving", wait_s)
+            self._pinned.append(incarnation)
+        try:
+            yield
+        finally:
+            with self._changed:
+                self._pinned.remove(incarnation)
+
+    def is_pinned(self, incarnation: int) -> bool:
+        """Whether a replica must stay. Call this during the task that would delete it."""
+        return incarnation in self._pinned
 
     def forget(self, incarnation: int) -> None:
         """Forget a replica that follows no log anymore, unless it has a task or is unfinished."""

@@ -80,7 +80,8 @@ class Replacement:
         if old is not None:
             self._check(old)
         if record is not None and record.exists and node.replication is not None:
-            self._remove(record)
+            with replica_files.pin_replica(node, store_id):
+                self._remove(record)
             return None
         if old is not None:
             continues = ancestors.add_relatives(continues, old.histories)
