@@ -5,7 +5,6 @@ from typing import Any
 import pytest
 
 import pyesdb
-from pyesdb.projections import RebuildRefused
 from pyesdb.projections.transactions.setups import SetupTrace
 from tests.support.projections import incidents
 from tests.support.projections.kits import Kit
@@ -77,15 +76,20 @@ def test_a_table_that_reset_forgets_gives_one_warning(kit: Kit, reset: str, capl
 
 
 @DATABASES
-def test_without_the_marker_the_replay_shows_whose_rows_a_cascade_deletes(kit: Kit) -> None:
-    incidents.create_tables(kit)
-    incidents.project(kit, "Logged Noted", without_notes := incidents.declare(kit, "p"))
-    incidents.add_users_note(kit)
+def test_without_the_marker_a_cascade_into_erased_rows_only_warns(
+    kit: Kit, caplog: pytest.LogCaptureFixture
+) -> None:
+    """The replay does not write the table, although its rows were the projection's own."""
+    create(kit, ORDERS, "CREATE TABLE lines (id TEXT REFERENCES orders ON DELETE CASCADE)")
+    projection = declare(kit, PLACE, "INSERT INTO lines VALUES (:id)")
+    projection.reset(lambda tx, id_: kit.run_sql(tx, CLEAR, store=id_))
+    place(kit, projection, store_ids="s")
     kit.change("DROP VIEW pyesdb_tables")
-    with pytest.raises(RebuildRefused, match="table notes through a foreign key"):
-        kit.rebuild(without_notes)
-    assert incidents.count_notes(kit) == 1
-    assert kit.rebuild(incidents.declare(kit, "p", "Logged Noted")).lag == 0
+    kit.store.delete_stream("order")
+    kit.store.scavenge()
+    kit.rebuild(projection)
+    assert kit.rows("SELECT * FROM lines") == []
+    assert "table lines, probably through a foreign key" in caplog.text
 
 
 @on("psycopg-connection")

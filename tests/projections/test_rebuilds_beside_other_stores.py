@@ -217,6 +217,15 @@ def test_a_new_store_waits_for_a_setup_that_may_serve_single_stores(
 
 @on("psycopg")
 @pytest.mark.usefixtures("short_waits")
+def test_a_new_store_waits_for_a_setup_that_may_index_single_stores(workers: Workers) -> None:
+    index = "CREATE UNIQUE INDEX IF NOT EXISTS totals_a ON totals (n) WHERE store = 'a'"
+    turns = start_worker(workers, index)
+    with holding(workers.kit, WRITING):
+        assert turns.run(turns.append("b", 1))[0].blocked
+
+
+@on("psycopg")
+@pytest.mark.usefixtures("short_waits")
 def test_a_new_store_waits_for_a_setup_that_has_not_run_in_this_process(workers: Workers) -> None:
     start_worker(workers)
     turns = workers.new(declare(workers.kit, INDEX, version=0))

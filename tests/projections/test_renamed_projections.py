@@ -6,7 +6,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.projections import Projection, RebuildRefused
+from pyesdb.projections import RebuildRefused
 from pyesdb.worker import Worker
 from tests.support.projections.kits import Kit
 from tests.support.projections.owning import ORDERS, create, declare, on, place, work
@@ -142,8 +142,8 @@ def test_projections_of_other_types_may_divide_a_table(kit: Kit, deletes: str) -
     kit.store.append("order", NewEvent("Paid"))
     new: Any = type(old)("payments", auto_rebuild=True)
     new.on("Paid")(kit.handler("INSERT INTO orders VALUES ('loaded', 's', 0)", lambda _: {}))
-    condition = "n = 0" if deletes == "its own rows" else "n >= 0"
-    new.reset(kit.hook(f"DELETE FROM orders WHERE shop = :store AND {condition}", "store"))
+    condition = "AND n = 0" if deletes == "its own rows" else ""
+    new.reset(kit.hook(f"DELETE FROM orders WHERE shop = :store {condition}", "store"))
     assert work(kit, new) == []
     assert kit.status(old).loss == (None if deletes == "its own rows" else "table")
 
@@ -172,22 +172,57 @@ def test_a_higher_version_under_the_old_name_goes_back(lite: Kit, way: str) -> N
     assert lite.status(new).loss == "table"
 
 
-@pytest.mark.parametrize("stock_types", [("Placed",), ("Placed", "Shipped")])
-def test_a_rename_does_not_stop_a_projection_that_divides_the_table(
-    lite: Kit, stock_types: tuple[str, ...]
-) -> None:
-    def declare_part(name: str, part: int, *types: str) -> Any:
-        projection = Projection(name, auto_rebuild=True)
-        insert = f"INSERT INTO parts VALUES (?, {part})"
-        projection.on(*types)(lambda tx, event: tx.execute(insert, [event.store]))
-        projection.reset(
-            lite.hook(f"DELETE FROM parts WHERE shop = :store AND n = {part}", "store")
-        )
-        return projection
+@on("alchemy-sqlite", "django-sqlite", "django-postgres", "async-alchemy-postgres-asyncpg-session")
+def test_each_library_shows_that_reset_deletes_all_rows_of_the_store(kit: Kit) -> None:
+    old, _ = rename(kit, "reset")
+    assert kit.status(old).loss == "table"
 
-    create(lite, "CREATE TABLE parts (shop, n)")
-    sales, stock = declare_part("sales", 1, "Placed"), declare_part("stock", 2, *stock_types)
-    place(lite, sales, stock, store_ids="s")
-    assert work(lite, declare_part("revenue", 1, "Placed")) == []
-    is_distinct = len(stock_types) == 2
-    assert (lite.status(stock).loss, bool(lite.status(sales).loss)) == (None, is_distinct)
+
+def declare_part(kit: Kit, name: str, part: str, condition: str) -> Any:
+    count = (
+        f"INSERT INTO parts VALUES (:shop, '{part}', 1) "
+        "ON CONFLICT (shop, part) DO UPDATE SET n = parts.n + 1"
+    )
+    projection = declare(kit, count, name=name, auto_rebuild=True)
+
+    @projection.reset
+    def clear(tx: Any, store_id: str) -> None:
+        shop = {"shop": store_id} if ":shop" in condition else {}
+        kit.run_sql(tx, f"DELETE FROM parts WHERE {condition}", part=part, **shop)
+
+    return projection
+
+
+@DATABASES
+@pytest.mark.parametrize("condition", ["shop = :shop AND part = :part", "part = :part"])
+def test_projections_of_one_type_may_divide_a_table_that_has_rows(kit: Kit, condition: str) -> None:
+    """The rows come from a dump without checkpoints, and each projection has its own worker."""
+    create(
+        kit,
+        "CREATE TABLE parts (shop TEXT, part TEXT, n INTEGER, PRIMARY KEY (shop, part))",
+        "INSERT INTO parts VALUES ('s', 'sales', 1), ('s', 'stock', 1)",
+    )
+    sales = declare_part(kit, "sales", "sales", condition)
+    stock = declare_part(kit, "stock", "stock", condition)
+    renamed = declare_part(kit, "revenue", "sales", condition)
+    for projections in [sales, stock], [sales, stock], [renamed, stock]:
+        place(kit, store_ids="s")
+        assert [work(kit, projection) for projection in projections] == [[], []]
+    assert kit.rows("SELECT n FROM parts") == [(6,), (6,)]
+
+
+@DATABASES
+def test_forgetting_the_old_name_deletes_the_rows_that_only_it_has(kit: Kit) -> None:
+    old = declare(kit, COUNT, "INSERT INTO people VALUES (:shop)", name="old")
+
+    @old.reset
+    def clear(tx: Any, store_id: str) -> None:
+        for table in "totals", "people":
+            kit.run_sql(tx, f"DELETE FROM {table} WHERE shop = :shop", shop=store_id)
+
+    create(kit, TOTALS, "CREATE TABLE people (shop TEXT)")
+    place(kit, old, store_ids="s")
+    new = declare_totals(kit, "new", "reset")
+    assert work(kit, new) == []
+    assert old.forget("s", kit.target)
+    assert (kit.rows("SELECT * FROM people"), kit.status(new).loss) == ([], "table")

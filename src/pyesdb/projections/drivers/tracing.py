@@ -31,11 +31,12 @@ def trace_psycopg(connection: Any, trace: StatementTrace) -> Generator[None]:
     def traced(method: Callable[..., object]) -> Callable[..., object]:
         def execute(cursor: object, query: Any, *args: object, **options: object) -> object:
             if isinstance(query, bytes):
-                trace.add(query.decode(errors="replace"))
+                statement = query.decode(errors="replace")
             elif isinstance(query, sql.Composable):
-                trace.add(query.as_string(connection))
+                statement = query.as_string(connection)
             else:  # a template string needs psycopg 3.3, which has this function
-                trace.add(query if isinstance(query, str) else sql.as_string(query, connection))
+                statement = query if isinstance(query, str) else sql.as_string(query, connection)
+            trace.add(statement, args[0] if args else options.get("params"))
             return method(cursor, query, *args, **options)
 
         return execute
@@ -63,8 +64,8 @@ def _listen(target: object, name: str, listener: Callable[..., None]) -> Generat
 def trace_alchemy(connection: object, trace: StatementTrace) -> Generator[None]:
     """Listen to a sync connection of SQLAlchemy."""
 
-    def on_statement(_connection: object, _cursor: object, statement: str, *_: object) -> None:
-        trace.add(statement)
+    def on_statement(_connection: object, _cursor: object, statement: str, *rest: object) -> None:
+        trace.add(statement, rest[0])
 
     with _listen(connection, "after_cursor_execute", on_statement):
         yield
@@ -107,7 +108,7 @@ def trace_django(connection: Any, trace: StatementTrace) -> Generator[None]:
     """Wrap the connection's statements. Django's cascades select their rows by a list of keys."""
 
     def on_statement(execute: Callable[..., object], statement: object, *rest: object) -> object:
-        trace.add(str(statement), by_orm='" IN (%s' in str(statement))
+        trace.add(str(statement), rest[0], by_orm='" IN (%s' in str(statement))
         return execute(statement, *rest)
 
     with connection.execute_wrapper(on_statement):

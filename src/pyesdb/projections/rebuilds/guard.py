@@ -42,6 +42,8 @@ class RebuildGuard(ABC):
         self._listings: Listings = {}
         self._changes = RowChanges()
         """What the removal of the rows has changed."""
+        self._emptied: set[str] = set()
+        """The tables that have certainly lost all of the store's rows, whoever has written them."""
         self._writes: set[Write] = set()
         """The tables that the replay has written."""
         self._rivals: dict[str, CheckpointRow] = {}
@@ -102,7 +104,7 @@ class RebuildGuard(ABC):
 
     @abstractmethod
     async def remove_rows(self) -> None:
-        """Remove the store's rows, and set `_changes`. Raises RebuildRefused."""
+        """Remove the store's rows, and set `_changes` and `_emptied`. Raises RebuildRefused."""
 
     async def repeat_setup(self) -> None:
         """Run a `setup` that has failed on the previous rows. Its writes are not the handlers'."""
@@ -150,11 +152,10 @@ class RebuildGuard(ABC):
     async def _check_shared(self, table: str, replayed: RowChanges) -> None:
         """Check a table whose rows were removed and written again, for its other writers."""
         others = self._find_listers(table) - {self._name}
-        if self._may_take_over and table in self._changes.deleted and not others & self._peers:
+        if self._may_take_over and table in self._emptied and not others & self._peers:
             has_shrunk = self._changes.growth[table] + replayed.growth[table] < 0
-            replaced = self._choose_predecessors(
-                others if has_shrunk else others & self._rivals.keys()
-            )
+            stopped = {name for name, row in self._rivals.items() if row.is_lost}
+            replaced = (others if has_shrunk else others & self._rivals.keys()) - stopped
             for name in sorted(replaced):
                 await self._stop_projection(name, table)
             others = others - replaced
@@ -164,20 +165,6 @@ class RebuildGuard(ABC):
                 f"{', '.join(sorted(others))}. Check whether they need a rebuild too.",
                 may_be_retired=not others & self._peers,
             )
-
-    def _choose_predecessors(self, names: set[str]) -> set[str]:
-        """`owns` has deleted the rows of all writers. A hook may have spared all but one."""
-        names = {
-            name for name in names if not (name in self._rivals and self._rivals[name].is_lost)
-        }
-        if len(names) < 2 or self._declared.ownership.owned:
-            return names
-        selection = self._declared.selection()
-        rivals = names & self._rivals.keys()
-        equal = {
-            name for name in rivals if self._rivals[name].release.uses[-1].selection == selection
-        }
-        return equal if len(equal) == 1 else set()
 
     async def _stop_projection(self, name: str, table: str) -> None:
         """In a rolling deploy, the old name of a projection would count each event again."""
@@ -195,7 +182,7 @@ class RebuildGuard(ABC):
             f"Projection {name!r} has stopped for store {self._store_id!r}, because projection "
             f"{self._name!r} has replaced its rows in table {table}. After a rename, retire the "
             "workers that have the old name. To go back, deploy it with a higher version. Accept "
-            "the loss only if both projections divide that table, or events will count twice."
+            "the loss only if its handlers may get an event twice."
         )
         failure = KnownFailure("lost", error, row.position, row.owner, successor=self._name)
         await other.record_failure(failure)

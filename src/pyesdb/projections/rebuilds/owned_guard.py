@@ -120,6 +120,7 @@ class OwnedGuard(RebuildGuard):
         self._changes.growth.update(changes.growth)
         self._changes.exclusive |= changes.exclusive
         self._changes.deleted |= {table.listed for table, count in self._deleted.items() if count}
+        self._emptied |= self._changes.deleted
         return changes
 
     def _check_deletion(self, changes: RowChanges) -> None:

@@ -54,7 +54,7 @@ class ResetGuard(RebuildGuard):
 
     async def remove_rows(self) -> None:
         """Run `reset`, and record what it changes."""
-        trace = StatementTrace()
+        trace = StatementTrace(store_id=self._store_id)
 
         async def traced_reset() -> None:
             with self._model.trace_statements(trace):
@@ -66,6 +66,12 @@ class ResetGuard(RebuildGuard):
             name for name, _ in await self._counter.list_writes(changes)
         )
         self._touched = written | changes.tables | changes.exclusive | trace.named
+        # any further condition may spare the rows of a projection that divides the table
+        self._emptied = changes.cleared | {
+            table
+            for table in changes.deleted
+            if self._counter.to_plain_names(table) & trace.emptied
+        }
         if len(changes.altered | changes.uncounted) > 1:
             await self._find_cascades(trace)
 
@@ -199,12 +205,7 @@ class ResetGuard(RebuildGuard):
 
     async def _is_marker_complete(self) -> bool:
         """Whether the marker lists the tables of each projection that has handled an event."""
-        names = [
-            row[0] for row in await self._model.fetch_all(f"SELECT DISTINCT name FROM {TABLE}")
-        ]
-        if names == [self._name] and self._options.atomic:  # the replay has shown its tables
-            return True
-        for name in names:
+        for (name,) in await self._model.fetch_all(f"SELECT DISTINCT name FROM {TABLE}"):
             count = len(self._listings.get(name, Listing()).tables)
             if not 0 < count < TABLES_MAX and await self._checkpoint.read_handled(name):
                 return False
