@@ -160,17 +160,14 @@ def test_text_that_is_not_escaped_is_refused(store: pyesdb.Store, type_: str, pr
 
 
 @pytest.mark.parametrize("is_path", [False, True])
-def test_escapes_warn_before_anything_is_stored(
-    store: pyesdb.Store, tmp_path: Path, is_path: bool
+@pytest.mark.filterwarnings("error")
+def test_escapes_are_logged_once_and_stop_no_import(
+    store: pyesdb.Store, tmp_path: Path, is_path: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
     content = b"stream\ttype\ns\tT\ns\tApp\\\\Event\n"
     (path := tmp_path / "x").write_bytes(content)
-    with pytest.raises(UserWarning, match="--escaped"):
-        import_events(store, path if is_path else io.BytesIO(content))
-    assert store.stats().events == 0
-    with pytest.warns(UserWarning, match="--escaped") as caught:
-        import_events(store, path if is_path else io.BytesIO(content))
-    assert len(caught) == 1
+    assert import_events(store, path if is_path else io.BytesIO(content)).events == 2
+    assert ["--escaped" in text for text in caplog.messages] == [True]
     repeat = import_events(store, path, escaped=True)
     assert (repeat.events, "other streams or values" in repeat.warnings[0]) == (0, True)
 

@@ -79,7 +79,7 @@ FALLING = {
 }
 
 
-@pytest.mark.filterwarnings("ignore:.*(versions are ignored|leaves out the field 'created')")
+@pytest.mark.filterwarnings("ignore:.*leaves out the field 'created'")
 @pytest.mark.parametrize("form", FALLING)
 def test_the_first_advice_keeps_the_order_of_the_file(
     store: pyesdb.Store, tmp_path: Path, form: str
@@ -89,6 +89,15 @@ def test_the_first_advice_keeps_the_order_of_the_file(
         import_events(store, file)
     import_events(store, file, ignore_columns=["version"])
     assert [event.type for event in store.read("s")] == ["A", "B"]
+
+
+@pytest.mark.filterwarnings("error")
+def test_a_file_without_versions_may_be_sorted_by_stream(
+    store: pyesdb.Store, caplog: pytest.LogCaptureFixture
+) -> None:
+    text = b"position,stream,type,version\n1,a,T,1\n3,a,T,1\n2,b,T,1\n"
+    assert import_events(store, io.BytesIO(text), ignore_columns=["version"]).events == 3
+    assert "position 2 comes after 3" in caplog.text
 
 
 def test_an_ignored_schema_version_leaves_the_named_version_checked(store: pyesdb.Store) -> None:

@@ -168,6 +168,26 @@ def test_erased_rows_return_only_under_an_own_source_name(
     assert load(rows(kind, 6, 6), source_id="undo").events == 1
 
 
+def test_a_deleted_stream_can_be_imported_again_with_corrections(
+    store: pyesdb.Store, load: Load, kind: str
+) -> None:
+    load(rows(kind, 1, 6))
+    store.delete_stream("s-0")
+    (warning,) = load(rows(kind, 3, 3, data=30) + rows(kind, 6, 6)).warnings
+    assert "erase them again" in warning
+    assert [event.json() for event in store.read("s-0")] == [30, 6]
+
+
+@pytest.mark.parametrize(("first", "last"), [(6, 6), (5, 8)])
+def test_a_later_dump_may_begin_with_only_erased_rows(
+    store: pyesdb.Store, load: Load, kind: str, first: int, last: int
+) -> None:
+    load(rows(kind, 1, 6))
+    for stream in "s-0", "s-2":
+        store.delete_stream(stream)
+    assert load(rows(kind, first, last)).events == last - 6
+
+
 def test_the_rows_before_damage_are_stored(store: pyesdb.Store, load: Load) -> None:
     load(rows("time", 1, 3))
     with pytest.raises(InvalidExport, match="2 events before it were stored"):

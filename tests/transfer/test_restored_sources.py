@@ -199,10 +199,22 @@ def test_a_named_transfer_brings_back_no_tombstoned_or_later_erased_events(
     archive.db.store("acme").append("person", NewEvent("E", "x"))
     archive.back_up()
     archive.restore(as_="moved")
-    archive.store = archive.db.store("moved")
+    archive.store = archive.db.store("acme")
     archive.store.tombstone_stream("person")
     archive.store.scavenge()
-    assert "tombstoned" in archive.transfer(source_id="nightly").warnings[0]
+    assert "tombstoned" in archive.transfer("moved", "nightly").warnings[0]
+    archive.store.truncate_stream("s", before_version=1)
+    archive.db.store("moved").append("s", NewEvent("E", "c"))
+    assert archive.transfer("moved", "nightly").events == 1
+
+
+def test_a_named_transfer_into_a_restore_keeps_its_erasures(archive: Archive) -> None:
+    archive.write("ab")
+    archive.back_up()
+    archive.restore(as_="replica")
+    archive.store = archive.db.store("replica")
     archive.store.truncate_stream("s", before_version=1)
     archive.write("c")
-    assert archive.transfer(source_id="nightly").events == 1
+    (warning,) = archive.transfer(source_id="nightly").warnings
+    assert "left out 1 event" in warning
+    assert [event.json() for event in archive.store.read("s")] == list("bc")

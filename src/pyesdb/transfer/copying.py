@@ -35,7 +35,8 @@ def copy_events(
 
     If `target` was restored or copied from `source`, a copy without `select`, `after` and
     `transform` leaves out the events that both share. It warns if `target` has hidden or scavenged
-    some of them since. With a `source_id`, it stores those events again, and warns of that.
+    some of them since. A copy in the other direction with a `source_id` stores those events again,
+    and warns of that.
 
     A repeated call resumes after the stored events. A copy has the same tracking name as an import
     of an export with the same selection, so each can resume the other. The call also raises the

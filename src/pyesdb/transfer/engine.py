@@ -18,7 +18,7 @@ from pyesdb.transfer.errors import InvalidExport, SourceConflict
 from pyesdb.transfer.results import ImportResult
 from pyesdb.transfer.shared_history import SharedHistory
 from pyesdb.transfer.sources import EventSource, SkippedEvent, SourceEvent
-from pyesdb.transfer.tracking import Tracking, find_inherited
+from pyesdb.transfer.tracking import Tracking, find_inherited, is_restored_from
 
 BATCH = 2_000
 """Maximum events per append. A batch takes tens of milliseconds, so other writers wait briefly."""
@@ -249,7 +249,8 @@ def run(
     batch = ImportBatch(
         events_max, bytes_max, keep_versions=keep_versions, keep_created=keep_created
     )
-    shared = SharedHistory(store, inherited, restores_lost=source is not None)
+    is_undo = bool(inherited) and not is_restored_from(store, reader.names[0])
+    shared = SharedHistory(store, inherited, is_undo=is_undo, is_named=source is not None)
     events = reader.events(writer.recorded, writer.source)
     events = _verify_resume_point(store, writer.source, reader, events)
     try:

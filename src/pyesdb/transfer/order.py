@@ -4,6 +4,7 @@ Only what is certainly wrong is refused. Global numbers are often assigned befor
 blocks, so they count only where the versions do not decide.
 """
 
+import logging
 import sqlite3
 import warnings
 from collections import defaultdict
@@ -17,6 +18,8 @@ from pyesdb.model.error_text import named
 from pyesdb.transfer.cells import Numbers, Row
 from pyesdb.transfer.created import CreatedTimes
 from pyesdb.transfer.layout import Layout
+
+logger = logging.getLogger("pyesdb")
 
 _STREAMS_IN_MEMORY = 200_000
 _WITHOUT_VERSIONS = "stream", "position", "position"
@@ -107,11 +110,10 @@ class OrderCheck:
         if last is None or position is None or position >= last or self._has_warned:
             return
         self._has_warned = True
-        warnings.warn(
-            f"{self._layout.column_of(row.numbers.fields[2])} {position} comes after {last}, and "
-            "the versions are ignored. The import keeps the order of the file.",
-            UserWarning,
-            stacklevel=2,
+        logger.warning(  # no UserWarning, because a correct file may be sorted by stream
+            "%s %d comes after %d, and the versions are ignored. The import keeps the order of the "
+            "file.",
+            *(self._layout.column_of(row.numbers.fields[2]), position, last),
         )
 
     def _check_stream(self, row: Row, line: int, store: str | None) -> None:

@@ -192,6 +192,8 @@ class Overlap:
         first = searches[0][0]
         if first.position <= self._resume_at:
             return True
+        if not equal and self._may_replace_lost_rows(first, has_lost):
+            return False
         distinct = {(e.stream, e.type, e.data) for e in equal.values()}
         is_no_chance = len(distinct) >= _DISTINCT_ROWS or len(equal) >= _EQUAL_ROWS
         has_end = any(self._imported.ends_with(record.row) for record, _ in searches)
@@ -205,6 +207,13 @@ class Overlap:
             if self._imported.first <= _get_position(record) <= self._imported.last
         )
         return (has_end or is_no_chance) and is_complete and positions == sorted(positions)
+
+    def _may_replace_lost_rows(self, first: FileEvent, has_lost: Callable[[str], bool]) -> bool:
+        """True if the file may correct deleted events. It can then end with the same row."""
+        has_later_rows = self._last > self._imported.last
+        if has_later_rows or self._imported.ends_with(first.row):
+            return False
+        return has_lost(first.stream)
 
     def _may_restart_numbers(self, searches: list[tuple[FileEvent, int]], equal: Events) -> bool:
         """True if each file may count its own rows, and the times are too coarse to tell."""

@@ -14,13 +14,15 @@ class SharedHistory:
     """The positions up to `end`, at which both stores once had the same events.
 
     The target may have hidden or scavenged some of them since. That may have been an erasure, so
-    they return only with `restores_lost`, and with a warning.
+    they return only with a warning, under an own source name, and with `is_undo`. That is False if
+    the target was restored from the source, because such a transfer only keeps it up to date.
     """
 
-    def __init__(self, target: pyesdb.Store, end: int, *, restores_lost: bool) -> None:
+    def __init__(self, target: pyesdb.Store, end: int, *, is_undo: bool, is_named: bool) -> None:
         self._target = target
         self._end = end
-        self._restores_lost = restores_lost
+        self._is_undo = is_undo
+        self._restores_lost = is_undo and is_named
         self._is_tombstoned = lru_cache(_CACHED_STREAMS_MAX)(self._read_is_tombstoned)
         self._left_out = 0
         self._restored = 0
@@ -68,9 +70,12 @@ class SharedHistory:
                 f"{self._first_restored_stream!r}. If they were erased, erase them again."
             )
         if self._left_out:
-            remedy = "To store them again, give this transfer its own `source_id` (--source)."
             if self._restores_lost:
                 remedy = "Their streams are tombstoned, so they cannot return."
+            elif self._is_undo:
+                remedy = "To store them again, give this transfer its own `source_id` (--source)."
+            else:
+                remedy = "To store a deleted stream again, transfer a selection of that stream."
             warnings.append(f"The transfer has left out {_describe_lost(self._left_out)}. {remedy}")
         return tuple(warnings)
 

@@ -95,6 +95,11 @@ def find_inherited(target: pyesdb.Store, name: str, continues: tuple[EarlierSour
     return max([ancestors.get(name, 0), *shared])
 
 
+def is_restored_from(target: pyesdb.Store, name: str) -> bool:
+    """True if the target began as a restore or a copy of the source with this name."""
+    return any(earlier.source == name for earlier in source_of(target, None).continues)
+
+
 def _lost_events_error(earlier: EarlierSource, recorded: int) -> SourceConflict:
     return SourceConflict(
         f"The target has the events of {earlier.source!r} up to position {recorded}, but this "
