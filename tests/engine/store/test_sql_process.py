@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import subprocess
+import threading
 from collections.abc import Iterator
 from typing import Any
 
@@ -60,6 +61,15 @@ def test_another_statement_gets_another_process_and_leaves_none(
     for _ in range(2):
         assert database.store("t1").sql("SELECT ?", [2]).rows == [(2,)]
     assert [child.poll() is None for child in children] == [False, True, False, False]
+
+
+def test_a_closed_database_leaves_no_process_or_thread(children: list[Any]) -> None:
+    before = set(threading.enumerate())
+    with pyesdb.open(":memory:", timeout=100) as db:
+        for store_id in "ab":
+            db.create_store(store_id).sql(COUNT)
+    assert None not in [child.poll() for child in children]
+    assert set(threading.enumerate()) <= before
 
 
 def test_an_idle_process_ends(

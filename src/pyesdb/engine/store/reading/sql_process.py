@@ -148,10 +148,12 @@ class _RecentStatements:
 
 
 def _close(statement: _Statement | None) -> None:
-    if statement is not None and statement.timer is not None:
-        statement.timer.cancel()
-    if statement is not None and statement.process is not None:
-        statement.process.close()
+    if statement is None or statement.process is None or statement.timer is None:
+        return
+    statement.timer.cancel()
+    statement.process.close()
+    with suppress(RuntimeError):  # it has not started yet, or it is this thread
+        statement.timer.join(_IDLE_S)
 
 
 _recent: dict[int, _RecentStatements] = {}
