@@ -30,6 +30,8 @@ def test_every_value_is_stored_once(tmp_path: Path, form: str, number: int) -> N
     imported = 0
     for end in random.randint(40, 60), random.randint(60, 80), len(table):
         start = random.choice([0, max(imported - 1, 0), imported, random.randint(0, imported)])
+        if "tenant_id" in table[0] and start == imported > 0:
+            start -= 1  # the dump may lack the only tenant whose store knows the last imported row
         file.write_bytes(tables.DUMPS[form](table[start:end]).encode())
         command = command or tables.find_command(file, data)
         tables.run_import(command)
