@@ -10,6 +10,7 @@ tree's share is below one half, or if the load was not reached. Linux only.
 
 import argparse
 import asyncio
+import gc
 import json
 import ssl
 import sys
@@ -388,6 +389,8 @@ def main() -> int:
         parser.error("With --cluster, name the loads, and leave out kurrent-read.")
     is_met = True
     raise_descriptor_limit()
+    # With thousands of calls in flight, collections would make this client the bottleneck.
+    gc.disable()
     with tempfile.TemporaryDirectory() as folder:
         sources = {} if options.only_current else {LATEST: extract(LATEST, Path(folder))}
         for load in options.loads:
@@ -399,6 +402,7 @@ def main() -> int:
                     result = asyncio.run(
                         run_load(load, url, pids, options.seconds, options.timeout)
                     )
+                gc.collect()
                 print(
                     f"{load:<17} {name:<9} {result.share:4.0%} at {result.factor:.1f} times "
                     f"{result.capacity:,.0f} calls/s  {result.outcomes}",
