@@ -35,6 +35,23 @@ def positions(path: Path) -> list[int]:
     return [json.loads(line)["position"] for line in path.read_bytes().splitlines()[1:-1]]
 
 
+@pytest.mark.parametrize(
+    ("content", "warning"),
+    [
+        ("stream\ttype\tversion\ns\tApp\\\\Event\t1\n", "--escaped"),
+        ("position,stream,type,version\n1,a,T,1\n3,a,T,1\n2,b,T,1\n", "2 comes after 3"),
+    ],
+)
+def test_an_import_prints_its_logged_warnings(
+    shell: Shell, tmp_path: Path, content: str, warning: str
+) -> None:
+    file = tmp_path / "table"
+    file.write_text(content)
+    assert (
+        shell("import", str(file), "--create", "--ignore-column", "version").err.count(warning) == 1
+    )
+
+
 def test_a_repeated_import_of_an_export_stores_nothing_twice(filled: Shell, tmp_path: Path) -> None:
     file = str(tmp_path / "all.jsonl.gz")
     assert filled("export", file).out == f"5 events up to position 5 to {file}\n"
