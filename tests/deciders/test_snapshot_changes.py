@@ -398,6 +398,18 @@ def test_only_the_keys_of_the_initial_state_are_named(
     assert "state[...] is restored as dict" in caplog.messages[1]
 
 
+def test_the_extra_keys_of_a_model_are_not_named(
+    store: pyesdb.Store, caplog: pytest.LogCaptureFixture
+) -> None:
+    class Open(pydantic.BaseModel, extra="allow"):
+        def apply(self) -> None:
+            setattr(self, "ada@example.org", Counter("a"))
+
+    run(store, Decider(initial=Open, evolve=evolve))
+    (message,) = caplog.messages
+    assert "Open.model_extra[...] is restored as dict" in message
+
+
 class Private(pydantic.BaseModel):
     _count: int = 0
 
@@ -432,7 +444,11 @@ def test_a_failing_comparison_does_not_prevent_the_snapshot(store: pyesdb.Store)
     assert len(store.list_snapshots()) == 2
 
 
-def test_a_large_state_is_not_examined_for_each_snapshot(store: pyesdb.Store) -> None:
+@pytest.mark.parametrize(("stored_bytes", "computed_rows"), [(2000, 0), (0, 2000)])
+def test_a_large_state_is_not_examined_for_each_snapshot(
+    store: pyesdb.Store, monkeypatch: pytest.MonkeyPatch, stored_bytes: int, computed_rows: int
+) -> None:
+    monkeypatch.setattr("pyesdb.deciders.snapshot_changes.FIRST_BUDGET_BYTES", 1000)
     comparisons: list[object] = []
 
     class Probe:
@@ -444,10 +460,11 @@ def test_a_large_state_is_not_examined_for_each_snapshot(store: pyesdb.Store) ->
 
     @dataclass
     class Large:
-        text: str = "x" * 200_000
+        text: str = "x" * stored_bytes
 
         def __post_init__(self) -> None:
             self.probe = Probe()
+            self.rows = [[number] for number in range(computed_rows)]
 
         def apply(self) -> None:
             pass

@@ -88,6 +88,7 @@ class ChangeCheck:
         first_parts: dict[int, _Part] = {}
         while pending:
             part = pending.popleft()
+            self._budget_bytes -= 1  # the snapshot's size omits the parts that are not stored
             identity = id(part.original), id(part.decoded)
             if part.original is part.decoded or identity in visited:
                 continue
@@ -135,8 +136,9 @@ def _iter_attributes(part: _Part) -> Iterator[_Part]:
     for slot in _find_slots(cls):
         with suppress(AttributeError):  # the slot is empty
             attributes[slot.__name__] = slot.__get__(part.original)
-    for name in ("__pydantic_private__", "__pydantic_extra__"):
-        attributes.update(attributes.get(name) or {})
+    attributes.update(attributes.get("__pydantic_private__") or {})
+    if extra := attributes.get("__pydantic_extra__"):  # its keys are values, not field names
+        attributes["model_extra"] = extra
     for name, value in attributes.items():
         if name.startswith("__"):  # a library's own record
             continue
