@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import subprocess
+import sys
 import threading
 from collections.abc import Iterator
 from typing import Any
@@ -70,6 +71,36 @@ def test_a_closed_database_leaves_no_process_or_thread(children: list[Any]) -> N
             db.create_store(store_id).sql(COUNT)
     assert None not in [child.poll() for child in children]
     assert set(threading.enumerate()) <= before
+
+
+CLOSE_DURING_IMPORT = """
+import sys, threading, pyesdb
+
+is_loading, may_finish = threading.Event(), threading.Event()
+
+def pause_import(frame, event, _):
+    if event == "call" and frame.f_code.co_filename.endswith("sql_process.py"):
+        is_loading.set()
+        may_finish.wait()
+
+def finish_once_close_waits(frame, event, _):
+    if event == "call" and frame.f_code.co_name == "_lock_unlock_module":
+        may_finish.set()
+
+def load():
+    sys.setprofile(pause_import)
+    import pyesdb.engine.store.reading.sql_process
+
+db = pyesdb.open(":memory:")
+threading.Thread(target=load, daemon=True).start()
+is_loading.wait()
+sys.setprofile(finish_once_close_waits)
+db.close()
+"""
+
+
+def test_a_database_closes_while_another_thread_loads_the_module() -> None:
+    subprocess.run([sys.executable, "-c", CLOSE_DURING_IMPORT], check=True, timeout=100)
 
 
 def test_an_idle_process_ends(
