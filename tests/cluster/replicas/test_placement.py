@@ -172,6 +172,28 @@ def test_a_replica_stays_while_a_restore_examines_it(
         assert len(list(db.store(store_id).read("s"))) == 1
 
 
+def test_a_replica_stays_while_a_recovery_examines_the_default_store(
+    served: Served, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    nodes = served.nodes
+    deletions: list[bool] = []
+
+    def catch_up_and_release(node: Any, record: Any) -> None:
+        replica_files.catch_up(node, record)
+        deadline = time.monotonic() + LONGEST_S
+        deletions.append(replica_files.release_replica(node, record, deadline))
+
+    with pyesdb.open(served.url(0)) as db:
+        db.store().append("s", NewEvent("E"))
+    until(lambda: equals(having(nodes, "default"), hosts(nodes, "default")))
+    outsider = min(set(FIVE) - hosts(nodes, "default"))
+    monkeypatch.setattr(lifecycle, "catch_up", catch_up_and_release)
+    with pytest.raises(pyesdb.StoreAlreadyExists):
+        nodes.databases[nodes.names.index(outsider)].recover_store("default")
+    assert deletions == [False]
+    until(lambda: equals(having(nodes, "default"), hosts(nodes, "default")))
+
+
 def test_the_only_replica_is_not_deleted(
     served: Served, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
