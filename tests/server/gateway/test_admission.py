@@ -25,7 +25,10 @@ class Requests:
     def __init__(self, runner: asyncio.Runner) -> None:
         self._runner, self.rejections = runner, RejectionCounter()
         self.overload = OverloadDetector(self.rejections, "app")
-        self.admission = Admission(self.overload, 2, lambda writes: asyncio.sleep(0), lambda: 0)
+        self.crowding = 0.0
+        self.admission = Admission(
+            self.overload, 2, lambda writes: asyncio.sleep(0), lambda: self.crowding
+        )
         self.tasks: list[asyncio.Task[None]] = []
         self.started: dict[int, asyncio.Event] = {}
         self.refused: list[int] = []
@@ -175,6 +178,21 @@ def test_started_calls_offset_the_refused_ones(
         stopped.now += OVERLOAD_S / 1000
         requests.overload.record_decision(is_refused=n % 5 < refused_of_five)
     assert requests.overload.is_active == goes_on
+
+
+def test_early_refusals_do_not_prolong_an_overload(
+    requests: Requests, stopped: StoppedClock
+) -> None:
+    """The requests may all fit into their timeouts, although they take most connections."""
+    requests.crowding = 0.9
+    begin_overload(requests.overload)
+    requests.send(3 * SURPLUS, timeout_s=OVERLOAD_S)
+    ends_at = stopped.now + OVERLOAD_S
+    stopped.now += 0.2 * OVERLOAD_S
+    requests.finish_running()
+    assert len(requests.refused) > 2 * SURPLUS
+    stopped.now = ends_at
+    assert not requests.overload.is_active
 
 
 def test_after_an_overload_the_queued_requests_start_in_order(

@@ -16,7 +16,7 @@ import pytest
 from pyesdb import operations
 from pyesdb.model.members import NodeHealth
 from pyesdb.platform.sockets import seconds_since_data
-from pyesdb.server.calls.overload import MODEST_CALLS
+from pyesdb.server.calls.overload import MODEST_CALLS, OVERLOAD_S
 from pyesdb.server.gateway import connection as gateway
 from pyesdb.server.gateway.unparsed import split_request
 from pyesdb.server.http.application import Api
@@ -191,6 +191,22 @@ def test_requests_wait_less_before_their_queue_takes_all_connections(
     status, headers, _ = read_response(busy.known)
     assert status == (503 if refused else 200)
     assert "connection" not in headers
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("queued", "goes_on"), [(1, False), (70, True)])
+def test_an_overload_goes_on_if_its_queue_reaches_the_limit_on_connections(
+    busy: Overloaded, stopped: StoppedClock, queued: int, goes_on: bool
+) -> None:
+    shares = busy.server.app.service.shared.shares
+    busy.queue(busy.build_append("oldest"))
+    for _ in range(queued - 1):
+        busy.connect(busy.build_append("later"))
+    until(lambda: equals(busy.admission.queued, queued))
+    stopped.now += 2 * OVERLOAD_S
+    shares.connections_max = 2 * max(queued, MODEST_CALLS)
+    assert read_response(busy.connect(busy.build_append("surplus")))[0] == 503
+    assert busy.admission.overload.is_active == goes_on
 
 
 @pytest.mark.slow

@@ -5,7 +5,8 @@ Invariants:
   burst that fits into its timeouts is never refused.
 - Misses count only while they are a real share of the ended calls. One impatient caller therefore
   gets no other caller of its token refused.
-- Refusals prolong an overload only while they outnumber the calls that start.
+- Refusals prolong an overload only while they outnumber the calls that start, or if its queue has
+  taken the token's connections.
 - A token with at most `MODEST_CALLS` calls in flight is never refused, however slow the server is.
 """
 
@@ -135,12 +136,17 @@ class OverloadDetector:
     def record_decision(self, *, is_refused: bool) -> None:
         """Record that a queued call with a known timeout has started, or was refused.
 
-        A queued call is refused after at least half of its timeout. If that happens to most calls,
+        A refusal counts only after at least half of the timeout. If that happens to most calls,
         they would outlast their whole timeout without the refusals. So the overload goes on.
         """
         self._surplus = max(0, self._surplus + (1 if is_refused else -1))
         if self._surplus >= SURPLUS and self.is_active:
-            self._surplus, self._ends_at = 0, monotonic() + OVERLOAD_S
+            self.prolong()
+
+    def prolong(self) -> None:
+        """Continue the overload, also if it has just ended."""
+        self._surplus = 0
+        self._ends_at = monotonic() + OVERLOAD_S
 
     def estimate_append(self, store_id: str) -> float:
         """Return the seconds until an append that is queued now is answered."""

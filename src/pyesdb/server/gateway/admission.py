@@ -118,7 +118,9 @@ class Ticket:
         if admission.queued or admission.overload.is_active:
             self._queue = admission.choose_queue(store_id, writes=writes)
             self._is_refused = not await self._queue.wait(self, self._timeout_s or WAIT_MAX_S)
-            if self._timeout_s:
+            # An early refusal saves connections, but does not show that the request would be late.
+            is_early = self._is_refused and self.waited_s < WAIT_SHARE * self.patience_s
+            if self._timeout_s and not is_early:
                 admission.overload.record_decision(is_refused=self._is_refused)
             if self._is_refused:
                 raise overload_error()

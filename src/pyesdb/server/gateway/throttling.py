@@ -50,6 +50,8 @@ class Traffic:
 
     def join(self) -> None:
         """Count a connection. Raises Unavailable if there are too many."""
+        if self._measure_crowding() > 0.5 and not self.may_join:
+            self.share.overload.prolong()  # only its refusals keep the queue below the limit
         self._shares.join(self.identity)
 
     def leave(self) -> None:
