@@ -2,6 +2,7 @@
 
 import functools
 import json
+import logging
 import os
 from collections.abc import Callable
 from uuid import UUID, uuid4, uuid5
@@ -85,7 +86,8 @@ class StoreErrors:
     def process_exception(self, request: HttpRequest, error: Exception) -> HttpResponse | None:
         for kind, status in STATUS.items():
             if isinstance(error, kind):
-                body = {"code": error.code, "detail": str(error)}
+                logging.getLogger(__name__).info("%s: %s", request.path, error)
+                body = {"code": error.code}  # the message may name your servers
                 # An event that a newer release wrote is retryable, too.
                 return JsonResponse(body, status=503 if error.retryable else status)
         return None  # Django logs it and answers with 500

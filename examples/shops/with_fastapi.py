@@ -1,6 +1,7 @@
 """A shop with async FastAPI. docs/howto/fastapi.md says how to run it."""
 
 import asyncio
+import logging
 import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -57,7 +58,9 @@ orders = Decider(initial=Order, evolve=evolve, complete=True)
 
 # -- open
 
-engine = create_async_engine(os.environ.get("READ_MODEL_URL", "sqlite+aiosqlite:///totals.db"))
+engine = create_async_engine(
+    os.environ.get("READ_MODEL_URL", "sqlite+aiosqlite:///totals.db"), pool_pre_ping=True
+)
 sessions = async_sessionmaker(engine)
 worker = AsyncWorker(prefix="shop-", types=types)
 
@@ -108,13 +111,15 @@ STATUS = {
 
 @app.exception_handler(pyesdb.PyesdbError)
 async def refused(request: Request, error: pyesdb.PyesdbError) -> JSONResponse:
+    logging.getLogger(__name__).info("%s: %s", request.url.path, error)
+    body = {"code": error.code}  # the message is for developers, and may name your servers
     if isinstance(error, pyesdb.WrongExpectedVersion) and "If-Match" in request.headers:
-        return JSONResponse({"code": error.code, "detail": str(error)}, 412)
+        return JSONResponse(body, 412)
     if error.retryable:  # also for an event that a newer release wrote
-        return JSONResponse({"code": error.code, "detail": str(error)}, 503, {"Retry-After": "1"})
+        return JSONResponse(body, 503, {"Retry-After": "1"})
     for kind, status in STATUS.items():
         if isinstance(error, kind):
-            return JSONResponse({"code": error.code, "detail": str(error)}, status)
+            return JSONResponse(body, status)
     raise error  # anything else is logged and answered with 500
 
 

@@ -208,7 +208,8 @@ def answer_error(
 ) -> Response[dict[str, str]]:
     for kind, status in STATUS.items():
         if isinstance(error, kind):
-            body = {"code": error.code, "detail": str(error)}
+            logging.getLogger(__name__).info("%s: %s", request.url.path, error)
+            body = {"code": error.code}  # the message may name your servers
             # An event that a newer release wrote is retryable, too.
             return Response(body, status_code=503 if error.retryable else status)
     logging.getLogger(__name__).error("the store failed", exc_info=error)

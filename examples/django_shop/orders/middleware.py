@@ -1,3 +1,4 @@
+import logging
 from collections.abc import Callable
 
 from django.http import HttpRequest, HttpResponse, JsonResponse
@@ -23,7 +24,8 @@ class StoreErrors:
     def process_exception(self, request: HttpRequest, error: Exception) -> HttpResponse | None:
         for kind, status in STATUS.items():
             if isinstance(error, kind):
-                body = {"code": error.code, "detail": str(error)}
+                logging.getLogger(__name__).info("%s: %s", request.path, error)
+                body = {"code": error.code}  # the message may name your servers
                 # An event that a newer release wrote is retryable, too.
                 return JsonResponse(body, status=503 if error.retryable else status)
         return None  # Django logs it and answers with 500
