@@ -119,10 +119,12 @@ STATUS = {
 
 
 def answer_error(request: Request, error: Exception) -> JSONResponse:
-    """Answer with the error's message. Errors that are not in the table become status 500."""
+    """Answer an error of the table. Other errors become status 500."""
     status = next(status for kind, status in STATUS.items() if isinstance(error, kind))
     if isinstance(error, pyesdb.InvalidEvent) and error.retryable:
         status = 503  # a newer release wrote the event
+    if isinstance(error, pyesdb.PyesdbError):  # its message may name your servers
+        return JSONResponse({"detail": error.code}, status)
     return JSONResponse({"detail": str(error)}, status)
 
 
