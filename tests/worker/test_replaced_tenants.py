@@ -1,5 +1,6 @@
 """A worker rebuilds the rows of a store that was set back on purpose, and of no other store."""
 
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -7,8 +8,9 @@ import pytest
 
 import pyesdb
 from pyesdb.projections import RebuildRefused
+from pyesdb.projections.transactions.origin import Origin
 from tests.support.worker.harness import Harness, result_of
-from tests.support.worker.tenants import join, list_customers, new_worker, work
+from tests.support.worker.tenants import declare_customers, join, list_customers, new_worker, work
 
 
 def start(rig: Harness, way: str = "owns") -> tuple[Any, Path]:
@@ -113,3 +115,71 @@ def test_a_replaced_new_tenant_leaves_the_rows_of_its_predecessor(local: Harness
     local.db.backup_store("t-a", backup := local.folder / "new.backup")
     local.db.restore_backup(backup, replace=True)
     assert_waits(local, worker)
+
+
+def wait_for(rig: Harness, position: int, timeout: float, way: str = "owns") -> None:
+    projection = declare_customers(rig, way)
+
+    async def wait() -> None:
+        async with await pyesdb.open_async(rig.target) as db:
+            await projection.wait_for(db.store("t-a"), rig.into("all"), position, timeout=timeout)
+
+    if rig.is_async:
+        result_of(wait())
+    else:
+        projection.wait_for(rig.db.store("t-a"), rig.into("all"), position, timeout=timeout)
+
+
+def test_wait_for_waits_for_the_rebuild_after_a_set_back(rig: Harness) -> None:
+    worker, backup = start(rig)
+    rig.db.restore_backup(backup, replace=True)
+    join(rig, "t-a", "cy")
+    with pytest.raises(pyesdb.DeadlineExceeded, match=r"was set back.* by itself"):
+        wait_for(rig, 2, 0)
+    with rig.running(worker):
+        wait_for(rig, 2, 100)
+        assert list_customers(rig, "t-a") == ["ada", "cy"]
+
+
+@pytest.mark.parametrize("way", ["reset", "manual"])
+def test_wait_for_raises_if_no_worker_rebuilds(local: Harness, way: str) -> None:
+    _, backup = start(local, way)
+    local.db.restore_backup(backup, replace=True)
+    with pytest.raises(pyesdb.HistoryChanged, match="rebuild"):
+        wait_for(local, 1, 0, way)
+
+
+def test_wait_for_names_the_remedy_after_a_plain_restore(local: Harness) -> None:
+    worker, backup = start(local)
+    local.db.remove_store("t-a")
+    local.db.restore_backup(backup)
+    assert_waits(local, worker)
+    with pytest.raises(pyesdb.DeadlineExceeded, match="Otherwise rebuild"):
+        wait_for(local, 1, 0)
+
+
+def test_a_position_past_the_end_of_the_store_is_explained(local: Harness) -> None:
+    worker, backup = start(local)
+    local.db.restore_backup(backup, replace=True)
+    for _ in "before the rebuild", "after it":
+        with pytest.raises(pyesdb.DeadlineExceeded, match=r"itself ends at 1, .* before a restore"):
+            wait_for(local, 2, 0)
+        work(worker)
+
+
+def test_a_set_back_during_the_wait_ends_it(
+    local: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    worker, backup = start(local)
+    join(local, "t-a", "cy")
+
+    async def set_back(*_: object) -> None:
+        monkeypatch.undo()
+        local.db.restore_backup(backup, replace=True)
+        join(local, "t-a", "dan", "eve")
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(work, worker).result()
+
+    monkeypatch.setattr(Origin, "sleep", set_back)
+    with pytest.raises(pyesdb.StoreRemoved):
+        wait_for(local, 3, 100)

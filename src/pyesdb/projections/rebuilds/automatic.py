@@ -34,6 +34,11 @@ def is_outdated(declared: BaseProjection, row: CheckpointRow | None, history: Hi
     return (row.release.version if row.built is None else row.built) < declared.version
 
 
+def follows_lifecycle(declared: BaseProjection) -> bool:
+    """Whether a worker deletes the rows of a purged store, and rebuilds a replaced store's rows."""
+    return declared.auto_rebuild and bool(declared.ownership.owned)
+
+
 def is_set_back(
     declared: BaseProjection, row: CheckpointRow | None, replaced: History | None
 ) -> bool:

@@ -20,7 +20,7 @@ from pyesdb.projections.checkpoints.checkpoint import History
 from pyesdb.projections.checkpoints.failures import describe_error
 from pyesdb.projections.checkpoints.fates import StoreAudit
 from pyesdb.projections.one_store.access import ModelAccess
-from pyesdb.projections.rebuilds.automatic import is_set_back
+from pyesdb.projections.rebuilds.automatic import follows_lifecycle, is_set_back
 from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.concurrency.blocking import result_of
 from pyesdb.runtime.concurrency.signals import EitherWaiter
@@ -50,7 +50,7 @@ _Purges = dict[str, tuple[int, ...]]
 
 
 def _follows_lifecycle(plan: ProjectionPlan) -> bool:
-    return plan.projection.auto_rebuild and bool(plan.projection.ownership.owned)
+    return follows_lifecycle(plan.projection)
 
 
 class Lifecycles:
