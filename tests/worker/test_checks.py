@@ -365,3 +365,25 @@ def test_wrong_options_are_refused(
 ) -> None:
     answer = command(release(local), *options.split())
     assert (answer.code, message in answer.err) == (2, True)
+
+
+def test_a_repeated_store_option_applies_to_each_store(local: Harness, command: Command) -> None:
+    worker = projected(local)
+    for store_id in STORES:
+        edit(local, store_id)
+    both = "--store", "t-a", "--store", "t-b", "--store", "t-a"
+    answer = command(worker, "--check", "counts", *both, "--json")
+    assert (answer.code, [d["store"] for d in answer.documents]) == (1, ["t-a", "t-b"])
+    answer = command(worker, "--rebuild", "counts", *both)
+    assert (answer.code, answer.out) == (0, "rebuilt counts for 2 stores\n")
+    assert [result.ok for result in worker.check("counts")] == [True, True, False]
+
+    answer = command(worker, "--rebuild", "counts", "--store", "t-typo", "--store", "t-c")
+    assert (answer.code, "Failed for 1 store: t-typo" in answer.err) == (3, True)
+    assert worker.check("counts")
+    assert command(worker, "--accept-loss", "counts", "--store", "t-typo", *both).code == 3
+
+    for store_id in STORES:
+        local.db.remove_store(store_id)
+    assert command(worker, "--forget", "counts", *both, "--yes").code == 0
+    assert [leftover.store_id for leftover in worker.leftovers("counts")] == ["t-c"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import closing
 from datetime import datetime
 
@@ -9,7 +10,9 @@ import pytest
 
 import pyesdb
 from pyesdb import operations
+from pyesdb.cli import failures
 from pyesdb.engine.node import reconcile
+from pyesdb.model.error_text import to_message
 from pyesdb.server.calls.shared import ServiceOptions
 from tests.support.cli.fixtures import Shell, run_here
 from tests.support.server.tools import Serving
@@ -110,3 +113,49 @@ def test_a_dry_run_is_refused_like_the_restore(site: Site) -> None:
 def test_only_one_store_can_be_replaced(site: Site) -> None:
     answer = Shell(site.data)("store", "restore", "--from", site.url, "--replace", code=2)
     assert "--replace needs PATH or --store" in answer.err
+
+
+def test_a_time_before_the_first_base_names_the_times_on_both_sides(site: Site) -> None:
+    early = site.write("acme", "first")
+    site.write("acme", "second")
+    site.clock.move(seconds=10)
+    operations.restore_store(site.db, "acme", at=early, replace=True)
+    site.clock.move(seconds=10)
+    uncovered = site.clock.now
+    site.clock.move(seconds=10)
+    site.write("acme", "mistake")
+    with pytest.raises(pyesdb.RequestError, match="does not cover") as caught:
+        set_back(site, uncovered)
+    times = re.search(r"earlier (\S+) \(before it was .* the later (\S+) ", str(caught.value))
+    assert times is not None
+    assert set_back(site, datetime.fromisoformat(times[1])) == ["first", "second"]
+    assert set_back(site, datetime.fromisoformat(times[2])) == ["first", "mistake"]
+    assert set_back(site, early) == ["first"]
+
+
+def test_the_command_explains_a_time_before_the_requested_one(site: Site) -> None:
+    site.write("acme", "first")
+    site.clock.move(seconds=100)
+    command = "store", "restore", "--store", "acme", "--replace", "--data", str(site.data)
+    for option in "--dry-run", "--yes":
+        answer = run_here(*command, "--at", site.clock.now.isoformat(), option)
+        assert "no change from then until the requested time" in answer.out
+
+
+def test_a_repeated_store_option_warns(site: Site) -> None:
+    site.write("acme", "first")
+    for command in ["streams"], ["store", "restore", "--as", "copy", "--dry-run"]:
+        words = *command, "--store", "acme", "--data", str(site.data)
+        assert "ignores" not in run_here("--store", "acme", *words).err
+        answer = run_here("--store", "a", *command, "--store", "b", *words[len(command) :])
+        assert (answer.code, "uses acme, and ignores a, b." in answer.err) == (0, True)
+
+
+def test_the_command_says_how_to_allow_redaction(site: Site) -> None:
+    site.write("acme", "first")
+    with pytest.raises(pyesdb.InvalidConfig, match="Set its setting") as caught:
+        site.db.store("acme").redact(1, whole_data=b"***", reason="ticket 7")
+    advice = to_message(caught.value).render(failures.TERMS).split("`")[1]
+    words = advice.replace("ID", "acme").split()[1:]
+    assert run_here(*words, "--data", str(site.data)).code == 0
+    assert site.db.store("acme").info().config.allow_redaction

@@ -1,11 +1,12 @@
 """`pyesdb work --check`: prints the rows of a projection that differ from their events."""
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from pyesdb.cli import exits
-from pyesdb.cli.commands.work_failures import report_failed_stores, report_outages
+from pyesdb.cli.commands.work_failures import report_failed_stores, report_outages, visit_stores
 from pyesdb.cli.options.settings import current
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import Document
@@ -52,9 +53,9 @@ def print_check(
     worker: "Worker | AsyncWorker",
     target: str | None,
     name: str,
-    store_id: str | None,
+    store_ids: Sequence[str],
 ) -> int:
-    """Check one store, or all stores if `store_id` is None. Returns the exit code."""
+    """Check these stores, or all stores if there are none. Returns the exit code."""
     results: list[CheckResult] = []
 
     def on_result(result: "CheckResult") -> None:
@@ -63,22 +64,25 @@ def print_check(
             examples = [DifferentRow.of(example) for example in result.examples]
             show.line(StoreCheck.of(result, store=result.store, examples=examples))
 
+    def check(store_id: str | None) -> None:
+        with progress(f"checking {name}") as bar:
+            call = worker.check(
+                name, target, store_id=store_id, on_progress=bar.at, on_result=on_result
+            )
+            loop.run(call)
+
     advice = "Correct that, then check them with --store ID."
     with report_failed_stores(advice), report_outages():
         try:
-            with progress(f"checking {name}") as bar:
-                call = worker.check(
-                    name, target, store_id=store_id, on_progress=bar.at, on_result=on_result
-                )
-                loop.run(call)
+            visit_stores(store_ids, check)
         finally:  # after the bar has ended, and also after an error or Ctrl-C
             if not current().json:
-                _print_results(name, results, only_differing=store_id is None)
+                _print_results(name, results, only_differing=not store_ids)
     if not results:  # a wrong prefix or database must not look like a passed check
         raise click.ClickException(
             "No store was checked. Is this the right database for the worker's prefix and tags?"
         )
-    if store_id is None:
+    if not store_ids:
         show.say(_summarize(name, results))
     return exits.OK if all(result.ok for result in results) else exits.FAILED
 

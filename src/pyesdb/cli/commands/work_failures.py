@@ -2,7 +2,7 @@
 
 import json
 import sys
-from collections.abc import Generator
+from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager
 
 import click
@@ -12,6 +12,28 @@ from pyesdb.cli import exits, failures
 from pyesdb.cli.options.settings import current
 from pyesdb.cli.output import text
 from pyesdb.model.access import mask_secrets
+
+
+def visit_stores(store_ids: Sequence[str], visit: Callable[[str | None], None]) -> None:
+    """Visit each store that --store names, or None if it names none.
+
+    With several stores, this continues past a failing one, and then raises SomeStoresFailed.
+    """
+    from pyesdb.worker.all_stores.walk import combine_errors
+
+    if len(store_ids) <= 1:
+        visit(store_ids[0] if store_ids else None)
+        return
+    errors: dict[str, Exception] = {}
+    for store_id in store_ids:
+        try:
+            visit(store_id)
+        except (click.Abort, click.ClickException):  # a declined question ends the command
+            raise
+        except Exception as error:  # noqa: BLE001  (it is reported after the other stores)
+            errors[store_id] = error
+    if errors:
+        raise combine_errors("The command", errors, len(store_ids))
 
 
 @contextmanager

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import click
 
 from pyesdb.cli import failures
-from pyesdb.cli.commands.work_failures import report_failed_stores, report_outages
+from pyesdb.cli.commands.work_failures import report_failed_stores, report_outages, visit_stores
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.progress import progress
 from pyesdb.model.wording import abridge, printable
@@ -59,25 +59,30 @@ def forget_stores(
     worker: "Worker | AsyncWorker",
     target: str | None,
     name: str,
-    store_id: str | None,
+    store_ids: Sequence[str],
     *,
     yes: bool,
 ) -> None:
-    """Ask, and delete the rows of the erased stores, or of one store that is gone."""
+    """Ask, and delete the rows of the erased stores, or of the named stores that are gone."""
 
     def confirm(leftovers: "Sequence[Leftover]") -> None:
         show.print_table(("store", "fate"), [(one.store_id, _FATES[one.fate]) for one in leftovers])
         stores = text.plural(len(leftovers), "store")
         show.confirm(f"Delete the rows of {stores} in {name}? This cannot be undone.", yes=yes)
 
-    advice = "Correct that, then repeat the command."
-    with report_failed_stores(advice), report_outages(), progress(f"forgetting {name}") as bar:
-        call = worker.forget(name, target, store_id=store_id, confirm=confirm, on_progress=bar.at)
-        forgotten = loop.run(call)
-    if forgotten:
-        stores = f"{text.plural(len(forgotten), 'store')}: {', '.join(forgotten)}"
-        click.echo(f"deleted the rows of {name} for {stores}")
-    else:
-        click.echo(f"{name} has no checkpoint of {store_id or 'an erased store'}")
-    if store_id is None:
+    def forget(store_id: str | None) -> None:
+        with progress(f"forgetting {name}") as bar:
+            call = worker.forget(
+                name, target, store_id=store_id, confirm=confirm, on_progress=bar.at
+            )
+            forgotten = loop.run(call)
+        if forgotten:
+            stores = f"{text.plural(len(forgotten), 'store')}: {', '.join(forgotten)}"
+            click.echo(f"deleted the rows of {name} for {stores}")
+        else:
+            click.echo(f"{name} has no checkpoint of {store_id or 'an erased store'}")
+
+    with report_failed_stores("Correct that, then repeat the command."), report_outages():
+        visit_stores(store_ids, forget)
+    if not store_ids:
         print_leftovers(loop, worker, target, [name])

@@ -15,7 +15,13 @@ import pyesdb
 from pyesdb.api.operation_warnings import REPLACEMENT_WARNING
 from pyesdb.api.sync.database import backend_of
 from pyesdb.cli import exits
-from pyesdb.cli.commands.backup import at_option, choose_successor, database_id_option, format_as_of
+from pyesdb.cli.commands.backup import (
+    at_option,
+    choose_successor,
+    database_id_option,
+    format_as_of,
+    format_reached,
+)
 from pyesdb.cli.commands.store.backup_and_copy import frozen_option
 from pyesdb.cli.failures import FailureReporter, warn
 from pyesdb.cli.options.settings import (
@@ -23,6 +29,7 @@ from pyesdb.cli.options.settings import (
     database,
     database_options,
     is_remote,
+    take_last_store,
 )
 from pyesdb.cli.output import show
 from pyesdb.cli.output import text as formats
@@ -85,7 +92,14 @@ class Restored(Document):
     metavar="DIRECTORY|URL",
     help="Instead of PATH: a directory of backups, or the bucket of a continuous backup.",
 )
-@click.option("--store", "store_id", metavar="ID", help="Restore only this store from the bucket.")
+@click.option(
+    "--store",
+    "store_id",
+    metavar="ID",
+    multiple=True,
+    callback=take_last_store,
+    help="Restore only this store from the bucket.",
+)
 @at_option
 @database_id_option
 @click.option(
@@ -251,7 +265,7 @@ def _restore_store(
                 database=source,
                 config=current().config,
             )
-            _present_plan(planned, options)
+            _present_plan(planned, options, at)
         if dry_run:
             return exits.OK
         with progress("restoring") as bar:
@@ -267,7 +281,7 @@ def _restore_store(
                 config=current().config if is_remote() else None,
                 on_progress=bar.at,
             )
-        _print_restored(db.store(restored.store_id), restored)
+        _print_restored(db.store(restored.store_id), restored, at)
         _advise_rebuild(db, restored.store_id, options)
     warn(*restored.warnings)
     return exits.OK
@@ -287,13 +301,13 @@ def _advise_rebuild(db: pyesdb.Database, store_id: str, options: _Options) -> No
         )
 
 
-def _present_plan(planned: PlannedStore, options: _Options) -> None:
+def _present_plan(planned: PlannedStore, options: _Options, at: datetime | None = None) -> None:
     """Print a dry run, or ask whether to replace the store."""
     if options.dry_run:
-        _print_plan([planned], replace=options.replace)
+        _print_plan([planned], at, replace=options.replace)
         return
     warn(*planned.warnings, REPLACEMENT_WARNING)
-    time = planned.reached.isoformat(timespec="seconds")
+    time = format_reached(planned.reached, at)
     question = f"Set {planned.store_id} back to {time}? {_describe_effects(planned)} Continue?"
     show.confirm(question, yes=options.yes)
 
@@ -318,7 +332,8 @@ def _restore_everything(
     from pyesdb.operations.restore_all import restore_all
 
     def on_store(restored: RestoredStore) -> None:
-        _print_restored(db.store(restored.store_id), restored)
+        # a warning may say that changes before the requested time were left out
+        _print_restored(db.store(restored.store_id), restored, None if restored.warnings else at)
 
     with _open_target(origin, dry_run=dry_run) as db, ExitStack() as stack:
         if is_bucket_url(origin):
@@ -368,10 +383,12 @@ def _load_local_keys() -> "Keyring | None":
     return None if is_remote() else load_keys(current().config)
 
 
-def _print_plan(planned: list[PlannedStore], *, replace: bool = False) -> None:
+def _print_plan(
+    planned: list[PlannedStore], at: datetime | None = None, *, replace: bool = False
+) -> None:
     for store in planned:
         subject = "templates and access tokens" if store.store_id == SYSTEM else store.store_id
-        line = f"{subject} would be restored as of {store.reached.isoformat(timespec='seconds')}"
+        line = f"{subject} would be restored as of {format_reached(store.reached, at)}"
         if store.store_id != SYSTEM:
             line += f", from {store.bytes:,} bytes"
         row = Restored(store=store.store_id, reached=store.reached, dry_run=True, bytes=store.bytes)
@@ -414,11 +431,13 @@ def _print_catalog(outcome: "Outcome", time: datetime) -> None:
     warn(*outcome.warnings)
 
 
-def _print_restored(store: pyesdb.Store, rebuilt: RestoredStore | None = None) -> None:
+def _print_restored(
+    store: pyesdb.Store, rebuilt: RestoredStore | None = None, at: datetime | None = None
+) -> None:
     info, stats = store.info(), store.stats()
     show.print_result(
         f"{info.store_id} is {info.status}: {formats.plural(stats.events, 'event')} up to position "
-        f"{stats.position:,}{format_as_of(rebuilt) if rebuilt else ''}",
+        f"{stats.position:,}{format_as_of(rebuilt, at) if rebuilt else ''}",
         Restored.of(
             stats,
             store=info.store_id,
