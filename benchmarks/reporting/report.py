@@ -86,7 +86,7 @@ make bench
 
 In a clone, this takes up to 90 minutes, stores every sample in `benchmarks/results`, and writes
 this page. `benchmarks/DESIGN.md` has the details of the method, and more benchmarks.
-To test your own disk, run [`pyesdb bench`](../howto/measuring.md).
+To test your own disk, run [`pyesdb bench`](../operating.md#measure-the-speed).
 """
 _EMULATED = f"""
 **The cloud volume is emulated.** A library delays the syncs of both servers as a volume would
