@@ -21,7 +21,7 @@ public class Scenario {
     var client = connect();
     var content = BodyPublishers.ofFile(backup.toPath());
     client.setRequestInterceptor(client.getRequestInterceptor().andThen(r -> r.PUT(content)));
-    new StoresApi(client).restoreBackup(store, backup, null, null, null);
+    new StoresApi(client).restoreBackup(store, backup, null, null, null, null);
   }
 
   public static void main(String[] arguments) throws Exception {
