@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import struct
+from functools import partial
 from typing import TYPE_CHECKING, cast
 
 from h2 import events
@@ -166,6 +167,8 @@ class Http2Connection(asyncio.Protocol):
         }
         self._h2.local_settings = Settings(client=False, initial_values=settings)
         self._h2.decoder.max_header_list_size = HEADER_BYTES_MAX
+        # nginx allows no table of headers, so each status text would be compressed again.
+        self._h2.encoder.encode = partial(self._h2.encoder.encode, huffman=False)
         self._h2.initiate_connection()
         self._timer = self._loop.call_later(CHECK_S, self._check_liveness)
 
