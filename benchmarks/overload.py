@@ -51,6 +51,8 @@ from pyesdb.wire import codec
 REQUIRED, FACTOR, CALLERS = 0.5, 3, 16
 PATIENT_S = 60.0
 PAGE_EVENTS = 300
+NATIVE_CLIENTS = 32
+"""A client sends only 1,024 calls at once. With few clients, the overload would stay in them."""
 GRPC_CALLS_MAX = 900
 """For each connection. nginx closes a connection after 1,000 requests."""
 LOADS = (
@@ -211,11 +213,11 @@ async def call_http(url: str, events: int = 0) -> AsyncGenerator[Call]:
 
 @asynccontextmanager
 async def call_native(url: str, events: int = 0) -> AsyncGenerator[Call]:
-    """Eight Python clients that neither build nor decode events, so they outrun the server."""
+    """Python clients that neither build nor decode events, so they outrun the server."""
     first_page = ReadStream("page")
     parts = [pyesdb.Append("new", build_events(events or 1))]
     async with AsyncExitStack() as stack:
-        openings = [pyesdb.open_async(url) for _ in range(8)]
+        openings = [pyesdb.open_async(url) for _ in range(NATIVE_CLIENTS)]
         stores: list[Any] = [(await stack.enter_async_context(db)).store() for db in openings]
         turns = cycle([await store._store() for store in stores])
         [part] = appending.append_many(stores[0]._place, parts, None, None, None).appends
