@@ -16,7 +16,6 @@ from msgspec import UNSET, UnsetType
 from pyesdb.api import requests
 from pyesdb.api.backend import AsyncStoreBackend, RunningStore, StoreBackend
 from pyesdb.api.empty_selections import warn_of_far_start
-from pyesdb.api.server_outage import OutageLogger
 from pyesdb.model.calls import queries as q
 from pyesdb.model.errors import HistoryChanged
 from pyesdb.model.events import RecordedEvent
@@ -73,6 +72,8 @@ class FollowState:
         system: bool,
         hidden: bool | UnsetType = UNSET,
     ) -> None:
+        from pyesdb.api.server_outage import OutageLogger
+
         self.store = store
         self._has_joined = self._is_waiting = False
         self._hashes: Hashes | None = None

@@ -13,7 +13,6 @@ from msgspec.structs import replace
 
 from pyesdb.engine.machine.append_conditions import find_matching_position
 from pyesdb.engine.machine.deduplication import RecordMap
-from pyesdb.engine.machine.kept_created import check_created
 from pyesdb.engine.machine.refusals import (
     over_limit,
     refuse,
@@ -435,8 +434,11 @@ def _check_conflicts(tx: Tx, command: AppendEvents) -> Refused | None:
         return refusal
     if command.condition and (refusal := _check_condition(tx, command.condition)):
         return refusal
-    if command.created and (refusal := check_created(tx, command.appends, command.created)):
-        return refusal
+    if command.created:
+        from pyesdb.engine.machine.kept_created import check_created
+
+        if refusal := check_created(tx, command.appends, command.created):
+            return refusal
     return _check_quotas(tx, command) if tx.has_quotas else None
 
 
