@@ -54,7 +54,9 @@ def write_redirects(app: Sphinx, error: Exception | None) -> None:
             f'<meta http-equiv="refresh" content="0; url={address}">\n'
             f'<a href="{address}">This page has moved.</a>\n'
         )
-        Path(app.outdir, f"{old_page}.html").write_text(html, "utf-8")
+        path = Path(app.outdir, f"{old_page}.html")
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(html, "utf-8")
 
 
 def setup(app: Sphinx) -> None:
