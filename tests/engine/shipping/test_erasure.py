@@ -161,7 +161,7 @@ def test_emptying_the_trash_says_what_happens_to_the_backups(site: Site) -> None
     site.shipper.ship()
     shell = Shell(site.data)
     assert "backups stay" in shell("store", "erase", "kept", "--keep-backups").out
-    assert "bucket has no backups" in shell("store", "erase", "erased").out
+    assert "No backups of it remain" in shell("store", "erase", "erased").out
     site.shipper.ship()
     assert (site.db.trash(), site.restored("kept")) == ([], ["a"])
     with pytest.raises(pyesdb.StoreNotFound):
@@ -178,7 +178,7 @@ def test_emptying_the_trash_says_what_happens_to_the_backups(site: Site) -> None
 def test_keeping_the_backups_says_what_the_bucket_lacks(site: Site) -> None:
     site.write("behind", "a")
     site.shipper.close()
-    for store_id, text in ("behind", "may lack its last changes"), ("new", "has no backups"):
+    for store_id, text in ("behind", "may lack its last changes"), ("new", "No backups of it"):
         site.write(store_id, "b", ship=False)
         site.db.remove_store(store_id)
         assert text in Shell(site.data)("store", "erase", store_id, "--keep-backups").out
