@@ -122,7 +122,7 @@ def test_all_bytes_of_a_call_count_towards_the_limit(server: Serving, token: str
         (found,) = server.sessions
         try:
             for _ in range(quotas.THREADS):
-                found.caller.client.share.queries.put(over.wait)
+                found.caller.client.share.blocking.put(over.wait)
             client.send(m.frame([m.encode(m.Call(1, "find", "x" * 1_000_000, None, 60_000))]))
             until(lambda: found.caller.client.calls)
             assert found.caller.client.bytes_in_flight >= 1_000_000
