@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -248,8 +249,8 @@ def test_a_worker_resends_all_its_reports_to_a_restarted_node(site: Site) -> Non
         hub = node_of(site.db).feeds
         with hub.mutex:  # as after a restart
             hub.workers = registry.WorkerRegistry()
+            hub.feeds[0].notify_worker(time.monotonic())  # a restart would end its connection
             hub.end(hub.feeds[0], 0)
-        site.db.store("t-2").append("s", NewEvent("E"))
         site.wait_for("current", "failing")
 
 
