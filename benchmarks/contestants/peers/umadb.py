@@ -100,7 +100,7 @@ def _connect(module: Any, url: str, server: subprocess.Popen[bytes]) -> Any:
                 raise Missing(f"the UmaDB server ended with {server.returncode}") from error
             if time.monotonic() > deadline:
                 raise Missing(f"no answer from the UmaDB server in {START_S} s: {error}") from error
-            time.sleep(0.05)
+            time.sleep(0.002)  # short, because `recovery` measures this wait
         else:
             return client
 
