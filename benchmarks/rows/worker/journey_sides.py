@@ -163,6 +163,8 @@ class Application:
             while count < tenants:
                 if time.monotonic() > deadline:
                     raise TimeoutError(f"the worker has visited only {count} of {tenants} stores")
+                if any(worker.poll() is not None for worker in self._workers):
+                    raise RuntimeError(f"a worker has ended after {count} of {tenants} stores")
                 time.sleep(1)
                 with suppress(driver.errors.UndefinedTable):
                     count = connection.execute("SELECT FROM pyesdb_checkpoint").rowcount
