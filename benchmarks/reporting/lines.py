@@ -3,7 +3,7 @@
 from dataclasses import dataclass, replace
 
 from benchmarks.rows.cluster import failover, tenants_cluster
-from benchmarks.rows.embedded import busy_callers, disk_usage, following, reads
+from benchmarks.rows.embedded import busy_callers, conditions, disk_usage, following, reads
 from benchmarks.rows.operations import continuous_backup, recovery, start, whole_store
 from benchmarks.rows.tenants import tenants, volume
 from benchmarks.rows.worker import journey, journey_scale, journey_sides
@@ -65,6 +65,7 @@ def _scale(text: str, who: str, case: str = journey_scale.LARGE) -> Line:
 _OVER_MANY = "64 asyncio tasks over 2,000 stores"
 _EMULATED = volume.case_name(volume.MANY, volume.EMULATED)
 _SCALE_CPU = f"{journey_scale.LARGE}: {journey_sides.TOTAL_CPU}"
+_SERVER_CPU = f"{journey_scale.LARGE}: {journey_sides.SERVER_CPU}"
 _CLUSTER_APPEND = tenants.case_name(tenants_cluster.CLUSTER, tenants.APPEND)
 
 _ONE_WRITER = Line("one writer", "single_writer", "1 event")
@@ -98,11 +99,13 @@ RATES = [
     Line("consume and acknowledge", "following", following.CONSUME, is_alike=False),
     Line("one writer", "server", "1 event"),
     *_many("server"),
+    Line("the same with append conditions", "server", conditions.MANY, "pyesdb threads", _THREADS),
     Line("batches of 100", "server", "100 events"),
     Line("read all", "server", reads.ALL),
     Line("read a stream of ten events", "server", reads.APART),
     *_MANY_STORES,
     _tenants(f"{_OVER_MANY}, within 512 MB", tenants.APPEND, tenants.LITTLE_MEMORY),
+    _tenants("the same within 1,024 descriptors", tenants.APPEND, tenants.FEW_FILES),
     _tenants("`handle` over 2,000 stores", tenants.HANDLE),
     *_JOURNEYS,
     Line("one writer", "cluster", "1 event", is_alike=False),
@@ -131,9 +134,9 @@ COSTS = [
     Line("syncs from a command to the read model, 2,000 tenants", "journey", journey.SYNCS),
     Line("CPU time from a command to the read model, 2,000 tenants", "journey", journey.CPU),
     _scale("the same, 10,000 tenants, one process", journey_scale.ONE, _SCALE_CPU),
+    _scale("the same, only the server", journey_scale.ONE, _SERVER_CPU),
     _scale("the same, 10,000 tenants, three processes", journey_scale.THREE, _SCALE_CPU),
-    _scale("the same, only the server", journey_scale.THREE,
-           f"{journey_scale.LARGE}: {journey_sides.SERVER_CPU}"),
+    _scale("the same, only the server", journey_scale.THREE, _SERVER_CPU),
     _scale("the same, only the server's busiest process", journey_scale.THREE,
            f"{journey_scale.LARGE}: {journey_sides.BUSIEST_CPU}"),
     Line("memory of an idle worker, 2,000 tenants", "journey", journey.IDLE_MEMORY),

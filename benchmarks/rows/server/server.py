@@ -43,7 +43,8 @@ def run(plan: Plan) -> list[Case]:
     ]
     if plan.has_variants:
         cases.append(concurrent_writers.spread_case(plan, served.client_tenants))
-        conditional = replace(plan, folder=plan.folder / "conditional")
-        for name, fillers in CONDITIONS.items():
+    conditional = replace(plan, folder=plan.folder / "conditional")
+    for name, fillers in CONDITIONS.items():
+        if plan.has_variants or name == conditions.MANY:
             cases.append(conditions.case_of(conditional, name, fillers, {}, {}))
     return cases

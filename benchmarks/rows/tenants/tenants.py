@@ -244,9 +244,11 @@ def run(plan: Plan) -> list[Case]:
         for who in _counts(plan):
             create_stores(plan.folder / str(STORES[who]), stores_of(plan, who), orders)
         usual = ["prlimit", f"--nofile={limit}"]
-        tight = {LITTLE_MEMORY: [*usual, "env", "PYESDB_MEMORY_BUDGET_BYTES=512MB"]}
+        tight = {
+            LITTLE_MEMORY: [*usual, "env", "PYESDB_MEMORY_BUDGET_BYTES=512MB"],
+            FEW_FILES: ["prlimit", "--nofile=1024"],
+        }
         if plan.has_variants:
-            tight[FEW_FILES] = ["prlimit", "--nofile=1024"]
             cases += _measure_counts(plan, DIRECTORY, None).cases.values()
         server = _measure_counts(plan, SERVER, usual)
         for who, prefix in tight.items():

@@ -6,7 +6,7 @@ from pyesdb.model.results import RecoveryResult, RedactionResult
 from pyesdb.model.wording import plural, printable
 
 REWRITE_BYTES_PER_S = 50 << 20
-"""A cautious speed for estimates. "Costs in a large store" in the manual has the measurement."""
+"""A cautious speed for estimates. The benchmark `whole_store` has the measurement."""
 _PREVIEW_BYTES = 2000
 
 
