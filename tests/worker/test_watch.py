@@ -258,3 +258,27 @@ def test_the_expiry_task_does_not_reopen_a_store_that_a_worker_has_just_closed(
             patch.setattr(opened, "visit", close_and_visit)
             opened.expire()
         assert [runtime.files.is_open for runtime in listed] == [False]
+
+
+@pytest.mark.parametrize("read", ["during the close", "after the close"])
+@pytest.mark.parametrize("is_used_again", [False, True])
+def test_a_background_read_only_delays_the_close_of_a_store(
+    data_dir: Path, read: str, *, is_used_again: bool
+) -> None:
+    """The watch reads a store without using it, at any moment after it has found it open."""
+    with pyesdb.open(data_dir) as db:
+        node = node_of(db)
+        store = db.create_store("t-1")
+        node.periodic_tasks.stop()
+        store.append("s", NewEvent("E"))
+        runtime = node.runtime("t-1")
+        if read == "during the close":
+            runtime.peek(lambda _: db._backend.close_files("t-1"))
+        else:
+            db._backend.close_files("t-1")
+            runtime.peek(lambda _: None)
+        assert runtime.files.is_open
+        if is_used_again:
+            store.read("s").to_list()
+        node.open_stores.close_idle()
+        assert runtime.files.is_open == is_used_again

@@ -48,6 +48,8 @@ class OpenFiles:
         self.sizes = LARGE
         self.is_configured = False
         """Whether the settings were checked against the catalog since the files were opened."""
+        self.released_use: float | None = None
+        """The store's `last_active` when a caller last asked to close the files."""
         self._must_close = False
         """Whether the store should be small, but holds resources that only a close frees."""
         self._last_collision_at = -_READER_KEPT_S

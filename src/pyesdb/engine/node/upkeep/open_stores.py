@@ -262,6 +262,15 @@ class OpenStores:
             self.on_closed(runtime)
         return True
 
+    def release(self, runtime: StoreRuntime) -> None:
+        """Close a store that a caller has finished with, without waiting for `idle_close_after`.
+
+        A background read may prevent the close, or reopen the store. Then `close_idle` closes it,
+        unless the store has been used again.
+        """
+        self.close(runtime)
+        runtime.files.released_use = runtime.last_active
+
     def discard(self, runtime: StoreRuntime) -> None:
         """Drop a store that has ended."""
         with self._mutex:
@@ -368,7 +377,7 @@ class OpenStores:
         return large
 
     def close_idle(self, now: float | None = None) -> None:
-        """Close stores that were idle for their `idle_close_after`; `now` is monotonic.
+        """Close stores that were released, or idle for `idle_close_after`; `now` is monotonic.
 
         Also measures the stores that have not committed since their caches last grew.
         """
@@ -396,7 +405,7 @@ class OpenStores:
             runtimes = _pop_stores(self._unchecked, IDLE_CHECKS_MAX)
         closed = 0
         for runtime in runtimes:
-            if runtime.is_idle_at(now):
+            if runtime.is_released or runtime.is_idle_at(now):
                 closed += self.close(runtime)
             else:
                 self._measure(runtime)
