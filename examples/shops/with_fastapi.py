@@ -101,7 +101,7 @@ async def sign_up(request: Request, tenant: str) -> None:
 
 STATUS = {
     pyesdb.NotFound: 404,
-    pyesdb.StoreRemoved: 404,  # the tenant was removed during the request
+    pyesdb.StoreRemoved: 503,  # the tenant was set back or removed during the request
     pyesdb.ConflictError: 409,
     pyesdb.RequestError: 422,
     pyesdb.Unavailable: 503,

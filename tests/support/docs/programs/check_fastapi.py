@@ -7,6 +7,7 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from unittest.mock import patch
 from uuid import uuid4
 
 import httpx2
@@ -14,6 +15,7 @@ from fastapi.testclient import TestClient
 from waiting import wait_until
 
 import pyesdb
+from pyesdb.projections.transactions.origin import Origin
 from shop import app, sent, sessions, totals
 
 
@@ -83,6 +85,27 @@ def test_a_removed_tenant_gets_404_although_its_rows_remain():
         assert client.get("/globex/feed").status_code == 404
 
 
+def test_a_request_that_waits_during_a_set_back_can_be_repeated():
+    async def set_back(*_):
+        pause.stop()
+        await app.state.db.restore_backup("early.backup", replace=True)
+
+    with TestClient(app) as client:
+        client.post("/umbrella")
+        kept = client.post("/umbrella/orders/1", json={"total": 5}).json()["position"]
+        client.portal.call(app.state.db.backup_store, "shop-umbrella", "early.backup")
+        undone = client.post("/umbrella/orders/2", json={"total": 7}).json()["position"]
+
+        pause = patch.object(Origin, "sleep", set_back)  # `wait_for` calls it between two polls
+        pause.start()
+        answer = client.get(f"/umbrella/totals?position={undone + 1}")
+        assert (answer.status_code, answer.json()) == (503, {"code": "store_removed"})
+
+        answers = (client.get(f"/umbrella/totals?position={kept}") for _ in range(20))
+        answer = next(answer for answer in answers if answer.status_code != 503)
+        assert answer.json() == {"orders": 1, "amount": 5}
+
+
 def test_two_workers_lose_no_order():
 
     server = subprocess.Popen(
@@ -141,5 +164,6 @@ test_orders_are_placed_and_read()
 test_if_match_guards_a_note()
 test_background_work_updates_totals_and_sends_mails()
 test_a_removed_tenant_gets_404_although_its_rows_remain()
+test_a_request_that_waits_during_a_set_back_can_be_repeated()
 test_two_workers_lose_no_order()
 alembic("check")  # autogenerate would change nothing, although the checkpoints exist now
