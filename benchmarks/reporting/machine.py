@@ -57,15 +57,15 @@ def read_version() -> str:
 
 def versions() -> dict[str, str]:
     """Installed versions; a package that runs from its sources has none."""
-    found = {"pyesdb": read_version()}
+    version_by_name = {"pyesdb": read_version()}
     for package in PACKAGES:
         try:
-            found[package] = metadata.version(package)
+            version_by_name[package] = metadata.version(package)
         except metadata.PackageNotFoundError:
-            found[package] = "not installed"
+            version_by_name[package] = "not installed"
     import apsw
 
-    found["sqlite"] = apsw.sqlitelibversion()
-    found["postgresql"] = postgres.version() or "not installed"
-    found["message-db"] = message_db.version()
-    return found
+    version_by_name["sqlite"] = apsw.sqlitelibversion()
+    version_by_name["postgresql"] = postgres.version() or "not installed"
+    version_by_name["message-db"] = message_db.version()
+    return version_by_name

@@ -57,8 +57,8 @@ def take_last_store(context: click.Context, _: click.Parameter, ids: tuple[str, 
     """Return the last value of --store, and warn of the others. An alias may have a default."""
     if not ids:
         return None
-    given = dict.fromkeys([context.ensure_object(Settings).store, *ids])
-    ignored = [store_id for store_id in given if store_id and store_id != ids[-1]]
+    store_ids = dict.fromkeys([context.ensure_object(Settings).store, *ids])
+    ignored = [store_id for store_id in store_ids if store_id and store_id != ids[-1]]
     if ignored and ids[-1] and not context.resilient_parsing:
         message = (
             f"This command takes one --store. It uses {ids[-1]}, and ignores {', '.join(ignored)}."

@@ -43,7 +43,7 @@ class RebuildGuard(ABC):
         self._changes = RowChanges()
         """What the removal of the rows has changed."""
         self._emptied: set[str] = set()
-        """The tables that have certainly lost all of the store's rows, whoever has written them."""
+        """The tables that have certainly lost all of the store's rows, from any writer."""
         self._writes: set[Write] = set()
         """The tables that the replay has written."""
         self._rivals: dict[str, CheckpointRow] = {}

@@ -31,8 +31,10 @@ class KnownState:
 
     def unload(self) -> None:
         """Drop the machine and its caches, because the file closes."""
-        if (tx := self.tx) is not None:
-            self._last_meta, self._last_state = tx.meta, tx.state
+        tx = self.tx
+        if tx is not None:
+            self._last_meta = tx.meta
+            self._last_state = tx.state
         self.tx = None
 
     @property

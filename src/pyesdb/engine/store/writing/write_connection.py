@@ -57,8 +57,12 @@ class WriteConnection:
         on_open: Callable[[], None],
         known: KnownState,
     ) -> None:
-        self.path, self.keys, self._on_open, self._known = path, keys, on_open, known
-        self._path_text, self._wal_name = str(path), f"{path}-wal"
+        self.path = path
+        self.keys = keys
+        self._on_open = on_open
+        self._known = known
+        self._path_text = str(path)
+        self._wal_name = f"{path}-wal"
         self.connection: files.FileConnection | None = None
         self.durability = self._durability_in_effect = durability
         """A changed durability takes effect with the next entry."""
@@ -90,7 +94,8 @@ class WriteConnection:
         inode = self._stat_inode()
         self._on_open()
         self.must_resize = False  # first, as in `apply_sizes`
-        self._durability_in_effect, sizes = self.durability, self.sizes
+        self._durability_in_effect = self.durability
+        sizes = self.sizes
         self.connection = files.open_writer(
             self.path, durability=self._durability_in_effect, keys=self.keys, sizes=sizes.writer
         )
@@ -103,9 +108,11 @@ class WriteConnection:
             self._prepare_wal(self.connection, may_write=may_write)
             # these locks keep SQLite programs from deleting the WAL; `check_wal` handles `rm`
             self._wal_check_s = WAL_CHECK_S if self.connection.hold() else 0.0
-            self.wal_inode, self.must_reopen = self._stat_wal_inode(), False
+            self.wal_inode = self._stat_wal_inode()
+            self.must_reopen = False
             self._on_sizes_set(sizes)
-            self._zeros_end, self.has_committed = 0, False
+            self._zeros_end = 0
+            self.has_committed = False
         except BaseException:
             self.close()
             raise
@@ -135,7 +142,8 @@ class WriteConnection:
 
     def adopt(self, connection: files.FileConnection) -> None:
         """Use a connection that is already open."""
-        self.connection, self._inode = connection, self._stat_inode()
+        self._inode = self._stat_inode()
+        self.connection = connection
 
     def is_stale(self, connection: files.FileConnection) -> bool:
         """Whether the next transaction needs a new connection. Raises MovedError."""
@@ -225,7 +233,8 @@ class WriteConnection:
     @property
     def memory(self) -> int:
         """The estimated memory use of the connection and its caches, in bytes."""
-        connection, tx = self.connection, self._known.tx
+        connection = self.connection
+        tx = self._known.tx
         if connection is None:
             return 0
         cache_kib = self.sizes.writer_kib
