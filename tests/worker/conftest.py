@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
@@ -60,11 +60,11 @@ def local(data_dir: Path, tmp_path: Path) -> Iterator[Harness]:
 
 @pytest.fixture
 def command(monkeypatch: pytest.MonkeyPatch) -> Callable[..., Any]:
-    """Runs `pyesdb work` for a worker object, in this process."""
+    """Runs `pyesdb work` for a worker object, in this process. `before` precedes `work`."""
 
-    def run(worker: Any, *options: str) -> Any:
+    def run(worker: Any, *options: str, before: Sequence[str] = ()) -> Any:
         monkeypatch.setattr(sys, "path", [*sys.path])  # the command extends it
         monkeypatch.setitem(sys.modules, "shop", SimpleNamespace(worker=worker))
-        return run_here("work", "shop:worker", *options)
+        return run_here(*before, "work", "shop:worker", *options)
 
     return run

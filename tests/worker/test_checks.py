@@ -387,3 +387,24 @@ def test_a_repeated_store_option_applies_to_each_store(local: Harness, command: 
         local.db.remove_store(store_id)
     assert command(worker, "--forget", "counts", *both, "--yes").code == 0
     assert [leftover.store_id for leftover in worker.leftovers("counts")] == ["t-c"]
+
+
+def test_a_store_option_before_the_command_is_ignored_with_a_warning(
+    local: Harness, command: Command
+) -> None:
+    worker = projected(local)
+    for store_id in STORES:
+        edit(local, store_id)
+    check = "--check", "counts", "--json"
+
+    answer = command(worker, *check, "--all", before=["--store", "t-a"])
+    assert [document["store"] for document in answer.documents] == list(STORES)
+    assert "--store t-a is ignored" in answer.err
+
+    answer = command(worker, *check, "--store", "t-b", before=["--store", "t-a"])
+    assert [document["store"] for document in answer.documents] == ["t-b"]
+    assert "--store t-a is ignored" in answer.err
+
+    answer = command(worker, *check, "--store", "t-a", before=["--store", "t-a"])
+    assert [document["store"] for document in answer.documents] == ["t-a"]
+    assert "ignored" not in answer.err

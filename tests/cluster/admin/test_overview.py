@@ -306,6 +306,21 @@ def test_the_commands_report_whether_the_cluster_is_healthy(
 
 
 @pytest.mark.slow
+def test_the_commands_use_the_last_store_option_and_warn_of_the_others(nodes: Nodes) -> None:
+    for name in ("shop", "bank"):
+        nodes.databases[0].create_store(name)
+    settled(nodes)
+    with served(nodes) as url:
+        for command in ("status", "verify"):
+            words = "cluster", command, "--url", url, "--json"
+            answer = run_here(*words, "--store", "bank", "--store", "sh*")
+            assert (answer.code, '"shop"' in answer.out, '"bank"' in answer.out) == (0, True, False)
+            assert "It uses sh*, and ignores bank." in answer.err
+            answer = run_here(*words, "--store", "sh*", "--store", "sh*")
+            assert (answer.code, "ignores" in answer.err) == (0, False)
+
+
+@pytest.mark.slow
 def test_a_store_created_during_the_check_is_not_reported_to_have_lost_its_log(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
