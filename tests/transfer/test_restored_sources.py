@@ -218,3 +218,101 @@ def test_a_named_transfer_into_a_restore_keeps_its_erasures(archive: Archive) ->
     (warning,) = archive.transfer(source_id="nightly").warnings
     assert "left out 1 event" in warning
     assert [event.json() for event in archive.store.read("s")] == list("bc")
+
+
+def lose_copied_events(archive: Archive) -> None:
+    """The name `nightly` has stored "abXY", and the source is set back to "ab"."""
+    archive.write("ab")
+    archive.back_up()
+    archive.write("XY")
+    archive.transfer(source_id="nightly")
+    archive.restore()
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_an_own_name_is_refused_although_the_target_hides_the_stream(
+    archive: Archive, is_deleted: bool
+) -> None:
+    lose_copied_events(archive)
+    if is_deleted:
+        archive.store.delete_stream("s")
+    else:
+        archive.store.truncate_stream("s", before_version=1)
+    assert archive.transfer(source_id="nightly").warnings == ()
+    archive.write("cde")
+    with pytest.raises(SourceConflict, match="never had its event at position 4"):
+        archive.transfer(source_id="nightly")
+    assert archive.letters == "abXY"
+    archive.transfer(source_id="nightly-2", after=2)
+    assert archive.letters == "abXYcde"
+
+
+def test_an_own_name_warns_if_the_target_has_scavenged_the_stream(archive: Archive) -> None:
+    lose_copied_events(archive)
+    archive.store.delete_stream("s")
+    archive.store.scavenge()
+    for letters, stored in ("cd", 0), ("e", 1):
+        archive.write(letters)
+        result = archive.transfer(source_id="nightly")
+        assert result.events == stored
+        assert ["positions 3 to 4" in warning for warning in result.warnings] == [True]
+
+
+def test_an_own_name_notices_a_second_restore(archive: Archive) -> None:
+    archive.write("a")
+    archive.back_up()
+    archive.restore()
+    lose_copied_events(archive)
+    archive.store.delete_stream("s")
+    archive.write("cde")
+    with pytest.raises(SourceConflict, match="never had its event at position 5"):
+        archive.transfer(source_id="nightly")
+
+
+@pytest.mark.parametrize("is_scavenged", [False, True])
+def test_an_own_name_continues_after_restores_that_lose_nothing(
+    archive: Archive, is_scavenged: bool
+) -> None:
+    for letter in "abcdef":
+        archive.write(letter)
+        result = archive.transfer(source_id="nightly")
+        assert (result.events, result.warnings) == (1, ())
+        archive.store.delete_stream("s")
+        if is_scavenged:
+            archive.store.scavenge()
+        if letter in "ace":
+            archive.back_up()
+            archive.restore()
+
+
+def test_an_own_name_continues_after_the_lost_events_were_copied_back(archive: Archive) -> None:
+    lose_copied_events(archive)
+    copy_events(archive.store, archive.db.store("acme"), after=2)
+    archive.store.delete_stream("s")
+    archive.write("c")
+    result = archive.transfer(source_id="nightly")
+    assert (result.events, result.warnings) == (1, ())
+
+
+def test_an_own_name_of_a_restored_source_may_change_its_selection(archive: Archive) -> None:
+    archive.write("a")
+    archive.back_up()
+    archive.restore()
+    archive.write("b")
+    archive.transfer(source_id="nightly", select=select.stream("s"))
+    archive.store.delete_stream("s")
+    archive.store.scavenge()
+    assert archive.transfer(source_id="nightly").warnings == ()
+
+
+def test_a_copy_under_an_own_name_notices_a_restore_without_events(tmp_path: Path) -> None:
+    with pyesdb.open(":memory:") as db:
+        archive = Archive(db, tmp_path, by_file=False)
+        archive.back_up()
+        archive.write("X")
+        archive.transfer(source_id="nightly")
+        archive.store.delete_stream("s")
+        archive.restore()
+        archive.write("ab")
+        with pytest.raises(SourceConflict, match="never had its event at position 1"):
+            archive.transfer(source_id="nightly")

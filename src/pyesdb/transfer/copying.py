@@ -86,6 +86,7 @@ def copy_events(
         keep_versions=keep_versions,
         keep_created=keep_created,
         is_transformed=transform is not None,
+        was_restored_empty=any(not shared.position for shared in source_info.continues),
     )
 
 

@@ -18,7 +18,7 @@ from pyesdb.transfer.errors import InvalidExport, SourceConflict
 from pyesdb.transfer.results import ImportResult
 from pyesdb.transfer.shared_history import SharedHistory
 from pyesdb.transfer.sources import EventSource, SkippedEvent, SourceEvent
-from pyesdb.transfer.tracking import Tracking, find_inherited, is_restored_from
+from pyesdb.transfer.tracking import ReusedPositions, Tracking, find_inherited, is_restored_from
 
 BATCH = 2_000
 """Maximum events per append. A batch takes tens of milliseconds, so other writers wait briefly."""
@@ -235,6 +235,7 @@ def run(
     keep_versions: bool = False,
     keep_created: bool = False,
     is_transformed: bool = False,
+    was_restored_empty: bool = False,
 ) -> ImportResult:
     """Store all events of a source that are not stored yet."""
     limits = store.info().config
@@ -251,8 +252,11 @@ def run(
     )
     is_undo = bool(inherited) and not is_restored_from(store, reader.names[0])
     shared = SharedHistory(store, inherited, is_undo=is_undo, is_named=source is not None)
+    reused = ReusedPositions(
+        store, reader, source, inherited, was_restored_empty=was_restored_empty
+    )
     events = reader.events(writer.recorded, writer.source)
-    events = _verify_resume_point(store, writer.source, reader, events)
+    events = _verify_resume_point(store, writer.source, reader, events, reused)
     try:
         for event in shared.filter(events, writer.recorded):
             if not batch.fits(event) or tracking.has_boundary(batch.position, event.position):
@@ -276,6 +280,8 @@ def run(
         store.append(None, [], tracking=(tracking.name_at(position), position))
         writer.recorded = position
     tracking.record_own_name(writer.recorded)
+    if writer.events:
+        reused.record(writer.recorded)
     reader.on_stored(writer.recorded)
     if on_progress is not None:
         on_progress(*reader.progress())
@@ -286,27 +292,34 @@ def run(
         reader.skipped + shared.skipped,
         writer.duplicates,
         max(writer.recorded, shared.position),
-        warnings=warnings + shared.list_warnings(),
+        warnings=warnings + shared.list_warnings() + reused.warnings,
         adjusted=dating.times.adjusted,
         redated=min(dating.redated, writer.events),
     )
 
 
 def _verify_resume_point(
-    store: pyesdb.Store, source: str, reader: EventSource, events: Iterator[SourceEvent]
+    store: pyesdb.Store,
+    source: str,
+    reader: EventSource,
+    events: Iterator[SourceEvent],
+    reused: ReusedPositions,
 ) -> Iterator[SourceEvent]:
     """Yield the events, after checking that the store has the last skipped event."""
     first = next(events, None)
     if reader.last_skipped is not None:
-        _check_last_skipped(store, source, reader.last_skipped)
+        _check_last_skipped(store, source, reader.last_skipped, reused)
     if first is not None:
         yield first
         yield from events
 
 
-def _check_last_skipped(store: pyesdb.Store, source: str, skipped: SkippedEvent) -> None:
+def _check_last_skipped(
+    store: pyesdb.Store, source: str, skipped: SkippedEvent, reused: ReusedPositions
+) -> None:
     """Check that the store has the last skipped event, unless its stream has lost events."""
     if has_lost_events(store, skipped.stream):
+        reused.check(skipped)
         return
     for event in store.read(skipped.stream, backwards=True, missing_ok=True):
         if event.id == skipped.id:

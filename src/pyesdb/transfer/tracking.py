@@ -5,9 +5,13 @@ tracked under the name of the oldest store that has it. So all stores that share
 in whichever order they are copied.
 """
 
+from contextlib import suppress
+from hashlib import blake2b
+
 import pyesdb
 from pyesdb.transfer.errors import SourceConflict
 from pyesdb.transfer.export_format import EarlierSource, source_of
+from pyesdb.transfer.sources import EventSource, SkippedEvent
 
 
 class Tracking:
@@ -75,6 +79,88 @@ class Tracking:
         """Track shared events under the source's own name too, which callers may look up."""
         if self._continues and (self._target.tracked(self.source) or 0) < position:
             self._target.append(None, [], tracking=(self.source, position))
+
+
+class ReusedPositions:
+    """The positions that a restored source may have given to other events.
+
+    A default name changes with the history, but a `source_id` does not. So its position may count
+    events that the restore has lost. The target has the same events up to `inherited`.
+    `was_restored_empty` reports a restore that shares no event, which `reader.continues` omits.
+    """
+
+    def __init__(
+        self,
+        target: pyesdb.Store,
+        reader: EventSource,
+        source_id: str | None,
+        inherited: int,
+        *,
+        was_restored_empty: bool,
+    ) -> None:
+        self._target = target
+        self._reader = reader
+        self._source_id = source_id
+        self._inherited = inherited
+        self._shared_positions = [earlier.position for earlier in reader.continues]
+        if was_restored_empty:
+            self._shared_positions.append(0)
+        self.warnings: tuple[str, ...] = ()
+
+    def check(self, skipped: SkippedEvent) -> None:
+        """Look for a skipped event in a stream that has lost events. Raises SourceConflict."""
+        if self._source_id is None or not self._shared_positions:
+            return
+        known = self._read_known_position()
+        if skipped.position <= known:
+            return
+        count = 0
+        stream = pyesdb.select.stream(skipped.stream)
+        for event in self._target.read_all(select=stream, backwards=True):  # also hidden events
+            if event.id == skipped.id:
+                return
+            count += 1
+        if count > self._target.stream_info(skipped.stream).version:  # none was scavenged
+            raise SourceConflict(
+                "The source was restored, and the target never had its event at position "
+                f"{skipped.position}, which {self._source_id!r} counts as stored. Nothing was "
+                "stored. Use a new target, or transfer the events after the restored position "
+                "under a new source name.",
+                source=self._source_id,
+                position=skipped.position,
+            )
+        warning = (
+            f"The source was restored, so {self._source_id!r} may have skipped new events at the "
+            f"positions {known + 1} to {skipped.position}. That cannot be checked, because the "
+            f"target no longer has all events of {skipped.stream!r}. If the restore has lost "
+            "transferred events, transfer these positions under another source name."
+        )
+        self.warnings = (warning,)
+
+    def record(self, position: int) -> None:
+        """Record that this history has supplied the events up to a position."""
+        if self._source_id is None or not self._shared_positions:
+            return
+        with suppress(pyesdb.PyesdbError):  # the record only prevents a needless warning
+            mark = self._to_mark(self._reader.names[0])
+            self._target.append(None, [], tracking=(mark, position))
+
+    def _read_known_position(self) -> int:
+        """Return the position up to which the name cannot have counted another history's events."""
+        shared = min(self._shared_positions)
+        own = self._read_mark(self._reader.names[0])
+        known = max(shared, own, self._inherited, self._reader.after)
+        for earlier in self._reader.continues:
+            known = max(known, min(earlier.position, self._read_mark(earlier.source)))
+        return known
+
+    def _read_mark(self, name: str) -> int:
+        return self._target.tracked(self._to_mark(name)) or 0
+
+    def _to_mark(self, name: str) -> str:
+        history = name.rpartition(":")[0]  # without the digest, because a selection may change
+        digest = blake2b(f"{history} {self._source_id}".encode(), digest_size=16)
+        return f"source-history:{digest.hexdigest()}"
 
 
 def find_inherited(target: pyesdb.Store, name: str, continues: tuple[EarlierSource, ...]) -> int:
