@@ -70,6 +70,8 @@ class BackupWindow(msgspec.Struct, frozen=True):
     encrypted: bool = False
     problem: str = ""
     """Why changes after `until` may be missing."""
+    gap_before: tuple[datetime, datetime] | None = None
+    """After a set-back: the gap from the removal of the id's previous store until `since`."""
 
 
 class RestoredStore(msgspec.Struct, frozen=True):

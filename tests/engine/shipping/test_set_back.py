@@ -133,6 +133,43 @@ def test_a_time_before_the_first_base_names_the_times_on_both_sides(site: Site) 
     assert set_back(site, early) == ["first"]
 
 
+def test_the_list_shows_the_gap_until_the_first_base(site: Site) -> None:
+    early = site.write("acme", "first")
+    site.clock.move(seconds=10)
+    operations.restore_store(site.db, "acme", at=early, replace=True)
+    site.clock.move(seconds=10)
+    uncovered = site.clock.now
+    site.write("acme", "second")
+    site.write("other", "first")
+    old, new = operations.backup_windows(site.db, "acme")
+    assert old.removed is not None
+    assert new.since is not None
+    assert old.removed < uncovered < new.since
+    assert (new.gap_before, new.gaps) == ((old.removed, new.since), ())
+    assert [w for w in operations.backup_windows(site.db) if w.gap_before] == [new]
+    command = "backup", "list", "acme", "--from", site.url
+    assert f"{old.removed:%H:%M:%S}Z to " in run_here(*command).lines[2]
+    gap = run_here(*command, "--json").documents[1]["gap_before"]
+    assert tuple(map(datetime.fromisoformat, gap)) == new.gap_before
+
+
+def test_a_time_between_two_quick_set_backs_warns(site: Site) -> None:
+    early = site.write("acme", "first")
+    late = site.write("acme", "second")
+    site.clock.move(seconds=10)
+    operations.restore_store(site.db, "acme", at=early, replace=True)
+    between = site.write("acme", "third", ship=False)
+    site.clock.move(seconds=10)
+    operations.restore_store(site.db, "acme", at=early, replace=True, url=site.url)
+    site.write("acme", "fourth")
+    gap = site.window("acme").gap_before
+    assert gap is not None
+    assert gap[0] < between < gap[1]
+    (warning,) = operations.restore_store(site.db, "acme", at=between, as_="between").warnings
+    assert "was replaced or removed" in warning
+    assert operations.restore_store(site.db, "acme", at=late, as_="late").warnings == ()
+
+
 def test_the_command_explains_a_time_before_the_requested_one(site: Site) -> None:
     site.write("acme", "first")
     site.clock.move(seconds=100)

@@ -10,8 +10,11 @@ from array import array
 from collections import defaultdict
 from collections.abc import Container, Iterator
 from contextlib import suppress
+from datetime import datetime
 from functools import partial
 from typing import IO
+
+from msgspec.structs import replace
 
 from pyesdb.engine.shipping import objects
 from pyesdb.engine.shipping.bucket import Bucket, DamagedObjectError, read_ahead
@@ -269,7 +272,21 @@ class BucketView:
             for incarnation, history in self.index.stores.items()
             if history.descriptions and store_id in (None, history.descriptions[-1].store_id)
         ]
-        return sorted(windows, key=lambda window: (window.store_id, window.incarnation))
+        windows.sort(key=lambda window: (window.store_id, window.incarnation))
+        return list(_add_gaps_between(windows))
+
+
+def _add_gaps_between(windows: list[BackupWindow]) -> Iterator[BackupWindow]:
+    """Yield the sorted windows, each with the gap after the previous window of its id."""
+    removals: dict[str, datetime | None] = {}
+    for window in windows:
+        removed = removals.get(window.store_id)
+        if removed and window.since and removed < window.since:
+            yield replace(window, gap_before=(removed, window.since))
+        else:
+            yield window
+        if window.since:
+            removals[window.store_id] = window.removed
 
 
 def has_lost_log(view: BucketView) -> bool:
