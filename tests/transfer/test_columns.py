@@ -11,7 +11,7 @@ import pytest
 
 import pyesdb
 from pyesdb.model.events import raw_metadata
-from pyesdb.transfer import InvalidExport, import_events
+from pyesdb.transfer import InvalidExport, import_events, import_tenants
 from tests.support.transfer.fixtures import lines
 
 ROW = {"stream": "s", "type": "T"}
@@ -198,3 +198,27 @@ def test_a_first_attempt_says_that_the_times_need_sorting(store: pyesdb.Store) -
     text = "case_id,activity,timestamp\n1,A,2021-03-04T12:00Z\n2,A,2021-03-01T12:00Z\n"
     with pytest.raises(InvalidExport, match=r"ORDER BY timestamp.+keep_created=True"):
         load(store, text)
+
+
+@pytest.mark.parametrize("way", ["path", "pipe", "tenants"])
+@pytest.mark.parametrize(
+    ("rows", "expected"),
+    [
+        ("1\ta\tApp\\\\Event\t1\tx\n", "--escaped"),
+        ("3\ta\tT\t1\tx\n2\tb\tT\t1\tx\n", "position 2 comes after 3"),
+    ],
+)
+@pytest.mark.filterwarnings("error")
+def test_the_result_has_the_logged_warnings(
+    tmp_path: Path, way: str, rows: str, expected: str
+) -> None:
+    path = tmp_path / "table"
+    path.write_text(f"position\tstream\ttype\tversion\ttenant\n{rows}")
+    with pyesdb.open(":memory:") as db:
+        if way == "tenants":
+            result = import_tenants(db, path, store_by="tenant", ignore_columns=["version"])
+        else:
+            source = path if way == "path" else io.BytesIO(path.read_bytes())
+            result = import_events(db.store(), source, ignore_columns=["version", "tenant"])
+    assert result.events == rows.count("\n")
+    assert [expected in warning for warning in result.warnings] == [True]

@@ -142,8 +142,9 @@ def _import_file(
 ) -> ImportResult:
     is_checked = False
     refusal = None
+    warnings: tuple[str, ...] = ()
     if isinstance(source, (str, PathLike)) and os.path.isfile(source):
-        _check_file(source, encoding, layout, keep_created=keep_created)
+        warnings = _check_file(source, encoding, layout, keep_created=keep_created)
         is_checked = True
         if source_id is None:
             with LineReader(source, encoding) as lines:
@@ -189,7 +190,8 @@ def _import_file(
                     name = source_id or events.names[0]
                     raise conflict(name, store.tracked(name) or 0, _CHANGED) from None
             else:
-                warnings = events.list_warnings() if isinstance(events, DeduplicatedFile) else ()
+                warnings += order.warnings
+                warnings += events.list_warnings() if isinstance(events, DeduplicatedFile) else ()
                 return replace(result, warnings=result.warnings + warnings)
         rewind()
     raise AssertionError("Unreachable: an import with thorough=True cannot raise SealMismatch.")
@@ -234,13 +236,13 @@ def check_format(path: str | PathLike[str], encoding: str | None, layout: Layout
 
 def _check_file(
     path: str | PathLike[str], encoding: str | None, layout: Layout, *, keep_created: bool
-) -> None:
-    """Refuse an export that was modified, or another file whose events are out of order."""
+) -> tuple[str, ...]:
+    """Refuse a modified export, or another file whose events are out of order. Return warnings."""
     with LineReader(path, encoding) as lines:
         events = open_events(lines, layout)
         if isinstance(events, ExportFile):
             events.check()
-            return
+            return ()
         try:
             with closing(OrderCheck(layout, keep_created=keep_created)) as order:
                 events.check_all(order)
@@ -248,6 +250,7 @@ def _check_file(
             if not error.options:
                 error.add_note("Nothing was stored.")
             raise
+        return events.warnings + order.warnings
 
 
 def open_events(

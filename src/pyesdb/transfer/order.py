@@ -78,6 +78,8 @@ class OrderCheck:
         self._positions: dict[str | None, int] = {}
         self._times = defaultdict[str | None, CreatedTimes](CreatedTimes)
         self._has_warned = False
+        self.warnings: tuple[str, ...] = ()
+        """For the import's result. They are also logged at once, because the import may fail."""
 
     def close(self) -> None:
         """Delete the temporary file."""
@@ -110,11 +112,14 @@ class OrderCheck:
         if last is None or position is None or position >= last or self._has_warned:
             return
         self._has_warned = True
-        logger.warning(  # no UserWarning, because a correct file may be sorted by stream
-            "%s %d comes after %d, and the versions are ignored. The import keeps the order of the "
-            "file.",
-            *(self._layout.column_of(row.numbers.fields[2]), position, last),
+        column = self._layout.column_of(row.numbers.fields[2])
+        warning = (
+            f"{column} {position} comes after {last}, and the versions are ignored. The import "
+            "keeps the order of the file."
         )
+        # No UserWarning, because a correct file may be sorted by stream.
+        logger.warning("%s", warning)
+        self.warnings = (warning,)
 
     def _check_stream(self, row: Row, line: int, store: str | None) -> None:
         name = f"{store}\0{row.stream}\0{row.numbers.fields[1]}"

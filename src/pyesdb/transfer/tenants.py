@@ -117,7 +117,7 @@ def import_tenants(
     with tempfile.TemporaryFile() as temporary, ExitStack() as stack:
         rows = RowsByTenant(temporary)
         with LineReader(source, encoding) as lines:
-            _read_file(lines, layout, rows, progress, keep_created=keep_created)
+            warnings = _read_file(lines, layout, rows, progress, keep_created=keep_created)
         existing = set(db.list_stores()) & rows.tenants.keys()
         imported_to = 0
         for store_id in sorted(existing):
@@ -143,7 +143,8 @@ def import_tenants(
                     db.create_store(store_id, exist_ok=True, template=template)
                 results[store_id] = fill(db.store(store_id).plain(), tenant)
     result = _sum_up(name, rows, results, existing)
-    return replace(result, dry_run=dry_run, first_events=tuple(first_events))
+    warnings += result.warnings
+    return replace(result, warnings=warnings, dry_run=dry_run, first_events=tuple(first_events))
 
 
 def _read_limits(db: pyesdb.Database, template: str | None) -> dict[str, Any]:
@@ -195,7 +196,8 @@ def _read_file(
     progress: _Progress,
     *,
     keep_created: bool,
-) -> None:
+) -> tuple[str, ...]:
+    """Check the file, and add its events to `rows`. Return the warnings."""
     file = open_events(lines, layout)
     if not isinstance(file, HeaderlessFile):
         raise TypeError("Unreachable: an export is refused if it has a layout.")
@@ -211,6 +213,7 @@ def _read_file(
             if rows.count % engine.BATCH == 0:
                 progress.on_read(*lines.progress())
     rows.flush()
+    return file.warnings + order.warnings
 
 
 @contextmanager
