@@ -161,8 +161,12 @@ def test_a_damaged_backup_or_a_wrong_argument_changes_nothing(db: Any, backup: P
 def test_after_a_failure_the_id_has_its_old_store(
     db: Any, backup: Path, step: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    failed: list[str] = []
+
     def fail(reached: str) -> None:
-        if reached == step:
+        # A node's reconciler may move the store before the request does, and get the failure.
+        if reached == step or (failed and reached == "draft identified"):
+            failed.append(reached)
             raise pyesdb.DiskFull("The disk is full.")
 
     with monkeypatch.context() as patch:
