@@ -369,6 +369,20 @@ def test_the_estimated_wait_of_an_append_follows_the_backlog_of_its_own_store() 
         assert detector.estimate_append("idle") == overload.DELIVERY_S
 
 
+def test_a_new_backlog_is_limited_before_its_first_append_is_answered() -> None:
+    detector = overload.OverloadDetector(rejections.RejectionCounter(), "app")
+    detector.prolong()
+    for _ in range(MODEST_CALLS):
+        detector.on_append_queued("busy")
+    assert detector.estimate_append("busy") < overload.PATIENCE_MIN_S
+    places = [detector.on_append_queued("busy") for _ in range(1000)]
+    assert detector.estimate_append("busy") > 2
+
+    for place in places[:100]:  # a fast store soon gets a longer backlog
+        detector.on_append_ended("busy", place, 0.0001 * place)
+    assert detector.estimate_append("busy") < overload.PATIENCE_MIN_S
+
+
 def test_urgent_queries_overtake_others_but_do_not_starve_them() -> None:
     order, released = list[str](), threading.Event()
     with ThreadPoolExecutor(1) as pool:

@@ -71,9 +71,13 @@ class _AppendBacklog:
     """A token's appends that were queued for one store since an overload began."""
 
     length: int = 0
-    mean_length: float = 1.0
-    mean_wait_s: float = 0.0
-    """Moving averages: the length that the answered appends had found, and their waiting time."""
+    mean_length: float = MODEST_CALLS
+    mean_wait_s: float = DELIVERY_S
+    """Moving averages: the length that the answered appends had found, and their waiting time.
+
+    They start with a slow store. Without a limit until the first answer, the backlog would again
+    grow past its deadlines, and then need several timeouts to shrink.
+    """
 
 
 class OverloadDetector:
