@@ -350,6 +350,8 @@ def test_native_timeouts_are_counted_and_begin_an_overload(
                 task.cancel()
             await asyncio.to_thread(until, lambda: share.calls_in_flight == 1)
             assert share.overload.is_active
+            share.overload.on_append_queued("next")  # late appends limit each new backlog
+            assert share.overload.estimate_append("next") > overload.DELIVERY_S
             gate.go_on.set()
             await held
 
@@ -372,6 +374,7 @@ def test_the_estimated_wait_of_an_append_follows_the_backlog_of_its_own_store() 
 def test_a_new_backlog_is_limited_before_its_first_append_is_answered() -> None:
     detector = overload.OverloadDetector(rejections.RejectionCounter(), "app")
     detector.prolong()
+    detector.on_append_missed()
     for _ in range(MODEST_CALLS):
         detector.on_append_queued("busy")
     assert detector.estimate_append("busy") < overload.PATIENCE_MIN_S
@@ -381,6 +384,14 @@ def test_a_new_backlog_is_limited_before_its_first_append_is_answered() -> None:
     for place in places[:100]:  # a fast store soon gets a longer backlog
         detector.on_append_ended("busy", place, 0.0001 * place)
     assert detector.estimate_append("busy") < overload.PATIENCE_MIN_S
+
+
+def test_late_reads_do_not_limit_a_new_backlog() -> None:
+    detector = overload.OverloadDetector(rejections.RejectionCounter(), "app")
+    begin_overload(detector)
+    for _ in range(1000):
+        detector.on_append_queued("fast")
+    assert detector.estimate_append("fast") == overload.DELIVERY_S
 
 
 def test_urgent_queries_overtake_others_but_do_not_starve_them() -> None:

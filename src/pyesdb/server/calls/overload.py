@@ -71,13 +71,9 @@ class _AppendBacklog:
     """A token's appends that were queued for one store since an overload began."""
 
     length: int = 0
-    mean_length: float = MODEST_CALLS
-    mean_wait_s: float = DELIVERY_S
-    """Moving averages: the length that the answered appends had found, and their waiting time.
-
-    They start with a slow store. Without a limit until the first answer, the backlog would again
-    grow past its deadlines, and then need several timeouts to shrink.
-    """
+    mean_length: float = 1.0
+    mean_wait_s: float = 0.0
+    """Moving averages: the length that the answered appends had found, and their waiting time."""
 
 
 class OverloadDetector:
@@ -94,6 +90,8 @@ class OverloadDetector:
         """The weights of the ended calls and of the misses among them, at the time of the last."""
         self._ends_at = 0.0
         self._surplus = 0
+        self._cautious_until = 0.0
+        """See `on_append_missed`."""
         self.backlogs: dict[str, _AppendBacklog] = {}
         """By store. A backlog is limited until it is empty, or it would grow again at once."""
         self.patience_s = PATIENCE_MIN_S
@@ -159,9 +157,24 @@ class OverloadDetector:
         wait_s = backlog.mean_wait_s * backlog.length / backlog.mean_length
         return DELIVERY_S + (APPEND_FACTOR if self.is_active else APPEND_FACTOR_AFTER) * wait_s
 
+    def on_append_missed(self) -> None:
+        """Let new backlogs assume a slow store for a while.
+
+        Without a limit until its first answer, a backlog would again grow past its deadlines, and
+        then need several timeouts to shrink. Late reads say nothing about a store's appends.
+        """
+        self._cautious_until = monotonic() + OVERLOAD_S
+
+    def _new_backlog(self) -> _AppendBacklog:
+        if monotonic() < self._cautious_until:
+            return _AppendBacklog(mean_length=MODEST_CALLS, mean_wait_s=DELIVERY_S)
+        return _AppendBacklog()
+
     def on_append_queued(self, store_id: str) -> int:
         """Count an append, and return its place in the store's backlog."""
-        backlog = self.backlogs.setdefault(store_id, _AppendBacklog())
+        if store_id not in self.backlogs:
+            self.backlogs[store_id] = self._new_backlog()
+        backlog = self.backlogs[store_id]
         backlog.length += 1
         return backlog.length
 
