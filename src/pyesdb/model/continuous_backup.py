@@ -71,7 +71,7 @@ class BackupWindow(msgspec.Struct, frozen=True):
     problem: str = ""
     """Why changes after `until` may be missing."""
     gap_before: tuple[datetime, datetime] | None = None
-    """After a set-back: the gap from the removal of the id's previous store until `since`."""
+    """If the id had an earlier store, as after a set-back: the gap from its removal to `since`."""
 
 
 class RestoredStore(msgspec.Struct, frozen=True):

@@ -153,6 +153,21 @@ def test_the_list_shows_the_gap_until_the_first_base(site: Site) -> None:
     assert tuple(map(datetime.fromisoformat, gap)) == new.gap_before
 
 
+def test_the_gap_begins_at_the_last_removal_of_a_store_with_the_id(site: Site) -> None:
+    site.write("older", "first")
+    site.write("acme", "first")
+    site.db.remove_store("acme")
+    site.db.remove_store("older")
+    site.db.recover_store("older", as_="acme")
+    covered = site.write("acme", "second")
+    site.clock.move(seconds=10)
+    site.db.remove_store("acme")
+    site.clock.move(seconds=10)
+    site.write("acme", "third")
+    (gap,) = [w.gap_before for w in operations.backup_windows(site.db, "acme") if w.gap_before]
+    assert covered < gap[0]
+
+
 def test_a_time_between_two_quick_set_backs_warns(site: Site) -> None:
     early = site.write("acme", "first")
     late = site.write("acme", "second")

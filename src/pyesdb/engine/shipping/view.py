@@ -278,15 +278,15 @@ class BucketView:
 
 def _add_gaps_between(windows: list[BackupWindow]) -> Iterator[BackupWindow]:
     """Yield the sorted windows, each with the gap after the previous window of its id."""
-    removals: dict[str, datetime | None] = {}
+    removals: dict[str, datetime] = {}
     for window in windows:
         removed = removals.get(window.store_id)
         if removed and window.since and removed < window.since:
             yield replace(window, gap_before=(removed, window.since))
         else:
             yield window
-        if window.since:
-            removals[window.store_id] = window.removed
+        if window.since and window.removed:  # a recovered store may outlive a younger one
+            removals[window.store_id] = max(window.removed, removed or window.removed)
 
 
 def has_lost_log(view: BucketView) -> bool:
