@@ -24,6 +24,7 @@ from pyesdb.cluster.nats.connection import NatsConnection
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep.log_generation import GenerationWatch
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.log.periods import LogRecord
 from pyesdb.engine.node import directory, reconcile
 from pyesdb.engine.node.cluster.log_records import ONLY_FIRST
 from pyesdb.engine.node.replicas.catalog import renew_catalog
@@ -33,7 +34,7 @@ from pyesdb.model.calls.administration import ListCopies
 from pyesdb.model.commands import append_events, stream_append
 from pyesdb.model.events import new_events
 from pyesdb.model.ids import uuid7_bytes
-from pyesdb.model.results import CopyState
+from pyesdb.model.results import CopyState, NewLog
 from tests.support.cluster.copies import are_equal, fill
 from tests.support.cluster.fixtures import SECRET, Make, three
 from tests.support.cluster.lost_logs import Shop, recover
@@ -323,6 +324,43 @@ def test_a_second_recovery_keeps_the_new_logs_of_the_first(recovery: Any) -> Non
     assert recovery.recover().logs == ()
     assert recovery._server.data.generation == 2
     assert recovery._replication.made == []
+
+
+class FailingRecords:
+    """The catalog's record of one lost log. Its first `failures` writes fail."""
+
+    def __init__(self, failures: float) -> None:
+        self.record, self._failures = ONLY_FIRST, failures
+
+    def of(self, _incarnation: int) -> LogRecord:
+        return self.record
+
+    def write(self, _incarnation: int, record: LogRecord, on_done: Any, _until: int) -> None:
+        if self._failures:
+            self._failures -= 1
+            on_done(pyesdb.Unavailable("The catalog has no leader."))
+        else:
+            self.record = replace(record, version=record.version + 1)
+            on_done(True)
+
+
+def record_asleep(records: Any) -> None:
+    lost = {1: (ONLY_FIRST, LogRecord(0, (), 7))}
+    lost_logs._record_asleep(records, [NewLog("shop", 1, "a", 7)], lost)
+
+
+def test_a_recovery_repeats_a_failed_write_of_a_record(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lost_logs, "_RETRY_S", 0.0)
+    records = FailingRecords(failures=2)
+    record_asleep(records)
+    assert records.record == LogRecord(1, (), 7)
+
+
+def test_a_recovery_fails_if_the_catalog_takes_no_record(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lost_logs, "_RETRY_S", 0.0)
+    monkeypatch.setattr(lost_logs, "_RECORDING_S", 0.01)
+    with pytest.raises(pyesdb.Unavailable, match="has not recorded the new log of store 'shop'"):
+        record_asleep(FailingRecords(failures=float("inf")))
 
 
 # -- a whole cluster
