@@ -164,8 +164,9 @@ def test_local_reads_work_through_the_load_balancer_without_a_majority(
 ) -> None:
     for name in "bc":
         deployment.nodes[name].stop()
-    deployment.wait_for_node_a(is_up=False)
-    hosts = f"127.0.0.1:{deployment.balancers['manual'].port}"
+    balancer = deployment.balancers["manual"]
+    until(lambda: not any(balancer.is_up(name) for name in "abc"))
+    hosts = f"127.0.0.1:{balancer.port}"
     target = c.Target(hosts, "awake", deployment.token, deployment.ca, Event())
     with target.native() as db, target.http() as http:
         assert db.store("awake").version("s") == 0
