@@ -23,9 +23,10 @@ from pyesdb.cluster.logs.streams import (
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.nats.configuration import USER, build_placement
 from pyesdb.cluster.nats.connection import NatsConnection
+from pyesdb.cluster.nats.group import step_down
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.nats.process import find_server_pid
-from pyesdb.cluster.nats.replies import StreamInfo, to_reply
+from pyesdb.cluster.nats.replies import JetStreamState, StreamInfo, to_reply
 from pyesdb.cluster.placement import Placement
 from pyesdb.operations.cluster import add_nodes, members, remove_nodes
 from tests.support.cluster.monitoring import settings_of
@@ -53,6 +54,20 @@ def open_streams(data: Path) -> Generator[StreamManager]:
 
 def list_logs(streams: StreamManager) -> list[StreamInfo]:
     return streams._connection.call(streams.request_infos(), 60)
+
+
+def take_meta_leadership(data: Path) -> None:
+    """Let a node answer JetStream's API, so that no request is lost when other nodes die."""
+    settings = settings_of(data)
+
+    def leads() -> bool:
+        state = settings.monitor.read("/jsz", JetStreamState) or JetStreamState()
+        if state.meta_cluster.leader == settings.server_name:
+            return True
+        step_down(settings, settings.server_name)
+        return False
+
+    until(leads)
 
 
 def kill(node: Node, data: Path) -> None:
@@ -85,6 +100,7 @@ def test_an_added_node_that_dies_while_a_log_moves_to_it_can_be_removed(cluster:
         until(lambda: not is_moving(describe_log()))
         before = get_nodes(describe_log())
         source, target = max(before & set("bc")), max(set("de") - before)
+        take_meta_leadership(folder / "a")
         kill(nodes[source], folder / source)
         until(lambda: source in find_lagging_nodes(describe_log()))
         tags = build_placement(before ^ {source, target}, "abcde")
