@@ -36,6 +36,16 @@ def change(db: Any, random: Random) -> None:
         random.choice(changes)()
 
 
+def list_departures(db: Any) -> set[tuple[str, int]]:
+    """Id and incarnation of each store that was erased, or recovered under another id."""
+    return {
+        (store_id, event.json()["incarnation"])
+        for store_id in IDS
+        for event in db.audit(store_id=store_id)
+        if event.type == c.ERASED or (event.type == c.RECOVERED and "as" in event.json())
+    }
+
+
 @pytest.mark.slow
 def test_indexes_agree_with_a_scan(tmp_path: Path) -> None:
     random = Random(1)
@@ -56,7 +66,7 @@ def test_indexes_agree_with_a_scan(tmp_path: Path) -> None:
             assert catalog.with_prefix("a") == [records[id_] for id_ in IDS[:2] if id_ in records]
             for name, users in fold.template_users.items():
                 assert users.keys() == {id_ for id_, r in records.items() if r.template == name}
-            pairs = fold.departed | {(id_, key) for key, id_ in fold.ids.items()}
+            pairs = list_departures(db) | {(id_, key) for key, id_ in fold.ids.items()}
             for store_id in IDS:
                 keys = [key for id_, key in pairs if id_ == store_id]
                 ids = {key: {id_ for id_, other in pairs if other == key} for key in keys}

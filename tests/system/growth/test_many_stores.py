@@ -26,13 +26,15 @@ SIGN_UP = Identity("sign-up", ("tenant-*",), frozenset({"read", "manage"}))
 
 
 class Tenants:
-    """A server's state with `size` open stores, and the feed of a worker that serves them all."""
+    """A server's state with `size` open and `size` purged stores, and the feed of a worker."""
 
     def __init__(self, db: Any, server: SharedState, folder: Path, size: int) -> None:
         self.db, self.server, self.node, self.folder = db, server, node_of(db), folder
         self.numbers, self.worker = count(), os.urandom(16)
         db.save_template("plan", max_events=1000)
         for _ in range(size):
+            self.create_another()
+            db.remove_store(self.other, purge=True)
             self.create()
             server.find(self.id)
         self.remove_another()
