@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 
 import pytest
@@ -17,6 +18,8 @@ STEPS = {
     "remove": ["noted StoreRemoved", "sealed", "in the trash"],
     "purge": ["noted StoreRemoved", "sealed", "in the trash", "noted StoreErased"],
 }
+KILLS_IN_A_DIRECTORY = 100
+"""A purge takes a few steps for each earlier store of its id, so the kills would never catch up."""
 
 
 def prepare(directory: Path, operation: str) -> None:
@@ -78,10 +81,13 @@ def killed_everywhere(directory: Path, operation: str, first: int, stride: int) 
     prepare(directory, operation)
     with dying(directory, operation, places) as following:
         prepare(directory, operation)
-        while following() == "died":
+        while (outcome := following()) == "died":
             died += 1
             check(directory, operation, may_be_undone=True)
+            if died % KILLS_IN_A_DIRECTORY == 0:
+                shutil.rmtree(directory)
             prepare(directory, operation)
+    assert outcome == "ended"
     return died
 
 
