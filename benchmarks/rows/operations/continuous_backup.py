@@ -42,7 +42,9 @@ APPENDS = {ONE: "appends to one store", MANY: "appends to 2,000 stores"}
 FIRST_BASES, IDLE = "first bases of 2,000 stores", "CPU of a round for 2,000 idle stores"
 PUTS, REQUESTS = (f"{kind} of a round for 100 changed stores" for kind in ("PUTs", "all requests"))
 BASE, REPLAY, RESTORE = "write a base", "restore from entries", "restore from a base"
-CHANGED, ROUNDS_MAX = 100, 3
+CHANGED, COUNTED_ROUNDS_MAX = 100, 3
+_ROUNDS_FACTOR = 2
+"""The rates of two rounds differ by more than a backup costs, so their comparison needs many."""
 EVENTS = {SMALL: 100_000, LARGE: 500_000}
 """Even the small store fills all buffers, except for the cache of names in a replay."""
 
@@ -86,7 +88,7 @@ def _compare_appends(plan: Plan, count: str, cases: Cases) -> None:
             who: stack.enter_context(_paused_server(folder / who, stores, *settings))
             for who, settings in {WITHOUT: (), WITH: backup}.items()
         }
-        for number, who in turns(list(servers), min(plan.rounds, ROUNDS_MAX)):
+        for number, who in turns(list(servers), _ROUNDS_FACTOR * plan.rounds):
             pid, callers = servers[who]
             start, cpu = time.perf_counter(), processor(pid)
             os.kill(pid, signal.SIGCONT)
@@ -115,7 +117,7 @@ def _count_requests(plan: Plan, cases: Cases) -> None:
             start = time.perf_counter()
             shipping.ship()
             cases.record(FIRST_BASES, "stores/s", WITH, stores / (time.perf_counter() - start))
-            for _ in range(min(plan.rounds, ROUNDS_MAX)):
+            for _ in range(min(plan.rounds, COUNTED_ROUNDS_MAX)):
                 for number in range(min(stores, CHANGED)):
                     db.store(store_id(number)).append("order", NewEvent(TYPES[0], BODIES[0]))
                 bucket.reset_mock()
