@@ -32,6 +32,8 @@ class Plan:
     """Keeps what `prepared.tenants` creates for later runs."""
     journey_s: float = 0.0
     """The shortest round of a journey. Acks are stored late, which flatters a short round."""
+    settle_s: float = 0.0
+    """How long a cluster's stores are written before the rounds. New stores are faster at first."""
     has_variants: bool = True
     """Whether a published row also measures the cases that the report does not show."""
 
@@ -69,5 +71,6 @@ def full(folder: Path, prepared: Path | None = None, cache: Path | None = None) 
         effort=2,
         cache=cache,
         journey_s=60,
+        settle_s=60,
         has_variants=False,
     )

@@ -75,6 +75,9 @@ def run(plan: Plan) -> list[Case]:
             who: stack.enter_context(_tenants(plan, url, who, 1000 * place))
             for place, (who, url) in enumerate(urls.items())
         }
+        if plan.settle_s:
+            for callers in running.values():
+                callers.measure("append", plan.settle_s)
         setup.compare(APPEND, {who: partial(_measure, urls[who], running[who]) for who in urls})
         if plan.has_variants:
             _measure_rotations(plan, setup, running[MANY])
