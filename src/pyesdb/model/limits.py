@@ -4,7 +4,7 @@ EVENT_BYTES_MAX = 1 << 20
 """One event (data, metadata, names), 1 MiB: a page of events stays in memory."""
 
 APPEND_EVENTS_MAX = 10_000
-"""One call: the longest time (tens of milliseconds) for which one call may block a store."""
+"""One call. This limits the time for which a call blocks a store."""
 
 APPEND_BYTES_MAX = 4 << 20
 """One call as encoded, 4 MiB: one message of a replicated log."""
