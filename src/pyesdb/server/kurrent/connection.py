@@ -49,8 +49,9 @@ _FRAME_HEAD_BYTES, _DATA, _HEADERS, _PUSH_PROMISE, _CONTINUATION = 9, 0, 1, 5, 9
 _GOAWAY_TYPE, _IGNORED_TYPE = 7, b"\xff"
 _GOAWAY = struct.Struct(">3sBB4xII")
 _STREAM_ID_MAX = (1 << 31) - 1
-_UNCOUNTED_MAX = 32
-"""h2 frees a connection's closed streams when it counts the open ones."""
+_UNCOUNTED_MIN, _UNCOUNTED_SHARE = 32, 0.25
+"""h2 frees a connection's closed streams when it counts the open ones. That is due after this many
+new streams, or after this share of the open ones if that is more."""
 _CONFIGURATION = H2Configuration(
     client_side=False,
     # Headers are only looked up by name, never passed on, and `call` escapes those that are sent.
@@ -63,9 +64,9 @@ _CONFIGURATION = H2Configuration(
 
 class _H2(H2Connection):
     MAX_CLOSED_STREAMS = 2 * limits.CLIENT_CALLS_MAX  # the default would take megabytes
-    _counted = 0
+    _open_max = 0
     _uncounted = 0
-    """The open streams at the last count, and how many may have opened since."""
+    """An upper bound on the open streams, and how many may have opened since the last count."""
 
     @property
     def open_inbound_streams(self) -> int:
@@ -74,13 +75,19 @@ class _H2(H2Connection):
         h2 asks before each new stream, and would visit all streams each time. With many queued
         calls, that would be the largest cost of a refusal.
         """
-        is_at_limit = self._counted + self._uncounted >= limits.CLIENT_CALLS_MAX
-        if is_at_limit or self._uncounted >= _UNCOUNTED_MAX:
-            self._counted = super().open_inbound_streams
+        is_at_limit = self._open_max >= limits.CLIENT_CALLS_MAX
+        is_due = self._uncounted >= max(_UNCOUNTED_MIN, _UNCOUNTED_SHARE * self._open_max)
+        if is_at_limit or is_due:
+            self._open_max = super().open_inbound_streams
             self._uncounted = 0
-        bound = self._counted + self._uncounted
+        bound = self._open_max
+        self._open_max += 1
         self._uncounted += 1
         return bound
+
+    def record_closed_stream(self) -> None:
+        """Lower the bound. Otherwise a proxy that stays near the limit would cause many counts."""
+        self._open_max -= 1
 
 
 class _FrameCounter:
@@ -138,6 +145,8 @@ class Http2Connection(asyncio.Protocol):
         self._first_bytes: bytes | None = b""
         """Buffers the first bytes until they reveal the HTTP version; None once HTTP/2 begins."""
         self.calls: dict[int, tuple[Call, asyncio.Task[None]]] = {}
+        self._senders: dict[int, Call] = {}
+        """The calls that could not send all their data. A wake-up skips the many queued calls."""
         self._is_admitted = self._is_flush_due = False
         self._last_stream_id: int | None = None
         """Set once the server has asked the client to use another connection for further calls."""
@@ -302,6 +311,7 @@ class Http2Connection(asyncio.Protocol):
             self._frames.credit_frames(8 + sent // 2048)
 
     def _cancel_call(self, stream_id: int) -> None:
+        self._senders.pop(stream_id, None)
         if entry := self.calls.pop(stream_id, None):
             self._used_at = self._loop.time() if self._is_admitted else self._used_at
             entry[1].cancel()
@@ -329,6 +339,8 @@ class Http2Connection(asyncio.Protocol):
             self._unflushed += size
             if self._unflushed >= PART_BYTES:
                 self._flush()
+        if sent < len(data) and self._is_open(call):
+            self._senders[call.stream_id] = call
         self._flush_soon()
         return sent
 
@@ -338,8 +350,10 @@ class Http2Connection(asyncio.Protocol):
             self._h2.send_headers(call.stream_id, trailers, end_stream=True)
             if not call.has_received_all:
                 self._h2.reset_stream(call.stream_id, ErrorCodes.NO_ERROR)
+            self._h2.record_closed_stream()
             self._flush_soon()
         self.calls.pop(call.stream_id, None)
+        self._senders.pop(call.stream_id, None)
         if call.has_sent:  # a program may make its first call long after gossip or features
             self._unused_max_s = self._outer.keep_alive_s
         if call.traffic is not None:
@@ -373,8 +387,9 @@ class Http2Connection(asyncio.Protocol):
         self._wake_senders()
 
     def _wake_senders(self) -> None:
-        for call, _ in self.calls.values():
+        for call in self._senders.values():
             call.wake_sender()
+        self._senders.clear()
 
     # -- ending
 
