@@ -32,8 +32,8 @@ BEFORE_THIS_FORMAT = "11d2fca5"
 """Version 0.4.0, the last release with an older format. Tests of the format's upgrade use it."""
 OLDER = "1a16b51", "a22f5762", "4356f45f", "c22b414e", "efccb35e", BEFORE_THIS_FORMAT
 """They write the formats 1 to 5. The second adds the server, the third HTTP, the fourth buckets."""
-LATEST = "de45b318"
-"""Version 0.5.0. It writes format 6, as the current code does."""
+LATEST = "8a4370e95"
+"""Version 0.6.0. It writes format 6, as the current code does."""
 RELEASES = *OLDER, LATEST
 UNSUPPORTED = OLDER[:2] if sys.version_info >= (3, 14) else ()
 """The releases that cannot run on this Python. The first two support only Python 3.11 to 3.13."""
