@@ -16,7 +16,6 @@ import pyesdb
 from pyesdb import Append, Decider, NewEvent, StreamState, select
 from pyesdb.engine.store.reading import answers
 from pyesdb.engine.store.runtime import StoreRuntime
-from pyesdb.model.calls.queries import LoadStream
 from tests.support.contract.shop import SEATS, Seats, Sold, SoldOut, next_seat, seat_types
 from tests.support.contract.tools import everything, named, types, versions
 
@@ -860,7 +859,7 @@ def test_the_state_of_a_deleted_stream_is_not_used_after_a_new_append(own_store:
 def test_no_snapshot_is_stored_for_a_stream_that_was_deleted_during_the_decision(
     own_store: Any, rival: Any, kept: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # The machine of an older server leaves the check for a deletion to the client.
+    # Without the machine's check, this tests the client's own check for a deletion.
     monkeypatch.setattr("pyesdb.engine.machine.snapshots._precedes_deletion", lambda *_: False)
     own_store.append("s", [sold(0), sold(1)])
     if kept:
@@ -874,15 +873,6 @@ def test_no_snapshot_is_stored_for_a_stream_that_was_deleted_during_the_decision
     assert own_store.handle(SEATS, "s", decide, snapshot_every=1).result.version == 2
     assert own_store.list_snapshots(stream="s") == []
     assert own_store.handle(SEATS, "s", lambda s: None, snapshot_every=1).state == Seats([2])
-
-
-@pytest.fixture(params=[False, True], ids=["one query", "older server"])
-def is_older_server(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> bool:
-    """If True, the store refuses `LoadStream`."""
-    if request.param:
-        monkeypatch.delitem(answers._ANSWERS, LoadStream)
-        monkeypatch.setattr("pyesdb.api.state_loading._older_until", {})
-    return request.param
 
 
 def behind_the_look(monkeypatch: pytest.MonkeyPatch, meddle: Callable[[], Any]) -> None:
@@ -905,7 +895,7 @@ def behind_the_look(monkeypatch: pytest.MonkeyPatch, meddle: Callable[[], Any]) 
 )
 @pytest.mark.usefixtures("no_quick_queries")
 def test_a_snapshot_from_before_a_deletion_is_not_combined_with_later_events(
-    own_store: Any, rival: Any, monkeypatch: pytest.MonkeyPatch, is_older_server: bool
+    own_store: Any, rival: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     own_store.append("s", [sold(0), sold(1)])
     own_store.handle(SEATS, "s", lambda seats: None, snapshot_every=1)
@@ -929,14 +919,14 @@ def test_a_snapshot_from_before_a_deletion_is_not_combined_with_later_events(
 )
 @pytest.mark.usefixtures("no_quick_queries")
 def test_a_truncation_during_the_load_leaves_no_gap_after_the_snapshot(
-    own_store: Any, rival: Any, monkeypatch: pytest.MonkeyPatch, is_older_server: bool
+    own_store: Any, rival: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     own_store.append("s", [sold(0), sold(1)])
     own_store.handle(SEATS, "s", lambda seats: None, snapshot_every=1)
     own_store.append("s", [sold(n) for n in range(2, 6)])
     behind_the_look(monkeypatch, lambda: rival.truncate_stream("s", before_version=4))
     handled = own_store.handle(SEATS, "s", lambda seats: None, snapshot_every=9)
-    assert handled.state == Seats([4, 5] if is_older_server else [0, 1, 2, 3, 4, 5])
+    assert handled.state == Seats([0, 1, 2, 3, 4, 5])
 
 
 def test_a_load_that_a_scavenge_interrupts_starts_again(own_store: Any, rival: Any) -> None:

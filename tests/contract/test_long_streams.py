@@ -96,7 +96,7 @@ def test_a_timeout_keeps_the_load(ledger: Any, monkeypatch: pytest.MonkeyPatch) 
 def test_a_load_that_a_change_has_outdated_is_not_stored(
     own_store: Any, rival: Any, change: str, count: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # The machine of an older server leaves the check for a deletion to the client.
+    # Without the machine's check, this tests the client's own check for a deletion.
     monkeypatch.setattr("pyesdb.engine.machine.snapshots._precedes_deletion", lambda *_: False)
     own_store.append("s", [pyesdb.NewEvent("E") for _ in range(10)])
     own_store.truncate_stream("s", before_version=2)

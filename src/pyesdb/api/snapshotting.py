@@ -132,10 +132,7 @@ class SnapshotWriter(Generic[S]):
         data = codec.data(fold.state)
         command = requests.record_snapshot(codec.source, stream, version, data, metadata)
         guarded_command = replace(command, loaded_at=fold.loaded_at)
-        try:
-            outcome = await result_of(self._store._submit(guarded_command))
-        except (e.RequestError, e.NewerFormat):  # older releases cannot redact: no guard needed
-            outcome = await result_of(self._store._submit(command))
+        outcome = await result_of(self._store._submit(guarded_command))
         created_us = outcome.value if isinstance(outcome, Done) else None
         if created_us:
             content = command.data, command.metadata, to_datetime(created_us)

@@ -6,11 +6,9 @@ that lacks the first events of its stream, whether the state comes from events o
 
 # pyright: reportPrivateUsage=false
 
-import time
 from contextlib import suppress
 from datetime import datetime
 from typing import Generic, TypeVar
-from weakref import WeakKeyDictionary
 
 from pyesdb.api.decision_store import DecisionStore, for_each
 from pyesdb.api.decisions import DecideCall
@@ -27,17 +25,12 @@ from pyesdb.runtime.telemetry.clock import now_us
 S = TypeVar("S")
 LOADS = 20
 """The limit on load attempts. A gap that persists this long is not caused by a scavenge."""
-OLDER_SERVER_S = 60.0
-"""After a server has refused `LoadStream`, it gets separate queries for this long."""
 _LONG_STREAM = 100
-"""From this many events on, `state` searches for the snapshots of other releases."""
+"""From this many events on, `state` searches for snapshots of other application releases."""
 _USE_SNAPSHOTS = (
     "Call recover_stream(), or restore the store if they were scavenged. To keep hiding events, "
     "pass snapshot_every to handle(), so that a snapshot covers them first."
 )
-
-_older_until: WeakKeyDictionary[object, float] = WeakKeyDictionary()
-"""For each database with an older server or node: when `LoadStream` is tried again."""
 
 
 class StateLoader(Generic[S]):
@@ -140,34 +133,7 @@ class StateLoader(Generic[S]):
         return fold.find_substitute(snapshots, first_version)
 
     async def _ask(self, query: q.LoadStream) -> q.LoadedPage:
-        """Run the query. The server, or the node that has the store, may be too old for it."""
-        database = self._store._database
-        if not _older_until or time.monotonic() >= _older_until.get(database, 0.0):
-            try:
-                return await result_of(self._store._ask(query))
-            except e.NewerFormat:
-                _older_until[database] = time.monotonic() + OLDER_SERVER_S
-        return await self._ask_in_steps(query)
-
-    async def _ask_in_steps(self, query: q.LoadStream) -> q.LoadedPage:
-        """Load with the queries of `Store.load`, which all releases answer."""
-        ask = self._store._ask
-        snapshot_query = q.SnapshotToLoad(query.source or "", query.stream, None)
-        snapshot = await result_of(ask(snapshot_query)) if query.source else None
-        while snapshot is not None:
-            read = q.ReadStream(query.stream, snapshot.version + 1, missing_ok=True)
-            page = await result_of(ask(read))
-            current = await result_of(ask(snapshot_query))
-            if current == snapshot:
-                return q.LoadedPage(snapshot, page, None, may_have_substitute=False)
-            snapshot = current  # the stream was deleted or truncated meanwhile
-        page = await result_of(ask(q.ReadStream(query.stream, missing_ok=True)))
-        visible_from = None
-        if page.events:
-            visible_from = page.events[0].version
-        elif isinstance(page.version, int):
-            visible_from = page.version + 1
-        return q.LoadedPage(None, page, visible_from, may_have_substitute=True)
+        return await result_of(self._store._ask(query))
 
 
 def _incomplete_error(stream: str, first_version: int, advice: str) -> e.IncompleteState:

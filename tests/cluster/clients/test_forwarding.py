@@ -27,7 +27,6 @@ from pyesdb.model.calls import queries as q
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.calls import forwarding
 from pyesdb.server.calls.forwarding import ForwardedCall, Forwarder, PeerTracker
-from pyesdb.server.calls.queries import ClientQueries
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 from tests.support.cluster.copies import last_entry
@@ -134,29 +133,6 @@ def test_a_command_that_is_forwarded_twice_is_stored_once(served: Served) -> Non
             assert store.append("s", NewEvent("E", number)).version == number
         assert sum(way.lost for way in served.ways) > 1
         assert [event.json() for event in store.read("s")] == [*range(5)]
-
-
-@pytest.mark.parametrize("fault", ["halted", "unreadable"])
-def test_a_load_succeeds_if_it_is_forwarded_to_older_nodes(
-    served: Served, monkeypatch: pytest.MonkeyPatch, fault: str
-) -> None:
-    start = ClientQueries.start
-
-    def start_as_older_node(queries: ClientQueries, call: Any) -> None:
-        if call.client.identity.is_forwarded:
-            codec.decode_query(call.message.body.replace(b"LoadStream", b"NextStream"))
-        elif fault == "unreadable":
-            raise pyesdb.Corrupt("A page is damaged.")
-        start(queries, call)
-
-    counter = pyesdb.Decider(initial=int, evolve=lambda count, _: count + 1)
-    with pyesdb.open(served.url(0)) as db:
-        store = db.create_store("shop")
-        store.handle(counter, "s", lambda _: NewEvent("E"), snapshot_every=1)
-        if fault == "halted":
-            served.halt(0)
-        monkeypatch.setattr(ClientQueries, "start", start_as_older_node)
-        assert store.handle(counter, "s", lambda _: NewEvent("E"), snapshot_every=1).state == 2
 
 
 def test_no_call_is_forwarded_twice(served: Served) -> None:
