@@ -4,6 +4,7 @@ import pytest
 
 from tests.support.programs import library
 
+library("google.protobuf")
 call = library("pyesdb.server.kurrent.call")
 
 
