@@ -49,9 +49,9 @@ UP_TO_LONG  = not timed and not stress
 MARKS       = $(UP_TO_SLOW)
 
 test: $(VENV)/.test ## run the quick tests
-	$(BIN)/pytest $(PARALLEL)
+	$(BIN)/pytest $(PARALLEL) $(OPTIONS)
 
-ci: installed ## what .ci/run runs: also lint, the async and remote contract, and the smoke tests
+ci: installed ## the second step of .ci/run: also lint, the async and remote contract, and the smoke tests
 	$(MAKE) -k -j2 lint suite MARKS='$(UP_TO_SMOKE)'
 
 check: installed $(VENV)/.demo .venv-$(NEWEST)/.made ## also the slow tests, the manual, the wheel and encryption
@@ -160,7 +160,7 @@ lock: $(VENV)/.lock ## regenerate requirements/*.txt; UPGRADE=--upgrade selects 
 	UV=$(BIN)/uv UPGRADE=$(UPGRADE) tools/lock.sh
 
 clean: ## remove environments and build output
-	rm -rf .venv .venv-bench .venv-deploy .venv-windows .venv-encryption .venv-lowest .venv-pythons .venv-3.* build dist
+	rm -rf .venv .venv-test .venv-bench .venv-deploy .venv-windows .venv-encryption .venv-lowest .venv-pythons .venv-3.* build dist
 
 # --- environments ----------------------------------------------------------------------------
 # Their stamp files depend on the lock files, so the next target installs a changed lock file.

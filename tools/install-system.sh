@@ -4,17 +4,12 @@ set -eu
 cd "$(dirname "$0")/.."
 
 missing=""
-for program in make git openssl curl jq npm chromium strace caddy; do
+for program in git openssl curl jq npm chromium strace caddy; do
     command -v $program >/dev/null || missing="$missing $program"
 done
 command -v haproxy >/dev/null || [ -x /usr/sbin/haproxy ] || missing="$missing haproxy"
 command -v nginx >/dev/null || [ -x /usr/sbin/nginx ] || missing="$missing nginx"
 command -v pgbouncer >/dev/null || [ -x /usr/sbin/pgbouncer ] || missing="$missing pgbouncer"
-python=$(tools/find-python.sh)
-if ! "${python:-python3}" -c 'import ensurepip' 2>/dev/null &&
-    ! "${python:-python3}" -m pip --version >/dev/null 2>&1; then
-    missing="$missing python3 python3-venv"
-fi
 # to cut nodes off, which only root can do
 [ "$(id -u)" -ne 0 ] || command -v ip >/dev/null || missing="$missing iproute2"
 [ -n "$(tools/find-postgresql.sh)" ] || missing="$missing postgresql"
