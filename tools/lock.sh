@@ -15,22 +15,22 @@ lock() {
     echo "requirements/$out.txt"
 }
 # The widest first: the narrower ones are constrained to the same versions.
-lock check pyproject.toml --extra rich requirements/build.in requirements/test.in requirements/check.in
-lock test -c requirements/check.txt pyproject.toml --extra rich requirements/build.in requirements/test.in
-lock run -c requirements/check.txt pyproject.toml --extra rich --extra server requirements/build.in
+lock check pyproject.toml requirements/build.in requirements/test.in requirements/check.in
+lock test -c requirements/check.txt pyproject.toml requirements/build.in requirements/test.in
+lock run -c requirements/check.txt pyproject.toml --extra server requirements/build.in
 lock package -c requirements/check.txt pyproject.toml
-lock bench -c requirements/check.txt pyproject.toml --extra rich --extra cluster requirements/build.in requirements/bench.in
+lock bench -c requirements/check.txt pyproject.toml --extra cluster requirements/build.in requirements/bench.in
 lock kurrent -c requirements/check.txt pyproject.toml --extra kurrent --extra kurrent-import
 lock encryption --no-deps requirements/encryption.in
 lock demo -c requirements/check.txt --no-deps requirements/demo.in
 lock generator --no-deps requirements/generator.in
 lock deploy requirements/deploy.in
 lock lock requirements/lock.in
-lock lowest --resolution lowest-direct pyproject.toml --extra rich --extra eventsourcing \
-    --extra postgres --extra sqlalchemy --extra django --extra zstd --extra backup --extra client --extra server \
+lock lowest --resolution lowest-direct pyproject.toml --extra eventsourcing \
+    --extra postgres --extra sqlalchemy --extra django --extra backup --extra client --extra server \
     --extra cluster --extra cluster-init --extra mcp --extra kurrent --extra kurrent-import requirements/lowest.in
 # Not universal: pip evaluates markers for the machine that it runs on, also with --platform.
 python="--python-platform windows --python-version 3.11"
-lock windows -c requirements/check.txt pyproject.toml --extra rich --extra server --extra backup requirements/windows.in
+lock windows -c requirements/check.txt pyproject.toml --extra server --extra backup requirements/windows.in
 npm install --silent --prefix requirements --package-lock-only --omit-lockfile-registry-resolved
 echo "requirements/package-lock.json"
