@@ -76,7 +76,6 @@ class Shop:
 
 @pytest.fixture
 def shop(served: Served, tmp_path: Path) -> Iterator[Shop]:
-    served.nodes.raise_machine()
     served.divide_feeds()
     with pyesdb.open(served.url(0), timeout=60) as db:
         yield Shop(served, db, tmp_path)

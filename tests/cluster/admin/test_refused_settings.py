@@ -1,24 +1,19 @@
-"""durability="os", which a cluster does not have, and encryption before its upgrade."""
+"""durability="os", which a cluster does not have."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace
 
 import pyesdb
 from pyesdb import InvalidConfig, NewEvent
 from pyesdb.cluster import join
 from pyesdb.cluster.members import cluster_of
-from pyesdb.engine.sqlite import backup_format, cipher
-from pyesdb.model.keys import Key
 from tests.support.cluster.fixtures import SECRET, three
 from tests.support.cluster.nodes import Nodes
 
 pytestmark = pytest.mark.slow
-
-KEY = b"k" * 32
 
 
 def test_a_node_refuses_to_start_with_an_unsupported_setting(
@@ -30,19 +25,6 @@ def test_a_node_refuses_to_start_with_an_unsupported_setting(
     with pytest.raises(InvalidConfig, match=said), join.join(cluster, tmp_path / "a", config):
         pass
     assert not (tmp_path / "a").exists()
-
-
-def test_an_encrypted_backup_is_not_restored_before_the_upgrade(
-    nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    db = nodes.databases[0]
-    db.backup_store("default", tmp_path / "backup")
-    manifest = backup_format.read_manifest(tmp_path / "backup")
-    encrypted = replace(manifest, key=cipher.new_key_check(Key(KEY)))  # this needs no ciphers
-    monkeypatch.setattr(backup_format, "read_manifest", lambda _: encrypted)
-    with pytest.raises(pyesdb.NewerFormat, match=r"would be encrypted.*`pyesdb cluster upgrade`"):
-        db.restore_backup(tmp_path / "backup", as_="shop")
-    assert "shop" not in db.list_stores()
 
 
 def test_durability_os_is_refused(nodes: Nodes) -> None:
@@ -61,7 +43,6 @@ def test_a_restored_store_with_durability_os_gets_fsync_in_a_cluster(
         local.create_store("quick", durability="os").append("s", NewEvent("E"))
         local.backup_store("quick", tmp_path / "backup")
     db = nodes.databases[0]
-    nodes.raise_machine()
     db.restore_backup(tmp_path / "backup")
     db.copy_store("quick", "copy")
     for name in "quick", "copy":

@@ -42,7 +42,6 @@ def test_a_booking_on_a_lagging_node_finds_a_newly_registered_customer(
     monkeypatch.syspath_prepend(EXAMPLES)
     monkeypatch.delenv("PYESDB_DATA_DIR", raising=False)
     monkeypatch.setenv("PYESDB_URL", f"{served.url(0)}?spread=off")
-    served.nodes.raise_machine()  # the example needs the settings of version 4
     web = import_module("booking.web")
     with client_of(web.app) as client, pyesdb.open(served.url(1), timeout=60) as other:
         client.put("/halls/bern").raise_for_status()

@@ -170,7 +170,6 @@ def purge_a_tenant(nodes: Nodes) -> None:
 def test_a_node_exits_if_the_others_have_deleted_its_stream(
     nodes: Nodes, watched: Watched, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    nodes.raise_machine()
     database, periods = nodes.databases[0], periods_of(nodes, "a")
     purge_a_tenant(nodes)
     nodes.catch_up()
@@ -208,7 +207,6 @@ def test_a_node_exits_if_the_others_have_deleted_its_stream(
 def test_a_node_that_cannot_follow_the_catalog_creates_no_stream(
     nodes: Nodes, watched: Watched, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    nodes.raise_machine()
     purge_a_tenant(nodes)
     nodes.catch_up()
     periods = periods_of(nodes, "c")
@@ -225,7 +223,6 @@ def test_a_node_that_cannot_follow_the_catalog_creates_no_stream(
 def test_a_node_confirms_a_purge_only_after_it_has_applied_the_purge(
     nodes: Nodes, watched: Watched, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    nodes.raise_machine()
     others = [Member(name, "127.0.0.1", 1, 2) for name in "ab"]
     server: Any = SimpleNamespace(cluster=SimpleNamespace(others=others))
     erasure = Erasure(watched.node, server, nodes.replications[2], with_others(nodes, others))

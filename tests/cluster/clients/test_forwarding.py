@@ -247,7 +247,6 @@ def test_other_nodes_wake_a_store_while_the_catalog_of_one_cannot_be_written(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The first append halts the catalog, and the later calls find it halted."""
-    served.nodes.raise_machine()
     with pyesdb.open(served.url(0), timeout=LONGEST_S) as db, monkeypatch.context() as patch:
         first, second = db.create_store("first"), db.create_store("second")
         assert not first.exists("s")

@@ -40,7 +40,6 @@ def restart(
 ) -> Iterator[Restart]:
     """Node c has started without the stream "missed" of the shop, and applies it on request."""
     folder, old = nodes.base / "c" / "stores" / "shop", nodes.base / "old"
-    nodes.raise_machine()
     for name in "shop", "quiet":
         raft_group: Any = getattr(request, "param", "shared")
         nodes.databases[0].create_store(name, raft_group=raft_group).append("s", NewEvent("E"))

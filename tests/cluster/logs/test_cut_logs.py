@@ -73,7 +73,6 @@ def test_a_replica_that_is_ahead_of_its_log_keeps_its_events_and_gets_a_new_log(
 
 
 def test_a_node_reports_the_last_entry_of_a_renamed_or_removed_store(nodes: Nodes) -> None:
-    nodes.raise_machine()
     fill(nodes, 2)
     database, last = nodes.databases[0], last_entry(nodes, "shop")
     node, incarnation = node_of(database), database.store("shop").info().incarnation

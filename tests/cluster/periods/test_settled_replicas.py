@@ -25,7 +25,6 @@ pytestmark = pytest.mark.slow
 def node(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> Any:
     """A node without callers, whose replica of the store "shop" is settled and open."""
     monkeypatch.setattr(reconciler, "_RETRY_S", 0.05)
-    nodes.raise_machine()
     for database in nodes.databases:
         periods = node_of(database).periods
         assert periods is not None

@@ -38,7 +38,6 @@ def test_stores_share_a_stream_through_an_election_and_a_restart(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(parts, "CACHED_BYTES", 0)
-    nodes.raise_machine()
     records, logs = share(nodes), nodes.replications[0]
     for store_id in STORES:
         nodes.databases[0].create_store(store_id)
@@ -69,7 +68,6 @@ def test_stores_share_a_stream_through_an_election_and_a_restart(
 
 
 def test_replacing_the_default_store_ends_the_log_period_of_the_old_store(nodes: Nodes) -> None:
-    nodes.raise_machine()
     records, database = share(nodes), nodes.databases[0]
     database.create_store("shop").append("s", NewEvent("E", 1), timeout=60)
     database.remove_store("shop")

@@ -40,9 +40,8 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-def upgraded(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> Nodes:
+def drowsy(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> Nodes:
     monkeypatch.setattr(sleeping, "IDLE_S", 0.0)
-    nodes.raise_machine()
     return nodes
 
 
@@ -73,47 +72,30 @@ def data(database: pyesdb.Database, store_id: str = "shop") -> list[Any]:
     return [one.json() for one in database.store(store_id).read("s", consistency="linearizable")]
 
 
-def test_no_store_sleeps_before_the_upgrade(nodes: Nodes) -> None:
-    allow_awake(nodes, 0)
-    fill(nodes, 2)
-    incarnation = nodes.databases[0].store("shop").info().incarnation
-    for upkeep in nodes.sleeping:
-        upkeep._run_if_due()
-    assert not periods(nodes).is_on
-    assert record(nodes, "shop").version == 0
-    assert str(incarnation) in nodes.replications[0].streams.list_keys()
-
-    nodes.raise_machine()
-    put_to_sleep(nodes)
-    assert nodes.replications[0].streams.list_keys() == ["0"]
-    nodes.databases[1].store("shop").append("s", NewEvent("E", 3))
-    assert len(data(nodes.databases[2])) == 3
-
-
-def test_only_a_write_creates_a_stream_for_a_sleeping_store(upgraded: Nodes) -> None:
-    first, second, third = upgraded.databases
+def test_only_a_write_creates_a_stream_for_a_sleeping_store(drowsy: Nodes) -> None:
+    first, second, third = drowsy.databases
     first.save_template("plan", max_events=1)
     first.create_store("shop", template="plan")
     assert not second.store("shop").exists("s")
     assert list(third.store("shop").read_all(consistency="linearizable")) == []
-    assert record(upgraded, "shop").version == 0
-    assert not record(upgraded, "shop").periods
+    assert record(drowsy, "shop").version == 0
+    assert not record(drowsy, "shop").periods
 
     second.store("shop").append("s", NewEvent("E", 1))
-    put_to_sleep(upgraded)
-    asleep = record(upgraded, "shop")
+    put_to_sleep(drowsy)
+    asleep = record(drowsy, "shop")
     first.save_template("plan", max_events=3)
     first.update_store("shop", max_events=2)
-    assert [data(database) for database in upgraded.databases] == [[1]] * 3
-    assert record(upgraded, "shop") == asleep
+    assert [data(database) for database in drowsy.databases] == [[1]] * 3
+    assert record(drowsy, "shop") == asleep
 
     third.store("shop").append("s", NewEvent("E", 2))
     with pytest.raises(pyesdb.LimitExceeded):
         third.store("shop").append("s", NewEvent("E", 3))
 
 
-def test_a_missing_file_is_a_failure_only_after_the_first_write(upgraded: Nodes) -> None:
-    first, late, _ = upgraded.databases
+def test_a_missing_file_is_a_failure_only_after_the_first_write(drowsy: Nodes) -> None:
+    first, late, _ = drowsy.databases
     node: Any = node_of(late)
     node.reconciler.stop()  # it would make the file
     first.create_store("shop")
@@ -129,23 +111,23 @@ def test_a_missing_file_is_a_failure_only_after_the_first_write(upgraded: Nodes)
 
 
 def test_the_stores_that_have_been_idle_longest_go_to_sleep_and_drop_their_runtimes(
-    upgraded: Nodes,
+    drowsy: Nodes,
 ) -> None:
-    first = upgraded.databases[0]
-    put_to_sleep(upgraded)
+    first = drowsy.databases[0]
+    put_to_sleep(drowsy)
     for store_id in "abc":
         incarnation = first.create_store(store_id).append("s", NewEvent("E")).token.incarnation
-        for upkeep in upgraded.sleeping:  # until it has seen the append
+        for upkeep in drowsy.sleeping:  # until it has seen the append
             until(
                 lambda one=incarnation, each=upkeep: equals(each._last_writes.get(one, [0])[0], 1)
             )
-    allow_awake(upgraded, 2)
-    until(lambda: not record(upgraded, "a").periods)
-    assert [record(upgraded, store_id).last for store_id in "bc"] == [None, None]
-    for database in upgraded.databases:
+    allow_awake(drowsy, 2)
+    until(lambda: not record(drowsy, "a").periods)
+    assert [record(drowsy, store_id).last for store_id in "bc"] == [None, None]
+    for database in drowsy.databases:
         node: Any = node_of(database)
         until(lambda kept=node.reconciler._unsettled: equals(kept.keys(), {"b", "c"}))
-    stores = {one.store_id: one for one in overview(upgraded).describe("?").stores}
+    stores = {one.store_id: one for one in overview(drowsy).describe("?").stores}
     assert [(one.asleep, one.problem) for one in stores.values()] == [
         (True, ""),
         *[(False, "")] * 2,
@@ -155,11 +137,11 @@ def test_the_stores_that_have_been_idle_longest_go_to_sleep_and_drop_their_runti
 
 @pytest.mark.parametrize("is_replaced", [False, True])
 def test_an_idle_replica_empties_its_wal_before_it_closes_unless_its_file_was_replaced(
-    upgraded: Nodes, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, is_replaced: bool
+    drowsy: Nodes, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, is_replaced: bool
 ) -> None:
     """All threads of the node stand still while a connection closes."""
-    fill(upgraded, 2)
-    node = node_of(upgraded.databases[0])
+    fill(drowsy, 2)
+    node = node_of(drowsy.databases[0])
     runtime, prepared = node.runtime("shop"), list[Any]()
     real = FileConnection.empty_wal
     monkeypatch.setattr(FileConnection, "empty_wal", lambda one: (prepared.append(one), real(one)))
@@ -173,52 +155,52 @@ def test_an_idle_replica_empties_its_wal_before_it_closes_unless_its_file_was_re
     assert bool(own.file_states.incarnations()) != is_replaced
 
 
-def test_a_store_with_one_replica_stays_awake(upgraded: Nodes) -> None:
-    first = upgraded.databases[0]
+def test_a_store_with_one_replica_stays_awake(drowsy: Nodes) -> None:
+    first = drowsy.databases[0]
     first.create_store("shop", replicas=1)
-    upgraded.catch_up()
+    drowsy.catch_up()
     incarnation = node_of(first).catalog.records()["shop"].incarnation
-    host = upgraded.names.index(upgraded.replications[0].placement.hosts(incarnation)[0])
-    upgraded.databases[host].store("shop").append("s", NewEvent("E"))
-    allow_awake(upgraded, 0)
+    host = drowsy.names.index(drowsy.replications[0].placement.hosts(incarnation)[0])
+    drowsy.databases[host].store("shop").append("s", NewEvent("E"))
+    allow_awake(drowsy, 0)
     first.create_store("other").append("s", NewEvent("E"))
-    until(lambda: not record(upgraded, "other").periods)
-    assert record(upgraded, "shop").last is None
+    until(lambda: not record(drowsy, "other").periods)
+    assert record(drowsy, "shop").last is None
 
 
-def test_a_waiting_consumer_wakes_a_store_when_an_event_is_due(upgraded: Nodes) -> None:
-    fill(upgraded, 1)
-    store = upgraded.databases[1].store("shop")
+def test_a_waiting_consumer_wakes_a_store_when_an_event_is_due(drowsy: Nodes) -> None:
+    fill(drowsy, 1)
+    store = drowsy.databases[1].store("shop")
     store.save_subscription("mail", select.stream("s"))
     with store.consume("mail") as consumer:
         consumer.defer(consumer.get(60), until=timedelta(seconds=3))
         consumer.flush()
-        put_to_sleep(upgraded)
+        put_to_sleep(drowsy)
         assert consumer.get(60).last_reason == "deferred"
 
 
-def test_a_waiting_consumer_wakes_a_store_when_a_lease_expires(upgraded: Nodes) -> None:
-    fill(upgraded, 1)
-    first, second, _ = [database.store("shop") for database in upgraded.databases]
+def test_a_waiting_consumer_wakes_a_store_when_a_lease_expires(drowsy: Nodes) -> None:
+    fill(drowsy, 1)
+    first, second, _ = [database.store("shop") for database in drowsy.databases]
     first.save_subscription("mail", select.stream("s"), ack_timeout=3)
-    data(upgraded.databases[1])  # its copy has the subscription then
+    data(drowsy.databases[1])  # its copy has the subscription then
     with first.consume("mail") as stuck, second.consume("mail") as consumer:
         held = stuck.get(60)
-        put_to_sleep(upgraded)
+        put_to_sleep(drowsy)
         assert consumer.get(60).id == held.id
 
 
 @pytest.mark.parametrize("is_read", [True, False])
 def test_the_events_of_a_sleeping_store_expire(
-    upgraded: Nodes, is_read: bool, monkeypatch: pytest.MonkeyPatch
+    drowsy: Nodes, is_read: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    fill(upgraded, 1)
-    put_to_sleep(upgraded)
-    upgraded.databases[0].update_store("shop", max_age=0.001)
-    upgraded.close()
-    upgraded.open()
-    _, second, third = upgraded.databases
-    assert record(upgraded, "shop").last is not None
+    fill(drowsy, 1)
+    put_to_sleep(drowsy)
+    drowsy.databases[0].update_store("shop", max_age=0.001)
+    drowsy.close()
+    drowsy.open()
+    _, second, third = drowsy.databases
+    assert record(drowsy, "shop").last is not None
     if is_read:
         monkeypatch.setattr("pyesdb.engine.store.expiry.READ_WAIT_S", 60)
         assert list(second.store("shop").read("s")) == []
@@ -229,92 +211,90 @@ def test_the_events_of_a_sleeping_store_expire(
     assert list(third.store("shop").read("s", missing_ok=True, consistency="linearizable")) == []
 
 
-def test_a_follower_gets_new_events_after_its_store_has_slept(upgraded: Nodes) -> None:
-    fill(upgraded, 1)
-    with upgraded.databases[2].store("shop").follow() as follower:
+def test_a_follower_gets_new_events_after_its_store_has_slept(drowsy: Nodes) -> None:
+    fill(drowsy, 1)
+    with drowsy.databases[2].store("shop").follow() as follower:
         assert follower.get(60) is not None
         for number in range(3):
-            put_to_sleep(upgraded)
-            upgraded.databases[number % 2].store("shop").append("s", NewEvent("E", number))
+            put_to_sleep(drowsy)
+            drowsy.databases[number % 2].store("shop").append("s", NewEvent("E", number))
             assert follower.get(60).json() == number
 
 
-def test_a_store_in_the_trash_has_no_stream(upgraded: Nodes) -> None:
-    first, second, third = upgraded.databases
-    fill(upgraded, 1)
-    put_to_sleep(upgraded)
+def test_a_store_in_the_trash_has_no_stream(drowsy: Nodes) -> None:
+    first, second, third = drowsy.databases
+    fill(drowsy, 1)
+    put_to_sleep(drowsy)
     first.freeze_store("shop")
-    assert record(upgraded, "shop").last is None
+    assert record(drowsy, "shop").last is None
     with pytest.raises(pyesdb.StoreFrozen):
         third.store("shop").append("s", NewEvent("E"))
     first.thaw_store("shop")
     second.remove_store("shop")
-    until(lambda: not record(upgraded, "shop").periods)
+    until(lambda: not record(drowsy, "shop").periods)
     third.recover_store("shop", as_="again").append("s", NewEvent("E", 2))
     assert len(data(first, "again")) == 2
 
 
-def test_a_restored_store_sleeps_and_wakes(upgraded: Nodes, tmp_path: Any) -> None:
-    first, second, _ = upgraded.databases
-    fill(upgraded, 2)
-    put_to_sleep(upgraded)
+def test_a_restored_store_sleeps_and_wakes(drowsy: Nodes, tmp_path: Any) -> None:
+    first, second, _ = drowsy.databases
+    fill(drowsy, 2)
+    put_to_sleep(drowsy)
     first.backup_store("shop", tmp_path / "backup")
     first.restore_backup(tmp_path / "backup", as_="again").append("s", NewEvent("E"))
-    put_to_sleep(upgraded)
+    put_to_sleep(drowsy)
     second.store("again").append("s", NewEvent("E"))
     assert len(data(first, "again")) == 4
 
 
 def test_the_log_of_a_store_that_has_slept_and_woken_is_truncated(
-    upgraded: Nodes, monkeypatch: pytest.MonkeyPatch
+    drowsy: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    fill(upgraded, 3)
-    put_to_sleep(upgraded)
-    fill(upgraded, 3)
-    until(lambda: are_equal(upgraded, "shop"))
-    truncate(upgraded, monkeypatch)
-    (log,) = [
-        log for log in upgraded.replications[0].streams.list_sizes() if log.store_id == "shop"
-    ]
-    assert log.first == log.last > record(upgraded, "shop").current.after + 1
-    assert upgraded.replications[1].first_entry(log.incarnation) == log.first
+    fill(drowsy, 3)
+    put_to_sleep(drowsy)
+    fill(drowsy, 3)
+    until(lambda: are_equal(drowsy, "shop"))
+    truncate(drowsy, monkeypatch)
+    (log,) = [log for log in drowsy.replications[0].streams.list_sizes() if log.store_id == "shop"]
+    assert log.first == log.last > record(drowsy, "shop").current.after + 1
+    assert drowsy.replications[1].first_entry(log.incarnation) == log.first
 
 
-def test_a_lost_replica_is_fetched_and_a_divergent_one_is_not_used(upgraded: Nodes) -> None:
-    path = upgraded.base / "c" / "stores" / "shop" / "store.db"
-    fill(upgraded, 1)
-    put_to_sleep(upgraded)
-    upgraded.close()
-    old = shutil.copytree(path.parent, upgraded.base / "old")
-    upgraded.open()
-    fill(upgraded, 1)
-    put_to_sleep(upgraded)
-    last = record(upgraded, "shop").last
-    upgraded.close()
-    shutil.rmtree(upgraded.base / "b" / "stores" / "shop")
+def test_a_lost_replica_is_fetched_and_a_divergent_one_is_not_used(drowsy: Nodes) -> None:
+    path = drowsy.base / "c" / "stores" / "shop" / "store.db"
+    fill(drowsy, 1)
+    put_to_sleep(drowsy)
+    drowsy.close()
+    old = shutil.copytree(path.parent, drowsy.base / "old")
+    drowsy.open()
+    fill(drowsy, 1)
+    put_to_sleep(drowsy)
+    last = record(drowsy, "shop").last
+    drowsy.close()
+    shutil.rmtree(drowsy.base / "b" / "stores" / "shop")
     shutil.rmtree(path.parent)
     old.rename(path.parent)
     while last_entry(path, None) < last:
         commit_into(path, [with_digest(Barrier, uuid7_bytes())], None)
 
-    upgraded.open()
-    assert len(data(upgraded.databases[1])) == 2
+    drowsy.open()
+    assert len(data(drowsy.databases[1])) == 2
     with pytest.raises(pyesdb.StoreFailed, match="ended with a different entry"):
-        upgraded.databases[2].store("shop").append("s", NewEvent("E"))
-    (store,) = overview(upgraded).describe("shop").stores
+        drowsy.databases[2].store("shop").append("s", NewEvent("E"))
+    (store,) = overview(drowsy).describe("shop").stores
     assert [bool(copy.problem) for copy in store.copies] == [False, False, True]
 
 
 @pytest.mark.parametrize("fault", ["a page", "emptied", "deleted"])
 def test_the_daily_check_repairs_a_sleeping_replica(
-    upgraded: Nodes, fault: str, caplog: pytest.LogCaptureFixture
+    drowsy: Nodes, fault: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    path = upgraded.base / "c" / "stores" / "shop" / "store.db"
-    fill(upgraded, 30, 1000)
-    put_to_sleep(upgraded)
-    upgraded.close()
-    upgraded.open()
-    node: Any = node_of(upgraded.databases[2])
+    path = drowsy.base / "c" / "stores" / "shop" / "store.db"
+    fill(drowsy, 30, 1000)
+    put_to_sleep(drowsy)
+    drowsy.close()
+    drowsy.open()
+    node: Any = node_of(drowsy.databases[2])
     until(lambda: "shop" in node.reconciler._reconciled)
     assert node.running("shop") is None
     with path.open("r+b") as file:  # while it is open, no other file gets its inode
@@ -326,30 +306,30 @@ def test_the_daily_check_repairs_a_sleeping_replica(
             file.truncate()
         else:
             path.unlink()
-        ReplicaScrubber(node, upgraded.replications[2].placement).scrub()
+        ReplicaScrubber(node, drowsy.replications[2].placement).scrub()
         assert fault != "a page" or str(path) in caplog.text
         until(lambda: path.exists() and path.stat().st_ino != os.fstat(file.fileno()).st_ino)
-    until(lambda: are_equal(upgraded, "shop"))
-    assert record(upgraded, "shop").last is not None
+    until(lambda: are_equal(drowsy, "shop"))
+    assert record(drowsy, "shop").last is not None
 
 
 def test_a_start_and_a_status_open_only_the_sleeping_files_that_have_changed(
-    upgraded: Nodes, monkeypatch: pytest.MonkeyPatch, tmp_path: Any
+    drowsy: Nodes, monkeypatch: pytest.MonkeyPatch, tmp_path: Any
 ) -> None:
-    stores = upgraded.base / upgraded.names[0] / "stores"
+    stores = drowsy.base / drowsy.names[0] / "stores"
     for store_id in "outdated", "unchanged":
-        upgraded.databases[0].create_store(store_id)
-    upgraded.close()
+        drowsy.databases[0].create_store(store_id)
+    drowsy.close()
     shutil.copytree(stores / "outdated", tmp_path / "outdated")
-    upgraded.open()
+    drowsy.open()
     for store_id in "outdated", "unchanged":
-        upgraded.databases[0].store(store_id).append("s", NewEvent("E"))
-    put_to_sleep(upgraded)
-    node: Any = node_of(upgraded.databases[0])
+        drowsy.databases[0].store(store_id).append("s", NewEvent("E"))
+    put_to_sleep(drowsy)
+    node: Any = node_of(drowsy.databases[0])
     until(lambda: all(map(node.open_stores.close, node.open_stores.all())))
     for store_id in "outdated", "unchanged":
         replica_files.read_idle_state(node, node.catalog.get(store_id))
-    upgraded.close()
+    drowsy.close()
     shutil.rmtree(stores / "outdated")
     shutil.copytree(tmp_path / "outdated", stores / "outdated")
 
@@ -361,9 +341,9 @@ def test_a_start_and_a_status_open_only_the_sleeping_files_that_have_changed(
         return read(node, found, path, **options)
 
     monkeypatch.setattr(replica_files, "_read_file_state", noting)
-    upgraded.open()
-    node = node_of(upgraded.databases[0])
-    last = record(upgraded, "outdated").last
+    drowsy.open()
+    node = node_of(drowsy.databases[0])
+    last = record(drowsy, "outdated").last
 
     def is_renewed() -> bool:
         try:
@@ -373,15 +353,15 @@ def test_a_start_and_a_status_open_only_the_sleeping_files_that_have_changed(
 
     until(is_renewed)
     until(lambda: "unchanged" in node.reconciler._reconciled)
-    (store,) = overview(upgraded).describe("unchanged").stores
+    (store,) = overview(drowsy).describe("unchanged").stores
     assert [(copy.equal, copy.problem) for copy in store.copies] == [(True, "")] * 3
     assert stores / "outdated" in opened
     assert stores / "unchanged" not in opened
 
 
-def test_the_cached_state_of_a_new_replica_matches_its_file(upgraded: Nodes) -> None:
-    upgraded.databases[0].create_store("shop")
-    node: Any = node_of(upgraded.databases[1])
+def test_the_cached_state_of_a_new_replica_matches_its_file(drowsy: Nodes) -> None:
+    drowsy.databases[0].create_store("shop")
+    node: Any = node_of(drowsy.databases[1])
     until(lambda: "shop" in node.reconciler._reconciled)
     store, stamp = node.catalog.get("shop"), content_stamp(node.layout.file("shop"))
     cached = node.file_states.get(store.incarnation, stamp).of("shop", store.incarnation)
@@ -389,12 +369,12 @@ def test_the_cached_state_of_a_new_replica_matches_its_file(upgraded: Nodes) -> 
 
 
 def test_the_cached_state_of_a_store_that_goes_to_sleep_matches_its_file(
-    upgraded: Nodes, tmp_path: Any
+    drowsy: Nodes, tmp_path: Any
 ) -> None:
-    fill(upgraded, 2)
-    node: Any = node_of(upgraded.databases[1])
+    fill(drowsy, 2)
+    node: Any = node_of(drowsy.databases[1])
     runtime = node.runtime("shop")
-    put_to_sleep(upgraded)
+    put_to_sleep(drowsy)
     until(lambda: node.open_stores.close(runtime))
     own: Any = SimpleNamespace(file_states=FileStates(tmp_path))
     replica_files.cache_state(own, runtime)
@@ -410,12 +390,12 @@ def test_the_cached_state_of_a_store_that_goes_to_sleep_matches_its_file(
 
 @pytest.mark.parametrize("is_stored", [False, True])
 def test_waking_a_store_reuses_its_new_stream_after_catalog_errors(
-    upgraded: Nodes, monkeypatch: pytest.MonkeyPatch, is_stored: bool
+    drowsy: Nodes, monkeypatch: pytest.MonkeyPatch, is_stored: bool
 ) -> None:
     """With `is_stored`, the last request finds the record of an earlier one, which had failed."""
     monkeypatch.setattr("pyesdb.cluster.logs.new_streams._LEADER_S", 60.0)
-    shop = upgraded.databases[0].create_store("shop")
-    records, replication = periods(upgraded).records, upgraded.replications[0]
+    shop = drowsy.databases[0].create_store("shop")
+    records, replication = periods(drowsy).records, drowsy.replications[0]
     of_shop = shop.info().incarnation
     write, offered, discarded = records.write, list[Any](), list[Any]()
 
@@ -439,19 +419,19 @@ def test_waking_a_store_reuses_its_new_stream_after_catalog_errors(
     monkeypatch.setattr(replication, "discard_stream", discarded.append)
     shop.append("s", NewEvent("E", 1))
     assert answered.wait(60)
-    assert offered == [record(upgraded, "shop").current.stream] * 4
+    assert offered == [record(drowsy, "shop").current.stream] * 4
     assert discarded == []
 
 
 def test_a_stream_that_is_lost_after_an_error_of_the_catalog_is_not_recorded(
-    upgraded: Nodes, monkeypatch: pytest.MonkeyPatch
+    drowsy: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    shop = upgraded.databases[0].create_store("shop")
-    of_shop, records, lost = shop.info().incarnation, periods(upgraded).records, list[str]()
+    shop = drowsy.databases[0].create_store("shop")
+    of_shop, records, lost = shop.info().incarnation, periods(drowsy).records, list[str]()
     write = records.write
 
     def lose(on_done: Any) -> None:
-        upgraded.replications[0].streams.delete_stream(lost[0])
+        drowsy.replications[0].streams.delete_stream(lost[0])
         on_done(pyesdb.OutcomeUnknown("the catalog did not answer"))
 
     def failing(incarnation: int, wanted: Any, on_done: Any, *more: Any) -> None:
@@ -462,37 +442,37 @@ def test_a_stream_that_is_lost_after_an_error_of_the_catalog_is_not_recorded(
 
     monkeypatch.setattr(records, "write", failing)
     shop.append("s", NewEvent("E", 1))
-    assert record(upgraded, "shop").current.stream != lost[0]
+    assert record(drowsy, "shop").current.stream != lost[0]
 
 
 def test_a_sleeping_store_whose_replicas_are_all_lost_is_not_recreated_empty(
-    upgraded: Nodes,
+    drowsy: Nodes,
 ) -> None:
-    fill(upgraded, 1)
-    put_to_sleep(upgraded)
-    upgraded.close()
-    for name in upgraded.names:
-        shutil.rmtree(upgraded.base / name / "stores" / "shop")
-    upgraded.open()
-    for database in upgraded.databases:
+    fill(drowsy, 1)
+    put_to_sleep(drowsy)
+    drowsy.close()
+    for name in drowsy.names:
+        shutil.rmtree(drowsy.base / name / "stores" / "shop")
+    drowsy.open()
+    for database in drowsy.databases:
         with pytest.raises(pyesdb.Unavailable, match="No other node"):
             database.store("shop").append("s", NewEvent("E"))
-    assert not list(upgraded.base.glob("*/stores/shop"))
+    assert not list(drowsy.base.glob("*/stores/shop"))
 
 
 def test_an_unused_stream_is_deleted_once_it_is_too_old_to_be_recorded(
-    upgraded: Nodes, monkeypatch: pytest.MonkeyPatch
+    drowsy: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    logs = upgraded.replications[0]
-    fill(upgraded, 1)
-    node, recorded = node_of(upgraded.databases[0]), set(logs.streams.list_keys())
+    logs = drowsy.replications[0]
+    fill(drowsy, 1)
+    node, recorded = node_of(drowsy.databases[0]), set(logs.streams.list_keys())
     new, expired = (
         {choose_stream_key(now, 3, is_shared=shares).key for shares in (False, True)}
-        for now in (periods(upgraded).records.now() + 3_600_000_000, 0)
+        for now in (periods(drowsy).records.now() + 3_600_000_000, 0)
     )
     for key in new | expired:
         logs.streams.call_api(
-            "CREATE", f"{upgraded.prefix}-{key}", logs._new_streams.build_config(key, 3, 1)
+            "CREATE", f"{drowsy.prefix}-{key}", logs._new_streams.build_config(key, 3, 1)
         )
     unused_streams.delete_unused_streams(node, logs)
     assert set(logs.streams.list_keys()) == recorded | new
@@ -500,7 +480,7 @@ def test_an_unused_stream_is_deleted_once_it_is_too_old_to_be_recorded(
     monkeypatch.setattr(unused_streams, "parse_deadline", lambda _: 0)  # as in two hours
     unused_streams.delete_unused_streams(node, logs)
     assert set(logs.streams.list_keys()) == recorded
-    assert record(upgraded, "shop").current.stream in recorded
+    assert record(drowsy, "shop").current.stream in recorded
 
 
 @pytest.mark.parametrize("is_first_period", [True, False])
@@ -510,10 +490,9 @@ def test_the_upkeep_deletes_a_stream_that_a_purge_failed_to_delete(
     def fail(_: int) -> None:
         raise pyesdb.Unavailable("no leader")
 
-    if not is_first_period:
-        nodes.raise_machine()
+    if is_first_period:  # a copy begins with a stream that has no record
+        nodes.databases[0].copy_store("default", "shop")
     fill(nodes, 1)
-    nodes.raise_machine()
     incarnation = nodes.databases[0].store("shop").info().incarnation
     stream = record(nodes, "shop").current.stream or str(incarnation)
     for logs in nodes.replications:

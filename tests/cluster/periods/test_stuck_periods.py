@@ -197,7 +197,6 @@ def test_the_durable_replicas_include_an_open_file_without_its_key_but_no_missin
     keyed: Nodes,
 ) -> None:
     del keyed.keys["c"]["shop"]
-    keyed.raise_machine()
     store = keyed.databases[0].create_store("shop")
     store.append("s", NewEvent("E", 0))
     keyed.catch_up()
@@ -224,11 +223,10 @@ def test_a_removed_store_with_damaged_replicas_releases_its_stream(
     until(lambda: equals(saved_files(nodes.base), []))
 
 
-def test_before_the_upgrade_a_trashed_store_holding_a_stream_is_reported(
+def test_a_trashed_store_is_reported_while_it_holds_a_stream(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(stuck_periods, "GRACE_S", 0.0)
-    monkeypatch.setattr(nodes, "raise_machine", lambda real=nodes.raise_machine: real(4))
+    monkeypatch.setattr(stuck_periods, "GRACE_S", float("inf"))
     tenants = Tenants(nodes)
     ruin(tenants)
     nodes.databases[0].remove_store("shop")

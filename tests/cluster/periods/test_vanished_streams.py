@@ -105,7 +105,6 @@ class Shop:
     """An awake store with one event on all nodes."""
 
     def __init__(self, nodes: Nodes) -> None:
-        nodes.raise_machine()
         self.nodes: list[Any] = [node_of(one) for one in nodes.databases]
         for node in self.nodes:
             node.periods.awake_max = 200

@@ -12,7 +12,7 @@ from uuid import uuid4
 import pytest
 
 import pyesdb
-from pyesdb import AccessDenied, NewerFormat, NewEvent, RequestError, encryption
+from pyesdb import AccessDenied, NewEvent, RequestError, encryption
 from pyesdb.cluster.remedies import Remedy
 from pyesdb.cluster.upkeep.replica_scrubbing import ReplicaScrubber
 from pyesdb.embedded.database import node_of
@@ -37,7 +37,6 @@ pytestmark = [pytest.mark.encryption, pytest.mark.slow]
 
 
 def create(nodes: Nodes, *data: Any, raft_group: str = "own") -> None:
-    nodes.raise_machine()
     store = nodes.databases[0].create_store("shop", raft_group=raft_group)
     for value in data:
         store.append("s", NewEvent("E", value))
@@ -71,20 +70,6 @@ def test_no_file_on_any_node_contains_plain_text_of_an_encrypted_store(
     keyed.close()
     assert files_with(secret, all_folders(keyed)) == []
     assert any("jetstream" in path.parts for path in files_with(public, all_folders(keyed)))
-
-
-def test_encryption_waits_for_the_upgrade(keyed: Nodes) -> None:
-    keyed.raise_machine(4)
-    db, refusal = keyed.databases[0], r"would be encrypted.*`pyesdb cluster upgrade`"
-    db.create_store("plain").append("s", NewEvent("E"))
-    with pytest.raises(NewerFormat, match=refusal):
-        db.create_store("shop")
-    with pytest.raises(NewerFormat, match=refusal):
-        db.copy_store("plain", "shop")
-    assert "shop" not in db.list_stores()
-    keyed.raise_machine()
-    db.copy_store("plain", "shop")
-    assert encryption.is_encrypted(db, "shop")
 
 
 def test_the_status_reports_a_missing_key_of_a_store_in_the_trash(keyed: Nodes) -> None:
@@ -148,7 +133,6 @@ def test_a_node_without_the_key_halts_and_resumes(
 
 def test_a_node_with_the_wrong_key_creates_no_replica_file(keyed: Nodes) -> None:
     keyed.keys["c"]["shop"] = OTHER_KEY
-    keyed.raise_machine()
     keyed.databases[0].create_store("shop").append("s", NewEvent("E", 0))
     keyed.catch_up()
     assert "the wrong key" in copy_on(keyed, "c").problem

@@ -29,7 +29,6 @@ DATA = list(range(5))
 
 def lose_replica(nodes: Nodes, **settings: Any) -> Path:
     """Fill a store, close the nodes, and delete the replica of node c. Returns its folder."""
-    nodes.raise_machine()
     store = nodes.databases[0].create_store("shop", **settings)
     for value in DATA:
         store.append("s", NewEvent("E", value))
@@ -128,7 +127,6 @@ def test_missing_replicas_are_copied_together_and_failed_ones_alone(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch, *, has_room: bool
 ) -> None:
     names = ["one", "two", "three"]
-    nodes.raise_machine()
     for name in names:
         nodes.databases[0].create_store(name).append("s", NewEvent("E"))
     until(lambda: all(are_equal(nodes, name) for name in names))

@@ -111,7 +111,6 @@ def test_a_surplus_replica_is_kept_until_the_other_nodes_have_theirs(
         for number in range(20):
             store.append("s", NewEvent("E", number))
         local.backup_store("shop", tmp_path / "backup")
-    nodes.raise_machine()
     for number in range(5):  # one of them is made by a node that is not to have it
         with pyesdb.open(served.url(number)) as db:
             made = db.restore_backup(tmp_path / "backup", as_=f"again-{number}")
@@ -207,7 +206,6 @@ def test_the_only_replica_is_not_deleted(
     with pyesdb.open(tmp_path / "local") as local:
         local.create_store("shop").append("s", NewEvent("E", 0))
         local.backup_store("shop", tmp_path / "backup")
-    nodes.raise_machine()
     monkeypatch.setattr(replica_files, "_fetch_replica", late)
     catalog = node_of(nodes.databases[0]).catalog
     threads: list[threading.Thread] = []

@@ -152,7 +152,6 @@ def test_a_failure_says_if_the_old_store_stays_in_the_trash(
 
 @pytest.mark.encryption
 def test_an_encrypted_store_is_replaced(keyed: Nodes, tmp_path: Path) -> None:
-    keyed.raise_machine()
     prepare(keyed, tmp_path / "backup").restore_backup(tmp_path / "backup", replace=True)
     assert count_events(keyed) == 1
     until(lambda: equals(having(keyed, "shop"), set(keyed.names)))

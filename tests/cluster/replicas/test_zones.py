@@ -375,7 +375,6 @@ def test_shared_streams_follow_replica_counts_zones_and_a_drain(
             store = five.nodes.databases[FIVE.index(min(hosts(five.nodes, name)))].store(name)
             assert store.append("s", NewEvent("E", number), timeout=60).version == number
 
-    five.nodes.raise_machine()
     share(five.nodes)
     counts, backend = {"bank": 5, "shop": 3, "mill": 3}, five.nodes.databases[0]._backend
     for name, count in counts.items():

@@ -11,6 +11,7 @@ from pyesdb import NewEvent
 from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.cluster.upkeep import truncation
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.store.reading import answers
 from pyesdb.model.calls.administration import ListCopies
 from tests.support.cluster.nodes import NAMES, Nodes
 from tests.support.waiting import until
@@ -28,6 +29,14 @@ def copies(nodes: Nodes, store_id: str) -> list[Any]:
 def are_equal(nodes: Nodes, store_id: str) -> bool:
     found = copies(nodes, store_id)
     return len(found) == len(NAMES) and len(set(found)) == 1 and not nodes.renewals
+
+
+def versions(nodes: Nodes, store_id: str) -> set[int]:
+    """The machine versions of a store's replicas, once they have the same entries."""
+    until(lambda: are_equal(nodes, store_id))
+    opened = [node_of(database) for database in nodes.databases]
+    replicas = [node.system if store_id == "$system" else node.runtime(store_id) for node in opened]
+    return {replica.peek(answers.read_machine_version) for replica in replicas}
 
 
 def last_entry(nodes: Nodes, store_id: str) -> int:

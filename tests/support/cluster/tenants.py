@@ -31,7 +31,6 @@ class Tenants:
 
     def __init__(self, nodes: Nodes, store_ids: Sequence[str] = ("bank", "shop", "mill")) -> None:
         self.nodes, self.store_ids = nodes, store_ids
-        nodes.raise_machine()
         # otherwise this store may also move to a shared stream, after some seconds
         nodes.databases[0].update_store("default", raft_group="own")
         nodes.catch_up()

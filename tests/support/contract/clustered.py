@@ -102,7 +102,6 @@ def _nodes(path: Path, nodes: str = NAMES) -> Nodes:
     shutil.rmtree(path, ignore_errors=True)
     made = _known[path] = Nodes(path, nodes)
     made.open()
-    made.raise_machine()
     for name in names:
         made.databases[0].create_store(name, exist_ok=True)
     made.close()

@@ -16,7 +16,6 @@ from pyesdb.engine.node.cluster.replication import LogEnd, NewStream, OnCreated
 from pyesdb.engine.node.directory import is_database
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.store.offline.commit import incarnation_of, last_entry
-from pyesdb.model.commands import RaiseMachine, catalog_command
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.runtime.telemetry.clock import now_us
@@ -50,6 +49,9 @@ class Replicated:
         found = found or SharedLog(len(self.streams), now_us, self._rates, period.after)
         self.streams[period.stream] = found
         return StoreLog(found)
+
+    def first_machine_version(self) -> int:
+        return MACHINE_VERSION
 
     def follow_records(self, records: Any) -> None:
         self._records = records
@@ -185,13 +187,7 @@ def replicate(patch: pytest.MonkeyPatch) -> None:
                 if incarnation is not None:
                     logs.create(file.parent.name, incarnation, last_entry(file, None))
             logs.create("$system", 0)
-        made = Node(base, **options, replication=logs)
-        if logs is not None and made.machine() < MACHINE_VERSION:  # as a new cluster does
-            version = MACHINE_VERSION
-            made.system.submit(
-                catalog_command(RaiseMachine, (made.database, 0), version, version), 60
-            )
-        return made
+        return Node(base, **options, replication=logs)
 
     def without(base: Path, *, replication: None = None, **options: Any) -> Node:
         return node(base, **options)

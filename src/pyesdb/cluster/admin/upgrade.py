@@ -3,22 +3,19 @@
 The cluster's version is the catalog's version. Each store is upgraded with its next command,
 through its own log (`Applier.required_commands`), so its replicas switch rules at the same entry.
 
-Invariant: a node raises the catalog's version only at an operator's request, or to the version that
-all nodes supported when they formed a new cluster.
+Invariant: a running node raises the catalog's version only at an operator's request. For a starting
+node, see `engine.node.startup.cluster_version`.
 """
 
 from __future__ import annotations
 
 from pyesdb.api.sync.database import Database, backend_of
-from pyesdb.cluster.logs.catalog_log import MACHINE, find_catalog
-from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.members import Cluster
 from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.embedded.database import node_of
-from pyesdb.engine.node.node import Node
 from pyesdb.model.calls.administration import DescribeServer
 from pyesdb.model.commands import RaiseMachine, catalog_command
-from pyesdb.model.errors import ConflictError, PyesdbError, Unavailable
+from pyesdb.model.errors import ConflictError, Unavailable
 from pyesdb.model.results import ClusterUpgrade, ServerState
 from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
@@ -44,27 +41,10 @@ def upgrade(cluster: Cluster, peers: Peers, database: Database) -> ClusterUpgrad
             "it."
         )
     if newest > before:
-        _raise_version(node, newest)
+        command = catalog_command(RaiseMachine, (node.database, 0), newest, newest)
+        node.system.submit(command, _TIMEOUT_S)
+        logger.info("The cluster now uses machine version %d.", newest)
     return ClusterUpgrade(before, newest)
-
-
-def begin_at_first_version(node: Node, replication: Replication) -> None:
-    """Raise a new node's catalog to the machine version with which the cluster was formed."""
-    try:
-        version = int((find_catalog(replication) or {}).get(MACHINE, 0))
-        if version > node.machine():
-            _raise_version(node, version)
-    except PyesdbError as error:
-        logger.warning(
-            "The machine version was not raised; run `pyesdb cluster upgrade`: %s", error
-        )
-
-
-def _raise_version(node: Node, version: int) -> None:
-    node.system.submit(
-        catalog_command(RaiseMachine, (node.database, 0), version, version), _TIMEOUT_S
-    )
-    logger.info("The cluster now uses machine version %d.", version)
 
 
 def _ask_all(cluster: Cluster, peers: Peers, database: Database) -> dict[str, ServerState]:

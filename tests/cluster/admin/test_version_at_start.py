@@ -1,0 +1,176 @@
+"""The machine version of a new cluster, and the raise of a cluster below `MIN_VERSION`."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent
+from pyesdb.cluster.logs.replication import Replication
+from pyesdb.embedded.database import node_of
+from pyesdb.engine.machine.state import MACHINE_VERSION
+from pyesdb.engine.node.startup import cluster_version
+from pyesdb.engine.node.startup.cluster_version import MIN_VERSION
+from pyesdb.engine.sqlite import files, formats
+from pyesdb.engine.store.reader import open_file
+from pyesdb.engine.store.reading import answers
+from tests.support.cluster.copies import last_entry, versions
+from tests.support.cluster.later_node import know_later
+from tests.support.cluster.nodes import Nodes
+from tests.support.cluster.serving import Cluster, stop_together
+from tests.support.contract.erasing import found
+from tests.support.waiting import equals, until
+
+pytestmark = pytest.mark.slow
+OLD = files.MACHINE
+SECRET = "Ada-of-Elm-Street"
+STORES = "asleep", "frozen", "trashed"
+
+
+def test_a_new_cluster_has_the_newest_version_from_its_first_write(cluster: Cluster) -> None:
+    running = cluster.start(healthy=False)
+    for name in running:
+        with pyesdb.open(cluster.url(name), timeout=60) as db:
+            assert list(db.store("default").read_all(consistency="linearizable")) == []
+            creation = next(db.audit(store_id="default")).json()
+        # The catalog records the version that it has when it creates a store.
+        assert (creation["machine"], creation["streamless"]) == (MACHINE_VERSION, True)
+    stop_together(running.values())
+    paths = list(cluster.folder.glob("?/stores/*/store.db"))
+    assert len(paths) == 6
+    for path in paths:
+        with open_file(path) as reader:
+            assert answers.read_machine_version(reader) == MACHINE_VERSION
+
+
+def test_the_cluster_of_the_tests_has_the_newest_version(nodes: Nodes) -> None:
+    assert versions(nodes, "$system") == versions(nodes, "default") == {MACHINE_VERSION}
+
+
+@pytest.fixture
+def members(monkeypatch: pytest.MonkeyPatch) -> dict[str, int | None]:
+    """The versions that the other members report to a starting node."""
+    reports: dict[str, int | None] = {"b": MIN_VERSION, "c": MIN_VERSION}
+    monkeypatch.setattr(Replication, "fetch_machine_versions", lambda _: dict(reports))
+    return reports
+
+
+@pytest.fixture
+def old(program: Path, data_dir: Path, members: object) -> Iterator[Nodes]:
+    """A stopped cluster of the lowest version. Each store has a deleted stream with the secret."""
+    nodes = Nodes(data_dir, first_version=OLD)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(cluster_version, "MIN_VERSION", OLD)
+        nodes.open()
+    db = nodes.databases[0]
+    for store_id in STORES:
+        store = db.create_store(store_id)
+        store.append("kept", NewEvent("E", tags=["a"]))
+        store.append("customer", NewEvent("Moved", SECRET))
+        store.delete_stream("customer")
+        last_entry(nodes, store_id)
+    db.freeze_store("frozen")
+    db.remove_store("trashed")
+    nodes.catch_up()
+    assert versions(nodes, "$system") == {OLD}
+    nodes.close()
+    yield nodes
+    nodes.discard()
+
+
+def test_an_old_cluster_is_raised_only_when_all_members_support_the_version(
+    old: Nodes, members: dict[str, int | None], caplog: pytest.LogCaptureFixture
+) -> None:
+    members.update(b=None, c=MIN_VERSION - 1)
+    with ThreadPoolExecutor(1) as pool:
+        opening = pool.submit(old.open)
+        try:
+            until(lambda: "Restart all nodes together" in caplog.text)
+            assert "node b does not answer and node c supports only version 5" in caplog.text
+            members.update(b=MIN_VERSION)
+            until(lambda: "but node c supports only" in caplog.text)
+            assert not opening.done()
+            with open_file(old.base / "a" / "stores" / "$system" / "store.db") as reader:
+                assert answers.read_machine_version(reader) == OLD
+        finally:
+            members.update(b=MIN_VERSION, c=MIN_VERSION)
+        opening.result()
+    assert [node_of(db).machine() for db in old.databases] == [MIN_VERSION] * 3
+
+
+def test_a_later_release_raises_an_old_cluster_no_further(
+    old: Nodes, members: dict[str, int | None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    know_later(monkeypatch.setattr)
+    members.update(b=MIN_VERSION + 1, c=MIN_VERSION + 1)
+    old.open()
+    assert versions(old, "$system") == {MIN_VERSION}
+
+
+def test_an_empty_node_of_a_raised_cluster_waits_for_no_member(
+    old: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    old.open()
+    old.close()
+    shutil.rmtree(old.base / "c")
+    monkeypatch.setattr(Replication, "fetch_machine_versions", lambda _: pytest.fail("it asks"))
+    old.open()
+    assert versions(old, "$system") == {MIN_VERSION}
+
+
+def test_a_node_whose_log_did_not_answer_raises_the_version_with_its_first_entry(
+    old: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cluster_version, "_try_catch_up", lambda _: None)
+    old.open()
+    assert versions(old, "$system") == {OLD}
+    node_of(old.databases[0]).system.catch_up(60)
+    assert versions(old, "$system") == {MIN_VERSION}
+
+
+@pytest.mark.parametrize("store_id", STORES)
+def test_a_store_that_keeps_its_old_version_is_read_backed_up_and_erased(
+    old: Nodes, store_id: str, tmp_path: Path
+) -> None:
+    old.open()
+    db = old.databases[0]
+    periods: list[Any] = [node_of(database).periods for database in old.databases]
+    if store_id == "trashed":
+        db.recover_store(store_id)
+    for node_periods in periods:
+        node_periods.awake_max = 0
+    until(lambda: not any(node_periods.with_streams() for node_periods in periods))
+    for database in old.databases:
+        store = database.store(store_id)
+        events = store.read_all(select=pyesdb.select.tags("a"), consistency="linearizable")
+        assert [event.stream for event in events] == ["kept"]
+        assert store.stream_info("kept").revision == 0
+        assert store.verify().ok
+    db.backup_store(store_id, tmp_path / "backup")
+    with pyesdb.open(tmp_path / "local") as local:
+        local.restore_backup(tmp_path / "backup")
+        assert len(list(local.store(store_id).read("kept"))) == 1
+
+    if store_id == "frozen":
+        db.thaw_store(store_id)
+    folder = old.base / "a" / "stores" / store_id
+    assert found(folder, marker=SECRET)
+    assert db.store(store_id).scavenge(rewrite=True).events == 1
+    assert not found(folder, marker=SECRET)
+    assert versions(old, store_id) == {MIN_VERSION}
+    runtime = node_of(db).runtime(store_id)
+    assert runtime.peek(lambda reader: formats.format_of(reader.connection)) == formats.FORMAT
+
+
+def test_a_store_of_an_old_version_is_erased_from_the_trash(old: Nodes) -> None:
+    old.open()
+    pattern = "?/trash/*/store.db"
+    until(lambda: equals(len(list(old.base.glob(pattern))), 3))
+    old.databases[0].erase_from_trash("trashed")
+    until(lambda: equals(list(old.base.glob(pattern)), []))
