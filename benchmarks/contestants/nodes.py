@@ -14,9 +14,9 @@ from benchmarks.contestants.peers import jetstream
 from benchmarks.measuring.releases import CURRENT
 from pyesdb.cluster.dev import LocalCluster, LocalNode
 from pyesdb.cluster.members import Cluster
-from pyesdb.operations.cluster import describe
 
-_WAIT_MAX_S, _CALL_S, _REPORT_S = 3600, 600, 30
+_WAIT_MAX_S = 3600
+_CALL_S = 600
 
 
 class ReleaseCluster(LocalCluster):
@@ -74,35 +74,3 @@ def fetch_page(node: LocalNode, path: str) -> bytes | None:
 def count_replicas(node: LocalNode) -> int:
     """Count the folders of a node's stores. Unlike a request, this does not slow the node."""
     return sum(not name.startswith(".") for name in os.listdir(node.data / "stores"))
-
-
-def _find_problem(cluster: LocalCluster) -> str:
-    for node in cluster.nodes:  # first, because a status compares all replicas
-        if fetch_page(node, "/health/ready") is None:
-            return f"node {node.name} is not ready, and has {count_replicas(node):,} replicas"
-    try:
-        with pyesdb.open(cluster.url, timeout=120) as db:
-            state = describe(db)
-    except pyesdb.Unavailable as error:
-        return str(error)
-    replicas = [replica for store in state.stores for replica in store.copies]
-    parts = state, *state.nodes, *state.stores, *replicas
-    problems = [part.problem for part in parts if part.problem]
-    return f"{len(problems):,} problems, such as: {problems[0]}" if problems else ""
-
-
-def wait_until_well(cluster: LocalCluster) -> None:
-    """Wait until the status names no problem, so that any one node may stop."""
-    reported_at = time.monotonic()
-
-    def is_well() -> bool:
-        nonlocal reported_at
-        began = time.monotonic()
-        if problem := _find_problem(cluster):
-            if began > reported_at + _REPORT_S:
-                reported_at = began
-                report(f"Waiting: {problem}")
-            time.sleep(min(time.monotonic() - began, _REPORT_S))  # leaves time for the nodes' work
-        return not problem
-
-    wait_until(is_well, "all is well", every_s=1)

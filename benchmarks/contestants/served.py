@@ -34,8 +34,7 @@ def server_process(
     """
     data = str(folder / "data")
     command = [sys.executable, "-c", _SERVE, "serve", "--data", data, "--port", "0", "--json"]
-    if processes > 1:  # earlier releases lack the option
-        command += ["--processes", str(processes)]
+    command += ["--processes", str(processes)]
     child = subprocess.Popen(
         [*prefix, *command, *options],
         stdout=subprocess.PIPE,

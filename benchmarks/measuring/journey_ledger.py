@@ -21,15 +21,11 @@ FOLDER, POSTGRES = "JOURNEY_FOLDER", "JOURNEY_POSTGRES"
 """The variables with the folder of marks and SQLite files, and the address of PostgreSQL."""
 KEEP_S = "JOURNEY_KEEP_S"
 """The variable that says how long the worker keeps an idle read model open."""
-REMOVAL = "JOURNEY_REMOVAL"
-"""The variable with `Deployment.removal`."""
 CONSUMER, PROJECTION = "consumer.marks", "projection.marks"
 TABLE = "CREATE TABLE IF NOT EXISTS orders (id TEXT PRIMARY KEY, events INT)"
 COUNT = (
     "INSERT INTO orders VALUES (%s, 1) ON CONFLICT (id) DO UPDATE SET events = orders.events + 1"
 )
-ADD_TENANT = "ALTER TABLE orders ADD tenant TEXT; CREATE INDEX ON orders (tenant)"
-COUNT_WITH_TENANT = COUNT.replace("(%s, 1)", "(%s, 1, %s)")
 BACKLOG_MAX = 256
 """The callers pause while a handler has a backlog of this many events."""
 EVENTS_PER_ORDER = 5

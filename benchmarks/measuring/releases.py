@@ -9,7 +9,7 @@ from benchmarks.measuring.sides import Missing
 
 ROOT = Path(__file__).resolve().parents[2]
 CURRENT = ROOT / "src"
-LATEST = "de45b318"
+LATEST = "8a4370e95"
 """The commit of the latest release."""
 
 

@@ -6,7 +6,7 @@ phases: without a noisy tenant; with one that appends batches of 100 events from
 one that has 32 HTTP connections, half of which append such batches while half read 1,000 events.
 The quiet tenant, the noisy one and the others are three processes.
 
-The row `journey` and `python -m benchmarks.neighbours` run it.
+The row `journey` runs it.
 """
 
 import asyncio

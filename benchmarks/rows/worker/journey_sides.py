@@ -58,9 +58,6 @@ class Deployment:
     has_closed_stores: bool = False
     """If so, a command for each tenant would take minutes and warm nothing, so it is left out.
     It needs `has_postgres`."""
-    removal: str = ""
-    """With "owns" or "reset", each row names its tenant, and the projection can be rebuilt in that
-    way. It needs `has_postgres`."""
 
 
 @dataclass(frozen=True)
@@ -99,8 +96,6 @@ class Application:
         self.environment[ledger.POSTGRES] = server.connection_text()
         with postgres.driver().connect(server.connection_text()) as connection:
             connection.execute(ledger.TABLE)
-            if self.environment.get(ledger.REMOVAL):
-                connection.execute(ledger.ADD_TENANT)
 
     def _start(self, command: Sequence[str]) -> "subprocess.Popen[str]":
         pipe = subprocess.PIPE
@@ -121,13 +116,6 @@ class Application:
         self._workers = [self._start(command) for _ in range(count)]
         if self._workers:
             self.pids[WORKER] = lambda: [worker.pid for worker in self._workers]
-
-    def stop_workers(self) -> None:
-        """Stop the workers, as a deploy does."""
-        for worker in self._workers:
-            worker.terminate()
-            worker.wait()
-        self._workers = []
 
     def _read_answer(self) -> Any:
         assert self._callers is not None
@@ -272,7 +260,6 @@ def ours(folder: Path, deployment: Deployment) -> Generator[Application]:
         application.environment |= {
             "PYTHONPATH": str(deployment.source),
             "JOURNEY_WAIT_S": str(deployment.wait_s),
-            ledger.REMOVAL: deployment.removal,
         }
         if deployment.keeps_idle_files:
             application.environment[ledger.KEEP_S] = str(_KEEP_S)

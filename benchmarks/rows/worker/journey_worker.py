@@ -2,27 +2,22 @@
 
 import os
 import time
-from importlib import import_module
-from importlib.util import find_spec
 from typing import Any
 
 from benchmarks.measuring import journey_ledger as ledger
 from benchmarks.measuring.work import TYPES
 from pyesdb import DeliveredEvent, RecordedEvent, Store, select
 from pyesdb.projections import Projection
+from pyesdb.projections.many_stores import model_cache
 from pyesdb.worker import Worker
 
 _WAIT_S = float(os.environ["JOURNEY_WAIT_S"])
 _POSTGRES = os.environ.get(ledger.POSTGRES)
-_REMOVAL = os.environ.get(ledger.REMOVAL)
 _COUNT = ledger.COUNT if _POSTGRES else ledger.COUNT.replace("%s", "?")
 _consumed, _projected = ledger.open_marks(ledger.CONSUMER), ledger.open_marks(ledger.PROJECTION)
 
 if os.environ.get(ledger.KEEP_S):
-    # an earlier commit, which the journey may run against, has no folders in this package
-    _folder = "many_stores." if find_spec("pyesdb.projections.many_stores") else ""
-    _cache: Any = import_module(f"pyesdb.projections.{_folder}model_cache")
-    _cache.IDLE_S = float(os.environ[ledger.KEEP_S])
+    model_cache.IDLE_S = float(os.environ[ledger.KEEP_S])
 
 worker = Worker(prefix="tenant-")
 orders = Projection("orders")
@@ -46,22 +41,9 @@ def create_table(tx: Any) -> None:
 @orders.on(*TYPES)
 def count(tx: Any, event: RecordedEvent) -> None:
     """Count the events of each order."""
-    if _REMOVAL:
-        tx.execute(ledger.COUNT_WITH_TENANT, (event.stream, event.store))
-    else:
-        tx.execute(_COUNT, (event.stream,))
+    tx.execute(_COUNT, (event.stream,))
     os.write(_projected, ledger.mark(event.stream, event.version))
 
-
-def delete_orders(tx: Any, tenant: str) -> None:
-    """Delete a tenant's rows."""
-    tx.execute("DELETE FROM orders WHERE tenant = %s", (tenant,))
-
-
-if _REMOVAL == "owns":
-    orders.owns("orders", store="tenant")
-elif _REMOVAL == "reset":
-    orders.reset(delete_orders)
 
 if _POSTGRES:
     from psycopg_pool import ConnectionPool

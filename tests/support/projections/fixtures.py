@@ -29,6 +29,7 @@ class Server:
     def __init__(self, cluster: Any, folder: Path, stack: ExitStack) -> None:
         self._cluster, self._folder, self._stack = cluster, folder, stack
         self._numbers = count(1)
+        self.log = folder / "log"
 
     def url(self, schema: str) -> str:
         where = f"postgres?host={self._cluster.host}&port={self._cluster.port}"
