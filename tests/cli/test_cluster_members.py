@@ -340,14 +340,6 @@ def test_a_refused_token_ends_the_waiting(cluster: ScriptedCluster) -> None:
 
 
 @pytest.mark.parametrize("words", [("add", D), ("remove", "c")])
-def test_the_error_advises_an_upgrade_if_a_node_is_too_old(
-    cluster: ScriptedCluster, words: tuple[str, str]
-) -> None:
-    cluster.errors[URL] = pyesdb.NewerFormat("unknown call")
-    assert "pyesdb cluster upgrade" in run(*words, code=4).err
-
-
-@pytest.mark.parametrize("words", [("add", D), ("remove", "c")])
 def test_a_plain_database_is_refused(tmp_path: Path, words: tuple[str, str]) -> None:
     pyesdb.open(tmp_path).close()
     answer = run_here("cluster", *words, "--data", str(tmp_path))
@@ -379,7 +371,7 @@ def test_the_status_shows_a_change_of_members(cluster: ScriptedCluster) -> None:
 
 @pytest.mark.parametrize(
     ("hosts", "answering", "unverified"),
-    [("cde", "cde", ""), ("cde", "ce", "d"), ("d", "d", ""), ("", "abcd", "e")],
+    [("cde", "cde", ""), ("cde", "ce", "d"), ("d", "d", "")],
 )
 def test_verify_expects_only_the_hosts_of_the_selected_stores(
     cluster: ScriptedCluster,

@@ -258,13 +258,11 @@ def test_a_replica_that_lacks_an_entry_gives_no_summary(
         assert summarize(db, store.id) == {}
 
 
-@pytest.mark.parametrize("error", [pyesdb.NewerFormat, pyesdb.Unavailable])
-def test_a_node_that_is_too_old_for_summaries_is_still_asked_for_its_workers(
-    served: Served, error: type[Exception]
+def test_a_node_that_has_failed_to_send_summaries_is_not_asked_for_its_workers(
+    served: Served,
 ) -> None:
     admin = overview(served.nodes)
-    admin._peers = Mock(ask=Mock(side_effect=error("No summaries.")))
+    admin._peers = Mock(ask=Mock(side_effect=pyesdb.Unavailable("No summaries.")))
     assert admin.collect_summaries(["missing"]) == {}
     admin._peers = Mock()
-    is_asked = admin.collect_workers(ListNodeWorkers(None))["b"] is not None
-    assert is_asked == (error is pyesdb.NewerFormat)
+    assert admin.collect_workers(ListNodeWorkers(None))["b"] is None

@@ -12,7 +12,7 @@ import pytest
 from pyesdb import LeaderUnavailable, Unavailable
 from pyesdb.cluster.admin.short_logs import pick_newest_node
 from pyesdb.cluster.logs.confirmation import Extent, Verdict, clamp_to_period, find_missing, judge
-from pyesdb.cluster.logs.roll_call import UNKNOWN, Question, RollCall
+from pyesdb.cluster.logs.roll_call import Question, RollCall
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.periods import LogProgress
 
@@ -26,7 +26,6 @@ TIMES = {3: 30, 4: 40, 5: 35, 6: 60}
         ({"a": (3, 30), "b": (6, 60)}, Verdict.CONFIRMED),
         ({"a": (3, 30), "b": (5, 40)}, Verdict.CONFIRMED),
         ({"a": (3, 30), "b": (1, 10)}, Verdict.CONFIRMED),
-        ({"a": (3, 30), "b": UNKNOWN}, Verdict.CONFIRMED),
         ({"a": (6, 60), "b": (6, 60), "c": (7, 50)}, Verdict.CONFIRMED),
         ({"a": (6, 60)}, Verdict.TOO_FEW),
         ({"a": (6, 60), "no voter": (6, 60)}, Verdict.TOO_FEW),
@@ -77,23 +76,21 @@ def test_entries_of_later_periods_are_not_expected_in_a_stream(
     assert clamp_to_period(LogProgress(*progress), 10, end) == limited
 
 
-def test_a_node_of_an_earlier_release_is_reported_with_unknown_progress() -> None:
+def test_no_progress_is_assumed_for_a_running_node_that_answers_no_roll_call() -> None:
     async def request(*_: object) -> bytes:
         raise LeaderUnavailable("no responders")
 
     async def ask_all(*_: object) -> list[bytes]:
-        older = {"node": "b", "has_stores": True, "takes_over": False}
-        starting = older | {"node": "c", "reports_progress": True}
-        return [msgspec.json.encode(older), msgspec.json.encode(starting)]
+        return [msgspec.json.encode({"node": "b", "has_stores": True, "takes_over": False})]
 
     fake: Any = SimpleNamespace(request=request, ask_all=ask_all)
     roll_call = RollCall(fake, Placement("abcde", "a", 5), "test", fake)
-    assert asyncio.run(roll_call.ask(Question("stream", "shop", 7))) == {"b": UNKNOWN}
+    assert asyncio.run(roll_call.ask(Question("stream", "shop", 7))) == {}
 
 
 def test_the_newest_node_is_chosen_only_after_all_nodes_have_answered() -> None:
     answers = {"c": LogProgress(7, 70), "b": LogProgress(7, 70)}
     assert pick_newest_node("cba", answers | {"a": LogProgress(5, 50)}) == "b"
-    for third in {}, {"a": UNKNOWN}, {"a": LogProgress(5, 80)}, {"a": LogProgress(7, 60)}:
+    for third in {}, {"a": LogProgress(5, 80)}, {"a": LogProgress(7, 60)}:
         with pytest.raises(Unavailable):
             pick_newest_node("abc", answers | third)

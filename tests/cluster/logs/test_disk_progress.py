@@ -93,7 +93,3 @@ def test_a_roll_call_skips_all_stores_of_a_hanging_disk(files: Files) -> None:
     assert files.ask("roll", {100: "shop"}) == {100: None}
     files.now = STALLED_S
     assert files.ask("roll", {100: "shop", 101: "bank"}) == {}
-
-
-def test_a_request_of_an_earlier_release_gets_only_the_finished_results(files: Files) -> None:
-    assert files.ask("", {7: "blocked", 8: "shop"}) == {8: LogProgress(1)}

@@ -140,7 +140,7 @@ async def elect_while_only_files_have_entries(cluster: Cluster, ahead: Node) -> 
 
 
 @pytest.mark.parametrize("names", ["abc", "abcde"])
-@pytest.mark.parametrize("cause", ["slow file", "very slow file", "slow node", "0.2.0"])
+@pytest.mark.parametrize("cause", ["slow file", "very slow file", "slow node"])
 @simulated
 async def test_a_roll_call_waits_for_the_running_node_with_the_entry(
     cause: str, names: str
@@ -153,23 +153,10 @@ async def test_a_roll_call_waits_for_the_running_node_with_the_entry(
         cluster.delays = dict.fromkeys(node.subjects, 1.5)
     else:
         node.disk.delays["store-1"] = 60.0 if cause == "very slow file" else 1.0
-    if cause == "0.2.0":
-        cluster.of_old_nodes = node.subjects
     last = len(writer.file)
     writer.append()
     await cluster.until(lambda: cluster.is_unusable() or not writer.calls)
     assert len(writer.file) == last
-
-
-@simulated
-async def test_a_node_of_an_earlier_release_is_asked_until_it_has_read_all_files() -> None:
-    cluster = Cluster(0)
-    ahead, writer, _ = cluster.nodes
-    await elect_while_only_files_have_entries(cluster, ahead)
-    cluster.of_old_nodes, ahead.disk.delays["store-1"] = ahead.subjects, 1.0
-    writer.replicas[1].append()
-    await cluster.until(lambda: cluster.is_unusable() or not writer.replicas[1].calls)
-    assert writer.replicas[1].calls
 
 
 @seeded
@@ -239,10 +226,9 @@ async def test_answers_of_slow_nodes_need_not_arrive_in_the_same_round() -> None
     assert not writer.calls
 
 
-@pytest.mark.parametrize("is_old", [False, True])
 @pytest.mark.parametrize("cause", ["damaged", "starting"])
 @simulated
-async def test_no_store_waits_for_a_replica_that_cannot_be_read(cause: str, is_old: bool) -> None:
+async def test_no_store_waits_for_a_replica_that_cannot_be_read(cause: str) -> None:
     cluster = Cluster(0)
     cluster.loses_requests = False
     await cluster.write()
@@ -252,7 +238,6 @@ async def test_no_store_waits_for_a_replica_that_cannot_be_read(cause: str, is_o
     failed.unreadable.add(1)
     if cause == "starting":
         failed.logs._disk.read = None
-    cluster.of_old_nodes = failed.subjects if is_old else set()
     cluster.elect()
     writer.replicas[1].append()
     await asyncio.sleep(0.5)

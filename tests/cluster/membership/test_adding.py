@@ -49,11 +49,11 @@ def test_a_joining_node_waits_until_each_running_member_knows_it(make_world: Mak
     world.run_until(lambda: equals(world.names("active"), "abcd"))
 
 
-@pytest.mark.parametrize("machine", [4, 5])
+@pytest.mark.parametrize("has_list", [False, True])
 def test_a_running_node_that_is_not_a_member_blocks_erasures(
-    make_world: MakeWorld, machine: int
+    make_world: MakeWorld, has_list: bool
 ) -> None:
-    world = make_world(machine=machine)
+    world = make_world(has_list=has_list)
     world.start("d", "abcd")
     world.tick(10)
     assert world["d"].is_open
@@ -110,8 +110,8 @@ def test_the_status_warns_while_an_old_server_endangers_the_majority(
     assert Remedy.REMOVE_STOPPED in world["a"].describe().problem  # 5 of 8
 
 
-def test_before_the_upgrade_a_new_node_waits_until_all_nodes_list_it(make_world: MakeWorld) -> None:
-    world = make_world(machine=4)
+def test_without_a_list_a_new_node_waits_until_all_nodes_list_it(make_world: MakeWorld) -> None:
+    world = make_world(has_list=False)
     for name in "deab":
         world.start(name, "abcde")
         world.tick(4)
@@ -128,14 +128,14 @@ def test_before_the_upgrade_a_new_node_waits_until_all_nodes_list_it(make_world:
 
 
 def test_a_new_node_with_a_wrong_list_removes_no_member(make_world: MakeWorld) -> None:
-    world = make_world(machine=4, old="b")
+    world = make_world(has_list=False)
     world.start("d", "acd")
     world.tick(3)
     assert world["a"].placement.active_nodes == [*"abc"]
 
 
-def test_before_the_upgrade_new_nodes_do_not_admit_each_other(make_world: MakeWorld) -> None:
-    world = make_world(machine=4)
+def test_without_a_list_new_nodes_do_not_admit_each_other(make_world: MakeWorld) -> None:
+    world = make_world(has_list=False)
     world.cut_off = set("de")
     for name in "de":
         world.start(name, "abcde")
@@ -143,39 +143,11 @@ def test_before_the_upgrade_new_nodes_do_not_admit_each_other(make_world: MakeWo
     assert is_guest(world, "d")
 
 
-def test_nodes_of_an_earlier_release_do_not_block_the_admission_of_a_node(
-    make_world: MakeWorld,
-) -> None:
-    world = make_world(machine=4, old="ab")
-    world.lose_disk("c")
-    world.start("c")
-    world.run_until(lambda: not is_guest(world, "c"))
-
-
-def test_a_new_node_is_admitted_once_all_nodes_of_an_earlier_release_list_it(
-    make_world: MakeWorld,
-) -> None:
-    world = make_world(machine=4, old="ab")
-    world.cut_off = set("ab")
-    world.start("d", "abcd")
-    world.tick(5)
-    world.cut_off = set()
-    world.tick(5)
-    assert is_guest(world, "d")
-    for name in "abc":
-        world.start(name, "abcd", is_old=True)
-    world.run_until(lambda: not is_guest(world, "d"))
-
-
-def test_the_first_list_is_recorded_after_the_upgrade_when_all_nodes_agree(
-    make_world: MakeWorld,
-) -> None:
-    world = make_world("abcde", machine=4)
-    with pytest.raises(ConflictError, match="Run `pyesdb cluster upgrade` first"):
-        world.add("f")
+def test_the_first_list_is_recorded_when_all_nodes_agree(make_world: MakeWorld) -> None:
+    world = make_world("abcde", has_list=False)
     world.stop("e")
     world.tick(7)
-    world.upgrade()
+    world.has_list = True
     with pytest.raises(Unavailable, match="some nodes are not running"):
         world.add("f")
     world.start("e", "abcdef")

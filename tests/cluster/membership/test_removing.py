@@ -251,11 +251,11 @@ def test_a_removed_node_does_not_replace_the_server_of_a_new_node_with_its_name(
     assert {server, removed.server} <= set(world.servers.group)
 
 
-def test_a_node_that_was_removed_before_the_upgrade_is_refused(make_world: MakeWorld) -> None:
-    world = make_world("abcde", machine=4)
+def test_a_removed_directory_that_never_saw_a_list_is_refused(make_world: MakeWorld) -> None:
+    world = make_world("abcde", has_list=False)
     world.tick(2)
     snapshots = {name: (home.path / MEMBERS_FILE).read_text() for name, home in world.homes.items()}
-    world.upgrade()
+    world.has_list = True
     world.settle()
     world.stop(name := spare(world)[0])
     (world.homes[name].path / MEMBERS_FILE).write_text(snapshots[name])

@@ -14,19 +14,19 @@ from tests.support.options import chosen
 pytestmark = pytest.mark.slow
 
 SEED = int(chosen.seed or 0)
-CLUSTERS = [("abc", 5, ""), ("abcde", 5, ""), ("a", 5, ""), ("abc", 4, ""), ("abc", 4, "ab")]
-"""The nodes, the machine version, and the nodes of an earlier release."""
+CLUSTERS = [("abc", True), ("abcde", True), ("a", True), ("abc", False)]
+"""The nodes, and whether the catalog has a list of members at the start."""
 
 
 def run(folder: Path, patch: pytest.MonkeyPatch, seeds: range) -> None:
     for seed in seeds:
-        names, machine, old = CLUSTERS[seed % len(CLUSTERS)]
+        names, has_list = CLUSTERS[seed % len(CLUSTERS)]
         (place := folder / str(seed)).mkdir()
-        with closing(World(place, patch, names, seed=seed, machine=machine, old=old)) as world:
+        with closing(World(place, patch, names, seed=seed, has_list=has_list)) as world:
             operator = Operator(world)
             try:
                 if world.members is None:
-                    operator.change_before_upgrade()
+                    operator.change_before_first_list()
                 operator.act(50)
                 operator.finish()
             except BaseException as error:

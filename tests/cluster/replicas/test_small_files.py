@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
-from pyesdb import NewerFormat, RequestError
+from pyesdb import DiskFull, RequestError
 from pyesdb.cluster.members import Member
 from pyesdb.engine.node.cluster.file_states import FILE
 from pyesdb.engine.node.replicas import files as replica_files
@@ -124,11 +124,13 @@ def test_doubtful_files_are_verified_or_built_one_by_one(
     check_usable(tenants)
 
 
-def test_nodes_of_an_earlier_release_send_no_batches(
+def test_replicas_are_built_one_by_one_if_no_node_sends_a_batch(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     tenants = Tenants(nodes, ["one", "two", "three", "four"])
-    monkeypatch.setattr(small_files, "read_replicas", refuse := Mock(side_effect=NewerFormat()))
+    monkeypatch.setattr(
+        small_files, "read_replicas", refuse := Mock(side_effect=DiskFull("The disk is full."))
+    )
     assert rebuild(tenants, monkeypatch, {}) == (set(tenants.store_ids), 0)
     assert refuse.call_count == 2
     check_usable(tenants)

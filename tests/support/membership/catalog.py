@@ -30,7 +30,6 @@ RECORDS = {f"shop-{number}": StoreRecord(f"shop-{number}", number) for number in
 class CatalogState(NamedTuple):
     """The catalog after one entry of its log."""
 
-    machine: int
     members: n.MembersRecord
     nodes: dict[str, n.NodeRecord]
 

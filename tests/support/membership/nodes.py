@@ -27,6 +27,7 @@ from pyesdb.cluster.nats.group import NodeKnowledge, ServerGroup
 from pyesdb.cluster.nats.replies import StreamInfo, to_reply
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep.moving_logs import LogMover
+from pyesdb.engine.machine.state import MACHINE_VERSION
 from pyesdb.engine.node import directory
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import InvalidConfig, PyesdbError, Unavailable
@@ -147,11 +148,11 @@ class LogServer:
 
 
 class Process:
-    """A running node. One of an earlier release only follows its `--nodes`."""
+    """A running node."""
 
-    def __init__(self, world: World, home: Directory, option: str, *, is_old: bool) -> None:
+    def __init__(self, world: World, home: Directory, option: str) -> None:
         """Raises InvalidConfig if the node refuses to start."""
-        self.world, self.directory, self.name, self.is_old = world, home, home.node, is_old
+        self.world, self.directory, self.name = world, home, home.node
         self.cluster = cluster_of("shop", self.name, map(address_of, option), SECRET)
         self.placement = Placement(option, self.name, self.cluster.replicas)
         self.server, self.connection = LogServer(self), Connection(self)
@@ -161,13 +162,11 @@ class Process:
         self.add_members: Callable[[ClusterState], ClusterState] = lambda state: state
         self._stack = ExitStack()
         this: Any = self
-        if not is_old:
-            self.membership = Membership(self.cluster, home.path, self.placement, this, this.server)
-            self.membership.prepare_start()
+        self.membership = Membership(self.cluster, home.path, self.placement, this, this.server)
+        self.membership.prepare_start()
         self._follow_generation()
         self.server.start()
-        if not is_old:
-            self._stack.enter_context(self.membership.running(this.connection))
+        self._stack.enter_context(self.membership.running(this.connection))
         if home.catalog is not None:
             self._open()
 
@@ -197,13 +196,12 @@ class Process:
         self._replication: Any = SimpleNamespace(placement=self.placement, streams=self)
         self.mover = LogMover(this.server, self._replication, this)
         self.server.knowledge.has_all_leaders = self.mover.has_all_leaders
-        if not self.is_old:
-            self.membership.follow_catalog(this)
-            self.growth = Growth(self.membership, this.server, this, this, this)
-            self.admin = MemberAdmin(
-                self.membership, this.server, self.placement, this, this, self.growth
-            )
-            self.admin.try_record_first_list()
+        self.membership.follow_catalog(this)
+        self.growth = Growth(self.membership, this.server, this, this, this)
+        self.admin = MemberAdmin(
+            self.membership, this.server, self.placement, this, this, self.growth
+        )
+        self.admin.try_record_first_list()
         self.is_open = True
 
     # -- the steps of its threads
@@ -215,7 +213,7 @@ class Process:
         if not self.is_open:
             return [*steps, self._try_open]
         steps += [self._follow_catalog, self.mover.move, self._reconcile]
-        return steps if self.is_old or self.is_busy else [*steps, self.admin.advance]
+        return steps if self.is_busy else [*steps, self.admin.advance]
 
     def _try_open(self) -> None:
         servers, own = self.world.servers, self.server.own
@@ -234,8 +232,7 @@ class Process:
 
     def _follow_generation(self) -> None:
         """Do what `GenerationWatch` does."""
-        if not self.is_old:
-            self.membership.ask_members()
+        self.membership.ask_members()
         others = [self.world.answering(self, member.name) for member in self.cluster.others]
         newest = max([other.server.own.generation for other in others if other], default=0)
         self.server.begin_generation(newest)
@@ -278,7 +275,7 @@ class Process:
         self.world.servers.replace_replica(int(name.rpartition("-")[2]), body["peer"])
 
     def machine(self) -> int:
-        return self.catalog.state.machine
+        return MACHINE_VERSION
 
     def config_of(self, record: Any) -> Any:
         return SimpleNamespace(replicas=min(STORES[record.incarnation], self.cluster.replicas))
@@ -295,7 +292,7 @@ class Process:
 
     def ask(self, member: Member, request: Any, _timeout_s: float = 0.0) -> Any:
         other = self.world.answering(self, member.name)
-        if other is None or other.is_old:
+        if other is None:
             raise Unavailable(f"Node {member.name} does not answer.")
         (handler,) = [one for one in other.admin.handlers() if one.kind is type(request)]
         return handler.run(None, request)
@@ -366,8 +363,7 @@ class Process:
                 if (node := self.world.answering(self, member.name)) is None:
                     return False
                 node.catalog.catch_up()
-                if not node.is_old:
-                    node.membership.check_agreement()
+                node.membership.check_agreement()
         except PyesdbError:
             return False
         return set(members).issuperset(self.cluster.members)

@@ -32,7 +32,7 @@ class Operator:
 
     def _any_node(self) -> Process | None:
         nodes = [node for node in self.world.processes.values() if node.is_open]
-        nodes = [node for node in nodes if not node.is_busy and not node.is_old]
+        nodes = [node for node in nodes if not node.is_busy]
         return self.random.choice(nodes) if nodes else None
 
     def _start(self, name: str, option: object = "") -> None:
@@ -223,23 +223,21 @@ class Operator:
                     world.remove(name, world.names("active")[0])
         return world.is_settled()
 
-    def change_before_upgrade(self) -> None:
-        """Follow the procedure with a new `--nodes`: start new nodes, then restart the others."""
+    def change_before_first_list(self) -> None:
+        """Start new nodes with a longer `--nodes`, and then restart the others with it."""
         world, before = self.world, "".join(sorted(self.world.processes))
         after = MACHINES[: len(before) + 2]
-        old = {name for name, node in world.processes.items() if node.is_old}
         faults = [self.partition, self.lag, self.heal, self.erase, self.stop_node]
         for name in [*after[len(before) :], *self.random.sample(before, len(before))]:
             self._start(name, after)
-            old.discard(name)
             for _ in range(3):
                 self.random.choice(faults)()
                 world.tick(self.random.choice([0, 1, 5]))
                 self.wake_store()
                 self.erase()
                 for stopped in sorted(world.homes.keys() - world.processes.keys()):
-                    world.start(stopped, is_old=stopped in old)
+                    world.start(stopped)
         self.heal()
         world.settle()
-        world.upgrade()
+        world.has_list = True
         world.settle()

@@ -24,18 +24,16 @@ import pytest
 
 from pyesdb.cluster import peers
 from pyesdb.cluster.admin import growth, member_changes
-from pyesdb.cluster.logs.presence import Presence
 from pyesdb.cluster.membership import saved, watch
 from pyesdb.cluster.nats import group
 from pyesdb.cluster.upkeep import moving_logs
 from pyesdb.engine.node.catalog import catalog
 from pyesdb.engine.node.catalog.nodes import MembersRecord
 from pyesdb.engine.node.lifecycle import nodes as recording
-from pyesdb.model.errors import InvalidConfig, PyesdbError
-from pyesdb.model.members import MEMBERS_SINCE, MemberList
+from pyesdb.model.errors import InvalidConfig, PyesdbError, Unavailable
+from pyesdb.model.members import MemberList
 from tests.support.membership.catalog import STORES, CatalogReplica, CatalogState
 from tests.support.membership.nodes import (
-    Connection,
     Directory,
     Process,
     address_of,
@@ -48,7 +46,7 @@ TICKS_MAX = 120
 
 
 class World:
-    """A cluster of the nodes in `names`, one letter each. `old` nodes run an earlier release."""
+    """A cluster of the nodes in `names`, one letter each."""
 
     def __init__(
         self,
@@ -57,10 +55,11 @@ class World:
         names: str = "abc",
         *,
         seed: int = 0,
-        machine: int = MEMBERS_SINCE,
-        old: str = "",
+        has_list: bool = True,
     ) -> None:
         self._folder, self.random = folder, Random(seed)
+        self.has_list = has_list
+        """While this is False, the catalog fails to record its first list of members."""
         self.cut_off: set[str] = set()
         """These nodes reach only each other."""
         self.lagging: set[str] = set()
@@ -69,7 +68,7 @@ class World:
         """The share of announcements that are lost; as many are delayed."""
         self.servers = Servers(self.random, self.can_reach)
         self.servers.on_remove = self._check_server_removal
-        self.catalog = [CatalogState(machine, MembersRecord(), {})]
+        self.catalog = [CatalogState(MembersRecord(), {})]
         self.entries = dict.fromkeys((0, *STORES), 0)
         self.settings = dict.fromkeys(names, names)
         """The `--nodes` in each machine's settings file."""
@@ -87,18 +86,12 @@ class World:
         """The directories that existed when their name left the list."""
         self._install(patch)
         for name in names:
-            self.start(name, is_old=name in old)
+            self.start(name)
             self.homes[name].was_member = True
         self.run_until(self.is_settled)
 
     def _install(self, patch: pytest.MonkeyPatch) -> None:
         """Replace threads, clocks, sockets and syncs."""
-
-        async def ask_presence(connection: Connection, *_: object) -> list[Presence]:
-            return [
-                Presence(other.name, False, False, announces_members=not other.is_old)
-                for other in self._connected(connection.process)
-            ]
 
         def terminate(_pid: int) -> None:
             assert self._stepping is not None
@@ -110,7 +103,6 @@ class World:
         replacements: list[tuple[Any, str, Any]] = [
             (watch, "asyncio", SimpleNamespace(sleep=next_tick)),
             (watch, "run_periodic", lambda *_, **__: nullcontext()),
-            (watch, "ask_presence", ask_presence),
             (watch, "terminate", terminate),
             (watch, "stop_orphaned_server", lambda _: None),
             (saved, "write_private", Path.write_text),
@@ -144,13 +136,13 @@ class World:
         self.homes[name].replicas.clear()
         self.empty_directory(name)
 
-    def start(self, name: str, option: Iterable[str] = "", *, is_old: bool = False) -> bool:
+    def start(self, name: str, option: Iterable[str] = "") -> bool:
         """Start or restart a node, with a new `--nodes` if one is given. False if it refuses."""
         self.stop(name)
         self.settings[name] = "".join(sorted(option or self.settings[name]))
         home = self.homes.get(name) or self.empty_directory(name)
         try:
-            self.processes[name] = Process(self, home, self.settings[name], is_old=is_old)
+            self.processes[name] = Process(self, home, self.settings[name])
         except InvalidConfig:
             self._check_refusal(home)
         return name in self.processes
@@ -179,7 +171,7 @@ class World:
 
     def broadcast(self, sender: Process, body: bytes) -> None:
         for other in self._connected(sender):
-            if not other.is_old and self.random.random() >= self.loss:
+            if self.random.random() >= self.loss:
                 self._in_flight.append((sender, other, body))
 
     def _deliver(self) -> None:
@@ -255,9 +247,6 @@ class World:
         self.may_remove.update(names)
         self[via].admin.remove(tuple(names))
 
-    def upgrade(self) -> None:
-        self.catalog.append(self.catalog[-1]._replace(machine=MEMBERS_SINCE))
-
     # -- the truth
 
     @property
@@ -270,8 +259,7 @@ class World:
     def is_settled(self) -> bool:
         """Whether exactly the members run, agree, and have their stores and servers."""
         running = "".join(sorted(self.processes))
-        is_recorded = self.catalog[-1].machine >= MEMBERS_SINCE
-        if is_recorded and not (running == self.names() == self.names("active")):
+        if self.has_list and not (running == self.names() == self.names("active")):
             return False
         servers = sorted([server.node for server in self.servers.group if server.is_running])
         if not ("".join(servers) == running and len(self.servers.group) == len(running)):
@@ -301,6 +289,8 @@ class World:
 
     def commit(self, state: CatalogState) -> None:
         before, after = self.members, state.members.members
+        if after is not None and not self.has_list:
+            raise Unavailable("The list is not recorded.")
         self.catalog.append(state)
         if before is None or after is None or after == before:
             return
@@ -337,7 +327,7 @@ class World:
         if self.members is not None:
             return name in self.members.names("active", "leaving")
         others = [node for node in self.processes.values() if node.directory.was_member]
-        listing = [node for node in others if node.is_old or name in self.settings[node.name]]
+        listing = [node for node in others if name in self.settings[node.name]]
         return bool(listing)
 
     def _check_holdings(self) -> None:
@@ -352,7 +342,7 @@ class World:
                 assert home.server not in with_logs or home in self._cancelled, (
                     f"the guest {name} has logs"
                 )
-            if home.removed_at and not node.is_old and not node.is_terminated:
+            if home.removed_at and not node.is_terminated:
                 known = node.membership.saved.members
                 if known is not None and known.number >= home.removed_at:
                     assert name not in node.placement.active_nodes, "a removed directory is active"

@@ -8,8 +8,6 @@ from random import Random
 from types import SimpleNamespace
 from typing import Any
 
-import msgspec
-
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.nats.connection import StreamMessage
 from pyesdb.cluster.placement import Placement
@@ -62,8 +60,6 @@ class Connection(short_logs.Connection):
             raise Unavailable("no answer")
         if ".periods." in subject:
             await asyncio.sleep(self._cluster.delays.get(subject, 0.0))
-            if subject in self._cluster.of_old_nodes:
-                body = msgspec.json.encode(msgspec.json.decode(body) | {"roll": ""})
         if ".log." in subject and self._cluster.stream is None:
             raise LeaderUnavailable("no responders")
         if ".log." in subject and self._cluster.refusal:
@@ -160,8 +156,6 @@ class Cluster:
         """The subjects whose requests time out, instead of failing at once."""
         self.delays: dict[str, float] = {}
         """How long the questions of roll calls travel, by subject."""
-        self.of_old_nodes: set[str] = set()
-        """The subjects on which questions arrive without the field that 0.2.0 lacks."""
         self.on_follower: dict[int, StreamMessage] = {}
         self.questions = self.leader_reads = self.skew_us = 0
         self.named = {KEY}

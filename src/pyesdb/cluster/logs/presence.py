@@ -28,11 +28,11 @@ class Presence(msgspec.Struct):
     takes_over: bool
     """True if a new cluster should start with this node's stores, even if they have been lost."""
     machine: int = files.MACHINE
-    """The highest machine version that the node supports. Older releases omit it."""
-    reports_progress: bool = False
-    """Whether the node answers a `roll_call`. Older releases omit it."""
-    announces_members: bool = False
-    """Whether the node announces its list of members. Older releases omit it."""
+    """The highest machine version that the node supports."""
+    reports_progress: bool = True
+    """Sent only for nodes of 0.6.0. Without it, they assume that this node confirms every log."""
+    announces_members: bool = True
+    """Sent only for nodes of 0.6.0. Without it, they assume that this node lists them."""
 
 
 def serve_presence(
@@ -50,14 +50,7 @@ def serve_presence(
     async def answer(message: Msg) -> None:
         if not is_decided():
             return
-        presence = Presence(
-            cluster.node,
-            is_database(base),
-            cluster.take_over,
-            MACHINE_VERSION,
-            reports_progress=True,
-            announces_members=True,
-        )
+        presence = Presence(cluster.node, is_database(base), cluster.take_over, MACHINE_VERSION)
         await message.respond(msgspec.json.encode(presence))
 
     connection.call(connection.subscribe(_SUBJECT, answer), API_S)

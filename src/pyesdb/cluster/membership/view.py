@@ -1,8 +1,7 @@
 """One node's view of the cluster's members. This module does no I/O.
 
-From machine version 5, the list in effect is the newest list that the catalog has recorded. In
-earlier versions, it is the node's `--nodes`. Nodes announce their lists to each other, and a node
-of an earlier release, which announces nothing, counts as agreeing.
+The list in effect is the newest list that the catalog has recorded. Until the catalog has one, it
+is the node's `--nodes`. Nodes announce their lists to each other.
 
 A *guest* is a running node that the others do not count as a member: it is joining or unknown.
 
@@ -82,8 +81,6 @@ class MemberView:
         """The last announcement of each running node, and the beat at which it arrived."""
         self._admitted: set[str] = set()
         """The nodes that have announced that they are not guests."""
-        self._older_nodes: set[str] = set()
-        """The nodes of earlier releases."""
         self.seen: set[str] = set()
         """The nodes that have announced anything since this node started."""
         self._beat = 0
@@ -149,12 +146,6 @@ class MemberView:
             self._try_admit()
         return is_new
 
-    def on_older_release(self, name: str) -> None:
-        """Record that a node runs a release that announces nothing."""
-        self._older_nodes.add(name)
-        self.saved = replace(self.saved, omitted_by=self.saved.omitted_by - {name})
-        self._try_admit()
-
     def beat(self) -> None:
         """Expire old announcements. Time is counted in beats, so a pause expires none."""
         self._beat += 1
@@ -166,7 +157,7 @@ class MemberView:
 
     def _try_admit(self) -> None:
         listed = _to_names(self.saved.option)
-        agreeing = listed & {self.node, *self._announcements, *self._older_nodes}
+        agreeing = listed & {self.node, *self._announcements}
         if 2 * len(agreeing) > len(listed) and listed.isdisjoint(self.saved.omitted_by):
             self.saved = replace(self.saved, is_admitted=True)
 

@@ -18,7 +18,6 @@ from pathlib import Path
 import msgspec
 from nats.aio.msg import Msg
 
-from pyesdb.cluster.logs.presence import ask_presence
 from pyesdb.cluster.members import Cluster, Member
 from pyesdb.cluster.membership import changes
 from pyesdb.cluster.membership.saved import SavedMembers, read_saved, write_saved
@@ -202,8 +201,6 @@ class Membership:
         async def beat() -> None:
             while True:
                 await announce()
-                if not (self.saved.members or self.saved.is_admitted):
-                    await self._find_older_releases(connection)
                 await asyncio.sleep(BEAT_S)
                 with self.lock_view() as view:
                     view.beat()
@@ -217,13 +214,6 @@ class Membership:
         finally:
             if self._is_stopping:
                 self._check_may_run()
-
-    async def _find_older_releases(self, connection: NatsConnection) -> None:
-        with suppress(Unavailable, msgspec.DecodeError):
-            for presence in await ask_presence(connection, len(self._cluster.members), EVERY_S):
-                if not presence.announces_members:
-                    with self.lock_view() as view:
-                        view.on_older_release(presence.node)
 
     def apply(self) -> None:
         """Bring the log server, the connections, the replicas and the saved list up to date."""

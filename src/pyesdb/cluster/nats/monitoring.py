@@ -2,7 +2,7 @@
 
 The port has no authentication, and it exposes the ids of all stores. The server therefore answers
 only under a secret path, which other users of the machine do not know. The ids must stay in the
-streams' metadata, because nodes of older releases read them there.
+streams' metadata, because the nodes read them there.
 """
 
 import http.client
