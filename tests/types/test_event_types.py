@@ -14,7 +14,7 @@ import pytest
 
 import pyesdb
 from pyesdb import EventTypes, NewEvent, RecordedEvent, RequestError
-from pyesdb.types import registry
+from pyesdb.types import carried
 from tests.support.contract.shop import Renamed, versioned
 from tests.support.contract.tools import named
 
@@ -296,7 +296,7 @@ def test_a_class_registered_while_a_handle_is_created_reaches_the_next_handle(
     types = EventTypes()
     types.add(Outer)
     late = threading.Thread(target=lambda: types.add(Inner))
-    proven = registry._Resolver.resolve
+    proven = carried._Resolver.resolve
 
     def meanwhile(resolving: Any) -> Any:
         found = proven(resolving)
@@ -305,7 +305,7 @@ def test_a_class_registered_while_a_handle_is_created_reaches_the_next_handle(
         return found
 
     with monkeypatch.context() as patch:
-        patch.setattr(registry._Resolver, "resolve", meanwhile)
+        patch.setattr(carried._Resolver, "resolve", meanwhile)
         db.store(types=types)
     late.join()
     store = db.store(types=types)
@@ -386,7 +386,7 @@ def test_a_type_name_that_skips_an_upcaster_gets_a_warning_with_working_advice(
     corrected_total: int,
 ) -> None:
     new = 2, {1: plus_one}
-    assert totals(with_names(New=new, Old=old), ("Old", 1)) == [total]  # as in 0.2.0
+    assert totals(with_names(New=new, Old=old), ("Old", 1)) == [total]
     assert totals(with_names(New=new, Old=corrected), ("Old", 1)) == [corrected_total]
     [warning] = caplog.messages
     assert "'Old' are read without the upcaster plus_one" in warning

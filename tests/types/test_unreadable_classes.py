@@ -12,7 +12,7 @@ from pyesdb import EventTypes
 from pyesdb.model.fingerprints import describe_shape
 from pyesdb.model.formats.encoding import decode_as
 from pyesdb.projections import Projection
-from pyesdb.types.registry import resolve
+from pyesdb.types.carried import resolve
 
 if TYPE_CHECKING:
     from decimal import Decimal

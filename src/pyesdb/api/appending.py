@@ -121,8 +121,7 @@ def append_many(
 
 
 def _collect_created(appends: list[Append]) -> tuple[int, ...] | UnsetType:
-    # an Append that an earlier release has pickled lacks the attribute
-    times = [to_us(item.created) for item in appends if getattr(item, "created", None)]
+    times = [to_us(item.created) for item in appends if item.created]
     if times and len(times) != len(appends):
         raise RequestError("Either all parts of append_many have `created`, or none.")
     return tuple(times) or UNSET

@@ -41,7 +41,7 @@ def resolve_types(types: "EventTypes | None") -> Types | None:
     """Resolve the types registered so far. Raises a RequestError that lists all their problems."""
     if types is None:
         return None
-    from pyesdb.types.registry import resolve
+    from pyesdb.types.carried import resolve
 
     return resolve(types)
 

@@ -10,8 +10,8 @@ import pyesdb
 from pyesdb.model.calls import browsing
 from pyesdb.model.checks import check_bool, check_progress
 from pyesdb.model.events import raw_metadata
+from pyesdb.types.carried import resolve
 from pyesdb.types.codecs import read_schema_version
-from pyesdb.types.registry import resolve
 from pyesdb.types.resolved import ResolvedTypes
 
 SMALL_STORE = 200

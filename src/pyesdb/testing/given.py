@@ -26,7 +26,7 @@ from pyesdb.model.formats.encoding import is_json
 from pyesdb.model.state_images import describe_change, take_image
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.testing.clock import START
-from pyesdb.types.registry import resolve
+from pyesdb.types.carried import resolve
 
 S = TypeVar("S")
 E = TypeVar("E", bound=BaseException)

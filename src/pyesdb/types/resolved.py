@@ -226,7 +226,7 @@ class ResolvedTypes:
     # -- pickling and copying
 
     def __reduce__(self) -> Any:
-        """Pickle the types of an event by reference: see `types.registry.Carried`."""
+        """Pickle the types of an event by reference: see `types.carried.Carried`."""
         if self._reduced is None:
             self._reduced = self._build_carried().__reduce__()
         return self._reduced

@@ -6,7 +6,6 @@ from pyesdb.model.errors import Fault
 from pyesdb.worker.all_stores.check_results import CheckResults
 
 
-# Pickles of earlier releases name this module.
 class SomeStoresFailed(Fault):
     """An operation on all stores has failed in some of them, and succeeded in the others."""
 

@@ -1,1 +1,0 @@
-"""Exists only for pickles of the first release. The stores are in `pyesdb.engine.store`."""
