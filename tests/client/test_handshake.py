@@ -169,10 +169,8 @@ def test_the_password_of_a_malformed_proxy_is_not_shown(
         (response(403, ""), pyesdb.ConnectionLost),
         (response(401, f"Unknown: Bearer {SECRET}"), pyesdb.ConnectionLost),
         (response(403, "for any reason", "PyESDB-Refusal: 1\r\n"), pyesdb.AccessDenied),
-        # servers that do not send the header yet
-        (response(401, "a token is needed"), pyesdb.Unauthenticated),
-        (response(401, "the token is not known, or was removed"), pyesdb.Unauthenticated),
-        (response(403, "this server does not answer to the name 'a': ..."), pyesdb.AccessDenied),
+        (response(401, "a token is needed"), pyesdb.ConnectionLost),
+        (response(401, "a token is needed", "PyESDB-Refusal: 1\r\n"), pyesdb.Unauthenticated),
     ],
 )
 def test_a_handshake_is_retried_unless_pyesdb_itself_refused_it(answer: bytes, kind: type) -> None:

@@ -46,7 +46,7 @@ def test_only_an_address_of_members_with_tls_learns(address: str, *, learns: boo
 
 def test_a_client_keeps_learning_after_its_hosts_have_left() -> None:
     members = ClusterMembers(parse("pyesdb://a,b?tls=on"))
-    for named in (A, B), (B, D), ():  # the last node has an earlier release
+    for named in (A, B), (B, D), ():  # the last node names no members
         members.learn(welcome(*named))
     assert members.hosts == (B, D)
     members.learn(welcome(B, D, database="another"))

@@ -52,14 +52,6 @@ def test_a_newer_client_learns_that_the_server_is_too_old() -> None:
     assert "LATER" in str(error)
 
 
-@pytest.mark.parametrize(
-    "text",
-    [
-        "this is no request: Invalid value 'Later' - at `$.type`",
-        "malformed command: Object contains unknown field `later`",
-        "an append must name each of its streams once",
-    ],
-)
-def test_only_the_error_text_of_earlier_releases_is_parsed(text: str) -> None:
-    assert isinstance(decode_error(Failed(1, "request_error", text)), pyesdb.NewerFormat)
+def test_the_marks_decide_the_class_of_an_error_and_not_its_text() -> None:
+    text = "malformed command: Object contains unknown field `later`"
     assert type(send(pyesdb.RequestError(text))) is pyesdb.RequestError

@@ -29,7 +29,6 @@ from tests.support.server.recorded import PLACE, Recorded, conversation
 from tests.support.server.tools import serving
 
 VERSIONS = sorted(PLACE.glob("*.json"))
-FRAME_BYTES = 4096 + 24
 decode, encode = msgspec.msgpack.decode, msgspec.msgpack.encode
 
 
@@ -42,7 +41,7 @@ def test_the_current_protocol_version_has_a_golden_recording() -> None:
     assert str(m.PROTOCOL) in [path.stem for path in VERSIONS]
 
 
-# -- an old client with this server
+# -- a recorded client with this server
 
 
 def answers(recorded: Recorded) -> dict[int, list[Any]]:
@@ -52,7 +51,7 @@ def answers(recorded: Recorded) -> dict[int, list[Any]]:
 
 
 def alike(old: Any, new: Any) -> bool:
-    """Whether an old client finds in `new` what it knows. New fields may follow."""
+    """Whether a recorded client finds in `new` what it knows. New fields may follow."""
     match old, new:
         case (list(), list()):
             return len(old) <= len(new) and all(map(alike, old, new))
@@ -83,7 +82,7 @@ def recorded_incarnations() -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("recorded_incarnations")
-def test_an_old_client_is_answered_as_before(recorded: Recorded, database: Any) -> None:
+def test_a_recorded_client_is_answered_as_before(recorded: Recorded, database: Any) -> None:
     wanted = answers(recorded)
     found: dict[int, Any] = {}
     with (
@@ -99,16 +98,12 @@ def test_an_old_client_is_answered_as_before(recorded: Recorded, database: Any) 
                         found[message[1]] = message
     assert found.keys() == wanted.keys()
     for number, message in wanted.items():
-        old = value_of(message)
-        if isinstance(old, dict) and "held_by" in old:
-            # formats 4 and 5 each add a table, whose page the scavenge frees in the WAL
-            old["bytes"] += 2 * FRAME_BYTES
-        assert alike(old, value_of(found[number])), number
+        assert alike(value_of(message), value_of(found[number])), number
     assert database.store().stats().streams == 1
     assert "acme" in database.list_stores()
 
 
-# -- this client with an old server
+# -- this client with a recorded server
 
 
 def kind_of(call: list[Any]) -> tuple[str, str]:
@@ -119,8 +114,8 @@ def kind_of(call: list[Any]) -> tuple[str, str]:
 
 
 @contextmanager
-def old_server(recorded: Recorded) -> Iterator[str]:
-    """Answers each call with what an old server has answered to the call of the same kind."""
+def recorded_server(recorded: Recorded) -> Iterator[str]:
+    """Answers each call with what the recorded server has answered to the call of the same kind."""
     said = answers(recorded)
     kept: dict[tuple[str, str], list[list[Any]]] = defaultdict(list)
     for data in recorded.up:
@@ -151,8 +146,28 @@ def old_server(recorded: Recorded) -> Iterator[str]:
         thread.join()
 
 
-def test_an_old_server_is_understood_as_before(recorded: Recorded) -> None:
-    with old_server(recorded) as url, pyesdb.open(url) as db:
+def test_a_recorded_server_is_understood_as_before(recorded: Recorded) -> None:
+    with recorded_server(recorded) as url, pyesdb.open(url) as db:
+        assert conversation(db) == recorded.said
+
+
+def announce_version(recorded: Recorded, version: str) -> None:
+    [welcome] = decode(recorded.down[0])
+    welcome[2] = version
+    recorded.down[0] = encode([welcome])
+
+
+@pytest.mark.parametrize("version", ["0.1.0", "0.5.0", "0.5.12"])
+def test_an_unsupported_server_is_refused(recorded: Recorded, version: str) -> None:
+    announce_version(recorded, version)
+    with recorded_server(recorded) as url, pytest.raises(pyesdb.NewerFormat, match=version):
+        pyesdb.open(url).close()
+
+
+@pytest.mark.parametrize("version", ["0.10.0", "0.50.0", "1.0.0", "unknown"])
+def test_a_later_or_unknown_version_is_accepted(recorded: Recorded, version: str) -> None:
+    announce_version(recorded, version)
+    with recorded_server(recorded) as url, pyesdb.open(url) as db:
         assert conversation(db) == recorded.said
 
 

@@ -48,15 +48,6 @@ _CLOSE_S = 1.0
 """How long to wait for the server when the connection is closed."""
 _TOKENS_MAX = 3
 """The maximum number of different tokens tried in one connection attempt."""
-_UNMARKED_REFUSALS = (
-    b"a token is needed",
-    b"the token is not known, or was removed",
-    b"the client is not known",
-    b"the cluster secret came from another machine without TLS",
-    b"a page of another site may not connect to this server",
-    b"this server does not answer to the name ",
-)
-"""The first words of refusals by older servers, which do not send `REFUSAL_HEADER`."""
 
 _websockets_logger = logging.getLogger("pyesdb.websockets")
 _websockets_logger.setLevel(logging.INFO)  # DEBUG would log the handshake, and the token in it
@@ -237,7 +228,7 @@ def _upgrade_error(
     address: Address, response: Response, token: Secret, database: str
 ) -> PyesdbError:
     body, status = bytes(response.body or b""), response.status_code
-    is_own = m.REFUSAL_HEADER in response.headers or body.startswith(_UNMARKED_REFUSALS)
+    is_own = m.REFUSAL_HEADER in response.headers
     text = body.decode("utf-8", "replace")
     if token and not is_own:  # an error page may repeat the request
         text = text.replace(token, "***")

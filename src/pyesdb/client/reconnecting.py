@@ -15,7 +15,7 @@ import msgspec
 
 from pyesdb.client.handshake import Dialer, HostPort
 from pyesdb.client.members import ClusterMembers
-from pyesdb.model.errors import ConnectionLost, DatabaseClosed, PyesdbError
+from pyesdb.model.errors import ConnectionLost, DatabaseClosed, NewerFormat, PyesdbError
 from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.concurrency.threads import start_thread
 from pyesdb.runtime.telemetry.log import client_logger as logger
@@ -33,6 +33,8 @@ _CONNECT_S, FIRST_CONNECT_S = 10.0, 2.0
 """The connect timeouts. With several hosts, each host is first tried with the shorter timeout."""
 _WARN_EVERY_S = 5.0
 """The minimum time between two warnings about a lost connection."""
+_UNSUPPORTED_VERSIONS = "0.1.", "0.2.", "0.3.", "0.4.", "0.5."
+"""The prefixes of the package versions whose servers the client refuses."""
 
 
 class Calls(Protocol):
@@ -158,7 +160,10 @@ class Reconnector:
             self.task.cancel()
 
     async def greet(self, socket: WebSocket, name: str, connect_s: float) -> m.Welcome:
-        """Send `Hello` on a new connection, and return the server's answer."""
+        """Send `Hello` on a new connection, and return the server's answer.
+
+        Raises NewerFormat for an unsupported server, which would silently ignore some arguments.
+        """
         hosts = self.hosts if self.members.may_learn else ()
         hello = m.Hello(m.PROTOCOL, m.package_version(), self._caller, hosts)
         await socket.send(m.frame([m.encode(hello)]))
@@ -169,6 +174,11 @@ class Reconnector:
             raise decode_error(first)
         if not isinstance(first, m.Welcome):
             raise ConnectionLost(f"{name} is not a PyESDB server. Check the address.")
+        if first.version.startswith(_UNSUPPORTED_VERSIONS):
+            raise NewerFormat(
+                f"The server {name} runs PyESDB {first.version:.40}, and this client needs 0.6.0 "
+                "or later. No call was sent to it. Upgrade pyesdb there."
+            )
         return next((msg for msg in reversed(later_messages) if isinstance(msg, m.Welcome)), first)
 
     def _begin(self) -> asyncio.Task[None]:

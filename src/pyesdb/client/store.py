@@ -5,9 +5,6 @@ from __future__ import annotations
 from functools import partial
 from typing import Generic, TypeVar
 
-from msgspec import msgpack
-from msgspec.structs import replace
-
 from pyesdb.api.backend import OnAnswer, OnProgress
 from pyesdb.api.typed import Types
 from pyesdb.client.calls import Value, call, call_async
@@ -21,7 +18,6 @@ from pyesdb.model.checks import check_progress
 from pyesdb.model.commands import AppendEvents, Command
 from pyesdb.model.errors import ConnectionLost, PyesdbError
 from pyesdb.model.events import Origin, RecordedEvent
-from pyesdb.model.results import ScavengeResult
 from pyesdb.model.states import StreamState, StreamVersion
 from pyesdb.model.versions import Token
 from pyesdb.runtime.concurrency.changes import notify_consumers
@@ -179,14 +175,6 @@ class RemoteStore:
         if isinstance(answer, q.Examined) and answer.scanned_id:
             self.history.record_event(answer.scanned, answer.scanned_id)
 
-    def _decode_job_result(self, job: Job[T], value: Value) -> T:
-        """Decode a job's result. Older cluster nodes wrongly report `erased`, so correct that."""
-        result, welcome = self._answer(job, value), self.connection.link.welcome
-        if isinstance(result, ScavengeResult) and result.erased and welcome and welcome.shared:
-            is_older = "kept_by_cluster" not in msgpack.decode(value.body)
-            return replace(result, erased=not is_older, kept_by_cluster=is_older)
-        return result
-
 
 class SyncRemoteStore(RemoteStore):
     """The store backend for synchronous callers; see `api.backend.StoreBackend`."""
@@ -219,7 +207,7 @@ class SyncRemoteStore(RemoteStore):
     def run(self, job: Job[T], on_progress: OnProgress | None) -> T:
         """Run a job on the server. If `on_progress` raises an error, the job is cancelled."""
         check_progress(on_progress)
-        return self._decode_job_result(job, call(self.connection, self._call_job(job), on_progress))
+        return self._answer(job, call(self.connection, self._call_job(job), on_progress))
 
 
 R = TypeVar("R", SyncRemoteStore, "AsyncRemoteStore")
@@ -337,4 +325,4 @@ class AsyncRemoteStore(RemoteStore):
     async def run(self, job: Job[T], on_progress: OnProgress | None) -> T:
         """Run a job on the server. Cancelling stops the job."""
         value = await call_async(self.connection, self._call_job(job), on_progress)
-        return self._decode_job_result(job, value)
+        return self._answer(job, value)

@@ -3,7 +3,7 @@
 import re
 from uuid import UUID
 
-from pyesdb.model.error_text import Message, advice, mark_group, named, private, to_message
+from pyesdb.model.error_text import Message, mark_group, named, to_message
 from pyesdb.model.errors import NewerFormat, PyesdbError, error_for
 from pyesdb.model.states import StreamState
 from pyesdb.wire.messages import Failed
@@ -32,7 +32,7 @@ def encode_error(n: int, error: PyesdbError) -> Failed:
 
 def decode_error(failed: Failed) -> PyesdbError:
     """Rebuild an error that another process has sent, with the same class, fields and marks."""
-    message = Message(failed.parts) if failed.parts else _add_missing_marks(failed.message)
+    message = Message(failed.parts)
     if call := message.get("unknown_call"):
         return NewerFormat(_TOO_OLD.format(f"the call {call}"))
     if message.get("unknown_argument"):
@@ -51,20 +51,3 @@ def mark_unknown(reason: str, what: str) -> Message:
     if what == "command" and re.fullmatch(_UNKNOWN_FIELD, reason):
         return named("unknown_argument", reason)
     return to_message(reason)
-
-
-def _add_missing_marks(text: str) -> Message:
-    """Add the marks that releases up to 4356f45f omit, by matching their fixed wording."""
-    if match := re.search(r"recovered (as '([^']*)')$", text):
-        return mark_group(match, private(match[1], "under another id", store=match[2]))
-    if match := re.search(r"\d( \(.*\)) (?:hold|has |have )", text):
-        return mark_group(match, private(match[1]))
-    if match := re.search(r"( \(recover_store\))$", text):
-        return mark_group(match, advice(match[1], "recover_store"))
-    if match := re.search(r"no key was given for it(: .*)", text):
-        return mark_group(match, advice(match[1], "give_key"))
-    if match := re.fullmatch(r"((?:this is no|malformed) (\w+): )(.*)", text):
-        return to_message(match[1]) + mark_unknown(match[3], match[2])
-    if text == "an append must name each of its streams once":
-        return named("unknown_argument", text)
-    return to_message(text)

@@ -100,11 +100,10 @@ class RestoreSent(Request[str], frozen=True):
     as_: str | None
     name: str
     replace: bool = False
-    """An older server ignores this field, and refuses a taken id."""
 
 
 class RestoreSentFrozen(RestoreSent, Request[str], frozen=True):
-    """Create the store frozen. This is a subclass, because an older server ignores new fields."""
+    """Like `RestoreSent`, but create the store frozen."""
 
     FROZEN = True
 

@@ -20,7 +20,6 @@ from pyesdb.model.error_text import to_message
 from pyesdb.server.access.paths import PathRedactor
 from pyesdb.server.access.rights import Identity
 from pyesdb.wire import messages
-from pyesdb.wire.errors import decode_error
 from tests.support.server.tools import Serving
 
 pytestmark = pytest.mark.slow
@@ -127,19 +126,6 @@ def test_the_recorded_reason_of_a_failed_creation_is_hidden_from_tenants(
             database.create_store(f"{MINE}b")
     check_hidden(lambda db: db.get_store_status(f"{MINE}b"))
     check_hidden(lambda db: list(db.audit()))
-
-
-def test_private_values_in_errors_of_earlier_releases_are_hidden(
-    check_hidden: Check, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    for code, text in {
-        "store_not_found": f"store {MINE!r} was removed, and recovered as {OTHER!r}",
-        "unavailable": f"Process 12 (export {OTHER}) holds the lock of the store. Wait for it",
-        "deadline_exceeded": f"it was queued (process 12 (f({OTHER})) holds the store's lock)",
-    }.items():
-        error = decode_error(messages.Failed(1, code, text))
-        monkeypatch.setattr(listing, "get_record", raising(error))
-        check_hidden(lambda db: db.get_store_status(MINE))
 
 
 @pytest.mark.parametrize("folder", ["data 2 (copy)", "v2 (old)/data", "data (copy)"])

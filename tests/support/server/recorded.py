@@ -1,8 +1,7 @@
 """A conversation of a client and its server, recorded for each version of the protocol.
 
-python -m tests.support.server.recorded writes that of the present version. It is committed once,
-when the version is new, and never changed: it stands for the clients and servers that are
-installed.
+python -m tests.support.server.recorded records the present version. A recording stands for the
+clients and servers that are installed, so only the oldest supported release may write it.
 """
 
 from __future__ import annotations
@@ -19,6 +18,7 @@ import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.client.link import Link
 from pyesdb.wire import messages as m
+from tests.support.earlier_catalogs import catalogs_beginning_after
 
 PLACE = Path(__file__).parents[1] / "golden" / "protocol"
 
@@ -94,6 +94,7 @@ def record() -> Path:
         return data
 
     with (
+        catalogs_beginning_after(0),
         tempfile.TemporaryDirectory() as folder,
         pyesdb.open(folder, durability="os") as database,
         serving(database, open_to_all=True) as server,
