@@ -1,7 +1,4 @@
-"""An application for `pyesdb work` with two projections in the PostgreSQL database READ_MODEL.
-
-It also runs on release 0.5.0, which lacks `owns`.
-"""
+"""An application for `pyesdb work` with two projections in the PostgreSQL database READ_MODEL."""
 
 import os
 from typing import Any
@@ -18,14 +15,7 @@ CREATE TABLE visits (shop text, name text, count int, PRIMARY KEY (shop, name));
 def declare(table: str, statement: str) -> Projection:
     projection = Projection(table, auto_rebuild=True)
     projection.on("Joined")(lambda tx, event: tx.execute(statement, (event.store, event.stream)))
-    if hasattr(projection, "owns"):
-        projection.owns(table, store="shop")
-    else:
-
-        @projection.reset
-        def reset(tx: Any, store_id: str) -> None:
-            tx.execute(f"DELETE FROM {table} WHERE shop = %s", [store_id])
-
+    projection.owns(table, store="shop")
     return projection
 
 

@@ -1,4 +1,4 @@
-"""Two releases of an application. It also runs with PyESDB 0.2.0.
+"""Two releases of an application.
 
 | | release 1 | release 2 |
 |---|---|---|
@@ -7,14 +7,13 @@
 | the projection `ledger`, in one file for all stores | version 1 handles A | version 2: A and B |
 | the projection `own`, in a file for each store | handles A and B | the same |
 
-An event's `plan` says what the first call of each handler does. Later calls succeed. Except in
-0.2.0, `mails` runs in parallel batches, and a batch fails if one of its events has a plan left.
+An event's `plan` says what the first call of each handler does. Later calls succeed.
+`mails` runs in parallel batches, and a batch fails if one of its events has a plan left.
 """
 
 from __future__ import annotations
 
 import asyncio
-import inspect
 import time
 from collections.abc import Callable
 from datetime import timedelta
@@ -56,14 +55,13 @@ class Application:
     def worker(self, *, is_async: bool = False) -> Any:
         worker: Any = (AsyncWorker if is_async else Worker)()
         to_handler = self._async_handler if is_async else self._handler
-        has_batches = "batch" in inspect.signature(worker.consumer).parameters
-        options = {"max_retries": 1000} | ({"batch": 3, "parallel": 3} if has_batches else {})
+        options = {"max_retries": 1000, "batch": 3, "parallel": 3}
         if self._release == 1:
             mails = worker.consumer("mails", select.event_type("A"), **options)
         else:
             selector = select.event_type("A", "B")
             mails = worker.consumer("mails-2", selector, replaces="mails", **options)
-        mails(self._batch_handler(to_handler("mails")) if has_batches else to_handler("mails"))
+        mails(self._batch_handler(to_handler("mails")))
         audit = worker.consumer("audit", select.everything, timeout=TIMEOUT_S, max_retries=1000)
         audit(to_handler("audit"))
         for projection, into in self.projections(AsyncProjection if is_async else Projection):

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import os
-from importlib import import_module
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
+from pyesdb.worker.jobs.fed_claims import FedClaims
 from tests.support.worker.seeded.application import Application
 
 application = Application(Path.cwd(), int(os.environ["RELEASE"]), os.environ["PROCESS"])
@@ -31,7 +30,4 @@ def record_fed_events(fed_claims: Any) -> None:
     fed_claims.take, fed_claims.take_chosen = take_and_record, choose_and_record
 
 
-if find_spec("pyesdb.worker.fed_claims"):  # 0.3.0
-    record_fed_events(import_module("pyesdb.worker.fed_claims").FedClaims)
-elif find_spec("pyesdb.worker.scheduling"):  # 0.2.0 has no feed
-    record_fed_events(import_module("pyesdb.worker.jobs.fed_claims").FedClaims)
+record_fed_events(FedClaims)
