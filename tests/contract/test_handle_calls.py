@@ -41,7 +41,7 @@ def calls(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
 
 def omit_the_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Answer appends as a server of 0.2.0 does."""
+    """Answer appends without their time, as a store does after an interrupted commit."""
     for module in (batch, proposer):
         monkeypatch.setattr(module, "add_entry_time", lambda _command, outcome, _created: outcome)
 

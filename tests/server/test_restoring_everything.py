@@ -16,8 +16,6 @@ from pyesdb.client.database import SyncRemoteDatabase
 from pyesdb.model.calls import administration as a
 from pyesdb.operations import back_up, backup_catalog, backup_schedule, restore_catalog
 from pyesdb.operations.backup_schedule import BackupSchedule
-from pyesdb.wire import codec
-from pyesdb.wire.messages import Failed
 from tests.support.cli.fixtures import Answer, run_here
 from tests.support.server.guarded import is_open
 from tests.support.server.tools import serving
@@ -278,28 +276,6 @@ def test_many_tokens_travel_in_several_requests(
     with serving(new, local="own") as server:
         restore(folder, "--url", server.url("own"))
     assert names(new) == names(database)
-
-
-def test_a_server_of_an_earlier_release_backs_up_and_restores_the_stores(
-    database: Any, new: Any, folder: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def decode_as_before(data: bytes) -> Any:
-        request = decode(data)
-        if isinstance(request, (a.SummarizeCatalog, a.RestoreCatalog, a.CompareBackup)):
-            name = type(request).__name__
-            raise pyesdb.RequestError(f"this is no request: Invalid value '{name}' - at `$.type`")
-        return request
-
-    add(database, "shop")
-    back_up(database, folder)
-    decode = codec.decode_request
-    monkeypatch.setattr(codec, "decode_request", decode_as_before)
-    monkeypatch.setattr("pyesdb.wire.errors.Failed", lambda *args: Failed(*args[:4]))  # no marks
-    with serving(new, local="own") as server:
-        assert "too old" in restore(folder, "--url", server.url("own")).err
-        with pyesdb.open(server.url("own")) as db:
-            for _ in range(2):
-                assert [(row.error, row.unchanged) for row in back_up(db, folder)] == [("", False)]
 
 
 def test_a_directory_drops_replicas_from_the_template_of_a_cluster(new: Any) -> None:

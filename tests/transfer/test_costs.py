@@ -5,15 +5,13 @@ from __future__ import annotations
 import io
 from itertools import groupby
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 import pyesdb
 from pyesdb import Append, NewEvent
-from pyesdb.model.refusals import not_upgraded_error
 from pyesdb.transfer import copy_events, export_events, import_events
-from tests.support.transfer.fixtures import Two, counted, fill, kept, lines
+from tests.support.transfer.fixtures import Two, counted, kept, lines
 
 
 def test_alternating_streams_share_a_commit(two: Two, tmp_path: Path) -> None:
@@ -23,23 +21,6 @@ def test_alternating_streams_share_a_commit(two: Two, tmp_path: Path) -> None:
     copy_events(a, b)
     assert a.verify().entries < 10
     assert b.verify().entries == before + 1
-    assert kept(b) == kept(a)
-
-
-def test_an_old_target_gets_each_stream_once_in_a_call(
-    two: Two, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    a, b = two
-    fill(a)
-    append_many = pyesdb.Store.append_many
-
-    def refuse_repeats(store: pyesdb.Store, appends: list[Append], **options: Any) -> Any:
-        if len({part.stream for part in appends}) < len(appends):
-            raise not_upgraded_error("append to a stream twice in one call")
-        return append_many(store, appends, **options)
-
-    monkeypatch.setattr(pyesdb.Store, "append_many", refuse_repeats)
-    assert [copy_events(a, b).events for _ in range(2)] == [10, 0]
     assert kept(b) == kept(a)
 
 

@@ -244,13 +244,12 @@ def test_an_import_of_version_0_1_0_is_compared_line_by_line(
     assert stored(store) == [0, 3, 5, 0, 8]
 
 
-def test_version_0_1_0_can_resume_a_current_import(store: pyesdb.Store, tmp_path: Path) -> None:
-    """It may import the same file beside this one: names, numbers and ids are the same."""
+def test_the_ids_of_imported_events_never_change(store: pyesdb.Store, tmp_path: Path) -> None:
+    """A repeated import finds the stored events by these ids."""
     file = lines(tmp_path / "x", *readings(0, 1))
     import_events(store, file)
     first, second = file.read_bytes().splitlines(keepends=True)
     name = f"lines:{blake2b(first, digest_size=12).hexdigest()}"
-    assert store.tracked(name) == 2
     last = store.read("meter-7", backwards=True).first()
     assert last.id == uuid5(NAMESPACE_URL, f"{name}\n2\n{second.decode()}")
 

@@ -216,11 +216,11 @@ def test_a_refused_widening_leaves_no_record(
     local: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def refuse(*_: object) -> None:
-        raise pyesdb.NewerFormat("The cluster is not upgraded.")
+        raise pyesdb.ConflictError("The subscription has changed.")
 
     new = skip(local, "t-1")
     monkeypatch.setattr(deploys, "widen_subscription", refuse)
-    with pytest.raises(pyesdb.NewerFormat):
+    with pytest.raises(pyesdb.ConflictError):
         new.run_until_idle()
     assert names(local.db.store("t-1")) == ["mails"]
 

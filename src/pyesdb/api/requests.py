@@ -54,12 +54,12 @@ def delete_stream(
 
 
 def _check_optional_flag(value: object, name: str) -> bool | UnsetType:
-    """Validate a flag. False becomes UNSET, because older releases do not know the field."""
+    """Validate a flag. False becomes UNSET, so that it does not enter the command's digest."""
     return check_bool(value, name) or UNSET
 
 
 def _check_optional_number(value: object, name: str) -> int | UnsetType:
-    """Validate a number. None becomes UNSET, because older releases do not know the field."""
+    """Validate a number. None becomes UNSET, so that it does not enter the command's digest."""
     return UNSET if value is None else check_int(value, name)
 
 

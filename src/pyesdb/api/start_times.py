@@ -1,7 +1,4 @@
-"""Converts the time in a read's or a follower's `after` into a position or a version.
-
-Only released queries are used, so this also works with older servers.
-"""
+"""Converts the time in a read's or a follower's `after` into a position or a version."""
 
 from datetime import datetime
 from typing import TypeVar

@@ -20,13 +20,13 @@ from pyesdb.api.sync.database import backend_of
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.model.calls.administration import SummarizeCatalog
-from pyesdb.model.catalog_summary import CatalogSummary, has_expiry
+from pyesdb.model.catalog_summary import CatalogSummary
 from pyesdb.model.durations import to_datetime
 from pyesdb.platform.files import remove_file, replace_file, write_synced
 from pyesdb.runtime.telemetry.clock import now_us
 
 VERSION = 2
-"""Only a record with an expiring token has version 2, so that earlier releases refuse it."""
+"""A record of version 1 has the same layout, but no expiring tokens."""
 
 
 class CatalogRecord(msgspec.Struct, frozen=True):
@@ -49,12 +49,9 @@ def identity_of(db: pyesdb.Database) -> str:
     return backend_of(db).identity
 
 
-def summarize(db: pyesdb.Database) -> CatalogSummary | None:
-    """Return the summary of a database's catalog, or None if its server is too old."""
-    try:
-        return backend_of(db).administer(SummarizeCatalog(knows_expiry=True))
-    except pyesdb.NewerFormat:
-        return None
+def summarize(db: pyesdb.Database) -> CatalogSummary:
+    """Return the summary of a database's catalog."""
+    return backend_of(db).administer(SummarizeCatalog(knows_expiry=True))
 
 
 def record_path(directory: Path, database: str) -> Path:
@@ -75,8 +72,7 @@ def write(directory: Path, database: str, summary: CatalogSummary, *, always: bo
     if not always and previous is not None and encode(previous.catalog) == encode(catalog):
         return
     body = msgspec.json.format(encode(CatalogRecord(database, to_datetime(now_us()), catalog)))
-    version = VERSION if has_expiry(catalog.tokens) else 1
-    content = encode(_File(version, sha256(body).hexdigest(), msgspec.Raw(body))) + b"\n"
+    content = encode(_File(VERSION, sha256(body).hexdigest(), msgspec.Raw(body))) + b"\n"
     _replace_file(record_path(directory, database), content)
 
 

@@ -110,10 +110,7 @@ def finish_erasure(db: pyesdb.Database, store_id: str) -> bool:
     """
     backend = backend_of(db)
     check_store_id(store_id)
-    try:
-        return not is_cluster(db) or backend.administer(a.FinishErasure(store_id))
-    except pyesdb.NewerFormat:  # a node of an earlier release, whose logs keep the data
-        return False
+    return not is_cluster(db) or backend.administer(a.FinishErasure(store_id))
 
 
 def verify_copy(

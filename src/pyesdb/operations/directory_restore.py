@@ -119,7 +119,7 @@ class DirectorySource:
         )
 
     def _is_erased_here(self, manifest: Manifest) -> bool:
-        erased = self._target.erased.get(manifest.store_id, ()) if self._target else ()
+        erased = self._target.erased.get(manifest.store_id, ())
         return manifest.database == self._backend.identity and manifest.incarnation in erased
 
     def _find_newest_record(self, directory: Path) -> CatalogRecord | None:

@@ -81,19 +81,6 @@ class ImportBatch:
         self.count += 1 + len(event.others)
         self.position = event.position
 
-    def split(self) -> list["ImportBatch"]:
-        """Divide the batch wherever a stream occurs again after another stream."""
-        batches: list[ImportBatch] = []
-        streams: set[str | None] = set()
-        for stream, events in groupby(self._events, attrgetter("stream")):
-            if not batches or stream in streams:
-                batches.append(self.new_empty())
-                streams.clear()
-            streams.add(stream)
-            for event in events:
-                batches[-1].add(event)
-        return batches
-
     def new_empty(self) -> "ImportBatch":
         """Return an empty batch with the same limits."""
         return ImportBatch(
@@ -145,14 +132,7 @@ class BatchWriter:
         progress, it has stored this batch's first event. So the append requires that this event's
         stream has not changed since the cursor was read.
         """
-        try:
-            result = self._append(batch)
-        except pyesdb.NewerFormat:  # before machine version 3, a call may name a stream only once
-            if len(parts := batch.split()) == 1:
-                raise
-            for part in parts:
-                self.store(part)
-            return
+        result = self._append(batch)
         if result.duplicate:
             self.duplicates += batch.count
             return

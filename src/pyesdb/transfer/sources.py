@@ -3,7 +3,6 @@
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import datetime
-from functools import lru_cache
 from hashlib import blake2b
 from typing import Any, NamedTuple, Protocol
 from uuid import UUID
@@ -278,8 +277,5 @@ class VisibleEvents:
 
 def read_visible(store: pyesdb.Store, **options: Any) -> tuple[int, Iterator[pyesdb.RecordedEvent]]:
     """Return the head and the visible events of a `read_all` with these options."""
-    with suppress(pyesdb.NewerFormat):  # the first released server cannot leave out hidden events
-        events = store.read_all(hidden=False, **options)
-        return events.head, iter(events)
-    events, describe = store.read_all(**options), lru_cache(_CACHED_STREAMS_MAX)(store.stream_info)
-    return events.head, (e for e in events if e.version >= describe(e.stream).first_version)
+    events = store.read_all(hidden=False, **options)
+    return events.head, iter(events)

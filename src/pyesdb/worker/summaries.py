@@ -6,7 +6,6 @@ from pyesdb.api.backend import WatchedDatabase
 from pyesdb.model.calls.administration import SummarizeStores
 from pyesdb.model.calls.store_summaries import StoreSummary, SubscriptionSummary, digest_selector
 from pyesdb.model.durations import to_datetime
-from pyesdb.model.errors import NewerFormat
 from pyesdb.model.subscriptions import check_settings, settings_of
 from pyesdb.projections.checkpoints.examined_head import HeadSummary
 from pyesdb.projections.transactions.origin import build_history
@@ -18,14 +17,8 @@ from pyesdb.worker.declaration import ConsumerPlan
 async def fetch_summaries(
     backend: WatchedDatabase, store_ids: Iterable[str]
 ) -> dict[str, StoreSummary]:
-    """Return the available summaries of one page of stores.
-
-    A server of 0.4.0 has none. It refuses this request, which therefore is not part of `Pull`.
-    """
-    try:
-        return await result_of(backend.administer(SummarizeStores(tuple(store_ids))))
-    except NewerFormat:
-        return {}
+    """Return the available summaries of one page of stores."""
+    return await result_of(backend.administer(SummarizeStores(tuple(store_ids))))
 
 
 def find_as_declared(plan: ConsumerPlan, summary: StoreSummary) -> SubscriptionSummary | None:

@@ -19,7 +19,6 @@ from pyesdb import NewEvent, operations, select
 from pyesdb.api.sync.database import backend_of
 from pyesdb.model.access import digest_of
 from pyesdb.model.calls import administration as a
-from pyesdb.operations import backup_catalog
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.access.tokens import Authenticator
 from pyesdb.server.calls import caller, service, visible
@@ -413,26 +412,3 @@ def test_the_expiry_survives_continuous_backup(clock: Clock, database: Any, tmp_
         assert expiries(new) == {"shop": clock.now}
         assert warning.startswith("All access tokens have expired")
         assert not is_open(new)
-
-
-def test_the_catalog_summary_for_earlier_releases_omits_expiring_tokens(
-    database: Any, tmp_path: Path
-) -> None:
-    """They would ignore its expiry. `tests/system/versions` runs the releases themselves."""
-
-    def record_version() -> int:
-        operations.back_up(database, tmp_path / "backups")
-        path = backup_catalog.record_path(
-            tmp_path / "backups", backup_catalog.identity_of(database)
-        )
-        return json.loads(path.read_bytes())["version"]
-
-    add(database, "permanent", None)
-    assert record_version() == 1
-    add(database)
-    assert record_version() == 2
-    summary = backend_of(database).administer(a.SummarizeCatalog())
-    assert ([token.name for token in summary.tokens or ()], summary.guarded) == (
-        ["permanent"],
-        True,
-    )

@@ -387,9 +387,6 @@ class Consumer(Iterator[DeliveredEvent]):
         Args:
             event: An event that this consumer has delivered.
             until: A datetime, or a timedelta from now.
-
-        Raises:
-            NewerFormat: The server or the cluster has not been upgraded to support this.
         """
         self._steps.defer(event, until)
 

@@ -6,8 +6,6 @@ holds no scavenge. It has the consumer's previous selector, and a `_Record` as c
 Invariants:
 - A worker stores a record before it changes a selector.
 - A worker settles the records before each poll that may move the cursor past a skipped event.
-
-A worker of 0.3.0 ignores the records. It can cause a false alarm, but cannot hide a loss.
 """
 
 from collections.abc import AsyncGenerator
@@ -22,7 +20,7 @@ from pyesdb.api.for_workers import EitherStore, store_backend, store_types
 from pyesdb.model.calls import queries as q
 from pyesdb.model.calls.browsing import PositionsAt
 from pyesdb.model.durations import to_us
-from pyesdb.model.errors import ConflictError, NewerFormat, SubscriptionNotFound
+from pyesdb.model.errors import ConflictError, SubscriptionNotFound
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.selectors import Selector, selects
 from pyesdb.model.subscriptions import GENERATION, SubscriptionInfo
@@ -78,7 +76,7 @@ async def recording_skips(
             await result_of(store.remove_subscription(name, missing_ok=True))
     try:
         yield
-    except (ConflictError, NewerFormat):  # the selector is unchanged
+    except ConflictError:  # the selector is unchanged
         await result_of(store.remove_subscription(name, missing_ok=True))
         raise
 
@@ -183,9 +181,8 @@ async def _find_start(plan: ConsumerPlan, store: EitherStore, name: str) -> int:
     after, backend = plan.after, await result_of(store_backend(store))
     if not isinstance(after, datetime) and after != "end":
         return 0
-    try:
-        query = q.SubscriptionCreated(name)
-        start_us = await result_of(backend.ask(query)) if after == "end" else to_us(after)
-    except NewerFormat:  # a server of 0.3.0 cannot say, so the worker may raise a false alarm
-        return 0
+    if after == "end":
+        start_us = await result_of(backend.ask(q.SubscriptionCreated(name)))
+    else:
+        start_us = to_us(after)
     return (await result_of(backend.ask(PositionsAt((start_us,)))))[0]

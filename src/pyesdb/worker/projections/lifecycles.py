@@ -12,7 +12,7 @@ from math import inf
 
 from pyesdb.api.for_workers import EitherDatabase, get_watched_backend
 from pyesdb.model.calls.administration import SummarizeCatalog
-from pyesdb.model.errors import AccessDenied, DatabaseClosed, Forked, NewerFormat
+from pyesdb.model.errors import AccessDenied, DatabaseClosed, Forked
 from pyesdb.model.results import StoreReport
 from pyesdb.platform.mutexes import new_lock
 from pyesdb.projections import ProjectionSuperseded
@@ -244,7 +244,7 @@ class Lifecycles:
         """Log an error once, and try again later."""
         if isinstance(error, DatabaseClosed | Forked):
             raise error
-        if not isinstance(error, ProjectionSuperseded | NewerFormat | AccessDenied):
+        if not isinstance(error, ProjectionSuperseded | AccessDenied):
             self._failed.add(store_id)
         if (name, store_id) not in self._logged:
             self._logged.add((name, store_id))

@@ -25,15 +25,14 @@ from pyesdb.model.errors import WrongExpectedVersion
 from pyesdb.model.names import check_template_name
 
 
-def summarize(node: Node, *, knows_expiry: bool = True) -> CatalogSummary:
-    """Summarize the catalog for an administrator. For `knows_expiry`, see `SummarizeCatalog`."""
+def summarize(node: Node) -> CatalogSummary:
+    """Summarize the catalog for an administrator."""
     templates = {name: dict(settings) for name, settings in listing.list_templates(node).items()}
     tokens = tuple(
         TokenDigest(
             token.name, token.digest, token.stores, token.may, token.calls_per_second, token.expires
         )
         for token in sorted(node.catalog.tokens(), key=lambda token: token.name)
-        if knows_expiry or token.expires is None
     )
     return CatalogSummary(node.catalog.is_guarded(), tokens, templates, node.catalog.purged_by_id())
 
@@ -72,10 +71,7 @@ def _select_supported(node: Node, settings: Mapping[str, object]) -> dict[str, o
 
 
 HANDLERS = (
-    Handler(
-        SummarizeCatalog,
-        lambda context, request: summarize(context.node, knows_expiry=request.knows_expiry),
-    ),
+    Handler(SummarizeCatalog, lambda context, _: summarize(context.node)),
     Handler(
         RestoreExpiringTokens,
         lambda context, request: restore_missing(
