@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from pyesdb import RequestError
 from pyesdb.model.calls.validation import admit
-from pyesdb.model.commands import append_events, needs_version_4
+from pyesdb.model.commands import append_events
 from pyesdb.model.formats.traceparents import add_traceparent, get_traceparent
 
 PARENT = f"00-{'ab' * 16}-{'cd' * 8}-01"
@@ -28,9 +28,8 @@ def test_a_traceparent_set_by_the_writer_is_kept_and_used_if_it_is_valid(value: 
     assert get_traceparent(metadata) == (PARENT if value == PARENT else "")
 
 
-def test_the_trace_of_a_command_is_checked_and_needs_version_4() -> None:
+def test_the_trace_of_a_command_is_checked() -> None:
     command = replace(append_events(bytes(16), [], many=True), trace=PARENT)
     admit(command)
-    assert needs_version_4(command)
     with pytest.raises(RequestError):
         admit(replace(command, trace='"'))

@@ -19,10 +19,8 @@ from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.engine.store.writing.pending import PostedCall
 from pyesdb.model.calls.administration import Job, RecoverStream, Redaction, Scavenge, Verify
 from pyesdb.model.calls.outcomes import Outcome
-from pyesdb.model.calls.queries import Page, Poll, PollResult, Query, ReadAll, ReadStream, Sql
+from pyesdb.model.calls.queries import Page, Query, ReadAll, ReadStream, Sql
 from pyesdb.model.commands import (
-    TRACES_SINCE,
-    TRACESTATE_SINCE,
     AppendEvents,
     Command,
 )
@@ -90,15 +88,13 @@ class LocalStore:
         return Token(self.incarnation, max(applied, self.runtime.applier.newest_entry))
 
     def attach_trace(self, command: Command, trace: str) -> Command:
-        """Add the caller's span to an append, if tracing is enabled and all nodes support it."""
+        """Add the caller's span to an append, if tracing is enabled."""
         if (
             self.runtime.config.record_traceparent
             and isinstance(command, AppendEvents)
             and is_trace_context(trace)
-            and self.runtime.applier.next_machine_version >= TRACES_SINCE
         ):
-            has_state = self.runtime.applier.next_machine_version >= TRACESTATE_SINCE
-            return replace(command, trace=trace if has_state else trace.partition(" ")[0])
+            return replace(command, trace=trace)
         return command
 
     def post(self, command: Command, on_answer: OnAnswer) -> None:
@@ -147,13 +143,7 @@ class EmbeddedStore(LocalStore):
             if applies_expiry:
                 runtime.expiry.check_before_read(timeout_s)
             return runtime.ask(question)
-        if not applies_expiry:
-            return runtime.ask_short(question, applies_expiry=False)
-        result = runtime.ask_short(question)
-        if query.__class__ is Poll and isinstance(result, PollResult):
-            # The file may still have an older machine version. The claim will upgrade the file.
-            return replace(result, defers=runtime.applier.can_defer)
-        return result
+        return runtime.ask_short(question, applies_expiry=applies_expiry)
 
     def sql(
         self,

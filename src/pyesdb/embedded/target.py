@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pyesdb.config.load import Config, LoadedConfig, load
 from pyesdb.config.mistyped_addresses import check_not_an_address
-from pyesdb.config.settings import BY_NAME, CLUSTER_SINCE, check_settings
+from pyesdb.config.settings import BY_NAME, CLUSTER_ONLY, check_settings
 from pyesdb.engine.node.cluster.replication import Replication
 from pyesdb.engine.node.directory import check_local, is_database
 from pyesdb.engine.node.lifecycle.settings import check_cluster_setting
@@ -100,7 +100,7 @@ def open_target(
     if taking_over or read_only:  # no store will be created with this setting
         server.pop("replicas", None)
     else:
-        for name in sorted(CLUSTER_SINCE.keys() & loaded.explicit.keys()):
+        for name in sorted(loaded.explicit.keys() & CLUSTER_ONLY):
             check_cluster_setting(replication, name, *loaded.explicit[name])
     max_stores: int | None = loaded.get("max_stores")
     if location == ":memory:":

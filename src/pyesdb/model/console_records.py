@@ -5,8 +5,6 @@ cluster, because all of its nodes accept the same cookies.
 """
 
 ACTION_PREFIX, SESSION_PREFIX = "$action-", "$session-"
-RECORDS_SINCE = 4
-"""The first machine version whose catalog has the console's streams."""
 LOGGED_OUT = "LoggedOut"
 LOGOUTS_MAX = 1000
 """Caps a token's unexpired logouts, so that a reader cannot fill the memory or the disk."""

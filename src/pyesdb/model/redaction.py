@@ -15,8 +15,6 @@ from pyesdb.model.formats.json_paths import Span, find_values
 from pyesdb.model.patterns import compile_lazily
 from pyesdb.model.refusals import over_limit
 
-REDACTION_SINCE = 4
-"""The first machine version that can redact events."""
 MARK = "$redacted"
 DATA, METADATA = "data", "metadata"
 _QUOTED_MARK = b'"$redacted"'

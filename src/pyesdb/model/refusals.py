@@ -215,12 +215,11 @@ def over_limit(setting: str, limit: int, value: int) -> LimitExceeded:
     return LimitExceeded(text_of(LimitExceeded.code, fields), **fields)
 
 
-def not_upgraded_error(action: str, version: int = 2) -> NewerFormat:
-    """Build the error for a call that needs a later machine version than the store's."""
+def not_upgraded_error(needed: int, version: int) -> NewerFormat:
+    """Build the error for a command that needs a later machine version than the cluster's."""
     return NewerFormat(
-        f"This store cannot {action} yet, because it follows machine version {version}. "
-        "Nothing was changed. Upgrade the server. In a cluster, upgrade all nodes, then run "
-        "`pyesdb cluster upgrade`."
+        f"This call needs machine version {needed}, but the cluster has version {version}. Nothing "
+        "was changed. Upgrade all nodes, then run `pyesdb cluster upgrade`."
     )
 
 

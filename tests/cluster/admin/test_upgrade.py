@@ -25,6 +25,7 @@ from pyesdb.cluster.upkeep import catalog_watch
 from pyesdb.cluster.upkeep.catalog_watch import CatalogWatch
 from pyesdb.embedded.database import node_of
 from pyesdb.model.commands import (
+    DeleteStream,
     RaiseMachine,
     catalog_command,
 )
@@ -87,10 +88,25 @@ def test_the_machine_version_rises_only_on_request_and_if_all_nodes_know_it(
         assert versions(nodes, store_id) == {LATER}
 
 
+def test_a_command_of_a_later_version_is_refused_until_the_upgrade(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    know_later(monkeypatch.setattr)
+    monkeypatch.setattr(DeleteStream, "SINCE", LATER)
+    store = nodes.databases[0].create_store("shop")
+    store.append("s", NewEvent("E"))
+    with pytest.raises(NewerFormat, match=f"needs machine version {LATER}.*pyesdb cluster upgrade"):
+        store.delete_stream("s")
+    assert store.exists("s")
+    overview(nodes).upgrade()
+    store.delete_stream("s")
+    assert versions(nodes, "shop") == {LATER}
+
+
 def test_a_backup_of_a_later_version_is_restored_only_after_the_upgrade(
     nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Nodes of the former release could not copy that store."""
+    """Nodes that lack the version could not copy that store."""
     know_later(monkeypatch.setattr)
     with pyesdb.open(tmp_path / "other") as other:
         other.create_store("shop")
@@ -107,7 +123,7 @@ def test_a_backup_of_a_later_version_is_restored_only_after_the_upgrade(
 
 
 @pytest.mark.parametrize("is_empty", [False, True])
-def test_a_node_of_the_previous_release_does_not_start_after_the_upgrade(
+def test_a_node_that_lacks_the_version_does_not_start_after_the_upgrade(
     nodes: Nodes, data_dir: Path, *, is_empty: bool
 ) -> None:
     with pytest.MonkeyPatch.context() as patch:

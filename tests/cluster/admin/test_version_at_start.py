@@ -63,7 +63,7 @@ def members(monkeypatch: pytest.MonkeyPatch) -> dict[str, int | None]:
 
 @pytest.fixture
 def old(program: Path, data_dir: Path, members: object) -> Iterator[Nodes]:
-    """A stopped cluster of the lowest version. Each store has a deleted stream with the secret."""
+    """A stopped cluster of the lowest version. Each store sleeps, and hides the secret."""
     nodes = Nodes(data_dir, first_version=OLD)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(cluster_version, "MIN_VERSION", OLD)
@@ -78,6 +78,10 @@ def old(program: Path, data_dir: Path, members: object) -> Iterator[Nodes]:
     db.freeze_store("frozen")
     db.remove_store("trashed")
     nodes.catch_up()
+    periods: list[Any] = [node_of(database).periods for database in nodes.databases]
+    for node_periods in periods:
+        node_periods.awake_max = 0
+    until(lambda: not any(node_periods.with_streams() for node_periods in periods))
     assert versions(nodes, "$system") == {OLD}
     nodes.close()
     yield nodes
@@ -140,22 +144,21 @@ def test_a_store_that_keeps_its_old_version_is_read_backed_up_and_erased(
 ) -> None:
     old.open()
     db = old.databases[0]
-    periods: list[Any] = [node_of(database).periods for database in old.databases]
     if store_id == "trashed":
-        db.recover_store(store_id)
-    for node_periods in periods:
-        node_periods.awake_max = 0
-    until(lambda: not any(node_periods.with_streams() for node_periods in periods))
+        db.recover_store(store_id)  # this is a command, so it raises the store
     for database in old.databases:
         store = database.store(store_id)
         events = store.read_all(select=pyesdb.select.tags("a"), consistency="linearizable")
         assert [event.stream for event in events] == ["kept"]
         assert store.stream_info("kept").revision == 0
+        assert not store.exists("customer")
         assert store.verify().ok
     db.backup_store(store_id, tmp_path / "backup")
     with pyesdb.open(tmp_path / "local") as local:
         local.restore_backup(tmp_path / "backup")
         assert len(list(local.store(store_id).read("kept"))) == 1
+
+    assert versions(old, store_id) == {MIN_VERSION if store_id == "trashed" else OLD}
 
     if store_id == "frozen":
         db.thaw_store(store_id)
@@ -166,6 +169,14 @@ def test_a_store_that_keeps_its_old_version_is_read_backed_up_and_erased(
     assert versions(old, store_id) == {MIN_VERSION}
     runtime = node_of(db).runtime(store_id)
     assert runtime.peek(lambda reader: formats.format_of(reader.connection)) == formats.FORMAT
+
+
+def test_the_first_command_of_an_old_store_may_use_all_features(old: Nodes) -> None:
+    old.open()
+    store = old.databases[1].store("asleep", metadata={"by": "Ada"})
+    store.append_many([pyesdb.Append("new", NewEvent("E"), first_version=7)])
+    assert [(event.version, event.metadata) for event in store.read("new")] == [(7, {"by": "Ada"})]
+    assert versions(old, "asleep") == {MIN_VERSION}
 
 
 def test_a_store_of_an_old_version_is_erased_from_the_trash(old: Nodes) -> None:

@@ -304,7 +304,6 @@ def test_a_cluster_gives_a_store_a_new_stream_after_its_stream_is_deleted(
         node: Any = node_of(joined.database)
         for other in others:
             other.wait_until_ready()
-        until(lambda: node.periods.is_on)
         store = joined.database.create_store("shop")
         store.append("s", NewEvent("E", 0), timeout=60)
         for name in "bc":  # node a has no server, so they could not copy the event from it

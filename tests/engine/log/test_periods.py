@@ -211,7 +211,6 @@ def test_the_upkeep_is_rate_limited_if_there_are_many_logs(
     node = cluster.nodes[0]
     node.post(append(1))
     cluster.settle()
-    monkeypatch.setattr(type(node.periods), "is_on", True)
     monkeypatch.setattr(sleeping, "CALM_S", 3600.0)
     monkeypatch.setattr(sleeping, "_VISITED_PER_S", 1e-6)
     for waits in False, True:

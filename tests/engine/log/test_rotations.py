@@ -18,7 +18,7 @@ from pyesdb.engine.log.sharing import SharedList, is_shared, parse_replicas
 from pyesdb.engine.node.cluster.periods import log_of
 from pyesdb.model import commands as c
 from pyesdb.model.calls.outcomes import Appended
-from pyesdb.model.errors import NewerFormat, OutcomeUnknown, PyesdbError
+from pyesdb.model.errors import OutcomeUnknown, PyesdbError
 from pyesdb.model.versions import ANY
 from tests.support.options import chosen
 from tests.support.replicated.members import FAULTS, Call
@@ -179,15 +179,6 @@ def test_only_the_raft_group_auto_depends_on_the_number_of_stores(
     cluster.count, cluster.raft_groups = stores, {2: "own", 3: "shared"}
     cluster.nodes[0].periods.awake_max = awake_max
     assert list(map(is_shared, write(cluster, *STORES))) == [shares, False, True]
-
-
-def test_nothing_is_shared_before_the_upgrade(tmp_path: Path) -> None:
-    with closing(SharingCluster(tmp_path, 1, FAULTS[0], machine=3)) as cluster:
-        assert not cluster.nodes[0].periods.shares(1)
-        assert not is_shared(write(cluster, 1)[0])
-        answers: list[Any] = []
-        cluster.nodes[0].records.write_list(SharedList(), answers.append)
-        assert [type(answer) for answer in answers] == [NewerFormat]
 
 
 def test_a_store_leaves_a_stream_of_the_wrong_kind_or_replica_count(

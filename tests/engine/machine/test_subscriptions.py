@@ -667,7 +667,6 @@ def test_a_claim_for_a_replaced_subscription_applies_acks_but_delivers_nothing(l
     desk = Desk(lab)
     desk.claim(A, 1, 2)
     replacing = lab.make(c.SaveSubscription, "new", (), 0, {}, replaces=("sub",))
-    assert c.needs_version_4(replacing)
     value(lab.send(replacing)[0])
     assert desk.claim(A, 4, to=8, acks=(1,)) == []
     assert (desk.cursor, desk.deliveries()) == (2, {2: (IN_FLIGHT, 1)})

@@ -104,8 +104,8 @@ def test_the_default_window_does_not_replace_the_window_that_another_node_has_se
     site: Site,
 ) -> None:
     node, longer = node_of(site.db), Window(90 * windows.GRACE_US)
-    with pytest.MonkeyPatch.context() as before_upgrade:
-        before_upgrade.setattr(shipper, "can_record_history", lambda _: False)
+    with pytest.MonkeyPatch.context() as unrecorded:
+        unrecorded.setattr(shipper.Shipper, "_record_window", lambda _: False)
         site.write("acme", "a")
     folder = {"url": site.url, "database": node.database}
     append_event(node, WINDOW_SET, {"window": {"length": longer.length}, "folder": folder})
@@ -137,9 +137,9 @@ def test_the_first_window_setting_warns_only_if_it_is_shorter_than_a_day(
 
 @pytest.mark.parametrize("days", [7, 90])
 def test_an_unrecorded_window_is_inferred_from_the_bucket(site: Site, days: int) -> None:
-    with pytest.MonkeyPatch.context() as earlier_release:
-        earlier_release.setattr(shipper, "can_record_history", lambda _: False)
-        earlier_release.setattr(windows, "choose_window", lambda _, wanted, *__: Window(wanted))
+    with pytest.MonkeyPatch.context() as unrecorded:
+        unrecorded.setattr(shipper.Shipper, "_record_window", lambda _: False)
+        unrecorded.setattr(windows, "choose_window", lambda _, wanted, *__: Window(wanted))
         first = write_weeks(site, window=timedelta(days=days))
     for _ in range(2):
         site.clock.move(days=8)

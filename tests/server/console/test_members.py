@@ -76,14 +76,6 @@ def test_cancelling_an_addition_that_has_already_finished_removes_no_member(
     assert cluster.list.summary() == "a, b, c, d"
 
 
-def test_the_actions_are_hidden_before_the_upgrade(
-    operator: Browser, cluster: ScriptedCluster
-) -> None:
-    cluster.machine -= 1
-    links = {link.text for link in operator.get("/server").all("a")}
-    assert links & {"Add nodes…", "Remove", "Drain"} == {"Drain"}
-
-
 def test_the_http_api_adds_and_removes_nodes(node: Serving, cluster: ScriptedCluster) -> None:
     with http_client(node.port, SECRET) as client:
         added = client.post("/cluster/add", params={"nodes": "d=d.example.com:1:2,e=e"}).json()

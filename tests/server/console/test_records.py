@@ -6,7 +6,6 @@ from typing import Any
 import pytest
 
 import pyesdb
-from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.model.errors import RateLimited
 from pyesdb.runtime.telemetry import clock
 from pyesdb.server.access.audit import record_user_action
@@ -14,18 +13,13 @@ from pyesdb.server.access.rights import Identity
 from pyesdb.server.console import audit_log
 
 
-def test_an_audit_entry_needs_version_4_and_does_not_recompute_the_placement(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_an_audit_entry_does_not_recompute_the_placement(tmp_path: Path) -> None:
     db: Any = pyesdb.open(tmp_path, durability="os")
     with db:
         node = db._backend.node
         placement = node.catalog.placement()
-        with monkeypatch.context() as patch:
-            patch.setattr(Applier, "next_machine_version", 3)
-            record_user_action(node, Identity("ops"), "$action-shop", "Before", {})
-        record_user_action(node, Identity("ops"), "$action-shop", "After", {})
-        assert [entry.type for entry in db.audit(store_id="shop")] == ["After"]
+        record_user_action(node, Identity("ops"), "$action-shop", "Frozen", {})
+        assert [entry.type for entry in db.audit(store_id="shop")] == ["Frozen"]
         assert node.catalog.placement() is placement  # computing it visits all stores
 
 

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from typing import Any
-from uuid import uuid4
+from uuid import UUID, uuid4
 
 import pytest
 
-from pyesdb.server.gateway.handles import Handle
+from pyesdb.model.commands import EventKeys
+from pyesdb.server.http.routes import appending
 from tests.support.server.api import Shop, api, ok, problem, shop
 
 __all__ = ["api", "shop"]
@@ -86,13 +87,16 @@ def test_a_retry_succeeds_after_the_quota_is_raised(shop: Shop, key: str) -> Non
 
 
 @pytest.mark.parametrize("key", ["", "k"])
-def test_a_repeated_request_is_recognized_before_and_across_the_upgrade(
-    shop: Shop, key: str
-) -> None:
+def test_a_request_that_was_stored_without_event_keys_is_recognized(shop: Shop, key: str) -> None:
+    """A store has such requests from before machine version 4."""
+
+    async def append_without_keys(store: Any, appends: Any, keys: EventKeys, *_: Any) -> Any:
+        return await store.append_many(appends, command_id=UUID(bytes=keys.request))
+
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Handle, "has_event_keys", False)
-        for name in "aba":
-            ok(post(shop, sold(name), key=key and name))
+        patch.setattr(appending, "append_with_keys", append_without_keys)
+        for name in "ab":
+            ok(post(shop, sold(name)))
     assert ok(post(shop, sold("a"), key=key and "a"))["duplicate"]
     assert ids(shop) == ["a", "b"]
 

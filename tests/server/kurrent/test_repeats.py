@@ -59,25 +59,25 @@ def test_overlapping_batches_are_stored_once_despite_server_kills(tmp_path: Path
             senders.check(db.store())
 
 
-def test_whole_appends_are_recognized_before_and_across_the_upgrade(tmp_path: Path) -> None:
-    from pyesdb.server.kurrent.repeats import store_once
+def test_an_append_that_was_stored_without_event_keys_is_recognized(tmp_path: Path) -> None:
+    """A store has such appends from before machine version 4."""
+    from pyesdb.server.kurrent import repeats
 
-    request, exists = Mock(may_read=True), pyesdb.StreamState.EXISTS
-
-    async def append(number: int, expected: Any, trace: int = 0) -> int | None:
-        new = pyesdb.NewEvent("E", id=UUID(int=number), metadata={"trace": trace})
-        return (await store_once(request, [pyesdb.Append("a", [new], expected=expected)]))[0][1]
+    def build(number: int, expected: Any, trace: int) -> list[pyesdb.Append]:
+        event = pyesdb.NewEvent("E", id=UUID(int=number), metadata={"trace": trace})
+        return [pyesdb.Append("a", [event], expected=expected)]
 
     async def run() -> None:
         async with pyesdb.open_async(tmp_path / "data", durability="os") as db:
-            request.store, request.handle.has_event_keys = db.store(), False
+            request = Mock(may_read=True, store=db.store())
+            appends = [(1, pyesdb.StreamState.ANY), (2, pyesdb.StreamState.EXISTS), (3, 1)]
+            for number, expected in appends:
+                parts = build(number, expected, trace=0)
+                await request.store.append_many(parts, command_id=repeats._derive_command_id(parts))
+            for number, expected in appends:
+                ends = await repeats.store_once(request, build(number, expected, trace=1))
+                assert ends == [(number - 1, number)]
             with pytest.raises(pyesdb.WrongExpectedVersion):
-                await append(2, exists)
-            appends = [(1, pyesdb.StreamState.ANY), (2, exists), (3, 1)]
-            for trace, has_keys in enumerate((False, False, True)):
-                request.handle.has_event_keys = has_keys
-                assert [await append(*each, trace) for each in appends] == [1, 2, 3]
-                with pytest.raises(pyesdb.WrongExpectedVersion):
-                    await append(4, 1)
+                await repeats.store_once(request, build(4, 1, trace=0))
 
     asyncio.run(run())

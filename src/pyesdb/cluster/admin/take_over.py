@@ -35,7 +35,7 @@ from pyesdb.config.load import Config, load
 from pyesdb.config.settings import SETTINGS
 from pyesdb.embedded.database import open_directory
 from pyesdb.engine.log.periods import LogRecord
-from pyesdb.engine.machine.periods import LOG_RECORDS, PERIODS_SINCE
+from pyesdb.engine.machine.periods import LOG_RECORDS
 from pyesdb.engine.machine.state import State
 from pyesdb.engine.node import directory, reconcile
 from pyesdb.engine.node.catalog.catalog import KEY_RECORDED, Record, append_to_catalog, store_stream
@@ -260,7 +260,7 @@ def _record_as_asleep(base: Path, stores: list[PlannedLog], keys: Keyring) -> bo
     with open_file(path) as reader:
         meta = dict(reader.all("meta"))
         rows = reader.all("log_records_after", 0) if LOG_RECORDS in meta else []
-    if not rows and (len(stores) <= STREAMS_MAX or meta["machine"] < PERIODS_SINCE):
+    if not rows and len(stores) <= STREAMS_MAX:
         return False
     versions = {incarnation: version for version, incarnation, _ in rows}
     commands: list[Command] = []

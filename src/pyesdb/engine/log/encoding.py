@@ -19,9 +19,6 @@ from pyesdb.model.commands import Close, Command, Entry, decode_entry, encode_en
 from pyesdb.model.errors import Corrupt, InvalidConfig, StoreFailed
 from pyesdb.model.keys import Key
 
-ENCRYPTION_SINCE = 5
-"""From this machine version, all nodes can follow an encrypted store, and can save a period of any
-store (`node.cluster.saved_periods`)."""
 _MARKER = b"\xc1\x01"
 """A byte that MessagePack never uses, and the version of the encrypted form."""
 _NONCE_BYTES = 12

@@ -9,8 +9,6 @@ Invariants:
 
 import msgspec
 
-SHARED_SINCE = 4
-"""From this machine version, all nodes can read shared streams."""
 PERIODS_MAX = 1_000
 """A shared stream accepts at most this many stores, because retirement closes all their periods."""
 OWN_STORES_MAX = 200

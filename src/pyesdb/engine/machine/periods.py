@@ -9,8 +9,6 @@ from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model.calls.outcomes import Done
 from pyesdb.model.commands import SHARED_LIST, Close, RecordLog
 
-PERIODS_SINCE = 3
-"""The first machine version of a catalog whose nodes all know these commands."""
 _CLOSED, _SUCCESSOR, _CLOSED_AS = "closed", "successor", "closed as"
 """The `meta` keys for the last `Close`: its entry number, next stream and store identity."""
 LOG_RECORDS = "log records"

@@ -22,7 +22,6 @@ from pyesdb.model.commands import (
     DeleteStream,
     SetStreamMetadata,
     TruncateStream,
-    needs_version_3,
 )
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
 
@@ -162,4 +161,10 @@ def set_metadata(tx: Tx, command: SetStreamMetadata) -> Done | Refused:
     if "custom" in changes:
         tx.run("set_stream_custom", changes["custom"], stream.id)
     revision = increment_revision(tx, stream)
-    return Done(revision if needs_version_3(command) else None)
+    return Done(revision if _needs_version_3(command) else None)
+
+
+def _needs_version_3(command: SetStreamMetadata) -> bool:
+    """Whether the command has a field of version 3. Recorded outcomes depend on the answer."""
+    fields = command.before, command.revision, command.missing_ok
+    return any(field is not UNSET for field in fields)

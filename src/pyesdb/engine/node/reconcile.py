@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Generator, Mapping
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 from pyesdb.engine.machine.control import initial_meta_rows
@@ -423,11 +423,8 @@ def _delete_erased(node: Context, erased: c.Record) -> None:
             move_to_trash(node, erased)
         # Delete the log first, because the erasure is retried only while the directory exists.
         if node.replication:
-            try:
+            with suppress(Unavailable):  # the cluster's upkeep deletes the streams later
                 node.replication.delete(erased.incarnation)
-            except Unavailable:  # with periods, the cluster's upkeep deletes the streams later
-                if not (node.periods and node.periods.is_on):
-                    raise
         node.saved_periods.delete(erased.incarnation)
         node.replica_keys.missing.discard(erased.incarnation)
         delete_folder(node.layout, trash_folder(node, erased))

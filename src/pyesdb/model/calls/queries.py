@@ -422,8 +422,8 @@ class PollResult(msgspec.Struct, frozen=True):
     idle: bool
     """Whether there is nothing to claim for any consumer."""
     wait_s: float | None
-    defers: bool = False
-    """Whether the store accepts deferred events. An older server omits this field."""
+    defers: bool = True
+    """Always True. Clients of 0.6.0 defer no event unless the server sends this field."""
 
 
 class Poll(Query[PollResult | None], frozen=True):

@@ -16,7 +16,6 @@ from datetime import datetime
 from pyesdb.engine.node.catalog.actor import on_behalf_of
 from pyesdb.engine.node.catalog.catalog import append_to_catalog
 from pyesdb.engine.node.node import Node
-from pyesdb.model.console_records import RECORDS_SINCE
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.versions import ANY
@@ -109,10 +108,6 @@ def record_user_action(
     node: Node, identity: Identity, stream: str, kind: str, data: dict[str, object]
 ) -> None:
     """Record what a user has done in the console. Blocks until the entry is stored."""
-    if node.system.applier.next_machine_version < RECORDS_SINCE:
-        text = "%s in %s by %s from %s was not recorded. Run `pyesdb cluster upgrade`."
-        logger.warning(text, kind, stream, identity.name, identity.host)
-        return
     with on_behalf_of(identity.name, identity.host, "console"):
         append_to_catalog(node.system, stream, ANY, kind, data)
 

@@ -18,8 +18,6 @@ PREFIX, ANSWERED = "$request-", "RequestAnswered"
 KEY_BYTES = 16
 REFUSALS = ConflictError, NotFound, InvalidConfig
 """The errors that depend on the catalog's state. After any other error, a retry runs again."""
-_RECORDED_SINCE = 4
-"""The first machine version that records refusals. Older nodes would read them as successes."""
 
 
 def request_id(key: bytes, store_id: str, content: bytes) -> bytes:
@@ -38,8 +36,7 @@ def record_unchanged(node: Node, client: str, refusal: str = "") -> None:
 
     The error's text is left out, because it may quote settings that are erased with their store.
     """
-    if node.machine() >= _RECORDED_SINCE:
-        append_to_catalog(node.system, PREFIX + client, ANY, ANSWERED, {"refusal": refusal})
+    append_to_catalog(node.system, PREFIX + client, ANY, ANSWERED, {"refusal": refusal})
 
 
 def repeated_refusal(code: str) -> PyesdbError:

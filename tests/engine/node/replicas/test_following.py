@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterator
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +13,7 @@ import pyesdb
 from pyesdb import NewEvent, StoreRemoved, Unavailable
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node import reconcile, scavenging
-from pyesdb.engine.node.cluster.periods import Periods
+from pyesdb.engine.node.lifecycle import stores as lifecycle
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.node.replicas import reconciler
@@ -67,6 +66,11 @@ def test_an_interrupted_creation_still_creates_the_log(
         pass
 
     creator = threading.current_thread()
+    record_creation = lifecycle._record_creation
+
+    def record_with_stream(node: Any, store_id: str, data: dict[str, Any], most: Any) -> Any:
+        """Record the store as a catalog before machine version 3 did."""
+        return record_creation(node, store_id, data | {"streamless": False}, most)
 
     def hook(step: str) -> None:
         # another thread may be making the default store's file
@@ -74,7 +78,7 @@ def test_an_interrupted_creation_still_creates_the_log(
             raise Killed
 
     with monkeypatch.context() as patch:
-        patch.setattr(Periods, "is_on", False)  # as before the upgrade
+        patch.setattr(lifecycle, "_record_creation", record_with_stream)
         patch.setattr(reconcile, "hook", hook)
         with pytest.raises(Killed):
             database.create_store("shop")
@@ -100,30 +104,6 @@ def test_a_busy_store_does_not_stop_the_cleaning_of_other_replicas(
     assert stores.keys() <= tried
 
 
-def test_the_log_of_an_erased_store_is_deleted_once_it_has_a_leader(
-    database: pyesdb.Database, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    store = database.create_store("shop")
-    incarnation = store.append("s", NewEvent("E")).token.incarnation
-    node: Any = node_of(database)
-    logs: Any = node.replication
-    node.reconciler.stop()  # this test does its work
-
-    def delete(incarnation: int) -> None:
-        raise Unavailable("no leader")
-
-    with monkeypatch.context() as patch:
-        patch.setattr(logs, "delete", delete)
-        patch.setattr(Periods, "is_on", False)
-        with pytest.raises(Unavailable):
-            database.remove_store("shop", purge=True)
-        reconcile.sweep_trash(node)
-    assert logs.has_log(incarnation)
-    reconcile.sweep_trash(node)
-    assert not logs.has_log(incarnation)
-    assert not list(node.layout.trash.iterdir())
-
-
 def test_a_purge_succeeds_although_the_log_cannot_be_deleted_yet(
     database: pyesdb.Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -137,25 +117,3 @@ def test_a_purge_succeeds_although_the_log_cannot_be_deleted_yet(
     database.remove_store("shop", purge=True)
     assert not list(node.layout.trash.iterdir())
     assert not node.layout.folder("shop").exists()
-
-
-def test_the_follower_deletes_the_log_of_an_erased_store(
-    database: pyesdb.Database, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    store = database.create_store("shop")
-    incarnation = store.append("s", NewEvent("E")).token.incarnation
-    logs: Any = node_of(database).replication
-    real, refused = logs.delete, []
-
-    def delete(incarnation: int) -> None:
-        if len(refused) < 3:
-            refused.append(incarnation)
-            raise Unavailable("no leader")
-        real(incarnation)
-
-    monkeypatch.setattr(logs, "delete", delete)
-    monkeypatch.setattr(Periods, "is_on", False)
-    with suppress(Unavailable):
-        database.remove_store("shop", purge=True)
-    until(lambda: not logs.has_log(incarnation))
-    assert refused == [incarnation] * 3

@@ -52,17 +52,6 @@ def test_an_embedded_database_refuses_the_raft_group_setting(data_dir: Path) -> 
         check_not_stored(db, message)
 
 
-def test_before_the_upgrade_raft_group_can_be_set_only_for_a_node(
-    data_dir: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    replicate(monkeypatch)
-    monkeypatch.setattr(nodes, "MACHINE_VERSION", 3)
-    monkeypatch.setenv("PYESDB_RAFT_GROUP", "own")
-    with pyesdb.open(data_dir) as db:
-        check_not_stored(db, "needs machine version 4, and this cluster has 3")
-        assert effective(db, "shop") == ("own", "server")
-
-
 def test_the_setting_is_inherited_from_server_and_template_like_other_settings(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -54,7 +54,7 @@ def _iter_missing_events(node: Node, request: RestoreCatalog) -> Iterator[c.Chan
             yield c.template_stream(name), -1, c.TEMPLATE_SAVED, data
     for name, token in {token.name: token for token in request.tokens}.items():
         if catalog.token(name) is None:
-            expiry = {} if token.expires is None else build_expiry_data(node, token.expires)
+            expiry = {} if token.expires is None else build_expiry_data(token.expires)
             yield t.token_stream(name), -1, t.ADDED, build_token_data(token) | expiry
     if request.guarded and not request.tokens and not catalog.is_guarded():
         yield t.ACCESS_STREAM, -1, t.REQUIRED, {}

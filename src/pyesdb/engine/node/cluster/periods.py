@@ -19,12 +19,12 @@ from pyesdb.engine.log.contract import Log, LogStatus
 from pyesdb.engine.log.encoding import PLAIN
 from pyesdb.engine.log.periods import End, LogRecord, OnDone, Period, PeriodLog
 from pyesdb.engine.log.sharing import is_shared
-from pyesdb.engine.machine.periods import PERIODS_SINCE
 from pyesdb.engine.node.catalog.catalog import Catalog
 from pyesdb.engine.node.cluster.log_records import ONLY_FIRST, LogRecords, OnWritten
 from pyesdb.engine.node.cluster.replica_keys import ReplicaKey
 from pyesdb.engine.node.cluster.replication import Replication
 from pyesdb.engine.node.cluster.waking import OwnStreamWaker, SharedStreamWaker
+from pyesdb.engine.sqlite.files import MACHINE as FIRST_MACHINE
 from pyesdb.engine.store.reading import progress
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.engine.store.writing.proposer import Proposer
@@ -68,8 +68,8 @@ class Periods:
 
     @property
     def is_on(self) -> bool:
-        """Whether periods may end. Earlier machine versions keep one period forever."""
-        return self._system.applier.machine_version >= PERIODS_SINCE
+        """Whether the catalog has a machine version with periods."""
+        return self._system.applier.machine_version > FIRST_MACHINE
 
     def source(self) -> StorePeriodSource:
         """Return the source for the log of a new runtime."""
@@ -79,8 +79,6 @@ class Periods:
 
     def shares(self, incarnation: int) -> bool:
         """Whether a store's next period belongs in a shared stream. Raises PyesdbError."""
-        if self._system.applier.machine_version < sharing.SHARED_SINCE:
-            return False
         stores = self._catalog.count()[0]  # first, because counting also reads new settings
         setting = self._raft_group(incarnation)
         is_large = stores > max(sharing.OWN_STORES_MAX, self.awake_max)

@@ -131,17 +131,10 @@ def check_cluster_settings(
     """Raise InvalidConfig if this database cannot support `settings` combined with `template`."""
     template_record = node.catalog.template(template) if template else None
     inherited = template_record.settings if template_record else {}
-    for name, version in table.SINCE.items():
-        if (value := settings.get(name) or inherited.get(name, settings.get(name))) is not None:
-            is_per_node = name in table.CLUSTER_SINCE
-            if is_per_node:
-                check_cluster_setting(node.replication, name, value)
-            if name in list_unsupported(node):
-                raise InvalidConfig(
-                    f"The {name} setting needs machine version {version}, and this cluster has "
-                    f"{node.machine()}. Nothing was changed. Run `pyesdb cluster upgrade` first"
-                    + (f", or set {name} in the settings file of every node" if is_per_node else "")
-                )
+    for name in table.CLUSTER_ONLY:
+        value = settings.get(name) or inherited.get(name, settings.get(name))
+        if value is not None:
+            check_cluster_setting(node.replication, name, value)
     if node.replication is not None and settings.get("durability") == "os":
         raise InvalidConfig(
             'A cluster has no durability "os": it acknowledges events only after a majority of '
@@ -149,11 +142,11 @@ def check_cluster_settings(
         )
 
 
-def list_unsupported(node: Node) -> set[str]:
+def list_unsupported(node: Node) -> tuple[str, ...]:
     """The settings that this database's catalog must not store."""
     if node.replication is None:
-        return set(table.CLUSTER_SINCE)
-    return {name for name, version in table.SINCE.items() if node.machine() < version}
+        return table.CLUSTER_ONLY
+    return ()
 
 
 def check_cluster_setting(

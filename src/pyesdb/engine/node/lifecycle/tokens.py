@@ -11,8 +11,8 @@ from pyesdb.model.access import AccessToken, check_grant, check_token_name
 from pyesdb.model.calls import administration as a
 from pyesdb.model.catalog_summary import TokenDigest
 from pyesdb.model.durations import to_datetime, to_us
-from pyesdb.model.errors import ConflictError, NewerFormat, NotFound, RequestError
-from pyesdb.model.token_expiry import EXPIRY_SINCE, compute_expiry, format_time, has_expired
+from pyesdb.model.errors import ConflictError, NotFound, RequestError
+from pyesdb.model.token_expiry import compute_expiry, format_time, has_expired
 from pyesdb.runtime.telemetry.clock import now_us
 
 _DIGEST_BYTES = 32
@@ -47,18 +47,13 @@ def build_token_data(token: a.AddToken | TokenDigest) -> dict[str, object]:
     return data
 
 
-def build_expiry_data(node: Node, expires: datetime) -> dict[str, object]:
-    """Return the event data that records an expiry time. Raises NewerFormat, RequestError."""
-    if node.replication is not None and node.machine() < EXPIRY_SINCE:
-        raise NewerFormat(
-            "Tokens cannot expire in this cluster yet, because an older node would accept them "
-            "forever. Nothing was changed. Upgrade all nodes, then run `pyesdb cluster upgrade`."
-        )
+def build_expiry_data(expires: datetime) -> dict[str, object]:
+    """Return the event data that records an expiry time. Raises RequestError."""
     return {"expires": to_datetime(to_us(expires, "expires")).isoformat()}
 
 
 def _resolve_expiry(node: Node, expires: datetime | float) -> dict[str, object]:
-    return build_expiry_data(node, compute_expiry(expires, to_datetime(now_us())))
+    return build_expiry_data(compute_expiry(expires, to_datetime(now_us())))
 
 
 def rotate_token(context: RequestContext, request: a.RotateToken | a.RenewToken) -> None:

@@ -8,7 +8,6 @@ from collections import Counter
 from pyesdb.model.calls import administration as a
 from pyesdb.model.calls import monitoring as m
 from pyesdb.model.errors import NotFound, PyesdbError
-from pyesdb.model.members import MEMBERS_SINCE
 from pyesdb.model.results import ClusterState, NodeState
 from pyesdb.model.wording import plural
 from pyesdb.server.console.pages.backups import backup_status
@@ -37,7 +36,6 @@ async def show_server(visit: Visit) -> View:
         troubled=troubled,
         hosted=Counter(host for store in stores for host in store.hosts),
         rows_max=PAGE_ROWS,
-        members_since=MEMBERS_SINCE,
     )
 
 

@@ -22,7 +22,6 @@ from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.server.http import paging
 from pyesdb.server.http.events import Event, Time, to_api_event
 from pyesdb.server.http.fields import Position, Strict, doc
-from pyesdb.server.http.problems import set_status
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routes.subscriptions import PATH, OfSubscription
 from pyesdb.server.http.routing import Failure, Routes
@@ -31,12 +30,7 @@ routes = Routes("Subscriptions")
 WAIT_MAX_S = 55
 """The longest long poll. It stays below the usual proxy timeout of 60 seconds."""
 _BATCH = Meta(max_length=limits.CLAIM_EVENTS_MAX)
-_ERRORS: list[Failure] = [
-    e.SubscriptionNotFound,
-    e.SubscriptionRemoved,
-    e.HistoryChanged,
-    (e.NewerFormat, 409),
-]
+_ERRORS: list[Failure] = [e.SubscriptionNotFound, e.SubscriptionRemoved, e.HistoryChanged]
 
 
 class _Lease(msgspec.Struct, array_like=True):
@@ -134,10 +128,7 @@ async def _settle(request: Request, name: str, settlement: Settlement) -> int:
         )
     holder = row.number, lease.epoch, lease.consumer
     command = c.with_digest(c.Settle, request.command_id().bytes, *holder, settlement.ack, nacks)
-    try:
-        outcome = await store.submit(command, request.timeout)
-    except e.NewerFormat as error:  # a cluster cannot defer events before its upgrade
-        raise set_status(error, 409 if c.defers_event(command) else 500) from None
+    outcome = await store.submit(command, request.timeout)
     return outcome.value if isinstance(outcome, Done) else 0
 
 
