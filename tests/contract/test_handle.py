@@ -19,6 +19,8 @@ from pyesdb.engine.store.runtime import StoreRuntime
 from tests.support.contract.shop import SEATS, Seats, Sold, SoldOut, next_seat, seat_types
 from tests.support.contract.tools import everything, named, types, versions
 
+VERSIONED_SEATS = Decider(initial=Seats, evolve=SEATS.evolve, version=1)
+
 
 def sold(seat: int, **more: Any) -> NewEvent:
     return NewEvent("Sold", {"seat": seat}, **more)
@@ -839,10 +841,15 @@ def test_an_existing_snapshot_does_not_fail_the_command(
 def test_hidden_events_are_in_the_returned_state(own_store: Any) -> None:
     own_store.append("s", sold(0))
     own_store.set_stream_metadata("s", max_count=1)
-    handled = own_store.handle(SEATS, "s", lambda seats: [sold(1), sold(2)], snapshot_every=1)
+    handled = own_store.handle(
+        VERSIONED_SEATS, "s", lambda seats: [sold(1), sold(2)], snapshot_every=1
+    )
     assert handled.state == Seats([0, 1, 2])
     assert own_store.list_snapshots()[0].version == 2
-    assert own_store.handle(SEATS, "s", lambda s: None, snapshot_every=9).state == handled.state
+    assert (
+        own_store.handle(VERSIONED_SEATS, "s", lambda s: None, snapshot_every=9).state
+        == handled.state
+    )
 
 
 def test_the_state_of_a_deleted_stream_is_not_used_after_a_new_append(own_store: Any) -> None:
@@ -972,15 +979,19 @@ def hidden_altogether(store: Any) -> None:
 def test_a_snapshot_is_not_used_if_the_events_after_it_are_hidden(
     own_store: Any, caplog: pytest.LogCaptureFixture, hide: Any, left: int
 ) -> None:
-    own_store.handle(SEATS, "s", lambda seats: [sold(n) for n in range(10)], snapshot_every=10)
+    own_store.handle(
+        VERSIONED_SEATS, "s", lambda seats: [sold(n) for n in range(10)], snapshot_every=10
+    )
     hide(own_store)
     with caplog.at_level(logging.WARNING, "pyesdb"):
-        kept = own_store.handle(SEATS, "s", lambda seats: None, snapshot_every=10)
+        kept = own_store.handle(VERSIONED_SEATS, "s", lambda seats: None, snapshot_every=10)
     assert kept.state == Seats(list(range(left, 16))), "a state that was, made of what is visible"
-    assert own_store.handle(SEATS, "s", lambda seats: None).state == kept.state
+    assert own_store.handle(VERSIONED_SEATS, "s", lambda seats: None).state == kept.state
     assert "version 9" in caplog.text
     for n in (16, 17):
-        handled = own_store.handle(SEATS, "s", lambda seats, n=n: sold(n), snapshot_every=1)
+        handled = own_store.handle(
+            VERSIONED_SEATS, "s", lambda seats, n=n: sold(n), snapshot_every=1
+        )
     assert handled.state == Seats(list(range(left, 18)))
 
 

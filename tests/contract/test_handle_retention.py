@@ -21,7 +21,7 @@ def count(total: int, event: object) -> int:
 
 @pytest.fixture
 def counter() -> Decider[int]:
-    return Decider(initial=int, evolve=count)
+    return Decider(initial=int, evolve=count, version=1)
 
 
 def warnings(caplog: pytest.LogCaptureFixture) -> list[str]:
@@ -118,7 +118,7 @@ class Counting(Decider[int]):
         return total + 1
 
 
-def test_the_warnings_of_a_subclass_leave_its_snapshot_digest_as_in_0_2_0(own_store: Any) -> None:
+def test_the_warnings_of_a_subclass_leave_its_snapshot_digest_unchanged(own_store: Any) -> None:
     own_store.handle(Counting(), STREAM, lambda _: one(), snapshot_every=1)
     [snapshot] = own_store.list_snapshots(stream=STREAM)
     assert snapshot.source.endswith("/b371bfb91f124b26")
@@ -146,7 +146,7 @@ def test_a_subclass_that_skips_init_gets_warnings_instead_of_errors(
 def test_a_complete_decider_refuses_a_state_without_its_first_events(
     own_store: Any, cause: str
 ) -> None:
-    complete = Decider(initial=int, evolve=count, complete=True)
+    complete = Decider(initial=int, evolve=count, version=1, complete=True)
     assert own_store.handle(complete, STREAM, lambda _: new_events(3)).state == 3
     if cause == "max_count":
         own_store.set_stream_metadata(STREAM, max_count=2)
@@ -167,7 +167,7 @@ def test_a_complete_decider_refuses_a_state_without_its_first_events(
 def test_a_snapshot_completes_the_current_state_but_no_earlier_one(db: Any) -> None:
     store, complete = (
         db.create_store("a", max_count=3),
-        Decider(initial=int, evolve=count, complete=True),
+        Decider(initial=int, evolve=count, version=1, complete=True),
     )
     for _ in range(8):
         store.handle(complete, STREAM, lambda _: one(), snapshot_every=2)
@@ -189,7 +189,7 @@ def test_a_snapshot_does_not_hide_that_its_state_is_incomplete(
     else:
         own_store.delete_stream(STREAM)
     first_version = own_store.stream_info(STREAM).first_version
-    complete = Decider(initial=int, evolve=count, complete=True)
+    complete = Decider(initial=int, evolve=count, version=1, complete=True)
     for _ in range(4):  # later snapshots build on the first one
         handled = own_store.handle(counter, STREAM, lambda _: one(), snapshot_every=interval)
         assert handled.state == handled.version + 1 - first_version
@@ -206,4 +206,33 @@ def test_a_recovery_completes_the_state_of_an_incomplete_snapshot(
     own_store.truncate_stream(STREAM, before_version=before_version)
     own_store.handle(counter, STREAM, lambda _: None, snapshot_every=1)
     own_store.recover_stream(STREAM)
-    assert own_store.state(Decider(initial=int, evolve=count, complete=True), STREAM).state == 4
+    assert (
+        own_store.state(Decider(initial=int, evolve=count, version=1, complete=True), STREAM).state
+        == 4
+    )
+
+
+@pytest.mark.parametrize("limit", [{"max_count": 9}, {"max_age": 3600}], ids=["count", "age"])
+@pytest.mark.parametrize("level", ["store", "template", "stream"])
+def test_snapshots_of_a_stream_with_a_limit_need_a_version(
+    db: Any, counter: Decider[int], level: str, limit: dict[str, int]
+) -> None:
+    db.save_template("t", **(limit if level == "template" else {}))
+    store = db.create_store("a", template="t", **(limit if level == "store" else {}))
+    if level == "stream":
+        store.append(STREAM, one())
+        store.set_stream_metadata(STREAM, **limit)
+    before = store.state(counter, STREAM).state
+    unversioned = Decider(initial=int, evolve=count)
+    with pytest.raises(RequestError, match="version=1"):
+        store.handle(unversioned, STREAM, lambda _: one(), snapshot_every=5)
+    assert store.handle(counter, STREAM, lambda _: one(), snapshot_every=5).state == before + 1
+    assert store.handle(unversioned, STREAM, lambda _: one()).state == before + 2
+    assert store.state(unversioned, STREAM).state == before + 2
+
+
+def test_the_limit_of_another_stream_needs_no_version(own_store: Any) -> None:
+    own_store.append("other", one())
+    own_store.set_stream_metadata("other", max_count=1)
+    unversioned = Decider(initial=int, evolve=count)
+    assert own_store.handle(unversioned, STREAM, lambda _: one(), snapshot_every=1).state == 1

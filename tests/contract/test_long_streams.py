@@ -136,7 +136,7 @@ def test_a_decision_that_refills_a_deleted_stream_does_not_restore_its_state(
     own_store: Any, rival: Any, count: int
 ) -> None:
     """Afterwards the stream looks as if `max_count` had hidden the deleted events."""
-    counter = Decider(initial=int, evolve=lambda state, _: state + 1)
+    counter = Decider(initial=int, evolve=lambda state, _: state + 1, version=1)
 
     def handle(appended: int, *, deletes: bool = False) -> int:
         def decide(_: int) -> list[pyesdb.NewEvent]:
@@ -160,7 +160,7 @@ def test_a_decision_that_refills_a_deleted_stream_does_not_restore_its_state(
 def test_the_state_survives_the_removal_of_a_long_loads_snapshot(
     own_store: Any, rival: Any, interval: int
 ) -> None:
-    counter = Decider(initial=int, evolve=lambda state, _: state + 1)
+    counter = Decider(initial=int, evolve=lambda state, _: state + 1, version=1)
     own_store.append("s", new_events(5))
 
     def decide(_: int) -> pyesdb.NewEvent:
@@ -178,7 +178,7 @@ def test_a_refused_long_load_does_not_put_the_oldest_event_at_risk(
     own_store: Any, rival: Any, change: str
 ) -> None:
     """The next decision would start from a snapshot of that load, and lose it meanwhile."""
-    counter = Decider(initial=int, evolve=lambda state, _: state + 1)
+    counter = Decider(initial=int, evolve=lambda state, _: state + 1, version=1)
     own_store.append("s", [pyesdb.NewEvent("E") for _ in range(3)])
     own_store.set_stream_metadata("s", max_count=3)
 
@@ -212,7 +212,7 @@ def test_a_retention_limit_postpones_the_snapshot_of_a_long_load(
     assert [book(ledger)[0], book(ledger)] == [101, (102, 1)]
 
 
-COUNTER = Decider(initial=int, evolve=lambda state, _: state + 1, complete=True)
+COUNTER = Decider(initial=int, evolve=lambda state, _: state + 1, version=1, complete=True)
 
 
 def delete_snapshots(store: Any) -> None:
@@ -261,7 +261,9 @@ def test_a_snapshot_covers_the_events_that_are_scavenged_after_a_load_of_several
     own_store: Any, rival: Any, changes_state: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("pyesdb.deciders.state_changes._skips", {})
-    counter = Decider(initial=lambda: [0], evolve=lambda state, _: [state[0] + 1], complete=True)
+    counter = Decider(
+        initial=lambda: [0], evolve=lambda state, _: [state[0] + 1], version=1, complete=True
+    )
     own_store.append("s", new_events(1100))
 
     def decide(state: list[int]) -> pyesdb.NewEvent:
@@ -297,7 +299,7 @@ def test_a_snapshot_that_is_deleted_during_a_long_load_is_not_used_for_the_next_
 def test_a_snapshot_that_is_deleted_during_the_decision_is_not_used_for_the_next_one(
     own_store: Any, rival: Any
 ) -> None:
-    counter = Decider(initial=int, evolve=lambda state, _: state + 1)
+    counter = Decider(initial=int, evolve=lambda state, _: state + 1, version=1)
     own_store.handle(counter, "s", lambda _: pyesdb.NewEvent("E"), snapshot_every=1)
     [snapshot] = own_store.list_snapshots()
     own_store.append("s", pyesdb.NewEvent("E"))

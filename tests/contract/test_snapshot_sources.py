@@ -12,8 +12,8 @@ import msgspec
 import pydantic
 import pytest
 
-from pyesdb import Decider, EventTypes, NewEvent
-from pyesdb.deciders.decider import get_codec
+from pyesdb import Decider, EventTypes, IncompleteState, NewEvent
+from tests.support.model import accounts
 
 
 @dataclass
@@ -214,7 +214,8 @@ def test_loading_a_state_without_its_first_events_logs_a_warning(
     gone(kept)
     store = db.store(kept.id, types=registered(Deposited))
     with caplog.at_level(logging.WARNING, "pyesdb"):
-        assert decided(store, ACCOUNT, snapshot_every=9) == 1
+        partial = Decider(initial=int, evolve=evolve, complete=False)
+        assert decided(store, partial, snapshot_every=9) == 1
     assert "from version 3 on" in caplog.text
     assert "Decider(version=...)" in caplog.text
 
@@ -239,37 +240,87 @@ def test_an_explicit_version_keeps_snapshots_valid_when_code_changes(
     assert decided(own_store, made(tenfold, 2), snapshot_every=1) == 30
 
 
-# --- snapshots that version 0.1.0 kept, by another name
+# --- snapshots that releases have stored, as they stored them
+
+NAME = "tests.support.model.accounts.evolve"
+STATE = {"kind": "Account", "state": {"balance": 7, "notes": ["Noted"]}}
+TYPES = ["Deposited", "Noted"]
+UNVERSIONED = {
+    "named by bytecode": (f"{NAME}/9edb383e13f5c107", {}),
+    "named by functions": (
+        f"{NAME}/6c78511b4423608c",
+        {"types": TYPES, "made_by": "58597e09a53ce83c"},
+    ),
+}
+VERSIONED = f"{NAME}@1/1213c33e121f6359", {"types": TYPES, "made_by": "2539641b6e2bf25b"}
 
 
-@pytest.fixture
-def former(kept: Any) -> str:
-    """The same snapshot as 0.1.0 kept it."""
-    (made,) = kept.list_snapshots(stream="a")
-    source = get_codec(ACCOUNT, None).legacy_sources[-1]
-    kept.delete_snapshot(made.source, "a")
-    kept.record_snapshot(source, "a", 2, {"kind": "int", "state": 7})
-    return source
+def account(**options: Any) -> Decider[accounts.Account]:
+    return Decider(initial=accounts.Account, evolve=accounts.evolve, **options)
 
 
-def test_an_old_format_snapshot_is_not_used_while_its_events_exist(kept: Any, former: str) -> None:
-    assert decided(kept, ACCOUNT, snapshot_every=1) == 270
-    assert len(kept.list_snapshots(stream="a")) == 2
+def deposit(amount: int) -> NewEvent:
+    return NewEvent("Deposited", {"amount": amount})
 
 
-def test_an_old_format_snapshot_is_used_when_its_events_are_gone(
-    kept: Any, former: str, caplog: pytest.LogCaptureFixture
+def record(store: Any, snapshot: tuple[str, dict], state: dict = STATE, hides: bool = True) -> None:
+    """The snapshot has a balance of 7 where the events give 5, and one more event adds 10."""
+    source, metadata = snapshot
+    store.append("a", [deposit(5), NewEvent("Noted"), deposit(10)])
+    store.record_snapshot(source, "a", 1, state, metadata=metadata)
+    if hides:
+        store.truncate_stream("a", before_version=2)
+
+
+@pytest.mark.parametrize("hides", [False, True])
+def test_a_snapshot_with_a_version_stays_valid(own_store: Any, hides: bool) -> None:
+    record(own_store, VERSIONED, hides=hides)
+    assert decided(own_store, account(version=1), snapshot_every=9).balance == 17
+
+
+@pytest.mark.parametrize("version", [None, 1])
+@pytest.mark.parametrize("kind", UNVERSIONED)
+def test_the_events_are_preferred_to_an_outdated_snapshot(own_store: Any, kind, version) -> None:
+    record(own_store, UNVERSIONED[kind], hides=False)
+    assert decided(own_store, account(version=version), snapshot_every=1).balance == 15
+
+
+@pytest.mark.parametrize("complete", [None, True])
+@pytest.mark.parametrize("kind", UNVERSIONED)
+def test_version_1_adopts_the_only_record_of_hidden_events(
+    db: Any, own_store: Any, kind, complete
 ) -> None:
-    gone(kept)
-    with caplog.at_level(logging.WARNING, "pyesdb"):
-        assert decided(kept, ACCOUNT, snapshot_every=4) == 8
-        assert "pyesdb 0.1.0 at version 2" in caplog.text
-        caplog.clear()
-        assert decided(kept, ACCOUNT, snapshot_every=4) == 8
-        assert decided(kept, ACCOUNT) == 1, "without snapshots: what is visible"
-    assert caplog.text == "", "a new one was kept"
+    record(own_store, UNVERSIONED[kind])
+    with pytest.raises(IncompleteState, match="pass version=1") as caught:
+        own_store.handle(account(complete=complete), "a", lambda _: deposit(1), snapshot_every=1)
+    assert (caught.value.stream, caught.value.first_version) == ("a", 2)
+    with pytest.raises(IncompleteState, match="pass version=1"):
+        own_store.state(account(complete=complete), "a")
+
+    adopting = account(version=1, complete=complete)
+    assert own_store.state(adopting, "a").state == accounts.Account(17, ["Noted"])
+    own_store.handle(adopting, "a", lambda _: deposit(1), snapshot_every=1)
+    own_store.delete_snapshot(UNVERSIONED[kind][0], "a")
+    with_new_class = db.store(own_store.id, types=registered(Withdrawn))
+    assert with_new_class.state(adopting, "a").state.balance == 18
 
 
-def test_an_old_format_snapshot_of_another_evolve_is_never_used(kept: Any, former: str) -> None:
-    gone(kept)
-    assert decided(kept, Decider(initial=int, evolve=tenfold), snapshot_every=4) == 10
+def test_the_newest_snapshot_is_adopted(own_store: Any) -> None:
+    record(own_store, UNVERSIONED["named by bytecode"])
+    newer = {"kind": "Account", "state": {"balance": 99}}
+    own_store.record_snapshot(f"{NAME}/0", "a", 2, newer)
+    own_store.record_snapshot(f"{NAME}_of_others/1", "a", 2, STATE)
+    assert own_store.state(account(version=1), "a").state.balance == 99
+
+
+def test_a_later_version_adopts_nothing(own_store: Any) -> None:
+    record(own_store, UNVERSIONED["named by functions"])
+    with pytest.raises(IncompleteState):
+        own_store.state(account(version=2, complete=True), "a")
+
+
+def test_a_snapshot_that_does_not_decode_is_not_adopted(own_store: Any) -> None:
+    record(own_store, UNVERSIONED["named by bytecode"], {"kind": "Account", "state": [7]})
+    with pytest.raises(IncompleteState, match="does not decode"):
+        own_store.state(account(version=1), "a")
+    assert own_store.state(account(version=1, complete=False), "a").state.balance == 10

@@ -15,9 +15,11 @@ from pyesdb.api.decisions import DecideCall
 from pyesdb.deciders.decider import get_retention_check, needs_all_events
 from pyesdb.deciders.folding import Fold
 from pyesdb.deciders.snapshots import SnapshotCodec
+from pyesdb.deciders.substitutes import Substitutes
 from pyesdb.model import errors as e
 from pyesdb.model.calls import queries as q
 from pyesdb.model.durations import to_datetime
+from pyesdb.model.results import Snapshot
 from pyesdb.model.states import StreamState, StreamVersion
 from pyesdb.runtime.concurrency.blocking import result_of
 from pyesdb.runtime.telemetry.clock import now_us
@@ -30,6 +32,11 @@ _LONG_STREAM = 100
 _USE_SNAPSHOTS = (
     "Call recover_stream(), or restore the store if they were scavenged. To keep hiding events, "
     "pass snapshot_every to handle(), so that a snapshot covers them first."
+)
+_NEEDS_VERSION = (
+    "This stream has a retention limit, so its snapshot becomes the only record of the hidden "
+    "events. A snapshot without a version is outdated by any change of the code. Nothing was "
+    "stored. Pass version=1 to the Decider."
 )
 
 
@@ -103,8 +110,10 @@ class StateLoader(Generic[S]):
             loaded = await self._ask(q.LoadStream(stream))
         else:
             loaded = await self._ask(q.LoadStream(stream, codec.source, codec.prefix))
+            if loaded.has_limit and codec.version is None and self._call.snapshot_every:
+                raise e.RequestError(_NEEDS_VERSION)
             if substitute := await self._find_substitute(codec, fold, stream, loaded):
-                loaded = await self._ask(q.LoadStream(stream, substitute))
+                loaded = await self._ask(q.LoadStream(stream, substitute.source))
             if not fold.start(loaded.snapshot):
                 loaded = await self._ask(q.LoadStream(stream))
         page = loaded.page
@@ -120,8 +129,8 @@ class StateLoader(Generic[S]):
 
     async def _find_substitute(
         self, codec: SnapshotCodec[S], fold: Fold[S], stream: str, loaded: q.LoadedPage
-    ) -> str | None:
-        """Return the source of a fitting snapshot that another release has stored."""
+    ) -> Snapshot | None:
+        """Return a snapshot that other code of the application has stored, if one may be used."""
         version = loaded.page.version
         if not loaded.may_have_substitute or not isinstance(version, int):
             return None
@@ -130,7 +139,16 @@ class StateLoader(Generic[S]):
         if not (first_version or is_long):
             return None
         snapshots = await result_of(self._store._ask(q.Snapshots(None, stream, codec.prefix)))
-        return fold.find_substitute(snapshots, first_version)
+        substitutes = Substitutes(codec, stream, snapshots, first_version)
+        if fitting := substitutes.find_fitting():
+            return fitting
+        if not first_version:
+            return None
+        is_required = needs_all_events(self._call.decider) is not False
+        if adopted := substitutes.adopt(is_required=is_required):
+            return adopted
+        fold.has_reported_loss = substitutes.warn_of_outdated()
+        return None
 
     async def _ask(self, query: q.LoadStream) -> q.LoadedPage:
         return await result_of(self._store._ask(query))

@@ -12,6 +12,8 @@ import msgspec
 from pyesdb.deciders.retention import RetentionCheck
 from pyesdb.model.checks import check_bool, check_optional_int
 from pyesdb.model.errors import RequestError
+from pyesdb.model.fingerprints import unwrap_function
+from pyesdb.model.module_sources import read_modules
 from pyesdb.model.results import AppendManyResult, AppendResult
 from pyesdb.model.states import StreamState, StreamVersion
 
@@ -33,13 +35,17 @@ class Decider(Generic[S]):
         evolve: Called with the state and an event, and returns the new state. It receives the
             event's body if the type is registered, and otherwise the RecordedEvent. `evolve` must
             be deterministic and must have no side effects, because every decision reruns it.
-        version: Determines when snapshots (`snapshot_every`) are outdated. If it is None, snapshots
-            are used as long as the code of `evolve` and of the upcasters is unchanged. If it is a
-            number, the code may change freely, and you increase the number when the same events
-            produce a different state.
-        complete: The state needs every event of its stream, as a balance does. `Store.handle` and
-            `Store.state` then raise IncompleteState if a retention limit, a truncation or a
-            deletion has hidden events that no snapshot covers. The target must be a stream.
+        version: Determines when snapshots (`snapshot_every`) are outdated. If it is None, they are
+            used until the source changes: of the modules that define `evolve`, the state and the
+            events, or of a module that those import. If it is a number, the code may change
+            freely, and you increase the number when the same events produce a different state.
+            A stream with a retention limit needs a number. Version 1 adopts the snapshots that
+            were stored without one, where they cover hidden events.
+        complete: With True, the state needs every event of its stream, as a balance does.
+            `Store.handle` and `Store.state` then raise IncompleteState if a retention limit, a
+            truncation or a deletion has hidden events that no snapshot covers. The target must be
+            a stream. With False, they fold the visible events. With None, they raise only if the
+            hidden events have an outdated snapshot without a version.
     """
 
     # If `evolve` is a method of a subclass, every slot without two leading underscores is part of
@@ -59,7 +65,7 @@ class Decider(Generic[S]):
         initial: Callable[[], S],
         evolve: Callable[[S, Any], S],
         version: int | None = None,
-        complete: bool = False,
+        complete: bool | None = None,
     ) -> None:
         for name, function in (("initial", initial), ("evolve", evolve)):
             if not callable(function):
@@ -73,9 +79,12 @@ class Decider(Generic[S]):
         self.evolve = evolve
         self.version = check_optional_int(version, "version", least=1)
         self._codecs = {}
-        self.__complete__ = check_bool(complete, "complete")
+        self.__complete__ = None if complete is None else check_bool(complete, "complete")
         self.__has_warned__ = False
         self.__retention__ = RetentionCheck()
+        if version is None:  # a deploy may replace the files before the first snapshot
+            functions = unwrap_function(initial), unwrap_function(evolve)
+            read_modules(getattr(function, "__module__", None) or "" for function in functions)
 
     def __repr__(self) -> str:
         return f"Decider(initial={self.initial!r}, evolve={self.evolve!r})"
@@ -104,9 +113,9 @@ def is_first_state_change(decider: Decider[S]) -> bool:
     return not has_changed
 
 
-def needs_all_events(decider: Decider[S]) -> bool:
-    """Return the argument `complete`. An old pickle or a subclass may lack it."""
-    return getattr(decider, "__complete__", False)
+def needs_all_events(decider: Decider[S]) -> bool | None:
+    """Return the argument `complete`. A subclass that skips `__init__` lacks it."""
+    return getattr(decider, "__complete__", None)
 
 
 def expects_classes(decider: Decider[S]) -> bool:
@@ -134,7 +143,7 @@ def take_unreported_types(decider: Decider[S], types: set[str]) -> set[str]:
 
 
 def get_retention_check(decider: Decider[S]) -> RetentionCheck:
-    """Return a decider's check. An old pickle, or a subclass that skips `__init__`, gets it now."""
+    """Return a decider's check. A subclass that skips `__init__` gets it now."""
     if not hasattr(decider, "__retention__"):
         object.__setattr__(decider, "__retention__", RetentionCheck())
     return decider.__retention__

@@ -9,7 +9,6 @@ from pyesdb.deciders.decider import Decider
 from pyesdb.deciders.snapshots import SnapshotCodec, get_first_version
 from pyesdb.model.errors import RequestError
 from pyesdb.model.events import RecordedEvent, to_bodies_or_events, to_body_or_event
-from pyesdb.model.formats.encoding import is_array
 from pyesdb.model.results import Snapshot
 from pyesdb.model.states import StreamVersion
 
@@ -30,7 +29,7 @@ class Fold(Generic[S]):
         """The version of that snapshot, or -1."""
         self.source = ""
         """The source of that snapshot."""
-        self._snapshot_types: set[str] | None = set()
+        self._snapshot_types: set[str] = set()
         self.seen_types: set[str] = set()
         """The types of the events that this fold has read."""
         self._loaded: list[RecordedEvent] | None = []
@@ -57,8 +56,8 @@ class Fold(Generic[S]):
         codec = self._codec
         if snapshot is None or codec is None:
             return True
-        if not codec.fits(snapshot):  # another process has just replaced the usable snapshot
-            return False
+        if not (codec.fits(snapshot) or codec.may_adopt(snapshot)):
+            return False  # another process has just replaced the usable snapshot
         try:
             self.state = codec.decode(snapshot.data)
         except RequestError as error:
@@ -72,8 +71,8 @@ class Fold(Generic[S]):
         self.snapshot = snapshot
         self.base = snapshot.version
         self.source = snapshot.source
-        types = snapshot.metadata.get("types")
-        self._snapshot_types = set(types) if is_array(types) else None
+        assert self._codec is not None
+        self._snapshot_types = self._codec.get_types(snapshot)
         self._first_version = self._next_version = snapshot.version + 1
         self._loaded = []
 
@@ -106,48 +105,10 @@ class Fold(Generic[S]):
             fold.add_stored(event)
         return fold
 
-    def find_substitute(self, snapshots: list[Snapshot], first: int) -> str | None:
-        """Return the source of a substitute snapshot, for a stream that starts at version `first`.
-
-        Use this if the stream has no snapshot under the decider's own source. The substitute must
-        cover the missing events, and hold the state that the decider would now compute from them.
-        """
-        codec = self._codec
-        candidates = [s for s in snapshots if s.version + 1 >= first]
-        if codec is None or not candidates:
-            return None
-        if not first:  # a snapshot of 0.1.0 cannot prove that it fits, so the events are safer
-            candidates = [s for s in candidates if "made_by" in s.metadata]
-        candidates.sort(key=lambda snapshot: (get_first_version(snapshot), -snapshot.version))
-        substitute = next((s for s in candidates if codec.fits(s)), None)
-        if substitute is not None:
-            if first and substitute.source in codec.legacy_sources:
-                logger.warning(
-                    "A state of %r starts from a snapshot of pyesdb 0.1.0 at version %d, because "
-                    "the events before version %d are gone: this snapshot does not record its "
-                    "event types and its initial state.",
-                    substitute.source,
-                    substitute.version,
-                    first,
-                )
-            return substitute.source
-        if first and (outdated := next(filter(codec.is_namesake, candidates), None)):
-            self.has_reported_loss = True
-            logger.warning(
-                "A state is computed from its events from version %d on: those before are "
-                "gone, and the snapshot %r at version %d was computed with another evolve, "
-                "initial state or other event types than the current ones (Decider(version=...) "
-                "keeps snapshots in use while code changes).",
-                first,
-                outdated.source,
-                outdated.version,
-            )
-        return None
-
     @property
-    def types(self) -> set[str] | None:
-        """The types of all folded events, or None if the snapshot does not record them."""
-        return None if self._snapshot_types is None else self._snapshot_types | self.seen_types
+    def types(self) -> set[str]:
+        """The types of all folded events."""
+        return self._snapshot_types | self.seen_types
 
     def add(self, event: RecordedEvent) -> None:
         """Fold another event."""

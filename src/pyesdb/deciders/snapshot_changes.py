@@ -18,7 +18,7 @@ from typing import Any, NamedTuple, cast
 from uuid import UUID
 
 from pyesdb.model.event_classes import kind_of
-from pyesdb.model.fingerprints import describe_value
+from pyesdb.model.fingerprints import describe_bytecode
 
 logger = logging.getLogger("pyesdb")
 
@@ -178,7 +178,7 @@ def _get_class_name(value: object) -> str:
 def _find_lost_setting(original: object, decoded: Any) -> str | None:
     if isinstance(original, defaultdict):
         factory = cast("defaultdict[object, object]", original).default_factory
-        if describe_value(factory, code=True) != describe_value(decoded.default_factory, code=True):
+        if describe_bytecode(factory) != describe_bytecode(decoded.default_factory):
             return "default_factory"
     elif isinstance(original, deque):
         if original.maxlen != decoded.maxlen:

@@ -3,21 +3,26 @@
 Invariants: a snapshot is used only if the same decider would compute the same state today, with its
 current `evolve`, initial state and event types. A state that is unequal when it is read back is not
 stored. So the source of a snapshot has the decider's name and a digest of everything that
-determines the state, and each state is read back before it is stored.
+determines the state, and each state is read back before it is stored. With `version=`, the
+program vouches for its code instead.
 """
 
 from collections.abc import Callable, Iterable, Mapping
-from functools import cached_property
 from types import UnionType
 from typing import Any, Generic, Protocol, TypeVar, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 
-from pyesdb.deciders.legacy import legacy_sources, unwrap_function
 from pyesdb.deciders.snapshot_changes import ChangeCheck
 from pyesdb.model.errors import PyesdbError, RequestError
 from pyesdb.model.event_classes import name_of
-from pyesdb.model.fingerprints import describe_shape, describe_value, digest
+from pyesdb.model.fingerprints import (
+    describe_code,
+    describe_shape,
+    describe_value,
+    digest,
+    unwrap_function,
+)
 from pyesdb.model.formats import encoding
 from pyesdb.model.formats.encoding import is_array
 from pyesdb.model.results import Snapshot
@@ -30,7 +35,7 @@ class TypeShapes(Protocol):
     """The part of the registered event types that snapshots depend on."""
 
     def shapes(self, *, code: bool) -> Mapping[str, str]:
-        """Return a digest of each type. With `code`, digests also cover the upcasters' code."""
+        """Return a digest of each type. With `code`, digests also cover the source code."""
         ...
 
 
@@ -52,21 +57,21 @@ class SnapshotCodec(Generic[S]):
         types: TypeShapes | None,
     ) -> None:
         initial_state = initial()
-        self._evolve = evolve
+        self.version = version
         self._kinds = _find_state_classes(initial_state, evolve)
         function = unwrap_function(evolve)
         name = f"{getattr(function, '__module__', '')}.{getattr(function, '__qualname__', '')}"
         self._changes = ChangeCheck(name, initial_state)
         self._round_trip(initial_state)  # without warnings: `state` needs a codec, too
         code = version is None
-        self._base_digest = digest(
-            describe_value(evolve, code=code),
-            *(
-                f"{name} {describe_shape(kind, code=code)}"
-                for name, kind in sorted(self._kinds.items())
-            ),
-            self._encode_initial_state(initial_state, initial()),
-        )
+        parts = [describe_value(evolve)]
+        for kind_name, kind in sorted(self._kinds.items()):
+            parts.append(f"{kind_name} {describe_shape(kind, code=code)}")
+        parts.append(self._encode_initial_state(initial_state, initial()))
+        if code:
+            classes = [get_origin(kind) or kind for kind in self._kinds.values()]
+            parts.append(describe_code(evolve, *classes))
+        self._base_digest = digest(*parts)
         self._shapes: Mapping[str, str] = {} if types is None else types.shapes(code=code)
         self.prefix = name[-_NAME_MAX:]
         """The start of the sources of all versions of this decider."""
@@ -86,37 +91,39 @@ class SnapshotCodec(Generic[S]):
 
     # -- matching snapshots
 
-    @cached_property
-    def legacy_sources(self) -> list[str]:
-        """The sources under which 0.1.0 stored snapshots of the same states."""
-        return legacy_sources(self._evolve, self._kinds)
-
-    def metadata(self, types: Iterable[str] | None, first_version: int) -> dict[str, object]:
-        """Return the metadata of a state that was folded from `first_version` on.
-
-        `types` are the folded event types, or None if they are unknown.
-        """
-        metadata: dict[str, object] = {}
-        if types is not None:
-            names = sorted(types)
-            metadata = {"types": names, "made_by": self._compute_digest(names)}
-        if first_version:  # a complete state has the same snapshot in all releases
+    def metadata(self, types: Iterable[str], first_version: int) -> dict[str, object]:
+        """Return the metadata of a state that was folded from these types, from this version on."""
+        names = sorted(types)
+        metadata: dict[str, object] = {"types": names, "made_by": self._compute_digest(names)}
+        if first_version:
             metadata["first_version"] = first_version
         return metadata
 
+    def get_types(self, snapshot: Snapshot) -> set[str]:
+        """Return the event types that a snapshot has folded. If it records none, any may be."""
+        types = snapshot.metadata.get("types")
+        return set(map(str, types if is_array(types) else self._shapes))
+
     def fits(self, snapshot: Snapshot) -> bool:
         """Return True if the snapshot's events would produce the same state today."""
-        if snapshot.source == self.source or snapshot.source in self.legacy_sources:
+        if snapshot.source == self.source:
             return True
-        types = snapshot.metadata.get("types")
-        if not is_array(types) or not snapshot.source.startswith(f"{self._name}/"):
+        if not snapshot.source.startswith(f"{self._name}/"):
             return False
-        return snapshot.metadata.get("made_by") == self._compute_digest(map(str, types))
+        return snapshot.metadata.get("made_by") == self._compute_digest(self.get_types(snapshot))
 
     def is_namesake(self, snapshot: Snapshot) -> bool:
         """Return True if any version of a decider with this name created the snapshot."""
         name = snapshot.source.rpartition("/")[0]
         return name.partition("@")[0] == self._name.partition("@")[0]
+
+    def is_unversioned(self, snapshot: Snapshot) -> bool:
+        """Return True if a decider with this name and without a version created the snapshot."""
+        return snapshot.source.rpartition("/")[0] == self.prefix
+
+    def may_adopt(self, snapshot: Snapshot) -> bool:
+        """Return True if this is the first version of the snapshot's decider."""
+        return self.version == 1 and self.is_unversioned(snapshot)
 
     # -- states and their data
 

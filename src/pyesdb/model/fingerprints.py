@@ -1,22 +1,19 @@
-"""Stable descriptions of the functions, inputs and classes that a computed state depends on.
+"""Descriptions of the functions, inputs and classes that a computed state depends on.
 
-A snapshot's name has a digest of these descriptions, and must survive a Python upgrade. So the text
-comes from the source code, without comments, layout and annotations, and from our own description
-of classes. Both are the same on every version of Python and of the libraries.
+A snapshot's name has a digest of these descriptions.
 
-Invariant: functions with different behaviour have different texts. The source file may change under
-a running program, so the file is used only if it compiles to the running function's code.
+Invariant: `describe_value` and `describe_shape` give the same text in every release, and on every
+version of Python and of the libraries. A snapshot with a `version=` may be a stream's only record.
 """
 
-import ast
-import linecache
+import dis
 import sys
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
-from functools import lru_cache, partial, singledispatchmethod
+from functools import partial, singledispatchmethod
 from hashlib import blake2b
 from types import CodeType, FunctionType, MethodType, UnionType
 from typing import Annotated, Any, Literal, Union, cast, get_args, get_origin, get_type_hints
@@ -25,16 +22,12 @@ from uuid import UUID
 import msgspec
 
 from pyesdb.model.event_classes import kind_of, name_of
+from pyesdb.model.module_sources import describe_modules
 
 _SCALARS = (str, bytes, int, float, complex, Decimal, date, time, timedelta, UUID)
 _CONTAINERS = (tuple, list, set, frozenset, dict)
 _POST_INIT = ("__post_init__", "__attrs_post_init__", "model_post_init")
 _VALIDATORS = ("validators", "field_validators", "root_validators", "model_validators")
-_IGNORED_FIELDS = {
-    "ctx", "kind", "type_comment", "type_params", "type_ignores", "annotation", "returns",
-    "decorator_list",
-}  # fmt: skip
-"""AST fields that do not affect behaviour, or that differ between Python versions."""
 _DISPATCHING_METHOD: type = type(singledispatchmethod(repr).__get__(None))
 """The class of a bound singledispatchmethod. Before Python 3.14 that is a plain function."""
 
@@ -47,12 +40,24 @@ def digest(*texts: str) -> str:
     return hasher.hexdigest()
 
 
-def describe_value(value: object, *, code: bool) -> str:
-    """Describe a function with its inputs: defaults, enclosed values, its object, decorators.
+def describe_value(value: object) -> str:
+    """Describe a function by its name and inputs: defaults, enclosed values, object, decorators."""
+    return _Describer(code=False).of(value)
 
-    With `code`, also describe its code, and the module-level functions and constants that it uses.
+
+def describe_bytecode(value: object) -> str:
+    """Like `describe_value`, but with each function's bytecode and the constants that it reads."""
+    return _Describer(code=True).of(value)
+
+
+def describe_code(*values: object) -> str:
+    """Describe functions and classes by the source of their modules, and of what those import.
+
+    The bytecode tells the functions of one module apart. Their inputs and constants cover values
+    that are known only at run time, such as a rate from an environment variable.
     """
-    return _Describer(code=code).of(value)
+    describer = _Describer(code=True)
+    return digest(describer.of(values), describe_modules(describer.modules))
 
 
 class _Describer:
@@ -62,6 +67,12 @@ class _Describer:
         self._code = code
         self._seen_functions: set[int] = set()
         self._path: list[int] = []
+        self.modules: set[str] = set()
+        """The modules that define the described functions and classes."""
+
+    def _describe_class(self, cls: type) -> str:
+        self.modules.add(cls.__module__)
+        return name_of(cls)
 
     def of(self, value: Any) -> str:
         if isinstance(value, Enum):
@@ -69,7 +80,7 @@ class _Describer:
         if value is None or isinstance(value, _SCALARS):
             return f"{type(value).__name__} {value!r}"
         if isinstance(value, type):
-            return name_of(value)
+            return self._describe_class(value)
         if id(value) in self._path:
             return "itself"
         self._path.append(id(value))
@@ -106,7 +117,7 @@ class _Describer:
             call_method = getattr(type(value), "__call__", None)  # noqa: B004
             return self._join([self.of(call_method), self._describe_object(value)])
         cls = cast("type[object]", type(value))
-        return self._describe_object(value) if kind_of(cls) else name_of(cls)
+        return self._describe_object(value) if kind_of(cls) else self._describe_class(cls)
 
     @staticmethod
     def _join(texts: Iterable[str]) -> str:
@@ -115,7 +126,7 @@ class _Describer:
     def _describe_object(self, owner: object) -> str:
         """Describe an object by its class and attributes, and nested objects only by class."""
         if isinstance(owner, type):
-            return name_of(owner)
+            return self._describe_class(owner)
         slots = [getattr(cls, "__slots__", ()) for cls in type(owner).__mro__]
         names = {name for slot in slots for name in ([slot] if isinstance(slot, str) else slot)}
         names |= set(getattr(owner, "__dict__", ()))
@@ -124,12 +135,13 @@ class _Describer:
             for name in sorted(names)
             if name[:2] != "__"
         ]
-        return self._join([name_of(type(owner)), *attributes])
+        return self._join([self._describe_class(type(owner)), *attributes])
 
     def _describe_function(self, function: FunctionType) -> str:
         if id(function) in self._seen_functions:
             return function.__qualname__
         self._seen_functions.add(id(function))
+        self.modules.add(function.__module__ or "")
         cells = _read_closure(function)
         if registry := _get_dispatch_registry(function):
             owners = [cell for name, cell in cells.items() if name == "obj" and cell is not None]
@@ -137,12 +149,13 @@ class _Describer:
         inputs = [self.of(function.__defaults__), self.of(function.__kwdefaults__), self.of(cells)]
         if not self._code:
             return self._join([function.__qualname__, *inputs])
-        text, names = _normalize_source(function.__code__)
-        return self._join([text, *inputs, *self._describe_globals(function, names)])
+        bytecode = digest(*_iter_bytecode(function.__code__))
+        constants = self._describe_constants(function)
+        return self._join([function.__qualname__, bytecode, *inputs, *constants])
 
-    def _describe_globals(self, function: FunctionType, names: Iterable[str]) -> Iterator[str]:
-        """Describe the module-level functions and constants that a function uses."""
-        for name in sorted(set(names)):
+    def _describe_constants(self, function: FunctionType) -> Iterator[str]:
+        """Describe the module-level constants that a function reads, also through its helpers."""
+        for name in sorted(set(_iter_global_names(function.__code__))):
             value = function.__globals__.get(name)
             is_local = isinstance(value, FunctionType) and value.__module__ == function.__module__
             is_constant = isinstance(value, (*_SCALARS, *_CONTAINERS, Enum))
@@ -179,99 +192,35 @@ def _find_bound_objects(method: object) -> list[object]:
 # --- code of functions
 
 
-def _normalize_source(code: CodeType) -> tuple[str, list[str]]:
-    """The normalised source of a function, and the names in it.
-
-    If no source file compiles to the function, as in interactive code, the result is its bytecode,
-    which differs between versions of Python.
-    """
-    lines = "".join(linecache.getlines(code.co_filename))
-    node = _map_code_to_ast(code.co_filename, lines).get(code) if lines else None
-    if node is None:
-        text = b"\x00".join(bytecode(code)).hex()
-        return text, [*code.co_names]
-    body = node.body if isinstance(node.body, list) else [node.body]
-    if isinstance(body[0], ast.Expr) and isinstance(body[0].value, ast.Constant):
-        body = body[1:]  # its docstring
-    names = [child.id for child in ast.walk(node) if isinstance(child, ast.Name)]
-    return f"{_format_ast(node.args)} {_format_ast(body)}", names
+def unwrap_function(function: object) -> object:
+    """Return the function inside partials, decorators, a bound method or a callable object."""
+    if isinstance(function, partial):
+        return unwrap_function(function.func)
+    if hasattr(function, "__wrapped__"):
+        return unwrap_function(getattr(function, "__wrapped__", None))
+    function = getattr(function, "__func__", function)
+    if hasattr(function, "__code__") or isinstance(function, type):
+        return function
+    return getattr(type(function), "__call__", function)  # noqa: B004
 
 
-_Node = ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda
-
-
-@lru_cache(maxsize=64)
-def _map_code_to_ast(filename: str, lines: str) -> dict[CodeType, _Node]:
-    try:
-        tree = ast.parse(lines, filename)
-        module = compile(lines, filename, "exec", dont_inherit=True)
-    except (SyntaxError, ValueError):  # the file has changed
-        return {}
-    nodes_by_start: dict[tuple[str, int], list[_Node]] = {}
-    for node in ast.walk(tree):
-        if isinstance(node, ast.Lambda):
-            nodes_by_start.setdefault(("<lambda>", node.lineno), []).append(node)
-        elif isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)):
-            first = min([node.lineno, *(outer.lineno for outer in node.decorator_list)])
-            nodes_by_start.setdefault((node.name, first), []).append(node)
-    nodes_by_code: dict[CodeType, _Node] = {}
-    for code in _walk_code_objects(module):
-        nodes = nodes_by_start.get((code.co_name, code.co_firstlineno), [])
-        candidates = nodes if len(nodes) == 1 else [n for n in nodes if _is_code_of(code, n)]
-        if candidates:
-            nodes_by_code[code] = candidates[-1]  # the innermost
-    return nodes_by_code
-
-
-def _walk_code_objects(code: CodeType) -> Iterator[CodeType]:
+def _iter_bytecode(code: CodeType) -> Iterator[str]:
+    """Yield the bytecode, names and literals of a function and of the functions inside it."""
+    yield code.co_code.hex()
+    yield " ".join([*code.co_names, *code.co_varnames, *code.co_freevars])
     for const in code.co_consts:
         if isinstance(const, CodeType):
-            yield const
-            yield from _walk_code_objects(const)
-
-
-def _is_code_of(code: CodeType, node: Any) -> bool:
-    """True if `code` belongs to this lambda's AST node. Several lambdas may share a line."""
-    body = node.body
-    begin, end = (body.lineno, body.col_offset), (body.end_lineno, body.end_col_offset)
-    spans = [
-        ((line, column), (last, until))
-        for line, last, column, until in code.co_positions()
-        if line is not None and last is not None and column is not None and until is not None
-    ]
-    spans = [span for span in spans if span[0] != span[1]]  # the start of a call has no width
-    return bool(spans) and all(begin <= first and last <= end for first, last in spans)
-
-
-def _format_ast(node: object) -> str:
-    """Format an AST, omitting empty fields."""
-    if isinstance(node, ast.JoinedStr):  # some versions of Python split its text
-        texts = [p.value if isinstance(p, ast.Constant) else _format_ast(p) for p in node.values]
-        return f"f{''.join(map(str, texts))!r}"
-    if isinstance(node, ast.AST):
-        parts = [
-            (name, getattr(node, name, None))
-            for name in node._fields
-            if name not in _IGNORED_FIELDS
-        ]
-        fields = [f"{name}={_format_ast(part)}" for name, part in parts if part not in (None, [])]
-        return f"{type(node).__name__}({', '.join(fields)})"
-    if isinstance(node, list):
-        return f"[{', '.join(map(_format_ast, cast('list[object]', node)))}]"
-    return repr(node)
-
-
-def bytecode(code: CodeType) -> Iterator[bytes]:
-    """The bytecode of a function and of the functions inside it, for this version of Python."""
-    yield code.co_code
-    yield " ".join([*code.co_names, *code.co_varnames, *code.co_freevars]).encode()
-    for const in code.co_consts:
-        if isinstance(const, CodeType):
-            yield from bytecode(const)
-        elif isinstance(const, frozenset):
-            yield repr(sorted(map(repr, const))).encode()
+            yield from _iter_bytecode(const)
         else:
-            yield repr(const).encode()
+            yield describe_value(const)
+
+
+def _iter_global_names(code: CodeType) -> Iterator[str]:
+    for instruction in dis.get_instructions(code):
+        if instruction.opname == "LOAD_GLOBAL":
+            yield instruction.argval
+        elif isinstance(instruction.argval, CodeType):
+            yield from _iter_global_names(instruction.argval)
 
 
 # --- shapes of classes
@@ -280,7 +229,7 @@ def bytecode(code: CodeType) -> Iterator[bytes]:
 def describe_shape(hint: object, within: tuple[type, ...] = (), *, code: bool = False) -> str:
     """Describe a type by the names, types and defaults of the fields in its JSON.
 
-    With `code`, also describe the functions that set the values of a new object.
+    With `code`, also describe the functions that set the values of a new object, for their inputs.
     """
     origin, parts = get_origin(hint), get_args(hint)
     if origin is Annotated:
@@ -308,7 +257,7 @@ def describe_shape(hint: object, within: tuple[type, ...] = (), *, code: bool = 
         for name, json_name, default in fields
     ]
     if code:
-        descriptions += [describe_value(function, code=True) for function in _find_init_hooks(cls)]
+        descriptions += [describe_bytecode(function) for function in _find_init_hooks(cls)]
     return f"{cls.__qualname__}{{{', '.join(descriptions)}}}"
 
 
@@ -385,4 +334,4 @@ def _fields(cls: Any) -> list[tuple[str, str, str]] | None:
 def _describe_default(value: object) -> str:
     """Describe a field's default if it is a plain value. Old data may rely on the default."""
     is_plain = value is None or isinstance(value, (*_SCALARS, *_CONTAINERS, Enum))
-    return f" = {describe_value(cast('object', value), code=False)}" if is_plain else ""
+    return f" = {describe_value(cast('object', value))}" if is_plain else ""

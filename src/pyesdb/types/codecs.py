@@ -12,7 +12,7 @@ import msgspec
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.event_classes import kind_of, name_of
 from pyesdb.model.events import NewEvent, Origin, RecordedEvent, raw_metadata, to_recorded
-from pyesdb.model.fingerprints import describe_shape, describe_value, digest
+from pyesdb.model.fingerprints import describe_code, describe_shape, describe_value, digest
 from pyesdb.model.formats import encoding
 from pyesdb.model.formats.pydantic_models import build_decoder, supports_by_name
 from pyesdb.types.comparing import find_difference
@@ -66,8 +66,11 @@ class Codec:
 
     def shape(self, *, code: bool) -> str:
         """Return a digest of the version, the class and the upcasters."""
-        chain = (describe_value(upcaster, code=code) for upcaster in self._chain)
-        return digest(str(self.version), describe_shape(self.cls, code=code), *chain)
+        parts = [str(self.version), describe_shape(self.cls, code=code)]
+        parts += map(describe_value, self._chain)
+        if code:
+            parts.append(describe_code(self.cls, *self._chain))
+        return digest(*parts)
 
     def body(self, event: RecordedEvent) -> object:
         """Decode the event as an object of the class. Raises InvalidEvent with the reason."""

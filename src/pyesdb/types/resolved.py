@@ -70,7 +70,7 @@ class ResolvedTypes:
         return self._by_name[event.type].list_ignored_fields(event)
 
     def shapes(self, *, code: bool) -> dict[str, str]:
-        """Return a digest of each type. With `code`, digests also cover the upcasters' code."""
+        """Return a digest of each type. With `code`, digests also cover the source code."""
         if code not in self._shapes:
             self._shapes[code] = {n: codec.shape(code=code) for n, codec in self._by_name.items()}
         return self._shapes[code]

@@ -108,6 +108,10 @@ WHERE s.name = ?;
 -- name: visible_from
 SELECT first FROM stream WHERE name = ?;
 
+-- name: stream_limits
+SELECT (SELECT coalesce(max_age, max_count) FROM stream WHERE name = ?),
+    (SELECT value FROM meta WHERE key = 'settings');
+
 -- name: first_versions
 SELECT id, first FROM stream WHERE first > 0 AND id IN (?);
 

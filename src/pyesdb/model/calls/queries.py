@@ -312,6 +312,8 @@ class LoadedPage(msgspec.Struct, frozen=True):
     """The stream's first visible version, even if it is deleted. None if that is unknown."""
     may_have_substitute: bool
     """True if there is no usable snapshot of the source, but one of a source with the prefix."""
+    has_limit: bool = False
+    """True if `max_count` or `max_age` applies to the stream. Only a query with a source asks."""
 
 
 class LoadStream(Query[LoadedPage], frozen=True):

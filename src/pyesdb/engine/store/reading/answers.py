@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from datetime import datetime
-from functools import cache
+from functools import cache, lru_cache
 from typing import Any, TypeVar
+
+import msgspec
 
 from pyesdb.engine.log.clock import LogClock
 from pyesdb.engine.machine.control import SEALING
 from pyesdb.engine.machine.erased import MARK
 from pyesdb.engine.machine.expiry import DUE_EXPIRY_SINCE, HAS_STREAM_LIMITS
-from pyesdb.engine.machine.state import ACTIVE, REVISIONS_SINCE
+from pyesdb.engine.machine.state import ACTIVE, REVISIONS_SINCE, MachineSettings
 from pyesdb.engine.sqlite.late_imports import importing
 from pyesdb.engine.sqlite.statements import Row
 from pyesdb.engine.store import leftovers
@@ -204,7 +206,23 @@ def load_stream(reader: Reader, store: Source, query: q.LoadStream) -> q.LoadedP
         return _load_events(reader, store, query, None)
     with reader.transaction():  # no deletion may come between the snapshot and its events
         snapshot = snapshot_to_load(reader, query.source, query.stream, None)
-        return _load_events(reader, store, query, snapshot)
+        loaded = _load_events(reader, store, query, snapshot)
+        if _has_limit(reader, query.stream):
+            return msgspec.structs.replace(loaded, has_limit=True)
+        return loaded
+
+
+def _has_limit(reader: Reader, stream: str) -> bool:
+    [(own_limit, encoded_settings)] = reader.all("stream_limits", stream)
+    return own_limit is not None or _has_store_limit(encoded_settings)
+
+
+@lru_cache(maxsize=256)
+def _has_store_limit(encoded_settings: bytes | None) -> bool:
+    if not encoded_settings:
+        return False
+    settings = msgspec.msgpack.decode(encoded_settings, type=MachineSettings)
+    return settings.max_age is not None or settings.max_count is not None
 
 
 def _load_events(
