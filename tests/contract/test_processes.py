@@ -25,6 +25,11 @@ pytestmark = [
     pytest.mark.not_on("server", reason="it opens the directory in several processes"),
 ]
 
+APPEND_ONE = """
+import sys, pyesdb
+with pyesdb.open(sys.argv[1]) as db:
+    db.store().append("s", pyesdb.NewEvent("E"))
+"""
 HOLD = """
 import sys, pyesdb
 db = pyesdb.open(sys.argv[1], exclusive=True, durability="os")
@@ -99,6 +104,16 @@ def test_another_process_sees_and_continues_the_writes_of_this_one(db: Any, data
         assert said == f"{3 * n + 2} {3 * n + 3}"
     assert versions(store.read("s")) == list(range(9))
     assert [row[0] for row in everything(store)] == list(range(1, 10))
+
+
+def test_a_version_that_another_process_has_passed_is_refused(db: Any, data_dir: Path) -> None:
+    store = db.store()
+    assert store.append("s", one()).version == 0
+    output_of(APPEND_ONE, str(data_dir))
+    with pytest.raises(pyesdb.WrongExpectedVersion) as caught:
+        store.append("s", one(), expected=0)
+    assert caught.value.actual == 1
+    assert store.append("s", one(), expected=1).position == 3
 
 
 def test_a_store_created_by_another_process_is_visible(db: Any, data_dir: Path) -> None:

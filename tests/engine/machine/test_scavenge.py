@@ -149,7 +149,7 @@ def test_only_the_tag_rows_of_removed_events_are_deleted(filled: Lab) -> None:
 
 @pytest.mark.parametrize("known", ["remembered", "reopened"])
 def test_versions_and_positions_are_never_used_again(filled: Lab, known: str) -> None:
-    """LESSONS 6: the version is stored, not counted; also when nothing of the stream is left."""
+    """The version is stored, not counted; also when nothing of the stream is left."""
     filled.do(c.DeleteStream, "s", ANY)
     filled.do(c.DeleteStream, "other", ANY)
     sweep(filled)

@@ -202,3 +202,10 @@ def test_relative_links_point_to_existing_files() -> None:
         for target in link.findall(fenced.sub("", page.read_text("utf-8")))
     ]
     assert [(p.name, target) for p, target in linked if not (p.parent / target).exists()] == []
+
+
+def test_the_pages_need_no_build_for_names_and_code() -> None:
+    """The build links plain code, and tools/excerpts.py copies the examples."""
+    markup = re.compile(r"\{py:\w+\}`|\{literalinclude\}")
+    pages = (ROOT / "docs").rglob("*.md")
+    assert [page.name for page in pages if markup.search(page.read_text("utf-8"))] == []
