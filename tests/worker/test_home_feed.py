@@ -64,9 +64,9 @@ class Shop:
         self.rig.until(lambda: heads.items() <= set(self.rig.handled))
         self.rig.until(lambda: reaches([*map(self.rig.count, heads)], [*heads.values()]))
 
-    def open_feed(self, *, is_divisible: bool = True) -> list[str] | None:
+    def open_feed(self) -> list[str] | None:
         """Open a feed without a worker, and return the stores of its first report."""
-        opens = FeedRequest("t-", (), b"", b"", None, is_divisible)
+        opens = FeedRequest("t-", (), b"", b"", None)
         pulled = self.db._backend.administer(Pull(CONSUMER, [], opens))
         return pulled and sorted(store.store_id for store in pulled.report.stores)
 
@@ -135,11 +135,10 @@ def test_a_first_report_lists_each_store_once_or_is_withheld(shop: Shop, b_fails
     assert (shop.open_feed(), shop.list_nodes()) == (stores, "acde")
 
 
-def test_older_nodes_and_workers_divide_no_feed(shop: Shop) -> None:
+def test_a_node_that_divides_no_feeds_is_left_out(shop: Shop) -> None:
     stores = sorted(shop.homes)
     reconfigure(shop.served.servers[1].app, feeders=None)
     with pyesdb.open(shop.served.url(0), timeout=60) as shop.db:
-        assert (shop.open_feed(is_divisible=False), shop.list_nodes()) == (stores, "")
         assert (shop.open_feed(), shop.list_nodes()) == (stores, "acde")
 
 

@@ -32,5 +32,5 @@ class CatalogSummary(msgspec.Struct, frozen=True):
 
 
 def has_expiry(tokens: Iterable[TokenDigest] | None) -> bool:
-    """True if any token expires. An earlier release would ignore that, so it must not get them."""
+    """True if any token expires. Only `RestoreExpiringTokens` restores such a token."""
     return any(token.expires is not None for token in tokens or ())

@@ -1,7 +1,7 @@
 """Redacts one event. The preview and the machine both use these functions.
 
-A redacted event lists its replaced paths in its metadata. So the mark reaches every protocol, every
-export and the clients of earlier releases.
+A redacted event lists its replaced paths in its metadata. So the mark reaches every protocol and
+every export.
 """
 
 from typing import NamedTuple

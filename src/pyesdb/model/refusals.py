@@ -139,7 +139,7 @@ def _describe_existing_subscription(f: Fields) -> str:
 _UNRECOVERABLE = {
     "unrecorded": (
         "The stream has no deletion or truncation to undo. Nothing was changed. Only the last one "
-        "is recorded, and none from before the upgrade to 0.3.0. Events that max_age or max_count "
+        "is recorded, and none from before machine version 5. Events that max_age or max_count "
         "has hidden do not return, even if you raise the limit. Until a scavenge, the store's list "
         "of events has them. After that, a backup may have them."
     ),

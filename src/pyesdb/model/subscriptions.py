@@ -72,7 +72,7 @@ class Kept(Rules, frozen=True):
 
     epoch: int = 0
     custom: bytes | msgspec.UnsetType = msgspec.UNSET
-    """The user's JSON object. Not sent to consumers, because older consumers refuse the field."""
+    """The user's JSON object. It is not sent to consumers, because each poll would repeat it."""
     generation: int | msgspec.UnsetType = msgspec.UNSET
     """How many times the subscription was replaced or widened. Not sent to consumers."""
 
@@ -81,7 +81,7 @@ class Kept(Rules, frozen=True):
         return row_id + (self.generation or 0) * GENERATION
 
     def to_consumer_settings(self) -> "Kept":
-        """Return these settings without the fields that older consumers would refuse."""
+        """Return these settings without the fields that consumers do not need."""
         return msgspec.structs.replace(self, custom=msgspec.UNSET, generation=msgspec.UNSET)
 
     @property
@@ -135,7 +135,7 @@ class SubscriptionInfo(msgspec.Struct, frozen=True):
     """Your own metadata."""
     retrying: int = 0
     """The number of events that are being retried, up to 1,000. Events that wait for an earlier
-    event of their stream do not count. A server older than 0.4.0 reports no retries."""
+    event of their stream do not count."""
     retries: tuple[Retry, ...] = ()
     """The first 20 of the counted events, by position."""
 

@@ -55,7 +55,7 @@ def test_a_node_starts_when_the_others_have_dropped_its_previous_server() -> Non
     check_no_duplicate(C, peers(a=[[OF_B, OF_C], [OF_B]], b=[[]]))
 
 
-def test_similar_names_and_older_releases_do_not_count_as_duplicates() -> None:
+def test_similar_names_and_refused_requests_do_not_count_as_duplicates() -> None:
     similar = RemoteLogServer("c-2-01", "192.0.2.4")
     check_no_duplicate(C, peers(a=[[similar]], b=[RequestError("this is no request")]))
 

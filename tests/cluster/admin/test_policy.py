@@ -20,7 +20,7 @@ SHIPPING = BackupStatus("s3://bucket", running=True)
 
 def compare(one: dict[str, Any], other: dict[str, Any]) -> str:
     a, d = (to_policy(load(each, {}), each.get("backup_to")) for each in (one, other))
-    return compare_policies({"a": a, "b": a, "c": {}, "d": d})  # c has an earlier release
+    return compare_policies({"a": a, "b": a, "d": d})
 
 
 @pytest.mark.parametrize(

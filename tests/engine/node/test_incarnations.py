@@ -52,7 +52,7 @@ def test_incarnations_stay_exact_in_json_after_many_rebuilds(
 
 @pytest.mark.parametrize("store_id", ["default", "acme"])
 @catalogs_beginning_after(0)
-def test_a_store_restored_between_databases_of_earlier_releases_gets_a_new_history(
+def test_a_store_restored_between_catalogs_that_begin_at_1_gets_a_new_history(
     tmp_path: Path, store_id: str
 ) -> None:
     """Both begin at position 1. A default store is created after the unused one is removed."""

@@ -91,7 +91,7 @@ class Site:
         self._open()
 
     def _append_elsewhere(self) -> Any:
-        """Like a process of 0.4.0, the other process neither writes nor removes a summary."""
+        """The other process neither writes nor removes a summary."""
         other = self._start("today")
         other(f"db = pyesdb.open({str(self.base)!r}); db.store('a').append('s', NewEvent('D'))")
         return other

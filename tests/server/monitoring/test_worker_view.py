@@ -46,7 +46,7 @@ def describe(*records: w.WorkerRecord, reader: Identity = ADMIN, **query: Any) -
     ("state", "tokens", "targets", "is_replaced"),
     [
         ("gone", ("app", "app"), (b"a", b"a"), True),
-        ("gone", ("app", "app"), (b"", b"a"), True),  # a deploy replaces a worker of 0.3.0
+        ("gone", ("app", "app"), (b"", b"a"), True),  # the first location is not known
         ("gone", ("app", "app"), (b"a", b""), True),
         ("gone", ("app", "app"), (b"a", b"b"), False),
         ("gone", ("app", "analyst"), (b"a", b"a"), False),

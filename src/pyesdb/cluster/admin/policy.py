@@ -32,7 +32,7 @@ def is_same_value(one: str, other: str) -> bool:
 
 
 def compare_policies(policies: Mapping[str, Mapping[str, str]]) -> str:
-    """Describe how the nodes' policies differ, or return "". Earlier releases report none."""
+    """Describe how the nodes' policies differ, or return ""."""
     by_setting: dict[str, dict[str, list[str]]] = {}
     for node, policy in sorted(policies.items()):
         for setting, value in policy.items():

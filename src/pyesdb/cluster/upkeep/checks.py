@@ -197,7 +197,7 @@ def find_duplicates(cluster: Cluster, running: Sequence[Member], peers: Peers) -
 
 
 def _list_log_servers(members: Sequence[Member], peers: Peers) -> list[list[RemoteLogServer]]:
-    """Ask each node which log servers it is connected to. Older releases do not answer."""
+    """Ask each node which log servers it is connected to."""
     return list(gather_answers(peers, members, ListLogServers(), _ASK_S).values())
 
 

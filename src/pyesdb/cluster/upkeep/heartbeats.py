@@ -27,10 +27,7 @@ received the heartbeats of a node that has just started, and a node that was pau
 which nodes are missing.
 """
 _SLOW_DISK = "pyesdb.heartbeat.slow-disk"
-"""The subject of a further heartbeat, which a node sends while its disk is slow.
-
-Nodes of older releases ignore this subject, and their disks count as fast.
-"""
+"""The subject of a further heartbeat, which a node sends while its disk is slow."""
 _JITTER = 2
 """A running node may have missed this many heartbeats, because the nodes' timers differ."""
 BEAT_S = 1.0

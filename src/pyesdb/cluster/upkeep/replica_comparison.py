@@ -3,7 +3,7 @@
 The other nodes may have confirmed a log without this node, although the log lacks an entry that
 only this node has. This node therefore announces its return, and they repeat their roll calls.
 
-Nodes of 0.2.0 ignore the announcement, and keep writing until this node's own roll call warns them.
+A node that misses the announcement keeps writing until this node's own roll call warns it.
 So the node is ready only when each log is known to reach the replica's last entry, or the replica
 has stopped. A replica that is ahead of its log stops only after it has warned the others
 (`logs.stream_log`).

@@ -55,11 +55,11 @@ from pyesdb.platform.processes import describe_command, get_host_name
 FORMAT = 6
 """The format of a directory. The machine version of its stores is at most this number."""
 CLUSTERED = 102
-"""The format of the directory of a cluster's node. Programs that open directories, also older ones,
-refuse this format: their writes would bypass the replicated logs.
+"""The format of the directory of a cluster's node. Programs that open directories refuse this
+format, because their writes would bypass the replicated logs.
 
-The value does not change with `FORMAT`, so that a node can return to the previous release. After
-`pyesdb cluster upgrade`, that release refuses the catalog's machine version.
+The value does not change with `FORMAT`, so that a node can be rolled back. After
+`pyesdb cluster upgrade`, it is the catalog's machine version that prevents a rollback.
 """
 MEMBERS_FILE = "members.json"
 CLUSTER_FILES = NODE_FILE, "log", MEMBERS_FILE

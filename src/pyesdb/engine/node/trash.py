@@ -81,7 +81,7 @@ def explain_copies(node: Context, store_id: str, visible: Callable[[str], bool])
 def find_copies(node: Context, store_id: str) -> list[c.Record]:
     """Find the trashed stores that share an id with a store, or are related to it by a restore.
 
-    A shared id counts, because earlier releases did not record the source of every restore.
+    A shared id counts, because a stored catalog may lack the source of a restore.
     """
     catalog = node.catalog
     if not (trashed := catalog.trash()):

@@ -27,17 +27,14 @@ from pyesdb.model.errors import Corrupt, NewerFormat, RequestError
 from pyesdb.platform.files import CREATE_NEW, flush
 
 VERSION = 2
-"""History: 1, the first; 2, written by releases that follow machine version 2.
-
-An older release therefore refuses a version 2 backup at once, even of a store that is not upgraded.
-"""
+"""The version that new backups get. Backups of version 1 have the same layout, and are read too."""
 MAGIC = b"\x00PyESDB\n"
 _TRAILER = Layout(">8sIQ32s")
 _NUMBERS = Layout(">IQ")
 _CHUNK = 1 << 20
 MANIFEST_FORMAT = 1
-"""The `format` of a manifest. It does not follow the format of the file, because older clients
-refuse to transfer a backup with a higher value. A newer file is refused when it is opened.
+"""The `format` of a manifest. It does not follow the format of the file, because a client
+refuses to transfer a backup with a higher value. A newer file is refused when it is opened.
 """
 _SQLITE = b"SQLite format 3\x00"
 _MANIFEST_MAX = 64 << 20
@@ -71,7 +68,7 @@ class Manifest(msgspec.Struct, frozen=True):
     """Earlier incarnations of this history, if the store was restored before."""
     replicas: dict[str, int] = {}
     """The values of the setting `replicas`, keyed by the field above that each belongs to. They are
-    stored separately, because older releases refuse to restore an unknown setting."""
+    stored separately, because a restore refuses a setting that it does not know."""
     raft_group: dict[str, str] = {}
     """Like `replicas`. Each cluster-only setting has such a field."""
     source: str = ""

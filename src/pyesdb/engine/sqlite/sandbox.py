@@ -246,7 +246,7 @@ def _text_if_json(*columns: Any) -> str | bytes:
     content_type, data = columns
     try:
         return data.decode() if is_json(content_type) else data
-    except UnicodeDecodeError:  # earlier releases accepted any bytes
+    except UnicodeDecodeError:  # a stored event may hold any bytes
         return data
 
 

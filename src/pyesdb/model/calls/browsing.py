@@ -94,8 +94,7 @@ class Previews(Query[PreviewPage], frozen=True):
 class TextSearch(Query[PreviewPage], frozen=True):
     """The events of `within` that contain all words, in any letter case.
 
-    A word may be in the stream, type, id, tags, data or metadata. The words are not a field of
-    `Previews`, because an older node would ignore that field.
+    A word may be in the stream, type, id, tags, data or metadata.
     """
 
     within: Previews
@@ -266,7 +265,7 @@ class SubscriptionState(msgspec.Struct, frozen=True):
     blocked: int = 0
     """How many events wait for a parked event of their stream; at most BLOCKED_MAX."""
     checkpoint: int = 0
-    """Every selected event up to this position is settled or parked. Earlier releases omit this."""
+    """Every selected event up to this position is settled or parked."""
 
 
 class SubscriptionPage(msgspec.Struct, frozen=True):

@@ -54,10 +54,7 @@ class FeedRequest(msgspec.Struct, frozen=True):
     types: Annotated[frozenset[_Name], Meta(max_length=TYPES_MAX)] | None
     """The event types that the worker's projections may select. None: all types."""
     is_divisible: bool = False
-    """Whether several nodes may feed the worker. Each new feed then begins with all stores.
-
-    A worker of 0.4.0 leaves this False. It has no summaries, and would visit all stores each time.
-    """
+    """Workers send True, because a node of 0.6.0 divides no other feed among the nodes."""
     nodes: Annotated[tuple[_Name, ...], Meta(max_length=1_000)] = ()
     """Between nodes: the nodes that divide the feed. Each feeds the stores that rank it first."""
 

@@ -325,7 +325,7 @@ class DescribeWorkers(Request[WorkerOverview], frozen=True):
     after: str = ""
     limit: int = 50
     knows_incomplete: bool = False
-    """A client of 0.3.0 cannot decode the state "incomplete", and gets "outdated" instead."""
+    """If False, the state "incomplete" is reported as "outdated", as the HTTP API documents it."""
 
 
 class ListNodeWorkers(Request[NodeWorkers], frozen=True):

@@ -23,8 +23,7 @@ class Appended(msgspec.Struct, frozen=True, array_like=True, tag="a", gc=False):
 class AppendedAt(Appended, frozen=True, tag="a"):
     """The answer to an append, with its events' time in microseconds. It is never recorded.
 
-    If `created` is set, the stored events equal the events in the command. An older client ignores
-    the field, and an older server leaves it 0.
+    If `created` is set, the stored events equal the events in the command.
     """
 
     created: int = 0

@@ -65,7 +65,7 @@ class ProjectionFailure(msgspec.Struct, frozen=True, array_like=True, gc=False):
     since: _Time
     event: FailedEvent | None = None
     is_superseded: bool = False
-    """Whether a later release owns the read model. This is a fault only if that release is down."""
+    """Whether a later deploy owns the read model. This is a fault only if that deploy is down."""
 
     def strip_texts(self) -> ProjectionFailure:
         """Keep only the error's type, and the position and type of its event."""
@@ -85,7 +85,7 @@ class ProjectionProgress(msgspec.Struct, frozen=True, array_like=True, gc=False)
     """The version that has built the rows; None if that is not known."""
     loss: _Loss | None = None
     target: Annotated[bytes, Meta(max_length=DIGEST_BYTES)] = b""
-    """A digest of the read model's location. Empty if that is not known, as in 0.3.0."""
+    """A digest of the read model's location. Empty if that is not known."""
 
 
 class ServedStore(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -112,7 +112,7 @@ class HomeFeed(MergedFeed[Pull]):
         """From any thread: whether a request belongs to a feed that may be divided."""
         if request.opens is None:
             return request.consumer[:WORKER_ID_BYTES] in self._divisions
-        return request.opens.is_divisible and self._client.shared.options.feeders is not None
+        return self._client.shared.options.feeders is not None
 
     async def _merge(self, call: ClientCall, request: Pull) -> Pulled | None:
         worker, divisions = request.consumer[:WORKER_ID_BYTES], self._divisions

@@ -252,7 +252,7 @@ def _count_states(projections: list[_Projection]) -> dict[str, dict[m.Projection
 
 
 def _rename_incomplete(overview: m.WorkerOverview) -> m.WorkerOverview:
-    """Replace the state "incomplete" with "outdated", for HTTP and for a client of 0.3.0."""
+    """Replace the state "incomplete" with "outdated", which the HTTP API documents."""
 
     def rename(state: m.ProjectionState) -> m.ProjectionState:
         return "outdated" if state == "incomplete" else state
@@ -375,7 +375,7 @@ def _to_row(projection: _Projection, head: int | None, reader: Identity) -> m.Pr
     progress, worker = projection.progress, projection.worker.record
     checkpoint, failure = progress.checkpoint, progress.failure
     if failure and ("admin" in reader.rights or reader.name == worker.token):
-        failure = replace(failure, error=mask_secrets(failure.error))  # 0.3.0 did not mask it
+        failure = replace(failure, error=mask_secrets(failure.error))  # any client can report
     elif failure:
         failure = failure.strip_texts()
     return m.ProjectionRow(

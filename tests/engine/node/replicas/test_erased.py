@@ -4,16 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
-from pyesdb.embedded.database import node_of
-from pyesdb.engine.node import scavenging
-from pyesdb.operations import finish_erasure
 from tests.support.cli.fixtures import run_here
 from tests.support.replicated.nodes import replicate
 from tests.support.server.tools import serving
@@ -44,27 +40,6 @@ def test_a_complete_scavenge_reports_that_the_cluster_keeps_the_bytes(node: Any)
     for rewrite in True, None, False:
         done = shop.scavenge(rewrite=rewrite)
         assert (done.erased, done.kept_by_cluster) == (False, True)
-
-
-def test_a_client_corrects_the_erased_flag_from_a_node_of_an_earlier_release(
-    url: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    released = {"events": 1, "bytes": 0, "held_by": (), "erased": True}
-    monkeypatch.setattr(scavenging, "ScavengeResult", lambda *_: released)
-    with pyesdb.open(url) as db:
-        done = db.store("shop").scavenge()
-    assert (done.events, done.erased, done.kept_by_cluster) == (1, False, True)
-
-
-def test_a_node_of_an_earlier_release_cannot_confirm_a_purge(
-    node: Any, url: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def refuse(_: str) -> bool:
-        raise pyesdb.NewerFormat("The server is too old for the call FinishErasure.")
-
-    monkeypatch.setattr(node_of(node), "erasure", SimpleNamespace(finish_purge=refuse))
-    with pyesdb.open(url) as db:
-        assert not finish_erasure(db, "shop")
 
 
 def test_the_command_line_reports_data_that_the_cluster_keeps(node: Any, url: str) -> None:

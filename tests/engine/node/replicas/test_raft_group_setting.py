@@ -4,7 +4,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 import pyesdb
 from pyesdb import InvalidConfig
@@ -88,16 +87,8 @@ def test_a_backup_keeps_the_setting_for_clusters(
             db.backup_store("shop", backup)
             db.restore_backup(backup, as_="again")
             assert rules(db) == {"shop": "own", "again": "own"}
-    assert read_manifest(backup).settings == {}, "earlier releases refuse an unknown setting"
+    assert read_manifest(backup).settings == {}, "a cluster-only setting has its own field"
     with pyesdb.open(tmp_path / "directory") as db:
         db.restore_backup(backup)
         assert effective(db, "shop") == ("auto", "default")
     assert "restored without its setting raft_group" in caplog.text
-
-
-def test_the_origin_is_default_if_a_server_of_an_earlier_release_reports_none(
-    data_dir: Path,
-) -> None:
-    with pyesdb.open(data_dir) as db:
-        config = replace(db.get_store_config("default"), origins={"timeout": "store"})
-    assert config.origin("raft_group") == "default"

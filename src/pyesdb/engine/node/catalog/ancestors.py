@@ -38,7 +38,7 @@ class Ancestor(msgspec.Struct, frozen=True):
 
     @property
     def key(self) -> tuple[int, int]:
-        """Identifies a history. Databases of earlier releases use the same incarnations."""
+        """Identifies a history. Catalogs that begin at 1 use the same incarnations."""
         return self.incarnation, self.created
 
     def to_public(self) -> SharedHistory:

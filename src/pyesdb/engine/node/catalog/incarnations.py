@@ -31,7 +31,7 @@ def random_start_position(after: int = 0) -> int:
 
 
 def skip_past(catalog: Catalog, system: StoreRuntime, incarnation: int) -> None:
-    """Skip past a backup's incarnation, because catalogs of earlier releases all begin at 1."""
+    """Skip past a backup's incarnation, because two existing catalogs may both begin at 1."""
     with first_event.suspend_request():
         while 0 < incarnation - catalog.count()[1] <= _SKIP_DISTANCE:
             append_to_catalog(system, _SKIPPED_STREAM, ANY, _SKIPPED, {})

@@ -1,11 +1,10 @@
 """Cluster nodes in the catalog: two streams for each node, and one for the member list.
 
-    $members        MembersChanged, with the whole list (from machine version 5)
+    $members        MembersChanged, with the whole list
     $node-<name>    NodeDrained -> NodeReturned, and drained again
     $zone-<name>    NodeZoneChanged
 
-A node without these streams accepts stores and has no zone. The zone has a stream of its own,
-because older releases mistake any other event in `$node-<name>` for NodeReturned.
+A node without these streams accepts stores and has no zone.
 """
 
 from collections.abc import Mapping
@@ -70,4 +69,4 @@ class PlacementRules(NamedTuple):
     raft_groups: Mapping[int, str] = MappingProxyType({})
     """Each store's `raft_group`. The catalog updates this in place, so do not iterate over it."""
     members: MemberList | None = None
-    """The recorded members; None before machine version 5."""
+    """The recorded members; None until the first list is recorded."""

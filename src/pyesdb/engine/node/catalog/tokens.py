@@ -2,7 +2,7 @@
 
     TokenAdded -> TokenRotated ... -> TokenRemoved, and added again
 
-`$system` keeps the digests only. Releases without a server ignore these streams.
+`$system` keeps the digests only.
 
 Events record a token's expiry time, which servers compare with their clocks. No event is written at
 expiry. An expired token still exists, so its name stays taken, and it can be renewed.

@@ -6,8 +6,7 @@ after the end of a period. A node that has missed the end of a period copies the
 only another node's file identifies the current stream.
 
 In a new cluster, entry 1 sets the catalog's first position. No command can set a position, so each
-node writes this entry itself, and the log begins with entry 2. Nodes of earlier releases copy the
-catalog from another node instead, as after a take-over.
+node writes this entry itself, and the log begins with entry 2.
 """
 
 from __future__ import annotations

@@ -97,6 +97,6 @@ class SummaryCache:
 
 
 def _drop_reasons(facts: StoreFacts) -> StoreFacts:
-    """A reason may quote personal data, and earlier releases would not erase it from the file."""
+    """A reason may quote personal data, so it is kept out of the file."""
     subscriptions = tuple(replace(each, last_reason="") for each in facts.sample.subscriptions)
     return replace(facts, sample=replace(facts.sample, subscriptions=subscriptions))

@@ -83,7 +83,7 @@ def describe(reader: Reader, name: str, row: q.SubscriptionRow) -> SubscriptionI
 
 
 def _iter_retries(reader: Reader, number: int, positions: Sequence[int]) -> Iterator[Retry]:
-    """Describe retried events. Older consumers and calls of `nack` store their reasons unmasked."""
+    """Describe retried events. A stored reason may be unmasked, as after a call of `nack`."""
     for position in positions:
         for row in reader.all("retried_event", number, position):
             stream, type_, state, attempt, reason, due = row
