@@ -173,6 +173,15 @@ def test_the_folders_of_removed_nodes_stay(shop: Path) -> None:
     assert sorted(read_files(shop / "d")) == NODE_FILES
 
 
+def test_a_list_with_other_names_causes_a_warning_that_names_the_commands(tmp_path: Path) -> None:
+    advice = "run `pyesdb cluster add` or `pyesdb cluster remove`"
+    shop = tmp_path / "shop"
+    assert advice not in init(shop, "--nodes", THREE).err
+    assert advice not in init(shop, "--nodes", THREE.replace("3115", "4115")).err
+    assert advice in init(shop, "--nodes", FIVE).err
+    assert advice in init(shop, "--nodes", THREE).err
+
+
 def test_a_new_address_gets_a_certificate(shop: Path) -> None:
     changed = changes(shop, "--nodes", THREE.replace("192.0.2.2", "b.example.com"))
     assert changed == {"cluster.json", "b/node.pem", *[f"{node}/pyesdb.toml" for node in "abc"]}

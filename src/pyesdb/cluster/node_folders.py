@@ -100,6 +100,8 @@ class ClusterFolder(NamedTuple):
     warnings: list[str]
     moved: tuple[str, ...] = ()
     """The nodes with a new address, if they are a minority and no node was added or removed."""
+    has_other_names: bool = False
+    """True if the list names other nodes than in the last run."""
 
 
 class PlannedChange(NamedTuple):
@@ -139,14 +141,15 @@ def write_folders(
         if name.lower() not in kept
     )
     result.warnings.extend(filter(None, [describe_even_size(len(result.nodes))]))
-    return result._replace(moved=_find_moved(previous, record))
-
-
-def _find_moved(previous: _Record | None, record: _Record) -> tuple[str, ...]:
-    """See `ClusterFolder.moved`. Only a running majority can record a new address."""
-    before, after = parse_members((previous or record).nodes), parse_members(record.nodes)
+    before = parse_members((previous or record).nodes)
+    after = parse_members(record.nodes)
     if {member.name for member in before} != {member.name for member in after}:
-        return ()
+        return result._replace(has_other_names=True)
+    return result._replace(moved=_find_moved(before, after))
+
+
+def _find_moved(before: Sequence[Member], after: Sequence[Member]) -> tuple[str, ...]:
+    """See `ClusterFolder.moved`. Only a running majority can record a new address."""
     moved = tuple(member.name for member in after if member not in before)
     return moved if 2 * len(moved) < len(after) else ()
 

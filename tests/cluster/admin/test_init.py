@@ -108,10 +108,9 @@ def test_nodes_start_from_their_folders_and_get_new_certificates(
         operator.renew()
         if grows:
             operator.init("abcde")
+            new = [f"{name}={operator.hosts[name]}" for name in "de"]
+            operator.run("cluster", "add", *new, "--folder", "shop")
             operator.start("de")
-            for name in "abc":
-                network.stop(operator.nodes[name])
-                operator.start(name)
 
         operator.run("append", "order-1", "Paid", "--store", "orders")
         network.repeat(ADMINISTRATOR, ["pyesdb", "cluster", "status"], operator.variables)

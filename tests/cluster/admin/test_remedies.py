@@ -136,10 +136,10 @@ FOLLOWED = {
     Remedy.RESTORE_BACKUP: (
         "test_remedies::test_the_remedy_for_damaged_replicas_restores_a_backup_under_a_new_id"
     ),
-    Remedy.SAME_NODES: (
-        "test_membership::test_changing_the_settings_file_of_one_node_does_not_change_the_members"
+    Remedy.SAME_NODES: "test_adding::test_the_first_list_is_recorded_when_all_nodes_agree",
+    Remedy.REMOVE_DRAINED: (
+        "test_changing_nodes::test_two_nodes_are_replaced_while_the_stores_are_in_use"
     ),
-    Remedy.USE_COMMANDS: "test_membership::test_a_node_is_added_and_removed",
     Remedy.ADD_OR_REMOVE: (
         "test_membership::test_a_node_that_is_not_a_member_hosts_no_store_and_blocks_erasures"
     ),

@@ -35,6 +35,7 @@ from pyesdb.model.commands import append_events, stream_append
 from pyesdb.model.events import new_events
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.results import CopyState, NewLog
+from pyesdb.operations.cluster import add_nodes
 from tests.support.cluster.copies import are_equal, fill
 from tests.support.cluster.fixtures import SECRET, Make, three
 from tests.support.cluster.lost_logs import Shop, recover
@@ -454,7 +455,7 @@ def test_a_node_with_an_outdated_catalog_exits_and_copies_the_catalog_after_a_re
 
 @pytest.mark.long
 @pytest.mark.timeout(280)
-def test_recovery_turns_one_node_into_three(cluster: Cluster) -> None:
+def test_a_single_node_that_has_lost_its_logs_grows_after_the_recovery(cluster: Cluster) -> None:
     members = cluster.members
     cluster.members = {"a": members["a"]}
     shop = Shop(cluster, "")
@@ -462,7 +463,11 @@ def test_recovery_turns_one_node_into_three(cluster: Cluster) -> None:
     shop.lose("a", "log")
     shop.start("abc")
     shop.nodes["a"].wait_until_ready()
+    for node in shop.nodes.values():
+        until(lambda node=node: "but the members of the cluster are a. " in node.said)
     assert recover(cluster.url("a"), "--yes")[0] == 0
+    with pyesdb.open(cluster.url("a"), timeout=60) as db:
+        add_nodes(db, f"{members['b']},{members['c']}")
     for name in "bc":
         shop.nodes[name].wait_until_ready()
     shop.check([*range(5)])

@@ -17,6 +17,7 @@ from pyesdb import NewEvent, RequestError
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.nats.replies import StreamInfo
+from pyesdb.cluster.remedies import Remedy
 from pyesdb.cluster.upkeep.moving_logs import pick_drained_server
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.operations.cluster import describe, drain
@@ -27,7 +28,7 @@ from tests.support.cluster.monitoring import monitor_of
 from tests.support.cluster.placement import having, hosts
 from tests.support.cluster.ports import free_ports
 from tests.support.cluster.served import Served
-from tests.support.cluster.serving import Cluster, wait_until_healthy
+from tests.support.cluster.serving import Cluster
 from tests.support.cluster.writer import Writer
 from tests.support.waiting import equals, until
 
@@ -175,13 +176,6 @@ def servers_in_group(folder: Path) -> int:
 def test_two_nodes_are_replaced_while_the_stores_are_in_use(
     cluster: Cluster, tmp_path: Path
 ) -> None:
-    def restart(names: str) -> None:
-        for name in names:
-            nodes[name].stop()
-            nodes[name] = cluster.begin(name)
-            nodes[name].wait_until_ready()
-            wait_until_healthy(cluster.url("a"))
-
     cluster.have_five()
     nodes = cluster.start()
     writer = Writer(cluster.address("abc"))
@@ -191,8 +185,10 @@ def test_two_nodes_are_replaced_while_the_stores_are_in_use(
             nodes[name].stop()
             del cluster.members[name]
             shutil.rmtree(tmp_path / name)
-        restart("abc")
-        # the former servers are not removed while others are connected that the list lacks
+        with pyesdb.open(cluster.url("a"), timeout=60) as db:
+            remedy = Remedy.REMOVE_DRAINED.format(node="d")
+            until(lambda: remedy in describe(db).nodes[3].problem)
+        assert run("cluster", "remove", "d", "e", "--url", cluster.url("b")) == 0
         until(lambda: equals(servers_in_group(tmp_path / "a"), 3))
         ports = free_ports(4)
         for name in "fg":
@@ -201,7 +197,8 @@ def test_two_nodes_are_replaced_while_the_stores_are_in_use(
             nodes[name] = cluster.begin(name)
         for name in "fg":
             nodes[name].wait_until_ready()
-        restart("abc")
+        new = [str(cluster.members[name]) for name in "fg"]
+        assert run("cluster", "add", *new, "--wait", "--url", cluster.url("b")) == 0
     finally:
         writer.stop()
     with pyesdb.open(cluster.url("g")) as db:

@@ -19,6 +19,7 @@ from tests.support.cluster.monitoring import monitor_of
 from tests.support.cluster.ports import free_ports
 from tests.support.cluster.serving import Cluster, Node, wait_until_healthy
 from tests.support.cluster.writer import Writer
+from tests.support.versions.fixtures import LATEST, Sources
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
@@ -121,26 +122,35 @@ def test_a_node_that_is_not_a_member_hosts_no_store_and_blocks_erasures(
 
 
 @pytest.mark.long
-def test_changing_the_settings_file_of_one_node_does_not_change_the_members(
-    cluster: Cluster,
+def test_a_changed_list_removes_no_node_while_a_member_runs_this_release(
+    cluster: Cluster, sources: Sources
 ) -> None:
-    cluster.have_five()
-    nodes = cluster.start()
-    five = dict(cluster.members)
-    del cluster.members["d"], cluster.members["e"]
-    nodes["a"].stop()
-    nodes["a"] = start(cluster, "a")
+    """Nodes of 0.6.0 remove a node once all remaining members omit it from `--nodes`."""
+    released = ["env", f"PYTHONPATH={sources(LATEST)}"]
+    wrappers = {"a": released, "b": released, "c": [], "d": []}
+    give_address(cluster, "d")
+    nodes = {name: cluster.begin(name, wrapper=wrappers[name]) for name in "abcd"}
+    for node in nodes.values():
+        node.wait_until_ready()
     wait_until_healthy(cluster.url("a"))
+    with pyesdb.open(cluster.url("d"), timeout=60) as db:
+        until(lambda: members(db).number)
+        db.create_store("shop").append("s", NewEvent("E"))
+        del cluster.members["d"]
+        for name in "abc":
+            nodes[name].stop()
+            nodes[name] = cluster.begin(name, wrapper=wrappers[name])
+            nodes[name].wait_until_ready()
+            wait_until_healthy(cluster.url("a"))
+        assert states(db) == active("abcd")
+    assert "--nodes lists a,b,c, but the members of the cluster are a,b,c,d" in nodes["c"].said
     with pyesdb.open(cluster.url("a"), timeout=60) as db:
-        assert states(db) == active("abcde")
-        (warning,) = describe(db).warnings
-        assert "node a asks for the members a,b,c" in warning
-        assert Remedy.SAME_NODES in warning
-    cluster.members = five
-    nodes["a"].stop()
-    start(cluster, "a")
-    with pyesdb.open(cluster.url("a"), timeout=60) as db:
-        assert (states(db), describe(db).warnings) == (active("abcde"), ())
+        assert any("node a asks for the members a,b,c" in text for text in describe(db).warnings)
+        remove_nodes(db, "d")
+        assert nodes["d"].process.wait() == 2
+        wait_until_healthy(cluster.url("a"))
+        assert states(db) == active("abc")
+        assert len(db.store("shop").read("s", consistency="linearizable").to_list()) == 1
 
 
 @pytest.mark.long
@@ -173,22 +183,17 @@ def test_the_last_replica_of_a_store_is_not_removed(cluster: Cluster) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("with_command", [True, pytest.param(False, marks=pytest.mark.long)])
-def test_one_node_grows_to_three(cluster: Cluster, tmp_path: Path, *, with_command: bool) -> None:
+def test_one_node_grows_to_three(cluster: Cluster, tmp_path: Path) -> None:
     three, cluster.members = cluster.members, {"a": cluster.members["a"]}
-    first = start(cluster, "a")
+    start(cluster, "a")
     writer = Writer(cluster.url("a"))
     try:
         until(lambda: all(writer.stored.values()))
         cluster.members = three
-        if with_command:
-            with pyesdb.open(cluster.url("a")) as db:
-                with pytest.raises(RequestError, match="A cluster of 2 nodes"):
-                    add_nodes(db, str(three["b"]))
-                add_nodes(db, f"{three['b']},{three['c']}")
-        else:
-            first.stop()
-            start(cluster, "a")
+        with pyesdb.open(cluster.url("a")) as db:
+            with pytest.raises(RequestError, match="A cluster of 2 nodes"):
+                add_nodes(db, str(three["b"]))
+            add_nodes(db, f"{three['b']},{three['c']}")
         for node in [cluster.begin(name) for name in "bc"]:
             node.wait_until_ready()
         wait_until_healthy(cluster.url("b"))

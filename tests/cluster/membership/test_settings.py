@@ -1,7 +1,8 @@
-"""What a node's `--nodes` asks for, and what the node remembers in members.json."""
+"""The effect of a node's `--nodes`, and what the node remembers in members.json."""
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,7 @@ from pyesdb.cluster.members import Member, describe_even_size
 from pyesdb.cluster.membership import changes
 from pyesdb.cluster.membership.saved import read_saved, write_saved
 from pyesdb.cluster.membership.view import MemberView, merge_at_start
+from pyesdb.cluster.remedies import Remedy
 from pyesdb.engine.node.directory import MEMBERS_FILE
 from pyesdb.model.members import MemberList
 from tests.support.membership import nodes
@@ -25,38 +27,66 @@ def restart(world: World, names: str, option: str = "") -> None:
     world.tick(5)
 
 
-def test_a_new_list_of_nodes_takes_effect_when_all_remaining_members_have_it(
+def list_option_warnings(caplog: pytest.LogCaptureFixture) -> list[str]:
+    return [message for message in caplog.messages if message.startswith("--nodes lists")]
+
+
+@pytest.mark.parametrize(
+    ("members", "option"), [("abc", "abcde"), ("abcde", "abc"), ("abcd", "abce"), ("a", "abc")]
+)
+def test_another_list_on_all_nodes_changes_no_member_and_causes_a_warning(
+    make_world: MakeWorld, caplog: pytest.LogCaptureFixture, members: str, option: str
+) -> None:
+    world = make_world(members)
+    assert list_option_warnings(caplog) == []
+    restart(world, option, option)
+    assert world.names() == world.names("active") == members
+    assert world["a"].placement.active_nodes == [*members]
+    warning, *others = list_option_warnings(caplog)
+    assert others == [warning] * (len(option) - 1)
+    assert f"lists {','.join(option)}, but the members of the cluster are " in warning
+    assert f"are {','.join(members)}. " in warning
+    assert "run `pyesdb cluster add` or `pyesdb cluster remove`" in warning
+
+
+@pytest.mark.parametrize(("members", "new"), [("abc", "de"), ("a", "bc")])
+def test_nodes_that_were_started_with_a_longer_list_join_after_the_command(
+    make_world: MakeWorld, members: str, new: str
+) -> None:
+    world = make_world(members)
+    restart(world, new + members, members + new)
+    world.add(new)
+    world.settle()
+    assert world.names("active") == members + new
+
+
+def test_a_command_causes_no_warning_about_the_list_of_a_running_node(
+    make_world: MakeWorld, caplog: pytest.LogCaptureFixture
+) -> None:
+    world = make_world()
+    world.add("d")
+    world.start("d", "abcd")
+    world.settle()
+    assert list_option_warnings(caplog) == []
+
+
+def test_the_status_says_how_to_remove_a_stopped_node_once_it_is_drained(
     make_world: MakeWorld,
 ) -> None:
     world = make_world("abcd")
-    restart(world, "ab", "abce")
-    assert world.names() == "abcd"
-    assert any("a asks for the members a,b,c,e" in text for text in world["a"].describe().warnings)
-    world.may_add, world.may_remove = {"e"}, {"d"}
-    restart(world, "ce", "abce")
-    restart(world, "d", "abcde")
-    world.settle()
-    assert world.names() == "abce"
-    assert world["a"].describe().warnings == (describe_even_size(4),)
-
-
-def test_a_new_node_list_does_not_take_effect_while_a_member_is_down(make_world: MakeWorld) -> None:
-    world = make_world("abcde")
+    remedy = Remedy.REMOVE_DRAINED.format(node="d")
     world.stop("d")
-    restart(world, "abc", "abcd")
-    assert world.names("active") == "abcde"
-
-
-def test_the_status_omits_a_stopped_node_only_once_it_is_drained(make_world: MakeWorld) -> None:
-    world = make_world("abcd")
-    restart(world, "a", "abc")
-    world.stop("d")
-    assert world["a"].describe().nodes[-1].problem
+    assert remedy not in world["a"].describe().nodes[3].problem
     world.start("d")
     world["a"].drain("d", drained=True)
     world.tick(10)
+    assert world["a"].describe().nodes[3].problem == ""
     world.stop("d")
-    assert [node.name for node in world["a"].describe().nodes] == [*"abc"]
+    restart(world, "abc", "abc")
+    assert remedy in world["a"].describe().nodes[3].problem
+    world.remove("d")
+    world.settle()
+    assert world.names() == "abc"
 
 
 def test_an_unchanged_settings_file_does_not_undo_an_addition_or_a_removal(
@@ -71,52 +101,6 @@ def test_an_unchanged_settings_file_does_not_undo_an_addition_or_a_removal(
     restart(world, "abce")
     assert world.names() == "abce"
     assert world["a"].describe().warnings == (describe_even_size(4),)
-
-
-@pytest.mark.parametrize("restarted", ["", "abc"])
-def test_a_settings_file_that_was_edited_before_an_addition_does_not_undo_it(
-    make_world: MakeWorld, restarted: str
-) -> None:
-    world = make_world("abcd")
-    world.remove("d")
-    world.settle()
-    restart(world, restarted)
-    world.settings |= dict.fromkeys("abc", "abc")
-    world.add("d")
-    world.empty_directory("d")
-    world.start("d")
-    world.settle()
-    restart(world, "abc")
-    assert world.names("active") == "abcd"
-
-
-@pytest.mark.parametrize("restarted", ["", "abc"])
-def test_a_settings_file_that_was_edited_before_a_removal_does_not_undo_it(
-    make_world: MakeWorld, restarted: str
-) -> None:
-    world = make_world()
-    world.add("d")
-    world.start("d", "abcd")
-    world.settle()
-    restart(world, restarted)
-    world.settings |= dict.fromkeys("abc", "abcd")
-    world.remove("d")
-    world.settle()
-    restart(world, "abc")
-    assert world.names() == "abc"
-
-
-def test_a_node_that_was_added_by_the_settings_can_be_removed_by_the_settings(
-    make_world: MakeWorld,
-) -> None:
-    world = make_world()
-    world.may_add = {"d"}
-    restart(world, "dabc", "abcd")
-    world.settle()
-    world.may_remove = {"d"}
-    restart(world, "abc", "abc")
-    world.settle()
-    assert world.names() == "abc"
 
 
 def test_empty_directories_with_an_old_settings_file_remove_no_node(
@@ -136,19 +120,18 @@ def test_empty_directories_with_an_old_settings_file_remove_no_node(
     assert world.names("active") == "abcd"
 
 
-def test_a_removal_that_the_settings_asked_for_can_be_undone(make_world: MakeWorld) -> None:
+def test_a_change_that_the_saved_files_request_is_dropped(make_world: MakeWorld) -> None:
+    """Nodes of 0.6.0 save the change that their `--nodes` requests, until it is recorded."""
     world = make_world("abcd")
-    world.may_remove = {"d"}
+    world.stop("abc")
+    request = {"add": ["e"], "remove": ["d"], "is_passive": False}
     for name in "abc":
-        world.start(name, "abc")
-    for node in world.processes.values():
-        node.mover.move = lambda: None
-    world.run_until(lambda: world.names("leaving"))
-    world.tick(2)
-    world["a"].drain("d", drained=False)
-    world.may_remove = set()
-    world.tick(8)
-    assert world.names("active") == "abcd"
+        path = world.homes[name].path / MEMBERS_FILE
+        content = json.loads(path.read_text())
+        path.write_text(json.dumps(content | {"request": request, "outdated": ["f"]}))
+    restart(world, "abc", "abce")
+    world.settle()
+    assert world.names() == "abcd"
 
 
 def test_a_node_records_its_new_address(

@@ -167,14 +167,13 @@ class Operator:
             node.drain(names, drained=False)
 
     def change_settings(self) -> None:
-        """Ask for other members with a new `--nodes`. The nodes restart later."""
-        world, members = self.world, set(self.world.names())
-        wanted = members ^ set(self._pick(MACHINES, 2))
-        if len(wanted) >= 3 and self._is_tidy():
-            self._note(f"settings files ask for {sorted(wanted)}")
-            world.may_add |= wanted - members
-            world.may_remove |= members - wanted
-            world.settings |= dict.fromkeys(wanted & members, "".join(sorted(wanted)))
+        """Write other nodes into each `--nodes`, which must change no member. Restart nothing."""
+        world = self.world
+        members = set(world.names())
+        listed = members ^ set(self._pick(MACHINES, 2))
+        if len(listed) >= 3 and self._is_tidy():
+            self._note(f"settings files say {sorted(listed)}")
+            world.settings |= dict.fromkeys(listed & members, "".join(sorted(listed)))
 
     def start_unlisted(self) -> None:
         """Start a node that was never added, or a removed directory."""

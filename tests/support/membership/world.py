@@ -6,7 +6,7 @@ Invariants, checked after every tick or at the step that could break them:
 - Some member has a replica of each store.
 - A node that is removed leaves a majority of the servers running.
 - Nodes never join and leave at the same time.
-- A node is added or removed only if the operator has asked for that.
+- A node is added or removed only by a command of the operator.
 - A removed directory never becomes a member again, and no other directory is refused.
 - No erasure is confirmed while a node that is not a member, and was not removed, has a replica.
 """
@@ -299,7 +299,7 @@ class World:
         assert len(after.names("active")) >= min(3, len(before.names("active"))), "too few nodes"
         added, dropped = after.names() - before.names(), before.names() - after.names()
         departing = dropped | after.names("leaving")
-        assert added <= self.may_add, f"no command or setting added {sorted(added)}"
+        assert added <= self.may_add, f"no command added {sorted(added)}"
         assert departing <= self.may_remove, f"nobody asked to remove {sorted(departing)}"
         self.may_remove -= added
         self.may_add -= dropped

@@ -41,7 +41,8 @@ cluster_options = combine_options(
     _option(
         "--nodes",
         metavar="LIST",
-        help="All nodes, the same list on each: a=HOST:PORT:LOGPORT,b=HOST,c=HOST.",
+        help="All nodes, the same list on each: a=HOST:PORT:LOGPORT,b=HOST,c=HOST. Once the "
+        "cluster has formed, only `pyesdb cluster add` and `remove` change its members.",
     ),
     _option(
         "--zone",

@@ -15,25 +15,13 @@ from pyesdb.model.errors import Corrupt
 from pyesdb.model.members import MemberList
 
 
-class RequestedChange(msgspec.Struct, frozen=True):
-    """The change of members that a node requests, because its `--nodes` has changed."""
-
-    add: frozenset[str] = frozenset()
-    remove: frozenset[str] = frozenset()
-    is_passive: bool = False
-    """True for a new directory. It supports the requests of other nodes, but starts none."""
-
-
 class SavedMembers(msgspec.Struct, frozen=True):
-    """The content of members.json."""
+    """The content of members.json. Stored files may have further keys, which are ignored."""
 
     option: tuple[Member, ...]
     """The value of `--nodes` at the last start."""
     edited_at: Mapping[str, int] = {}
     """For each node: the number of the newest list when its entry in `--nodes` last changed."""
-    request: RequestedChange = RequestedChange()
-    outdated: frozenset[str] = frozenset()
-    """The nodes that a command has added or removed, but `--nodes` does not reflect yet."""
     members: MemberList | None = None
     """The newest recorded list that this node has seen."""
     added: int | None = None

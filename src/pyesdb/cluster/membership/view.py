@@ -8,7 +8,7 @@ A *guest* is a running node that the others do not count as a member: it is join
 Invariants:
 - A guest gets no store replica and no log replica.
 - While `list_differences` is not empty, no erasure is confirmed and no unknown server is removed.
-- A node requests a change of members only if its `--nodes` has changed since its previous start.
+- Once a list is recorded, `--nodes` supplies only addresses. It adds and removes no member.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from pyesdb.cluster.members import REPLICAS, Member
 from pyesdb.cluster.membership import changes
-from pyesdb.cluster.membership.saved import RequestedChange, SavedMembers
+from pyesdb.cluster.membership.saved import SavedMembers
 from pyesdb.cluster.remedies import Remedy
 from pyesdb.model.members import MemberList
 
@@ -29,13 +29,16 @@ MISSED_MAX = 4
 
 
 class Announcement(msgspec.Struct, frozen=True):
-    """The state that a node announces to the other nodes each second."""
+    """The state that a node announces to the other nodes each second.
+
+    Nodes of 0.6.0 also announce the change that their `--nodes` requests. They record it only if
+    all remaining members announce it, so a member that omits it prevents the change.
+    """
 
     node: Member
     listed: frozenset[str]
     """The names of the members in its list in effect."""
     members: MemberList | None = None
-    request: RequestedChange = RequestedChange()
     is_guest: bool = False
     has_catalog: bool = False
     added: int | None = None
@@ -47,26 +50,11 @@ def merge_at_start(
     saved: SavedMembers | None, option: tuple[Member, ...], *, is_new: bool
 ) -> SavedMembers:
     """Combine a node's saved state with its `--nodes`. `is_new` means an empty directory."""
-    if is_new or saved is None:  # an earlier release has saved nothing
-        return SavedMembers(
-            option, request=RequestedChange(is_passive=is_new), is_admitted=not is_new
-        )
-    now, request = _to_names(option), saved.request
-    changed = _to_names(saved.option) ^ now
-    # The other names only reflect an earlier command, which a later one may have reverted.
-    if asked := changed - saved.outdated:
-        earlier = RequestedChange() if request.is_passive else request
-        request = RequestedChange(earlier.add | asked, earlier.remove | asked)
-    request = replace(request, add=request.add & now, remove=request.remove - now)
+    if is_new or saved is None:
+        return SavedMembers(option, is_admitted=not is_new)
     number = saved.members.number if saved.members else 0
     edited = {member.name: number for member in set(option).difference(saved.option)}
-    return replace(
-        saved,
-        option=option,
-        edited_at={**saved.edited_at, **edited},
-        request=_drop_fulfilled(request, saved.members),
-        outdated=saved.outdated - changed,
-    )
+    return replace(saved, option=option, edited_at={**saved.edited_at, **edited})
 
 
 class MemberView:
@@ -101,17 +89,10 @@ class MemberView:
             return
         if self.database not in ("", members.database):
             return
-        request, option = saved.request, _to_names(saved.option)
         if saved.members is not None:
-            before, now = _list_additions(saved.members), _list_additions(members)
-            left = {name for name, _ in before - now}
-            entered = {name for name, _ in now - before}
-            saved = replace(saved, outdated=saved.outdated | (left & option) | (entered - option))
-            for name in left - entered:
+            for name in saved.members.names() - members.names():
                 self._announcements.pop(name, None)  # a removed node stops
-        elif request.is_passive:
-            request = replace(request, add=option, remove=members.names() - option)
-        self.saved = replace(saved, members=members, request=_drop_fulfilled(request, members))
+        self.saved = replace(saved, members=members)
 
     def bind_to_first_list(self) -> None:
         """Bind an admitted directory to the first list, because its catalog has no list yet."""
@@ -223,11 +204,15 @@ class MemberView:
 
     def build_announcement(self, server: str = "") -> Announcement:
         """Build this node's announcement. `server` is the name of its nats-server."""
-        saved, has_catalog = self.saved, bool(self.database)
         return Announcement(
-            self.own, self.listed, saved.members, saved.request, self.is_guest, has_catalog,
-            saved.added, server,
-        )  # fmt: skip
+            node=self.own,
+            listed=self.listed,
+            members=self.saved.members,
+            is_guest=self.is_guest,
+            has_catalog=bool(self.database),
+            added=self.saved.added,
+            server=server,
+        )
 
     def list_current_servers(self) -> frozenset[str] | None:
         """Return the nats-servers that running members announce; None without a recorded list."""
@@ -272,6 +257,18 @@ class MemberView:
         ]
         return differences
 
+    def describe_ignored_option(self) -> str:
+        """Return a warning if `--nodes` names other nodes than the recorded list; otherwise ""."""
+        members = self.saved.members
+        option = _to_names(self.saved.option)
+        if members is None or members.names() == option:
+            return ""
+        return (
+            f"--nodes lists {_join(option)}, but the members of the cluster are "
+            f"{_join(members.names())}. --nodes does not change the members. To change them, run "
+            "`pyesdb cluster add` or `pyesdb cluster remove`. Otherwise, correct --nodes."
+        )
+
     # -- changes that this node should record
 
     def first_list(self, cluster: str) -> MemberList | None:
@@ -291,30 +288,6 @@ class MemberView:
             for other in self.list_announcements()
             if other.node.name in self.listed
         )
-
-    def find_agreed_request(self) -> RequestedChange:
-        """Return the part of this node's request that all remaining members share."""
-        request = self.saved.request
-        remaining = self.listed - request.remove
-        if request.is_passive or self.is_guest or not remaining <= self.running():
-            return RequestedChange()
-        others = [
-            other.request for other in self.list_announcements() if other.node.name in remaining
-        ]
-        add = request.add.intersection(*[other.add for other in others])
-        is_shared = all(other.remove >= request.remove for other in others)
-        return RequestedChange(add, request.remove if is_shared else frozenset())
-
-
-def _drop_fulfilled(request: RequestedChange, members: MemberList | None) -> RequestedChange:
-    if members is None:
-        return request
-    staying = members.names("active", "joining")
-    return replace(request, add=request.add - members.names(), remove=request.remove & staying)
-
-
-def _list_additions(members: MemberList) -> set[tuple[str, int]]:
-    return {(node.name, node.added) for node in members.nodes}
 
 
 def _to_names(members: Sequence[Member]) -> frozenset[str]:

@@ -19,7 +19,6 @@ import msgspec
 from nats.aio.msg import Msg
 
 from pyesdb.cluster.members import Cluster, Member
-from pyesdb.cluster.membership import changes
 from pyesdb.cluster.membership.saved import SavedMembers, read_saved, write_saved
 from pyesdb.cluster.membership.view import Announcement, MemberView, merge_at_start
 from pyesdb.cluster.nats.configuration import to_node_name
@@ -68,6 +67,7 @@ class Membership:
         self._applied_placement: tuple[tuple[str, ...], frozenset[str]] | None = None
         self._reconciler: Reconciler | None = None
         self._is_stopping = False
+        self._has_compared_option = False
         with self.lock_view():
             pass
         placement.on_members = self.learn
@@ -129,23 +129,14 @@ class Membership:
             stop_orphaned_server(self._server.folder)
             self._check_may_run()
         with self.lock_view() as view:
-            saved, is_alone = view.saved, len(view.listed) == 1 and not view.is_guest
-            if saved.members and is_alone and not self._server.folder.exists():
-                self._adopt_request(view, saved.members)
             self._server.data.is_guest = view.is_guest
-        self._server.begin_generation(saved.new_generation)
+        self._server.begin_generation(self.saved.new_generation)
         self._server.knowledge.lists_agree = lambda: not self.list_differences()
         self._server.knowledge.list_current_servers = self._list_current_servers
 
     def _list_current_servers(self) -> frozenset[str] | None:
         with self.lock_view() as view:
             return view.list_current_servers()
-
-    def _adopt_request(self, view: MemberView, members: MemberList) -> None:
-        """Let a single node whose logs were deleted grow, although its catalog cannot change."""
-        wanted = [node for node in view.saved.option if node.name in view.saved.request.add]
-        members = changes.with_joining(members, wanted) if wanted else members
-        view.learn(changes.mark_active(members, members.names("joining"), "joining"))
 
     def ask_members(self) -> None:
         """Exchange lists with the members whose announcements do not arrive.
@@ -230,10 +221,25 @@ class Membership:
                 self._reconciler.recheck_all()
             self._applied_placement = placement
         self.save()
-        if must_stop and not self._is_stopping:
+        if not must_stop:
+            self._warn_of_ignored_option()
+        elif not self._is_stopping:
             self._is_stopping = True
             logger.warning("This directory is not a member of the cluster, so the node stops.")
             terminate(os.getpid())
+
+    def _warn_of_ignored_option(self) -> None:
+        """Compare `--nodes` with the first list that this process knows.
+
+        A later change of members causes no warning, because a command has requested it.
+        """
+        if self._has_compared_option or self.saved.members is None:
+            return
+        self._has_compared_option = True
+        with self.lock_view() as view:
+            warning = view.describe_ignored_option()
+        if warning:
+            logger.warning("%s", warning)
 
     def grow(self, members: MemberList, generation: int) -> None:
         """Durably adopt the list with which a single node begins a generation of logs."""
