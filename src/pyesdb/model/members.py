@@ -5,9 +5,6 @@ import msgspec
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.results import MemberState
 
-MEMBERS_SINCE = 5
-"""The first machine version whose catalog holds the members of a cluster."""
-
 
 class ListedNode(msgspec.Struct, frozen=True):
     """A node in a cluster's list of members."""

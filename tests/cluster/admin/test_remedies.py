@@ -111,7 +111,7 @@ FOLLOWED = {
         "test_remedies::test_the_status_names_a_store_that_prevents_the_deletion_of_a_shared_stream"
     ),
     Remedy.RELEASE_FROM_TRASH: (
-        "test_stuck_periods::test_before_the_upgrade_a_trashed_store_holding_a_stream_is_reported"
+        "test_stuck_periods::test_a_trashed_store_is_reported_while_it_holds_a_stream"
     ),
     Remedy.GIVE_KEY: "test_encryption::test_a_node_without_the_key_halts_and_resumes",
     Remedy.GIVE_TRASH_KEY: (

@@ -56,7 +56,8 @@ def survives(nodes: Iterable[str], placement: Placement) -> bool:
 # -- copies
 
 
-def test_without_zones_the_placement_is_the_same_as_in_earlier_releases() -> None:
+def test_without_zones_the_placement_is_fixed() -> None:
+    """The stored replicas are on these nodes, and all nodes must compute the same placement."""
     for zones in "     ", "vwxyz":
         found = ["".join(placed(zones).hosts(number)) for number in range(1, 9)]
         assert found == ["bce", "deb", "ead", "dac", "dcb", "bac", "bda", "cba"]

@@ -17,6 +17,7 @@ from pyesdb.cluster.members import parse_members, parse_nodes
 from pyesdb.cluster.membership import changes
 from pyesdb.cluster.membership.saved import SavedMembers
 from pyesdb.cluster.membership.view import MemberView
+from pyesdb.engine.machine.state import MACHINE_VERSION
 from pyesdb.engine.node.lifecycle.handlers import Handler
 from pyesdb.model.calls.administration import (
     AddNodes,
@@ -26,7 +27,7 @@ from pyesdb.model.calls.administration import (
     RemoveNodes,
 )
 from pyesdb.model.calls.monitoring import StoreSample
-from pyesdb.model.members import MEMBERS_SINCE, MemberList
+from pyesdb.model.members import MemberList
 from pyesdb.model.results import ClusterState, NodeCopy, NodeState, ReplicatedStore, ServerState
 from pyesdb.operations import cluster as operations
 
@@ -48,7 +49,6 @@ class ScriptedCluster:
         self.down: set[str] = set()
         self.guests: set[str] = set()
         self.former_servers, self.problem, self.copy_problem = 0, "", ""
-        self.machine = MEMBERS_SINCE
         self.settings_problem = ""
         self.settings: dict[str, str] = {}
         self.errors: dict[str, pyesdb.PyesdbError] = {}
@@ -96,7 +96,7 @@ class ScriptedCluster:
         connected = {*names, *self.guests} - {"a", *self.down}
         size = len(names) + len(self.guests) + self.former_servers
         seen = Observations(connected, size, self.former_servers, (), "", NOW)
-        state = ClusterState("shop", tuple(nodes), (store,), self.problem, machine=self.machine)
+        state = ClusterState("shop", tuple(nodes), (store,), self.problem, machine=MACHINE_VERSION)
         state = replace(state, settings_problem=self.settings_problem)
         return add_member_status(state, view, seen)
 

@@ -27,7 +27,6 @@ from pyesdb.cluster.nats.group import NodeKnowledge, ServerGroup
 from pyesdb.cluster.nats.replies import StreamInfo, to_reply
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep.moving_logs import LogMover
-from pyesdb.engine.machine.state import MACHINE_VERSION
 from pyesdb.engine.node import directory
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import InvalidConfig, PyesdbError, Unavailable
@@ -273,9 +272,6 @@ class Process:
     def call_api(self, verb: str, name: str, body: dict[str, Any]) -> None:
         assert verb == "PEER.REMOVE"
         self.world.servers.replace_replica(int(name.rpartition("-")[2]), body["peer"])
-
-    def machine(self) -> int:
-        return MACHINE_VERSION
 
     def config_of(self, record: Any) -> Any:
         return SimpleNamespace(replicas=min(STORES[record.incarnation], self.cluster.replicas))
