@@ -17,7 +17,6 @@ from pyesdb import NewEvent
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Setting
 from tests.support.cli.fixtures import Shell
-from tests.support.programs import library
 
 NUMBERS = '{"n": [1.10, 0.1234567890123456789, 1e-400, 1E+2, 123456789012345678901234567890]}'
 COMPACT = NUMBERS.replace(" ", "")
@@ -91,7 +90,6 @@ def test_export_and_import_keep_digits(shell: Shell, tmp_path: Path, form: str) 
 def test_a_terminal_shows_text_as_stored(
     shell: Shell, monkeypatch: pytest.MonkeyPatch, word: str, columns: str
 ) -> None:
-    library("rich")
     for name, value in {"FORCE_COLOR": "1", "TERM": "xterm", "COLUMNS": columns}.items():
         monkeypatch.setenv(name, value)
     with pyesdb.open(shell.data) as db:

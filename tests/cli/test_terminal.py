@@ -18,7 +18,6 @@ from pyesdb.cli.options.settings import Settings
 from pyesdb.cli.output import show
 from pyesdb.cli.output import text as formats
 from tests.support.cli.fixtures import Shell, run_here
-from tests.support.programs import library
 
 
 def at_a_terminal(*words: str, keys: str) -> tuple[int, str]:
@@ -96,7 +95,6 @@ def test_an_error_fits_the_width_of_the_terminal(
 def test_a_terminal_gets_a_formatted_table(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    library("rich")
     monkeypatch.setenv("FORCE_COLOR", "1")
     monkeypatch.setenv("TERM", "xterm-256color")
     monkeypatch.delenv("NO_COLOR", raising=False)
@@ -118,7 +116,6 @@ def test_a_terminal_gets_a_formatted_table(
 def test_a_narrow_table_wraps_long_values(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    library("rich")
     monkeypatch.setenv("FORCE_COLOR", "1")
     monkeypatch.setenv("COLUMNS", "50")
     moment = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
@@ -187,7 +184,6 @@ def test_running_without_a_command_shows_the_help() -> None:
 
 
 def test_json_never_has_colours(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
-    library("rich")
     for name, value in {"FORCE_COLOR": "1", "TERM": "xterm-256color", "COLUMNS": "200"}.items():
         monkeypatch.setenv(name, value)
     monkeypatch.delenv("NO_COLOR", raising=False)
@@ -196,15 +192,6 @@ def test_json_never_has_colours(shell: Shell, monkeypatch: pytest.MonkeyPatch) -
         assert "\x1b[" in shell(*words).out
         assert "\x1b[" not in shell(*words, "--json").out
     assert "[bold]not markup[/bold]" in shell("read", "[red]").out
-
-
-def test_the_command_line_works_without_rich(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(sys.modules, "rich.console", None)
-    monkeypatch.setenv("FORCE_COLOR", "1")
-    shell("store", "create", "acme")
-    assert [line.split()[0] for line in shell("store", "list").lines] == [
-        "STORE", "acme", "default"
-    ]  # fmt: skip
 
 
 def test_lists_of_commands_fit_eighty_columns() -> None:

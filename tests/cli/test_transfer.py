@@ -160,12 +160,9 @@ def test_an_unsorted_dump_needs_a_new_store_but_a_damaged_one_does_not(
     assert damaged["next"].endswith("then repeat the import")
 
 
-@pytest.mark.parametrize("with_rich", [True, False])
 def test_a_terminal_shows_a_progress_bar(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], with_rich: bool
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    if not with_rich:
-        monkeypatch.setitem(sys.modules, "rich.progress", None)
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
     for as_json in (False, True):
         with (
@@ -180,9 +177,6 @@ def test_a_terminal_shows_a_progress_bar(
         assert captured.out == ""
         assert ("importing" in captured.err) is not as_json
         assert ("finishing" in captured.err) is not as_json
-        if not with_rich and not as_json:
-            assert "] 100 %" in captured.err
-            assert captured.err.endswith(" \r")
 
 
 def test_there_is_no_progress_bar_without_a_terminal(filled: Shell, tmp_path: Path) -> None:
