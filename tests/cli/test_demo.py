@@ -20,9 +20,7 @@ import pytest
 import pyesdb
 from pyesdb.cli.demo import independent_count, load_a_year, loaders, look_back, source, story
 from pyesdb.cli.demo.shared import start_of_day
-from pyesdb.engine.shipping.objects import load_zstd
 from tests.support.cli.fixtures import Shell, run_here
-from tests.support.programs import library
 
 pytestmark = pytest.mark.slow
 
@@ -95,18 +93,11 @@ def test_every_step_of_the_demo_passes_its_check(ran: Ran) -> None:
     assert before == restored < after_the_mistake
 
 
-@pytest.mark.parametrize(
-    ("missing", "is_skipped"),
-    [(("obstore", "cryptography"), False), (("backports.zstd", "compression.zstd"), True)],
-)
-def test_the_backup_step_is_skipped_without_the_extra(
-    ran: Ran, monkeypatch: pytest.MonkeyPatch, missing: tuple[str, ...], is_skipped: bool
-) -> None:
-    load_zstd.cache_clear()
-    for module in missing:
+def test_the_backup_step_needs_no_extra(ran: Ran, monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in "obstore", "cryptography":
         monkeypatch.setitem(sys.modules, module, None)
     monkeypatch.setattr(story, "STEPS", (load_a_year.count_everything, story.STEPS[-1]))
-    assert steps(ran.data, ran.sample)[1]["skipped"] == is_skipped
+    assert not steps(ran.data, ran.sample)[1]["skipped"]
 
 
 def test_a_second_run_loads_only_the_missing_events(ran: Ran) -> None:
@@ -309,7 +300,6 @@ def test_the_year_without_its_package_shows_the_install_command(
 
 
 def test_the_demo_prints_colours_if_forced(sample: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    library("rich")
     monkeypatch.setenv("FORCE_COLOR", "1")
     monkeypatch.setenv("TERM", "xterm-256color")
     monkeypatch.delenv("NO_COLOR", raising=False)

@@ -112,6 +112,31 @@ def test_the_advice_for_converting_a_file_is_printed_in_full(tmp_path: Path) -> 
     assert "to_json(orient='records', lines=True)" in answer.err
 
 
+@pytest.mark.parametrize(
+    ("encoding", "options", "cause"),
+    [
+        *[(name, (), "") for name in (*ENCODINGS, "utf-16-be", "utf-32-le")],
+        ("utf-8-sig", ("--encoding", "cp1252"), ""),
+        ("utf-16", ("--encoding", "cp1252"), ""),
+        ("cp1252", ("--encoding", "cp1252"), ""),
+        ("cp1252", (), "line 2: byte 0xeb is not UTF-8"),
+        ("utf-16-le", ("--encoding", "utf-16"), "line 1: this is not text in utf-16"),
+    ],
+)
+def test_a_spreadsheet_is_imported_exactly_or_refused_with_the_cause(
+    tmp_path: Path, encoding: str, options: tuple[str, ...], cause: str
+) -> None:
+    shell = Shell(tmp_path / "data")
+    file = tmp_path / "x.csv"
+    file.write_bytes('stream,type,data\r\ns,T,"{""name"": ""Zoë""}"\r\n'.encode(encoding))
+    answer = shell("import", str(file), "--create", *options, code=2 if cause else 0)
+    if cause:
+        assert cause in answer.err
+        assert "--encoding" in answer.err
+    else:
+        assert shell("read", "s", "--json").documents[0]["data"] == EVENT["data"]
+
+
 def test_a_file_in_a_code_page_needs_the_encoding_option(tmp_path: Path) -> None:
     shell = Shell(tmp_path / "data")
     file = tmp_path / "x.jsonl"

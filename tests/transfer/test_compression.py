@@ -71,16 +71,6 @@ def test_a_decompression_bomb_does_not_fill_the_memory(two: Two, name: str, star
         tracemalloc.stop()
 
 
-def test_without_its_package_zstd_says_what_to_install(
-    two: Two, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setitem(sys.modules, "backports.zstd", None)
-    monkeypatch.setitem(sys.modules, "compression.zstd", None)
-    (tmp_path / "x").write_bytes(zstd.compress(b"{}"))
-    with pytest.raises(InvalidExport, match=r'pip install "pyesdb\[zstd\]"'):
-        import_events(two[1], tmp_path / "x")
-
-
 OTHER = {
     "ZIP": b"PK\x03\x04....",
     "Parquet": b"PAR1....",

@@ -10,7 +10,6 @@ from pyesdb.cli.demo.airline_delays import projection
 from pyesdb.cli.demo.report import Step
 from pyesdb.cli.demo.shared import DemoRun, Stopwatch
 from pyesdb.cli.demo.source import store_id
-from pyesdb.engine.shipping.objects import load_zstd
 from pyesdb.model.durations import to_datetime
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.worker import Worker
@@ -22,10 +21,6 @@ _TIMEOUT_S = 600
 
 def set_a_store_back(run: DemoRun) -> Step:
     """Run the step on a copy of one airline, so that --data never refers to a temporary bucket."""
-    try:
-        load_zstd()
-    except pyesdb.InvalidConfig as error:
-        return Step(TITLE, f"Skipped. {error}", CALL, data={"skipped": True})
     carriers = [code for code in run.airline_codes if store_id(code) != run.removed]
     if not carriers:
         return Step(TITLE, "Skipped. No airline is left.", CALL, data={"skipped": True})

@@ -1,13 +1,10 @@
 """The names and encodings of a bucket's objects. DESIGN.md describes them."""
 
 import re
-import sys
 import threading
 from collections.abc import Iterable, Iterator
-from functools import cache
-from importlib import import_module
 from struct import Struct as Layout
-from typing import Any, NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar
 from zlib import crc32
 
 import msgspec
@@ -16,8 +13,8 @@ from pyesdb.engine.shipping.bucket import DamagedObjectError
 from pyesdb.engine.shipping.history import Change, History, Part, Point
 from pyesdb.model.backup_folders import Lineage
 from pyesdb.model.catalog_summary import CatalogSummary
-from pyesdb.model.errors import InvalidConfig, NewerFormat
-from pyesdb.model.import_errors import explain_import_error
+from pyesdb.model.errors import NewerFormat
+from pyesdb.platform.compression import zstd
 
 T = TypeVar("T")
 VERSION = 1
@@ -157,20 +154,8 @@ def parse_names(names: Iterable[str]) -> Iterator[StoreObject]:
         yield StoreObject(match[0], *owner, is_base, first, last, time, not match[8])
 
 
-@cache
-def load_zstd() -> Any:
-    """Import the Zstandard module. Raises InvalidConfig if it is not installed."""
-    library = "compression.zstd" if sys.version_info >= (3, 14) else "backports.zstd"
-    try:
-        return import_module(library)
-    except ImportError as error:
-        advice = 'Continuous backup needs more packages: pip install "pyesdb[backup]"'
-        raise InvalidConfig(explain_import_error(error, library, advice)) from error
-
-
 def to_frame(content: bytes) -> bytes:
     """Compress bytes, and add their length and checksum."""
-    zstd = load_zstd()
     if not hasattr(_compressors, "own"):  # creating one costs more than compressing a small frame
         _compressors.own = zstd.ZstdCompressor(1)
     body: bytes = _compressors.own.compress(content, zstd.ZstdCompressor.FLUSH_FRAME)
@@ -192,7 +177,7 @@ def decode_frame(name: str, frame: bytes) -> bytes:
     """Reverse `to_frame`. Raises DamagedObjectError."""
     if not is_intact(frame):
         raise DamagedObjectError(name)
-    return load_zstd().decompress(frame[FRAME.size :])
+    return zstd.decompress(frame[FRAME.size :])
 
 
 def read_frames(name: str, chunks: Iterable[bytes]) -> Iterator[bytes]:
