@@ -250,7 +250,6 @@ def test_the_error_names_the_server_of_a_deleted_directory(make: Make) -> None:
     server.start()
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="lsof is asked for the port only")
 def test_a_port_holder_is_found_only_at_the_same_address() -> None:
     with socket.create_server((LOOPBACK, 0)) as taken:
         port = taken.getsockname()[1]

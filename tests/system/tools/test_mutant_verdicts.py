@@ -96,7 +96,7 @@ def test_a_trial_kills_its_own_leftover_processes_and_no_others(tmp_path: Path) 
         try:
             result = judge_sample(tmp_path, "test_server_left_running", HARMFUL)
             assert result.verdict is Verdict.CAUGHT, result.output
-            assert b"sleep" not in read_command_line(int((tmp_path / "pid").read_text()))
+            assert "sleep" not in read_command_line(int((tmp_path / "pid").read_text()))
             assert other.poll() is None
         finally:
             other.kill()

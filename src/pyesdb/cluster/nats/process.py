@@ -98,7 +98,7 @@ def find_server_pid(folder: Path) -> int | None:
 
 def is_server_in(folder: Path, pid: int) -> bool:
     """Return True if `pid` is the nats-server that uses the configuration in `folder`."""
-    return os.fsencode(folder / CONFIGURATION) in read_command_line(pid)
+    return str(folder / CONFIGURATION) in read_command_line(pid)
 
 
 def end_process(folder: Path, pid: int) -> None:
