@@ -100,6 +100,16 @@ def test_the_strictness_flag_matches_the_tls_default_of_this_python() -> None:
     assert (ssl.VERIFY_X509_STRICT in get_tls_context(None).verify_flags) == certificates.IS_STRICT
 
 
+def test_a_bundle_may_contain_an_authority_with_the_serial_number_zero(
+    authority: Authority, tmp_path: Path
+) -> None:
+    """The bundles of operating systems do."""
+    other, _ = authority.sign("other", serial="0")
+    bundle = tmp_path / "bundle.pem"
+    bundle.write_bytes(other.read_bytes() + authority.ca.read_bytes())
+    assert check_tls(Tls(*authority.sign("good"), bundle), "127.0.0.1").warnings == ()
+
+
 def test_a_single_node_needs_no_certificate_for_nats_server(authority: Authority) -> None:
     tls = Tls(*authority.sign("localhost", places=""), authority.ca)
     assert check_tls(tls, "localhost", is_alone=True).warnings == ()
