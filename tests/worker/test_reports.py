@@ -106,13 +106,15 @@ def test_a_loss_is_in_the_reports_the_status_and_the_metrics_until_it_ends() -> 
         sent: Any = worker.reporter.take(now)
         status = worker.schedule.status(now)
         lines = RunCounters(["counts"]).to_text(status, {}).splitlines()
-        raised = [line for line in lines if "incomplete_stores{" in line and line[-1] != "0"]
+        raised = [
+            line for line in lines if "incomplete_stores{" in line and not line.endswith(" 0.0")
+        ]
         return sent.stores[0].projections[0].loss, status.losses, raised
 
     worker = Reporting("a")
     tenant: Any = worker.schedule.find("a")
     tenant.projections[0].progress.losses = NO_LOSSES.with_tables(["counts"])
-    loss, line = Loss("a", "counts", "table"), 'incomplete_stores{name="counts",loss="table"} 1'
+    loss, line = Loss("a", "counts", "table"), 'incomplete_stores{loss="table",name="counts"} 1.0'
     assert observe(0) == ("table", (loss,), [f"pyesdb_worker_{line}"])
     assert "--rebuild counts --outdated" in loss.remedy
     assert len(worker.reporter.first_report().stores) == 1

@@ -4,21 +4,36 @@ Series are labelled by consumer or projection, never by store, so their number i
 calls neither the database nor a read model, so it also works during an outage.
 """
 
+from __future__ import annotations
+
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import accumulate, product
-from typing import get_args
+from typing import TYPE_CHECKING, get_args
 
 from pyesdb.model.losses import LossKind
 from pyesdb.platform.mutexes import new_lock
 from pyesdb.worker.status import WorkerStatus
 
+if TYPE_CHECKING:
+    from prometheus_client import Metric
+
 _BOUNDS = (0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0)
 """The bucket bounds of the handlers' durations, in seconds."""
 _FIRST_ESTIMATE_S, _WEIGHT = 1 / 32, 0.1
 """A handler's assumed duration before its first call, and the weight of each call afterwards."""
-_ESCAPES = str.maketrans({"\\": r"\\", '"': r"\"", "\n": r"\n"})
+_PREFIX = "pyesdb_worker_"
+
+
+class _Scrape:
+    """A collector of metrics that have already been read."""
+
+    def __init__(self, metrics: list[Metric]) -> None:
+        self._metrics = metrics
+
+    def collect(self) -> list[Metric]:
+        return self._metrics
 
 
 class RunCounters:
@@ -55,9 +70,21 @@ class RunCounters:
 
     def to_text(self, status: WorkerStatus, lags: Mapping[str, list[float]]) -> str:
         """Return all metrics. `lags` maps a name to its lagging stores' lags in seconds."""
-        gauges: dict[str, tuple[str, float | Mapping[str, float]]] = {
-            "ready": ("1: the worker runs, and its database answers.", int(status.ready)),
-            "stores": ("Stores that the worker serves.", status.stores),
+        from prometheus_client import CollectorRegistry, generate_latest  # needed only for a scrape
+
+        registry = CollectorRegistry()  # the default registry belongs to the application
+        registry.register(_Scrape([*self._collect_gauges(status, lags), *self._collect_counters()]))
+        return generate_latest(registry).decode()
+
+    def _collect_gauges(
+        self, status: WorkerStatus, lags: Mapping[str, list[float]]
+    ) -> Iterator[Metric]:
+        from prometheus_client.core import GaugeMetricFamily
+
+        text = "1: the worker runs, and its database answers."
+        yield GaugeMetricFamily(_PREFIX + "ready", text, int(status.ready))
+        yield GaugeMetricFamily(_PREFIX + "stores", "Stores that the worker serves.", status.stores)
+        gauges: dict[str, tuple[str, Mapping[str, float]]] = {
             "lagging_stores": (
                 "Stores with changes that the worker has not caught up with.",
                 {name: len(seconds) for name, seconds in lags.items()},
@@ -79,42 +106,30 @@ class RunCounters:
                 Counter(call.name for call in status.abandoned),
             ),
         }
-        lines: list[str] = []
         for metric, (text, values) in gauges.items():
-            lines += _format_header(metric, "gauge", text)
-            lines += self._format_samples(metric, values)
-        lines += self._format_losses(status)
-        with self._mutex:
-            lines += _format_header("failures_total", "counter", "Failed attempts and turns.")
-            lines += self._format_samples("failures_total", self._failures)
-            lines += self._format_histogram()
-        return "\n".join(lines) + "\n"
+            gauge = GaugeMetricFamily(_PREFIX + metric, text, labels=["name"])
+            for name in self._buckets:
+                gauge.add_metric([name], values.get(name, 0))
+            yield gauge
 
-    def _format_samples(self, metric: str, values: float | Mapping[str, float]) -> list[str]:
-        if not isinstance(values, Mapping):
-            return [f"pyesdb_worker_{metric} {values}"]
-        return [_format_sample(metric, name, values.get(name, 0)) for name in self._buckets]
-
-    def _format_losses(self, status: WorkerStatus) -> Iterator[str]:
         text = "Stores with a loss. `pyesdb work MODULE:NAME --status` shows the remedy."
-        yield from _format_header("incomplete_stores", "gauge", text)
+        losses = GaugeMetricFamily(_PREFIX + "incomplete_stores", text, labels=["name", "loss"])
         counts = Counter((loss.name, loss.kind) for loss in status.losses)
         for name, kind in product(self._buckets, get_args(LossKind)):
-            yield _format_sample("incomplete_stores", name, counts[name, kind], f',loss="{kind}"')
+            losses.add_metric([name, kind], counts[name, kind])
+        yield losses
 
-    def _format_histogram(self) -> Iterator[str]:
+    def _collect_counters(self) -> list[Metric]:
+        from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily
+
+        text = "Failed attempts and turns."
+        failures = CounterMetricFamily(_PREFIX + "failures_total", text, labels=["name"])
         text = "Durations of a consumer's handler, or of a projection's batches."
-        yield from _format_header("handler_seconds", "histogram", text)
-        for name, buckets in self._buckets.items():
-            for bound, calls in zip((*_BOUNDS, "+Inf"), accumulate(buckets), strict=True):
-                yield _format_sample("handler_seconds_bucket", name, calls, f',le="{bound}"')
-            yield _format_sample("handler_seconds_sum", name, self._total_s[name])
-            yield _format_sample("handler_seconds_count", name, sum(buckets))
-
-
-def _format_header(metric: str, kind: str, text: str) -> list[str]:
-    return [f"# HELP pyesdb_worker_{metric} {text}", f"# TYPE pyesdb_worker_{metric} {kind}"]
-
-
-def _format_sample(metric: str, name: str, value: float, labels: str = "") -> str:
-    return f'pyesdb_worker_{metric}{{name="{name.translate(_ESCAPES)}"{labels}}} {value}'
+        durations = HistogramMetricFamily(_PREFIX + "handler_seconds", text, labels=["name"])
+        bounds = [*map(str, _BOUNDS), "+Inf"]
+        with self._mutex:
+            for name, calls in self._buckets.items():
+                failures.add_metric([name], self._failures[name])
+                buckets = list(zip(bounds, accumulate(calls), strict=True))
+                durations.add_metric([name], buckets, self._total_s[name])
+        return [failures, durations]

@@ -7,7 +7,6 @@ the advised remedy. A seed repeats the events and the faults, but not the timing
 
 from __future__ import annotations
 
-import re
 import shutil
 import signal
 import threading
@@ -20,6 +19,8 @@ from datetime import UTC, datetime
 from itertools import count
 from pathlib import Path
 from random import Random
+
+from prometheus_client.parser import text_string_to_metric_families
 
 from pyesdb import NewEvent, ScavengeResult, operations
 from pyesdb.worker import StoreLag
@@ -523,7 +524,10 @@ def _read_gauge(workers: Sequence[WorkerProcess], name: str) -> Counter[tuple[st
     highest = Counter[tuple[str, ...]]()
     for worker in workers:
         text = probe(worker.port, "/metrics")[1]
-        samples = re.findall(rf"^pyesdb_worker_{name}{{(.*)}} (\d+)$", text, re.MULTILINE)
+        families = {family.name: family for family in text_string_to_metric_families(text)}
+        samples = families[f"pyesdb_worker_{name}"].samples
         assert samples, text
-        highest |= Counter({tuple(re.findall('"(.*?)"', key)): int(n) for key, n in samples})
+        for sample in samples:
+            labels = tuple(sample.labels[key] for key in ("name", "loss") if key in sample.labels)
+            highest |= Counter({labels: int(sample.value)})
     return highest
