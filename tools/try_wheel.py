@@ -17,6 +17,16 @@ from pathlib import Path
 ROOT = Path(__file__).parents[1]
 sys.path.insert(0, str(ROOT))
 
+LATE_IMPORTS = """
+import os, pyesdb.operations.webhooks
+from pyesdb.platform.processes import read_command_line
+from pyesdb.worker import Worker
+
+assert read_command_line(os.getpid())
+assert "pyesdb_worker_ready" in Worker().metrics()
+"""
+"""Uses the dependencies that the demo does not import."""
+
 
 def run(*command: str, cwd: Path, quiet: bool = False, fails: bool = False) -> str:
     """Runs a command without this environment's Python settings; exits unless it ends as told."""
@@ -116,6 +126,7 @@ def main(wheel: str | None = None) -> int:
             run("sh", str(shell), cwd=folder)
         for each in ("tutorial-2.md", "howto/async.md"):
             run(str(python), "-W", "error", str(page(each, folder)), cwd=folder)
+        run(str(python), "-W", "error", "-c", LATE_IMPORTS, cwd=folder)
         run(str(python.parent / "pyesdb"), "bench", "--seconds", "0.05", cwd=folder)
         try_without_extras(python, folder)
         add_server(python, folder)

@@ -6,7 +6,6 @@ import asyncio
 import gc
 import socket
 import sys
-import time
 import warnings
 from collections.abc import Generator
 from contextlib import ExitStack, closing, contextmanager
@@ -18,12 +17,12 @@ import pytest
 import pyesdb
 from pyesdb.client import handshake
 from pyesdb.client.address import parse
-from pyesdb.client.host_names import Resolver
+from pyesdb.client.host_names import Resolver, connect_to_first
 from pyesdb.client.websocket import WebSocket
-from pyesdb.operations.webhook_connection import HttpConnection
-from pyesdb.platform.sockets import connect_to_any
+from pyesdb.operations.webhooks import Endpoint
 from tests.support.cluster.authority import Authority
 from tests.support.server.tools import serving
+from tests.support.server.webhooks import answering
 
 pytestmark = [
     pytest.mark.slow,
@@ -63,13 +62,16 @@ def test_a_client_connects_to_the_second_address_if_the_first_is_silent(
 
 
 def test_a_webhook_connects_to_the_second_address_if_the_first_is_silent(
-    monkeypatch: pytest.MonkeyPatch,
+    store: pyesdb.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with socket.create_server((WORKING, 0)) as endpoint:
-        port, end = endpoint.getsockname()[1], time.monotonic() + PATIENCE_S
-        with silent_first(port, monkeypatch), closing(HttpConnection(NAME, port, None, end)):
-            assert time.monotonic() < end
-            endpoint.accept()[0].close()
+    store.append("s", pyesdb.NewEvent("E"))
+    with (
+        answering(b"HTTP/1.1 204 No Content\r\n\r\n") as (port, requests),
+        silent_first(port, monkeypatch),
+        closing(Endpoint(f"http://{NAME}:{port}", [bytes(24)], PATIENCE_S)) as endpoint,
+    ):
+        endpoint.post(store.read("s").to_list()[0], "id")
+    assert len(requests) == 1
 
 
 def test_without_a_working_address_the_cause_is_raised(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -77,11 +79,10 @@ def test_without_a_working_address_the_cause_is_raised(monkeypatch: pytest.Monke
         port = reserved.getsockname()[1]
         with silent_first(port, monkeypatch):
             with pytest.raises(ConnectionRefusedError):
-                connect_to_any(addresses(port, REFUSING, REFUSING), time.monotonic() + PATIENCE_S)
+                asyncio.run(connect_to_first(addresses(port, REFUSING, REFUSING)))
+            attempt = connect_to_first(addresses(port, SILENT, REFUSING))
             with pytest.raises(TimeoutError):
-                connect_to_any(addresses(port, SILENT, REFUSING), time.monotonic() + 0.1)
-            with pytest.raises(TimeoutError):
-                connect_to_any(addresses(port, SILENT), float("inf"), lambda: True)
+                asyncio.run(asyncio.wait_for(attempt, 0.5))
 
 
 @pytest.mark.parametrize("host", [WORKING, NAME])

@@ -1,99 +1,85 @@
-"""One HTTP/1.1 connection of a webhook. Every wait ends at the deadline of its request."""
+"""Sends the requests of a webhook, each with one deadline and a limit on the response's size.
 
-import re
-import socket
+The timeouts of httpx restart with each byte. Only its async API can be cancelled, so the requests
+run on an event loop in a thread. They use a bare transport, which has no proxy, redirects or
+cookies, and does not log URLs.
+"""
+
 import ssl
-import time
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import NamedTuple
 
-import h11
-
-from pyesdb.platform.sockets import connect_to_any
+import anyio
+import httpx
+from anyio.from_thread import start_blocking_portal
 
 ANSWER_BYTES_MAX = 64 << 10
 """At most this much of a response's body is read. A longer body closes the connection."""
-ERRORS = OSError, h11.RemoteProtocolError
+ERRORS = OSError, httpx.TransportError
 """The errors of a request that gets no valid response."""
-_FINAL_STATUS = re.compile(rb"^HTTP/1\.[01] +([2-5][0-9]{2})\s", re.MULTILINE)
 
 
 class Response(NamedTuple):
-    """A final response, with header names in lower case and the start of its body."""
+    """A final response, with the start of its body."""
 
     status: int
-    headers: dict[str, str]
+    headers: httpx.Headers
     body: bytes
 
 
-class HttpConnection:
-    """A connection for one request at a time. Each `end` is a deadline in monotonic seconds."""
+class Connections:
+    """The connections to one origin, such as https://HOST:PORT. Threads may share them."""
 
-    def __init__(self, host: str, port: int, tls: ssl.SSLContext | None, end: float) -> None:
-        self._protocol = h11.Connection(h11.CLIENT, max_incomplete_event_size=1 << 20)
-        self._received_prefix = bytearray()
-        """The first bytes that were received for the current request."""
-        self._socket = connect_to_any(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM), end)
-        try:
-            self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            if tls:
-                self._socket.settimeout(_remaining_s(end))
-                self._socket = tls.wrap_socket(self._socket, server_hostname=host)
-        except BaseException:
-            self.close()
-            raise
+    def __init__(self, origin: httpx.URL) -> None:
+        self._origin = origin
+        self._tls = ssl.create_default_context()  # the system's authorities, or SSL_CERT_FILE
+        self._idle_transports: list[httpx.AsyncHTTPTransport] = []
+        """Each has one connection. A shared pool would check all of them for each request."""
+        self._stack = ExitStack()
+        self._portal = self._stack.enter_context(start_blocking_portal())
+        self._stack.callback(self._portal.call, self._close_transports)
 
-    @property
-    def is_reusable(self) -> bool:
-        """True if the last response was read completely, and nothing followed it."""
-        return self._protocol.our_state is h11.IDLE and not self._protocol.trailing_data[0]
-
-    def post(self, target: str, headers: dict[str, str], body: bytes, end: float) -> Response:
+    def post(self, target: str, headers: dict[str, str], body: bytes, timeout_s: float) -> Response:
         """Send a request, and return its final response. Raises one of ERRORS."""
-        protocol = self._protocol
-        fields = [*headers.items(), ("content-length", str(len(body)))]
-        request = h11.Request(method="POST", target=target, headers=fields)
-        parts = request, h11.Data(body), h11.EndOfMessage()
-        unsent = memoryview(b"".join(protocol.send(part) or b"" for part in parts))
-        try:
-            while unsent:
-                self._socket.settimeout(_remaining_s(end))
-                unsent = unsent[self._socket.send(unsent) :]
-        except (ConnectionError, ssl.SSLError):  # the endpoint may have refused the request early
-            protocol.send_failed()
-        self._received_prefix.clear()
-        try:
-            while not isinstance(response := self._receive(end), h11.Response):
-                pass  # an interim response, such as 103
-        except (ConnectionError, h11.RemoteProtocolError):
-            # an endpoint with malformed headers would otherwise get the same event forever
-            if status := _FINAL_STATUS.search(self._received_prefix):
-                return Response(int(status[1]), {}, b"")
-            raise
-        text = bytearray()
-        with suppress(*ERRORS):  # only the status matters
-            while len(text) < ANSWER_BYTES_MAX and isinstance(part := self._receive(end), h11.Data):
-                text += part.data
-        if protocol.our_state is protocol.their_state is h11.DONE:
-            protocol.start_next_cycle()
-        received = {name.decode(): value.decode("latin-1") for name, value in response.headers}
-        return Response(response.status_code, received, bytes(text))
+        # httpx would normalize the path of a URL, and its instrumentation would record it
+        extensions = {"target": target.encode()}
+        request = httpx.Request(
+            "POST", self._origin, headers=headers, content=body, extensions=extensions
+        )
+        return self._portal.call(self._post, request, timeout_s)
 
-    def _receive(self, deadline: float) -> object:
-        while (event := self._protocol.next_event()) is h11.NEED_DATA:
-            self._socket.settimeout(_remaining_s(deadline))
-            if not (data := self._socket.recv(ANSWER_BYTES_MAX)):
-                raise ConnectionError("the connection was closed")
-            self._received_prefix += data[: ANSWER_BYTES_MAX - len(self._received_prefix)]
-            self._protocol.receive_data(data)
-        return event
+    async def _post(self, request: httpx.Request, timeout_s: float) -> Response:
+        deadline = anyio.current_time() + timeout_s
+        if self._idle_transports:
+            # the endpoint may close an idle connection just as the request arrives
+            with suppress(httpx.ReadError, httpx.RemoteProtocolError, ssl.SSLError):
+                return await self._exchange(self._idle_transports.pop(), request, deadline)
+        return await self._exchange(httpx.AsyncHTTPTransport(verify=self._tls), request, deadline)
+
+    async def _exchange(
+        self, transport: httpx.AsyncHTTPTransport, request: httpx.Request, deadline: float
+    ) -> Response:
+        try:
+            with anyio.fail_after(deadline - anyio.current_time()):
+                response = await transport.handle_async_request(request)
+        except BaseException:
+            await transport.aclose()
+            raise
+        body = bytearray()
+        # only the status matters, so a body that is late or broken is no error
+        with suppress(*ERRORS), anyio.CancelScope(deadline=deadline):
+            async for part in response.aiter_raw():
+                body += part
+                if len(body) >= ANSWER_BYTES_MAX:
+                    break
+        await response.aclose()
+        self._idle_transports.append(transport)
+        return Response(response.status_code, response.headers, bytes(body))
+
+    async def _close_transports(self) -> None:
+        while self._idle_transports:
+            await self._idle_transports.pop().aclose()
 
     def close(self) -> None:
-        """Close the connection."""
-        self._socket.close()
-
-
-def _remaining_s(deadline: float) -> float:
-    if (remaining_s := deadline - time.monotonic()) <= 0:
-        raise TimeoutError
-    return remaining_s
+        """Close the connections, and end the thread."""
+        self._stack.close()

@@ -5,21 +5,19 @@ Invariant: no message contains a secret, or the path or query of the URL, which 
 
 import hmac
 import re
-import ssl
-import time
 from base64 import b64decode, b64encode
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Mapping, Sequence
 from email.utils import mktime_tz, parsedate_tz
 from urllib.parse import urlsplit
 
+import httpx
 import msgspec
 
 from pyesdb.api.handler_outage import KnownOutage
 from pyesdb.model.errors import InvalidConfig
 from pyesdb.model.events import RecordedEvent, raw_metadata, to_exact_cloudevent
 from pyesdb.model.formats.traceparents import get_trace_context, to_trace_headers
-from pyesdb.operations.webhook_connection import ERRORS, HttpConnection, Response
+from pyesdb.operations.webhook_connection import ERRORS, Connections, Response
 from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.spans import webhook_span
@@ -93,7 +91,8 @@ class Endpoint:
             host, port = parts.hostname or "", parts.port
             host.encode("idna")
             is_valid = bool(host) and port != 0 and parts.scheme in ("http", "https")
-        except ValueError:
+            origin = httpx.URL(scheme=parts.scheme, host=host, port=port)
+        except (ValueError, httpx.InvalidURL):
             raise _invalid_url_error() from None
         if not is_valid or not re.fullmatch("[!-~]+", url):
             raise _invalid_url_error()
@@ -103,12 +102,12 @@ class Endpoint:
                 "processes. Remove them, and let the endpoint check the signature."
             )
         self.name = parts.netloc
-        self._tls = ssl.create_default_context() if parts.scheme == "https" else None
-        self._address = host, port or (443 if self._tls else 80)
-        self._host = parts.netloc.lower().removesuffix(":443" if self._tls else ":80")
+        default_port = 443 if parts.scheme == "https" else 80
+        self._address = host, port or default_port
+        self._host = parts.netloc.lower().removesuffix(f":{default_port}")
         self._target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
         self._keys, self._timeout_s = keys, timeout_s
-        self._idle_connections: list[HttpConnection] = []
+        self._connections = Connections(origin)
         self._backoffs = 0
         self._failures: dict[str, int] = {}
         """The number of consecutive requests that found the endpoint down, by message id."""
@@ -128,18 +127,19 @@ class Endpoint:
 
     def _post(self, event: RecordedEvent, message_id: str) -> None:
         body = msgspec.json.encode(to_exact_cloudevent(event))
-        deadline = time.monotonic() + self._timeout_s
         headers = build_signature_headers(self._keys, message_id, now_us() // 1_000_000, body)
         headers |= {"content-type": "application/cloudevents+json", "user-agent": "pyesdb"}
         headers |= {"host": self._host, "accept-encoding": "identity"}
         headers |= to_trace_headers(trace_context() or get_trace_context(raw_metadata(event)))
         backoffs = self._backoffs  # so that simultaneous requests double the pause only once
         try:
-            response = self._send(headers, body, deadline)
+            response = self._connections.post(self._target, headers, body, self._timeout_s)
+        except TimeoutError:
+            raise EndpointDown(f"{self.name} did not answer within {self._timeout_s:g} s") from None
         except ERRORS as error:
-            has_timed_out = time.monotonic() >= deadline
-            detail = f"within {self._timeout_s:g} s" if has_timed_out else f"({error!r:.200})"
-            raise EndpointDown(f"{self.name} did not answer {detail}") from None
+            raise EndpointDown(
+                f"{self.name} did not answer ({_find_cause(error)!r:.200})"
+            ) from None
         if response.status >= 300:
             raise self._to_error(response, backoffs)
         self._backoffs = 0
@@ -159,30 +159,19 @@ class Endpoint:
             pause_s, self._backoffs = _BACKOFF.after(backoffs + 1), backoffs + 1
         return EndpointBusy(message, min(pause_s, PAUSE_MAX_S))
 
-    def _send(self, headers: dict[str, str], body: bytes, deadline: float) -> Response:
-        # there may be no idle connection, or the endpoint may have closed it
-        with suppress(IndexError, ConnectionError, ssl.SSLError):
-            return self._exchange(self._idle_connections.pop(), headers, body, deadline)
-        return self._exchange(
-            HttpConnection(*self._address, self._tls, deadline), headers, body, deadline
-        )
-
-    def _exchange(
-        self, connection: HttpConnection, headers: dict[str, str], body: bytes, deadline: float
-    ) -> Response:
-        """Return the response, and keep the connection if it is reusable."""
-        try:
-            return connection.post(self._target, headers, body, deadline)
-        finally:
-            if connection.is_reusable:
-                self._idle_connections.append(connection)
-            else:
-                connection.close()
-
     def close(self) -> None:
-        """Close the idle connections."""
-        while self._idle_connections:
-            self._idle_connections.pop().close()
+        """Close the connections."""
+        self._connections.close()
+
+
+def _find_cause(error: BaseException) -> BaseException:
+    """Return the system's error, such as a refused connection, if an error of httpx wraps one."""
+    cause: BaseException | None = error
+    while cause is not None:
+        if isinstance(cause, OSError) and cause.errno:
+            return cause
+        cause = cause.__cause__ or cause.__context__
+    return error
 
 
 def _invalid_url_error() -> InvalidConfig:
@@ -192,7 +181,7 @@ def _invalid_url_error() -> InvalidConfig:
     )
 
 
-def _parse_retry_after(headers: dict[str, str]) -> float | None:
+def _parse_retry_after(headers: Mapping[str, str]) -> float | None:
     """Return a valid `Retry-After` in seconds. A date is compared with the endpoint's clock."""
     value = headers.get("retry-after", "")
     if re.fullmatch(r"[0-9]+(\.[0-9]+)?", value):

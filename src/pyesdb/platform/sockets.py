@@ -1,14 +1,11 @@
-"""Options and limits of sockets, and connecting to a name that has several addresses."""
+"""Options and limits of sockets."""
 
 import os
-import selectors
 import socket
 import struct
 import sys
-import time
-from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
@@ -25,60 +22,6 @@ _NOTSENT_LOWAT = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "lin
 
 _TCP_INFO_BYTES, _TCP_CLOSE, _TCP_CLOSE_WAIT = 60, 7, 8
 """The part of Linux's `struct tcp_info` that is read, and two of its states."""
-
-NEXT_ADDRESS_S = 0.25
-"""How long a connection attempt runs before the next address is tried in parallel (RFC 8305)."""
-
-AddressInfo = tuple[int, int, int, str, tuple[object, ...]]
-"""An item of `socket.getaddrinfo`."""
-
-
-def connect_to_any(
-    addresses: Sequence[AddressInfo], end: float, is_cancelled: Callable[[], bool] = lambda: False
-) -> socket.socket:
-    """Try addresses in parallel, and return the first connected socket, in non-blocking mode.
-
-    `socket.create_connection` would spend the whole timeout on an address that drops packets.
-    Raises the last OSError, or TimeoutError at `end` (monotonic seconds) or when cancelled.
-    """
-    untried, error = list(addresses), OSError("The name has no address.")
-    with selectors.DefaultSelector() as attempts:
-        try:
-            while untried or attempts.get_map():
-                if (remaining_s := end - time.monotonic()) <= 0 or is_cancelled():
-                    raise TimeoutError("timed out")
-                try:
-                    if untried:
-                        attempts.register(_start_connecting(untried.pop(0)), selectors.EVENT_WRITE)
-                    for key, _ in attempts.select(min(remaining_s, NEXT_ADDRESS_S)):
-                        attempts.unregister(key.fileobj)
-                        return _finish_connecting(cast(socket.socket, key.fileobj))
-                except OSError as failure:
-                    error = failure
-        finally:
-            for key in list(attempts.get_map().values()):
-                attempts.unregister(key.fileobj)
-                cast(socket.socket, key.fileobj).close()
-    raise error
-
-
-def _start_connecting(info: AddressInfo) -> socket.socket:
-    connection = socket.socket(*info[:3])
-    try:
-        connection.setblocking(False)  # noqa: FBT003
-        with suppress(BlockingIOError):
-            connection.connect(info[4])
-    except BaseException:
-        connection.close()
-        raise
-    return connection
-
-
-def _finish_connecting(connection: socket.socket) -> socket.socket:
-    if code := connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
-        connection.close()
-        raise OSError(code, os.strerror(code))
-    return connection
 
 
 def prepare_to_listen(listener: socket.socket) -> None:

@@ -172,13 +172,13 @@ def test_an_endpoint_that_is_down_parks_nothing(
         store = db.store()
         store.append("s", NewEvent("E"))
         store.save_subscription("hook", pyesdb.select.everything, max_retries=retries)
-        with store.consume("hook") as consumer:
+        with closing(endpoint), store.consume("hook") as consumer:
             for _ in range(15):
                 assert store.subscription_info("hook").parked == 0
                 with consumer.handling(next(consumer)) as delivered:
                     endpoint.post(delivered, "id")
                 consumer.flush()
-    assert "did not answer" in delivered.last_reason
+    assert "did not answer (ConnectionRefusedError" in delivered.last_reason
     assert attempts == [*range(1, 16)], "the pause grows, although the attempts do not count"
 
 
@@ -210,8 +210,26 @@ def test_an_answer_that_trickles_ends_at_the_timeout(receiver: Receiver, event: 
         request.reply(200)
 
     receiver.answer = trickle
-    with pytest.raises(EndpointDown, match=r"did not answer within 0\.2 s"):
-        Endpoint(receiver.url, KEYS, 0.2).post(event, "id")
+    with (
+        closing(Endpoint(receiver.url, KEYS, 0.2)) as endpoint,
+        pytest.raises(EndpointDown, match=r"did not answer within 0\.2 s"),
+    ):
+        endpoint.post(event, "id")
+
+
+def test_a_body_that_never_ends_does_not_hide_the_status(receiver: Receiver, event: Any) -> None:
+    def trickle(request: Request) -> None:
+        request.wfile.write(b"HTTP/1.1 500 X\r\n\r\n")
+        while True:  # until the sender closes the connection
+            request.wfile.write(b".")
+            time.sleep(0.01)
+
+    receiver.answer = trickle
+    with (
+        closing(Endpoint(receiver.url, KEYS, 2)) as endpoint,
+        pytest.raises(EventRefused, match="answered 500"),
+    ):
+        endpoint.post(event, "id")
 
 
 def test_a_long_answer_is_not_read(receiver: Receiver, endpoint: Endpoint, event: Any) -> None:
@@ -244,6 +262,21 @@ def test_a_connection_is_reused_until_the_endpoint_closes_it(
     assert first == second != third
 
 
+def test_a_request_is_repeated_if_the_endpoint_closes_a_reused_connection_instead_of_answering(
+    receiver: Receiver, endpoint: Endpoint, event: Any
+) -> None:
+    def answer(request: Request) -> None:
+        if len(receiver.received) == 2:
+            request.close_connection = True
+        else:
+            request.reply(200)
+
+    receiver.answer = answer
+    for _ in range(2):
+        endpoint.post(event, "id")
+    assert len(receiver.received) == 3
+
+
 def test_https_needs_a_trusted_certificate(
     event: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -253,8 +286,11 @@ def test_https_needs_a_trusted_certificate(
     receiver.socket = context.wrap_socket(receiver.socket, server_side=True)
     url = f"https://127.0.0.1:{receiver.server_port}"
     with running(receiver):
-        with pytest.raises(EndpointDown, match="CERTIFICATE_VERIFY_FAILED"):
-            Endpoint(url, KEYS, 60).post(event, "id")
+        with (
+            closing(Endpoint(url, KEYS, 60)) as endpoint,
+            pytest.raises(EndpointDown, match="CERTIFICATE_VERIFY_FAILED"),
+        ):
+            endpoint.post(event, "id")
         monkeypatch.setenv("SSL_CERT_FILE", str(certificate))
         with closing(Endpoint(url, KEYS, 60)) as endpoint:
             endpoint.post(event, "id")
@@ -271,6 +307,7 @@ def test_https_needs_a_trusted_certificate(
         ("http://me:PRIVATE@127.0.0.1", SECRETS, "contains credentials"),
         ("127.0.0.1/PRIVATE", SECRETS, "must look like"),
         ("ftp://127.0.0.1", SECRETS, "must look like"),
+        ("http://127.0.0.999", SECRETS, "must look like"),
         ("http://127.0.0.1:99999", SECRETS, "must look like"),
         ("http://127.0.0.1/a\r\nb: c", SECRETS, "must look like"),
         ("http://[", SECRETS, "must look like"),

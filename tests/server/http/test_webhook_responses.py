@@ -1,33 +1,53 @@
-"""Responses of endpoints that do not follow HTTP exactly."""
+"""Unusual URLs and responses of a webhook's endpoint."""
 
-import socket
-import time
 from contextlib import closing
 
 import pytest
 
-from pyesdb.operations.webhook_connection import HttpConnection
+import pyesdb
+from pyesdb.operations.webhooks import Endpoint, EndpointDown
+from tests.support.server.webhooks import answering
+
+NO_CONTENT = b"HTTP/1.1 204 No Content\r\n\r\n"
+
+
+def post(store: pyesdb.Store, port: int, path: str = "") -> None:
+    store.append("s", pyesdb.NewEvent("E"))
+    with closing(Endpoint(f"http://127.0.0.1:{port}{path}", [bytes(24)], 30)) as endpoint:
+        endpoint.post(store.read("s").to_list()[0], "id")
 
 
 @pytest.mark.parametrize(
-    ("response", "status"),
+    "response",
     [
-        (b"HTTP/1.1 200 OK\r\nTransfer-Encoding: identity\r\n\r\n", 200),
-        (b"HTTP/1.1 204 No Content\r\nPowered By: me\r\n\r\n", 204),
-        (b"HTTP/1.0 200 OK\r\n", 200),
-        (b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 500 Error\r\n?\r\n\r\nHTTP/1.1 200 OK\r\n", 500),
+        b"HTTP/1.0 200 OK\n\nThe body ends with the connection.",
+        b"HTTP/1.1 103 Early Hints\r\n\r\n" + NO_CONTENT,
+        b"HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\ncut off",
+        b"HTTP/1.1 200 OK\r\nContent-Encoding: gzip\r\n\r\nnot compressed",
     ],
 )
-def test_the_status_of_a_webhook_response_is_used_despite_malformed_headers(
-    response: bytes, status: int
-) -> None:
-    end = time.monotonic() + 30
+def test_only_the_final_status_matters(store: pyesdb.Store, response: bytes) -> None:
+    with answering(response) as (port, paths):
+        post(store, port)
+    assert paths == ["/"]
+
+
+def test_a_malformed_header_is_named(store: pyesdb.Store) -> None:
     with (
-        socket.create_server(("127.0.0.1", 0)) as listener,
-        closing(HttpConnection("127.0.0.1", listener.getsockname()[1], None, end)) as connection,
-        listener.accept()[0] as endpoint,
+        answering(b"HTTP/1.1 204 No Content\r\nPowered By: me\r\n\r\n") as (port, _),
+        pytest.raises(EndpointDown, match=r"illegal header line.*Powered By"),
     ):
-        endpoint.sendall(response)
-        endpoint.shutdown(socket.SHUT_WR)
-        assert connection.post("/", {"host": "localhost"}, b"{}", end).status == status
-        assert not connection.is_reusable
+        post(store, port)
+
+
+def test_the_path_is_sent_unchanged_without_a_proxy_and_is_not_logged(
+    store: pyesdb.Store, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    path = "/a/../{PRIVATE}?b=%2f|<c>"
+    caplog.set_level("DEBUG")
+    with answering(NO_CONTENT) as (port, paths), answering(NO_CONTENT) as (proxy_port, proxied):
+        monkeypatch.setenv("http_proxy", f"http://127.0.0.1:{proxy_port}")
+        monkeypatch.setenv("no_proxy", "")
+        post(store, port, path)
+    assert (paths, proxied) == ([path], [])
+    assert "PRIVATE" not in caplog.text
