@@ -46,7 +46,7 @@ call_command("migrate", "orders")
 call_command("migrate")
 call_command("migrate", "pyesdb", "zero")
 assert Checkpoint.objects.get().position == 2
-for column in "losses", "handled":  # as 0.3.0 has created the table
+for column in "losses", "handled":  # the table needs its migration
     connection.cursor().execute("ALTER TABLE pyesdb_checkpoint DROP COLUMN " + column)
 call_command("migrate")
 assert Checkpoint.objects.get().position == 2

@@ -46,11 +46,6 @@ def gap_of(kit: Kit, projection: Any) -> int:
     return caught.value.position
 
 
-def restore_released_table(kit: Kit) -> None:
-    for column in "version", "selections", "built", "failure", "handled", "losses":
-        kit.change(f"ALTER TABLE pyesdb_checkpoint DROP COLUMN {column}")
-
-
 def test_a_lower_version_is_refused_until_it_rebuilds(kit: Kit) -> None:
     old, new = kit.projection(version=1), wider(kit, version=2)
     kit.append("a", 1)
@@ -204,36 +199,6 @@ def test_a_checkpoint_stores_a_limited_number_of_past_selectors(lite: Kit) -> No
 def test_an_invalid_version_is_refused(version: Any) -> None:
     with pytest.raises(pyesdb.RequestError, match="version"):
         Projection("p", version=version)
-
-
-def test_a_table_of_an_earlier_release_gets_the_new_columns(kit: Kit) -> None:
-    kit.append("a", 1)
-    kit.catch_up(kit.projection())
-    restore_released_table(kit)
-    kit.append("a", 2)
-    assert kit.status(kit.projection()).position == 1
-    kit.catch_up(kit.projection(version=3))
-    assert kit.rows("SELECT position, version FROM pyesdb_checkpoint") == [(2, 3)]
-    assert kit.totals() == {"a": (3, 2)}
-
-
-@pytest.mark.slow
-def test_a_postgres_user_that_cannot_alter_the_table_runs_without_versions(
-    request: pytest.FixtureRequest, tmp_path: Path
-) -> None:
-    with closing(kit_of("psycopg", tmp_path, request)) as kit:
-        kit.catch_up(kit.projection())
-        restore_released_table(kit)
-        role = kit.schema
-        kit.change(
-            f"CREATE ROLE {role} LOGIN; GRANT ALL ON SCHEMA {kit.schema} TO {role}; "
-            f"GRANT ALL ON totals, pyesdb_checkpoint TO {role}"
-        )
-        kit.target = kit.url.replace("postgres@", f"{role}@")
-        kit.append("a", 1)
-        assert kit.catch_up(kit.projection()).position == 1
-        with pytest.raises(pyesdb.RequestError, match="ALTER TABLE"):
-            kit.catch_up(kit.projection(version=1))
 
 
 def test_a_rebuild_changes_tables_and_indexes(kit: Kit) -> None:

@@ -30,13 +30,13 @@ def add_checkpoints(kit: Kit) -> None:
 
 
 @on("psycopg")
-@pytest.mark.parametrize("is_upgraded", [False, True])
+@pytest.mark.parametrize("is_migrated", [False, True])
 def test_a_new_store_scans_no_checkpoints_in_postgresql(
-    workers: Workers, is_upgraded: bool
+    workers: Workers, is_migrated: bool
 ) -> None:
     kit, counts = workers.kit, list[int]()
     add_checkpoints(kit)
-    if is_upgraded:  # the table of 0.3.0
+    if is_migrated:
         kit.change(
             "DROP INDEX pyesdb_checkpoint_release; "
             "ALTER TABLE pyesdb_checkpoint DROP COLUMN handled, DROP COLUMN losses"

@@ -101,7 +101,7 @@ def test_the_last_handled_event_counts_only_for_its_own_checkpoint(workers: Work
     back_up(kit)
     catch_up(workers, "worker")
     kit.append("a", 2)
-    kit.change("UPDATE pyesdb_checkpoint SET position = 2")  # as a worker of 0.3.0 does
+    kit.change("UPDATE pyesdb_checkpoint SET position = 2")  # without the column `handled`
     kit.append("a", 1, type="Other")
     catch_up(workers, "worker")
     restore(kit)

@@ -5,12 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.engine.store.reading import answers
-from pyesdb.model.calls import queries as q
 from pyesdb.projections import HandlerFailed, Projection
 from tests.support.projections.kits import LONGEST_S, Kit
 from tests.support.projections.turns import Workers, on
@@ -39,16 +36,6 @@ def catch_up(workers: Workers, how: str, **options: Any) -> Any:
     return kit.status(projection)
 
 
-@pytest.fixture(params=[False, True], ids=["counted", "server-0.3.0"])
-def either_server(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A server of 0.3.0 does not count the removed events."""
-    if request.param:
-        examine = answers._ANSWERS[q.Examine]
-        monkeypatch.setitem(
-            answers._ANSWERS, q.Examine, lambda *args: replace(examine(*args), removed=None)
-        )
-
-
 @BOTH_APIS
 @HOW
 def test_events_removed_past_the_checkpoint_are_a_loss_until_it_is_accepted(
@@ -71,7 +58,6 @@ def test_events_removed_past_the_checkpoint_are_a_loss_until_it_is_accepted(
 
 
 @HOW
-@pytest.mark.usefixtures("either_server")
 def test_earlier_removals_and_unselected_or_hidden_events_are_no_loss(
     workers: Workers, how: str
 ) -> None:
@@ -87,7 +73,6 @@ def test_earlier_removals_and_unselected_or_hidden_events_are_no_loss(
 
 
 @on("sqlite", "async-sqlite")
-@pytest.mark.usefixtures("either_server")
 def test_the_check_covers_a_long_range_and_the_last_position(workers: Workers) -> None:
     kit = workers.kit
     kit.catch_up(kit.projection())
@@ -99,7 +84,6 @@ def test_the_check_covers_a_long_range_and_the_last_position(workers: Workers) -
 
 
 @HOW
-@pytest.mark.usefixtures("either_server")
 def test_a_new_build_on_a_scavenged_store_only_warns(
     workers: Workers, caplog: pytest.LogCaptureFixture, how: str
 ) -> None:
@@ -218,27 +202,6 @@ def test_a_running_projector_has_not_missed_the_events_that_it_has_examined(lite
         position = lite.append("kept", 1).position
         projection.wait_for(lite.store, lite.target, position, timeout=LONGEST_S)
     assert lite.status(projection).error is None
-
-
-@on("psycopg")
-def test_a_user_who_cannot_add_the_columns_is_shown_the_statements(workers: Workers) -> None:
-    kit, role = workers.kit, workers.kit.schema
-    kit.catch_up(kit.projection())
-    kit.change(
-        "ALTER TABLE pyesdb_checkpoint DROP COLUMN handled, DROP COLUMN losses; "
-        f"CREATE ROLE {role} LOGIN; GRANT USAGE ON SCHEMA {role} TO {role}; "
-        f"GRANT ALL ON totals, pyesdb_checkpoint TO {role}"
-    )
-    kit.target = kit.url.replace("postgres@", f"{role}@")
-    projection = workers.calling(lambda *_: None)
-    projection.setup(lambda _: None)
-    kit.append("kept", 1)
-    kit.catch_up(projection)
-    assert kit.status(projection).error is None
-    kit.append("gone", 1)
-    remove(kit, "gone")
-    assert kit.catch_up(projection).position == 2
-    assert "ADD COLUMN losses" in kit.status(projection).error
 
 
 def test_accept_loss_needs_the_id_of_a_store_and_creates_no_file(lite: Kit) -> None:

@@ -11,6 +11,7 @@ from pyesdb import NewEvent
 from pyesdb.projections import HandlerFailed, ProjectionGap
 from pyesdb.worker import AsyncWorker, SomeStoresFailed, Worker
 from tests.support.projections.kits import LONGEST_S, WRONG, Kit
+from tests.support.projections.old_tables import drop_columns
 from tests.support.projections.turns import SHARED, Workers, on
 
 
@@ -22,11 +23,6 @@ def wider(kit: Kit, version: int) -> Any:
 
 def wait_for(kit: Kit, projection: Any, position: int, timeout: float = 0) -> None:
     kit.call(projection.wait_for, kit.store, kit.target, position, timeout=timeout)
-
-
-def restore_table_of_0_2_0(kit: Kit) -> None:
-    for column in "built", "failure", "handled", "losses":
-        kit.change(f"ALTER TABLE pyesdb_checkpoint DROP COLUMN {column}")
 
 
 # -- the version that built the rows
@@ -47,7 +43,7 @@ def test_only_a_rebuild_increases_the_built_version(kit: Kit) -> None:
 def test_a_worker_sets_the_built_version_only_for_new_stores(workers: Workers) -> None:
     kit = workers.kit
     workers.new(kit.projection(version=1)).start("a")
-    restore_table_of_0_2_0(kit)
+    drop_columns(kit, "built")
     assert kit.status(kit.projection()).built is None
     workers.new(kit.projection(version=1)).start("b")
     new = workers.new(kit.projection(version=2))
@@ -57,31 +53,11 @@ def test_a_worker_sets_the_built_version_only_for_new_stores(workers: Workers) -
     assert rows == [(2, None), (2, 1), (2, 2)]
 
 
-def test_the_built_version_is_unknown_after_0_2_0_has_rebuilt_with_a_lower_version(
-    lite: Kit,
-) -> None:
+def test_a_stored_built_version_above_the_version_is_unknown(lite: Kit) -> None:
     new = lite.projection(version=2)
     lite.catch_up(new)
     lite.change("UPDATE pyesdb_checkpoint SET version = 1")
     assert (lite.catch_up(new).built, lite.status(new).built) == (None, None)
-
-
-@on("psycopg")
-def test_a_postgres_user_that_cannot_add_the_columns_runs_as_before(workers: Workers) -> None:
-    kit, role = workers.kit, workers.kit.schema
-    kit.catch_up(kit.projection(version=1))
-    restore_table_of_0_2_0(kit)
-    kit.change(
-        f"CREATE ROLE {role} LOGIN; GRANT ALL ON SCHEMA {kit.schema} TO {role}; "
-        f"GRANT ALL ON totals, pyesdb_checkpoint TO {role}"
-    )
-    kit.target = kit.url.replace("postgres@", f"{role}@")
-    worker = workers.new(workers.calling(lambda _, event: 1 / event.json()["n"], version=2))
-    worker.start("a")
-    a, s = worker.run(worker.append("a", 0), worker.append("s", 1))
-    assert (type(a.error), s.error) == (HandlerFailed, None)
-    kit.rebuild(kit.projection(version=2))
-    assert (kit.status(kit.projection(version=2)).built, kit.totals()) == (None, {"s": (1, 1)})
 
 
 # -- skipped events
@@ -165,7 +141,7 @@ def test_the_status_shows_the_failure_of_a_worker_until_the_checkpoint_moves(
     assert kit.rows("SELECT failure FROM pyesdb_checkpoint") == [(None,), (None,)]
 
 
-def test_a_failure_is_cleared_when_0_2_0_moves_the_checkpoint(workers: Workers) -> None:
+def test_a_failure_counts_only_at_its_own_position(workers: Workers) -> None:
     worker, kit = workers.new(workers.calling(lambda *_: 1 / 0)), workers.kit
     worker.run(worker.append("s", 1))
     assert "ZeroDivisionError" in kit.status(kit.projection()).error

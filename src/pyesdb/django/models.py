@@ -5,7 +5,7 @@
 
 from django.db import models
 
-from pyesdb.projections.checkpoints.checkpoint import TABLE
+from pyesdb.projections.checkpoints.table import TABLE
 
 
 class Checkpoint(models.Model):

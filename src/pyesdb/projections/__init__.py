@@ -27,6 +27,7 @@ from pyesdb.projections.check_result import CheckResult, RowDifference
 from pyesdb.projections.errors import (
     CheckpointsLost,
     HandlerFailed,
+    MigrationRequired,
     ProjectionGap,
     ProjectionSuperseded,
     RebuildRefused,
@@ -60,6 +61,7 @@ __all__ = [
     "CheckResult",
     "CheckpointsLost",
     "HandlerFailed",
+    "MigrationRequired",
     "Projection",
     "ProjectionGap",
     "ProjectionStatus",

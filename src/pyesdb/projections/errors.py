@@ -36,6 +36,10 @@ class CheckpointsLost(pyesdb.ConflictError):
     store: str
 
 
+class MigrationRequired(pyesdb.RequestError):
+    """The table of checkpoints is missing or lacks columns, and this call cannot add them."""
+
+
 class RebuildRefused(pyesdb.ConflictError):
     """A rebuild, a check or `forget` would change rows that are not its own. It was rolled back."""
 

@@ -1,7 +1,7 @@
 """The statements for an application whose PostgreSQL role may not create tables."""
 
 import pyesdb
-from pyesdb.projections.checkpoints.checkpoint import ADD_COLUMNS, CREATE_INDEX, CREATE_TABLE, TABLE
+from pyesdb.projections.checkpoints.table import ADDED_COLUMNS, CREATE_INDEX, CREATE_TABLE, TABLE
 from pyesdb.projections.read_models.marker import CREATE_VIEW, VIEW, WRITER
 
 # Only its owner may comment on a view, and only a role that may create tables can become the owner.
@@ -14,8 +14,9 @@ END $$"""
 def migration_sql(role: str) -> list[str]:
     """Return the PostgreSQL statements that create PyESDB's objects in a read model.
 
-    Run them in your own migration if the application's role may not create tables. They work in the
-    current schema, and keep existing checkpoints, so you can run them again after an upgrade.
+    Run them in your own migration if the application's role may not create or alter tables. They
+    work in the current schema, and keep existing checkpoints, so you can run them again after an
+    upgrade.
 
     Args:
         role: The role that runs the projections. It gets the rights that it needs.
@@ -25,7 +26,10 @@ def migration_sql(role: str) -> list[str]:
     quoted = '"' + role.replace('"', '""') + '"'
     return [
         CREATE_TABLE.strip(),
-        *(statement.replace("COLUMN", "COLUMN IF NOT EXISTS") for statement in ADD_COLUMNS),
+        *(
+            f"ALTER TABLE {TABLE} ADD COLUMN IF NOT EXISTS {column} {definition}"
+            for column, definition in ADDED_COLUMNS.items()
+        ),
         CREATE_INDEX,
         f"GRANT SELECT, INSERT, UPDATE, DELETE ON {TABLE} TO {quoted}",
         CREATE_VIEW.format(VIEW),

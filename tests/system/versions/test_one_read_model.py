@@ -1,4 +1,4 @@
-"""Workers and servers of a release and of today serve one read model.
+"""Workers and servers of the latest release and of today serve one read model.
 
 The released worker must neither cause a false loss, nor erase a true one.
 """
@@ -17,7 +17,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from tests.support.projections.fixtures import postgres  # noqa: F401  (a fixture)
-from tests.support.versions.fixtures import LATEST, Process, Raised, Sources, Start, rare
+from tests.support.versions.fixtures import LATEST, Process, Raised, Sources, Start
 from tests.support.waiting import until
 from tests.support.worker.processes import to_url
 from tests.support.worker.seeded.sites import ServerSite
@@ -97,9 +97,9 @@ def into(request: pytest.FixtureRequest, tmp_path: Path) -> str:
     return server.url(server.schema())
 
 
-@pytest.fixture(params=[LATEST, rare("11d2fca5")])
-def site(request: pytest.FixtureRequest, start: Start, url: str, into: str) -> Iterator[Deployment]:
-    processes = start(request.param), start("today")
+@pytest.fixture
+def site(start: Start, url: str, into: str) -> Iterator[Deployment]:
+    processes = start(LATEST), start("today")
     for process in processes:
         process(f"from tally import Tally; app = Tally({url!r}, {into!r}, {process.name!r})")
     with pyesdb.open(url, timeout=60) as db:

@@ -1,4 +1,4 @@
-"""A program changes from `reset` to `owns`, while a worker of release 0.5.0 still runs."""
+"""A program changes from `reset` to `owns`, while a worker of the latest release still runs."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -12,11 +12,10 @@ from tests.support.projections.fixtures import kit, postgres  # noqa: F401
 from tests.support.projections.kits import Kit
 from tests.support.projections.owning import on
 from tests.support.server.tools import serving
-from tests.support.versions.fixtures import Process, Start
+from tests.support.versions.fixtures import LATEST, Process, Start
 from tests.support.waiting import equals, until
 
 pytestmark = pytest.mark.slow
-WITHOUT_OWNS = "de45b318"
 WORKER = Identity("worker", ("*",), frozenset({"read", "write"}))
 TENANTS = "t-1", "t-10", "t_1"
 TABLE = "CREATE TABLE totals (shop TEXT PRIMARY KEY, n INTEGER, builder TEXT)"
@@ -61,7 +60,7 @@ class Deploy:
 
     def __init__(self, kit: Kit, start: Start, stack: ExitStack) -> None:  # noqa: F811
         self.kit = kit
-        self.old = start(WITHOUT_OWNS)
+        self.old = start(LATEST)
         self.new = start("today")
         self.counts = Counter[str]()
         """The number of each tenant's events."""

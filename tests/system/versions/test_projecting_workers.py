@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import pytest
 
+from pyesdb.projections.checkpoints.table import CREATE_TABLE
 from pyesdb.server.access.rights import Identity
 from tests.support.projections.fixtures import postgres  # noqa: F401
 from tests.support.projections.kits import TABLE, UPSERT
+from tests.support.projections.old_tables import add_role
 from tests.support.projections.turns import Workers, on, workers  # noqa: F401
 from tests.support.server.tools import serving
-from tests.support.versions.fixtures import LATEST, Start, rare
+from tests.support.versions.fixtures import LATEST, Start
 from tests.support.waiting import reaches, until
 
 pytestmark = pytest.mark.slow
@@ -35,9 +37,8 @@ thread.start()
 
 
 @on("sqlite", "psycopg")
-@pytest.mark.parametrize("release", [LATEST, rare("11d2fca5"), rare("efccb35e"), rare("c22b414e")])
-def test_both_releases_fill_one_read_model(start: Start, workers: Workers, release: str) -> None:  # noqa: F811
-    released, today, kit = start(release), workers.new(), workers.kit
+def test_both_releases_fill_one_read_model(start: Start, workers: Workers) -> None:  # noqa: F811
+    released, today, kit = start(LATEST), workers.new(), workers.kit
     store_ids, upsert = ["t-a", "t-b", "t-c"], UPSERT
     for name in ("stream", "store", "n") if kit.schema else ():
         upsert = upsert.replace(f":{name}", f"%({name})s")
@@ -61,30 +62,36 @@ def test_both_releases_fill_one_read_model(start: Start, workers: Workers, relea
     assert kit.totals() == {"t-a": (32, 32), "t-b": (31, 31), "t-c": (31, 31)}
 
 
-@on("sqlite", "psycopg")
-def test_columns_are_added_while_a_released_worker_runs(start: Start, workers: Workers) -> None:  # noqa: F811
-    released, today, kit = start("c22b414e"), workers.new(), workers.kit
+@on("psycopg")
+def test_the_table_is_migrated_while_a_released_worker_runs_without_its_columns(
+    start: Start,
+    workers: Workers,  # noqa: F811
+) -> None:
+    """That worker's role may not alter the table."""
+    released, today, kit = start(LATEST), workers.new(), workers.kit
     upsert = UPSERT
-    for name in ("stream", "store", "n") if kit.schema else ():
+    for name in "stream", "store", "n":
         upsert = upsert.replace(f":{name}", f"%({name})s")
+    kit.change(f"{TABLE}; {CREATE_TABLE}")
+    target = add_role(kit)
 
     def project_with_the_release(store_id: str) -> None:
         head = today.append(store_id, 1).head
         kit.projection().wait_for(kit.db.store(store_id), kit.target, head, timeout=60)
 
     with serving(kit.db, authenticate=lambda _: WORKER) as server:
-        target = str(kit.target)
-        released(RELEASED.format(table=TABLE, upsert=upsert, url=server.url(), target=target))
+        released(RELEASED.format(table="SELECT 1", upsert=upsert, url=server.url(), target=target))
         released("leave.set()")
         kit.db.create_store("t-before")
         project_with_the_release("t-before")
         kit.db.create_store("today")
         until(lambda: not today.run(today.change("today"))[0].blocked)
+        project_with_the_release("t-before")
         kit.db.create_store("t-after")
-        for store_id in "t-before", "t-after":
-            project_with_the_release(store_id)
+        project_with_the_release("t-after")
         assert released("[f.error for f in worker.status().failures]") == []
         released("worker.stop(); thread.join()")
+    today.finish(today.append("t-before", 1), today.append("t-after", 1))
     built = dict(kit.rows("SELECT store, built FROM pyesdb_checkpoint"))
-    assert built == {"t-before": None, "today": 0, "t-after": None}
-    assert kit.totals() == {"t-before": (2, 2), "t-after": (1, 1)}
+    assert built == {"t-before": None, "today": 0, "t-after": 0}
+    assert kit.totals() == {"t-before": (3, 3), "t-after": (2, 2)}

@@ -7,8 +7,8 @@ from typing import Any
 
 from django.db import migrations, models
 
-import pyesdb
-from pyesdb.projections.checkpoints.checkpoint import TABLE, Checkpoint
+from pyesdb.projections.checkpoints.checkpoint import Checkpoint
+from pyesdb.projections.checkpoints.table import TABLE, lock_schema
 from pyesdb.projections.drivers.django_orm import DjangoModel
 from pyesdb.runtime.concurrency.blocking import finish
 
@@ -21,16 +21,10 @@ def create_table(_apps: object, schema_editor: Any) -> None:
 
 async def _create_table(model: DjangoModel) -> None:
     model.may_join = True
-    checkpoint = Checkpoint(model, name="", store="", owner="")
     try:
         await model.open(reading=False)
-        await checkpoint.lock_schema()
-        await checkpoint.create_table(version=0)
-        if statements := await checkpoint.find_missing_columns():
-            raise pyesdb.RequestError(
-                f"The table {TABLE} lacks columns, which this database user may not add. Run "
-                f"this as the owner of the table, then migrate again: {statements}"
-            )
+        await lock_schema(model)
+        await Checkpoint(model, name="", store="", owner="").prepare_table()
     finally:
         await model.close()
 

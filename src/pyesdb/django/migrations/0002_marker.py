@@ -11,7 +11,7 @@ from typing import Any
 
 from django.db import migrations
 
-from pyesdb.projections.checkpoints.checkpoint import TABLE
+from pyesdb.projections.checkpoints.table import TABLE
 from pyesdb.projections.drivers.django_orm import DjangoModel
 from pyesdb.projections.read_models.marker import CREATE_VIEW, VIEW, WRITER, Marker
 from pyesdb.runtime.concurrency.blocking import finish

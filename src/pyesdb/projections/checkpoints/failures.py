@@ -1,7 +1,8 @@
 """The failure that blocks a checkpoint. It is recorded in the row, for other processes.
 
-A worker of 0.2.0 moves the checkpoint without clearing the failure. So a failure includes the state
-of the row when it occurred. This module performs no I/O.
+A failure includes the state of the row when it occurred, and counts only for that state. A worker
+that has not noticed the table's migration yet moves the checkpoint without clearing the failure.
+This module performs no I/O.
 """
 
 from typing import Literal
@@ -29,7 +30,7 @@ class KnownFailure(msgspec.Struct, frozen=True, omit_defaults=True):
     """Set only for lost events, because a rebuild changes the owner but maybe not the position."""
     successor: str = ""
     """The projection that has taken the store's rows over, probably after a rename. The kind is
-    then "lost", because that also stops the workers of earlier releases."""
+    then "lost", because the projection stops in the same way."""
 
 
 _decode = msgspec.json.Decoder(KnownFailure).decode

@@ -24,7 +24,7 @@ Fate = Literal["live", "trash", "purged", "expired", "unknown"]
 
 _EPOCH = datetime.fromtimestamp(0, UTC)
 _Key = tuple[int, datetime]
-"""An incarnation and its time of creation. Databases of early releases share incarnations."""
+"""An incarnation and its time of creation. Two databases may use the same incarnation."""
 
 
 @dataclass
@@ -34,7 +34,7 @@ class _Store:
     is_replacement: bool
     fate: Fate = "live"
     is_purging: bool = False
-    """Earlier releases record a purge only in StoreRemoved."""
+    """An old audit log records a purge only in StoreRemoved."""
 
 
 class StoreAudit:

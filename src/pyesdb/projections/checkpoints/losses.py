@@ -42,11 +42,10 @@ class Losses(msgspec.Struct, frozen=True, omit_defaults=True):
     refusal: str = ""
     """Why a worker has not rebuilt these outdated rows by itself. This is no loss."""
     examined: str = ""
-    """The head at which the store still had the last handled event; see `examined_head`.
-    A worker of 0.4.0 drops this field, which only costs a read."""
+    """The head at which the store still had the last handled event; see `examined_head`."""
     lacked: int = 0
     """How many events were gone when a build began without rows. If the store has removed no more
-    than that, a rebuild cannot lower a total. Earlier releases drop this field."""
+    than that, a rebuild cannot lower a total."""
 
     @property
     def kind(self) -> LossKind | None:

@@ -73,7 +73,7 @@ _decode = msgspec.json.Decoder(Uses).decode
 
 @lru_cache(maxsize=256)
 def decode_uses(text: str | None) -> Uses:
-    """Decode the column `selections`. It is NULL in a row that PyESDB 0.1.0 has created."""
+    """Decode the column `selections`. The table's migration leaves it NULL."""
     return _decode(text) if text else ()
 
 

@@ -4,7 +4,7 @@ import logging
 from typing import Any, cast
 
 import pyesdb
-from pyesdb.projections.checkpoints.checkpoint import CheckpointRow, Layout
+from pyesdb.projections.checkpoints.checkpoint import CheckpointRow
 from pyesdb.projections.checkpoints.failures import describe_error
 from pyesdb.projections.errors import RebuildRefused
 from pyesdb.projections.many_stores.store_turn import StoreTurn
@@ -45,9 +45,8 @@ class RebuildStep:
             if not self._context.is_stopped():
                 raise
         else:
-            if self._context.layout is Layout.COMPLETE:  # or the rebuild may have added columns
-                store.on_rebuilt()
-                return
+            store.on_rebuilt()
+            return
         store.require_setup()
 
     async def _rebuild(self) -> None:

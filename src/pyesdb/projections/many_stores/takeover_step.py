@@ -4,7 +4,8 @@ import time
 
 from msgspec.structs import replace
 
-from pyesdb.projections.checkpoints.checkpoint import Checkpoint, CheckpointRow, Layout
+from pyesdb.projections.checkpoints.checkpoint import Checkpoint, CheckpointRow
+from pyesdb.projections.checkpoints.table import lock_schema
 from pyesdb.projections.errors import CheckpointsLost
 from pyesdb.projections.many_stores.model_cache import ModelInUseError
 from pyesdb.projections.many_stores.open_model import OpenModel
@@ -61,8 +62,6 @@ class TakeoverStep:
         if locked.busy:
             context.accept(store, locked)
             return True
-        if opened.checkpoints.layout is not Layout.COMPLETE:  # columns may have been added since
-            return False
         context.record_row(store, locked.rows.get(store.id))
         return self._plan_rebuild()
 
@@ -136,7 +135,6 @@ class TakeoverStep:
         if not locked.busy:
             if not store.progress.is_set_up:  # before the row's lock: this may alter the table
                 self._needs_setup = await self._prepare_setup(opened)
-            opened.checkpoints.recheck_layout()
             locked = await opened.lock_rows(context.name, [store.id])
         row = locked.rows.get(store.id)
         if locked.busy or (row is None and not self._needs_setup):
@@ -146,7 +144,7 @@ class TakeoverStep:
         return True
 
     async def _prepare_setup(self, opened: OpenModel) -> bool:
-        """Return whether `setup` must run. If so, create the checkpoint table.
+        """Return whether `setup` must run. If so, create or migrate the checkpoint table.
 
         It runs once for the read model, and before each store's first checkpoint.
         """
@@ -154,15 +152,12 @@ class TakeoverStep:
         setups = self._setups
         done_for = setups.done_for
         checkpoint = self._context.open_checkpoint(opened, store_id)
-        if await checkpoint.lacks_columns():  # a reader would deadlock with the turn that adds them
-            await checkpoint.lock_schema()
-        opened.checkpoints.layout = checkpoint.layout  # as just read: the table may be gone
-        opened.checkpoints.recheck_layout()
+        opened.checkpoints.recheck_table()
         rows = await opened.checkpoints.read(checkpoint.name, [store_id, done_for or store_id])
         is_new = store_id not in rows or self._store.progress.awaits_setup
         if not is_new and done_for in rows:
             return False
-        await checkpoint.lock_schema()  # another turn may finish its attempt meanwhile
+        await lock_schema(opened.model)  # another turn may finish its attempt meanwhile
         if not is_new and setups.done_for not in (done_for, None):
             return False
         self._may_skip_setup = done_for in rows and self._is_setup_optional()
@@ -170,7 +165,7 @@ class TakeoverStep:
         if time.monotonic() < setups.not_before and not self._skips_setup:
             raise ModelInUseError
         await setups.limit_waits(opened.model, may_skip=self._may_skip_setup)
-        await checkpoint.create_table(self._context.declared.version)
+        await checkpoint.prepare_table()
         return True
 
     def _is_setup_optional(self) -> bool:

@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable, Coroutine
 from typing import TypeVar
 
-from pyesdb.projections.checkpoints.checkpoint import Checkpoint, CheckpointRow, Layout
+from pyesdb.projections.checkpoints.checkpoint import Checkpoint, CheckpointRow
 from pyesdb.projections.checkpoints.losses import NO_LOSSES
 from pyesdb.projections.declaration import Stoppable
 from pyesdb.projections.drivers.target import ModelKey, Target
@@ -43,8 +43,6 @@ class TurnContext:
         self._deadline = time.monotonic() + turn_s
         self.opened: OpenModel | None = None
         """The connection of the current step's last transaction."""
-        self.layout = Layout.POSITIONS
-        """The table's columns when this turn last read a checkpoint."""
         self.idle_factor = 1
         """See `StoreProgress.idle_factor`. It applies to the current step."""
         self.has_new_losses = False
@@ -92,15 +90,12 @@ class TurnContext:
 
     def open_checkpoint(self, opened: OpenModel, store_id: str) -> Checkpoint:
         """Return a store's checkpoint in the open transaction."""
-        layout = opened.checkpoints.layout
-        return Checkpoint(opened.model, self.name, store_id, self.projection.owner, layout)
+        return Checkpoint(opened.model, self.name, store_id, self.projection.owner)
 
     def record_row(self, store: StoreTurn, row: CheckpointRow | None) -> None:
         """Cache a checkpoint that was just read, and notice if it has gone back."""
         progress = store.progress
         store.row = row
-        if self.opened is not None:
-            self.layout = self.opened.checkpoints.layout
         progress.foreign_row = row if row and row.history != progress.history else None
         progress.built = row.built if row else None
         progress.losses = row.losses if row else NO_LOSSES
@@ -133,9 +128,7 @@ class TurnContext:
         return None
 
     def is_current(self, row: CheckpointRow) -> bool:
-        """Whether a checkpoint records this release, or cannot record any."""
-        if self.opened is not None and self.opened.checkpoints.layout is Layout.POSITIONS:
-            return True
+        """Whether a checkpoint records this release."""
         return CheckpointChecks(self.declared, row.release.store).is_current(row.release)
 
     def leave_busy(self, store: StoreTurn, row: CheckpointRow | None) -> None:

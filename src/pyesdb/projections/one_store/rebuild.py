@@ -161,7 +161,7 @@ class RebuildCall(ProjectorCall):
         examined = 0
         warn_at = time.monotonic() + LONG_REBUILD_S
         async with self._open_follower(0) as follower:
-            reader = BatchReader(self._origin, follower)
+            reader = BatchReader(follower)
             while examined < head:
                 if self.stopped:
                     raise self._stopped_error()

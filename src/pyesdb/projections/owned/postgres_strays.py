@@ -7,8 +7,9 @@ because they include the changes that a savepoint has undone.
 
 from collections.abc import Mapping
 
-from pyesdb.projections.checkpoints.checkpoint import TABLE, Checkpoint
+from pyesdb.projections.checkpoints.checkpoint import Checkpoint
 from pyesdb.projections.checkpoints.checkpoint_sets import join_lines
+from pyesdb.projections.checkpoints.table import TABLE
 from pyesdb.projections.owned.rows import OwnedRows
 from pyesdb.projections.owned.tables import OwnedTable
 

@@ -36,7 +36,7 @@ class Listing(msgspec.Struct, frozen=True, array_like=True):
     """Whether a store has got its first checkpoint since then, without a rebuild."""
     drops: int = 0
     """How often rows were lost. When this changes, workers read all their checkpoints again."""
-    # PyESDB 0.4.0 ignores the following fields, and drops them when it writes the marker.
+    # A stored marker may lack the following fields.
     without_inserts: frozenset[str] = frozenset()
     """The tables in which the handlers have only been seen to update or delete rows."""
     newest_store: float = 0.0

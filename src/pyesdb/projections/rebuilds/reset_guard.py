@@ -7,8 +7,9 @@ which it has changed rows, the result depends on the projections that write this
 from collections import defaultdict
 
 import pyesdb
-from pyesdb.projections.checkpoints.checkpoint import TABLE, Checkpoint, CheckpointRow
+from pyesdb.projections.checkpoints.checkpoint import Checkpoint, CheckpointRow
 from pyesdb.projections.checkpoints.losses import describe_tables
+from pyesdb.projections.checkpoints.table import TABLE
 from pyesdb.projections.read_models.interface import SQLITE
 from pyesdb.projections.read_models.marker import Listing
 from pyesdb.projections.read_models.statement_trace import Cascade, StatementTrace
@@ -148,7 +149,7 @@ class ResetGuard(RebuildGuard):
         for table in sorted(changes.altered):
             writers = self._find_writers(table)
             others = self._find_listers(table) - {self._name}
-            # PyESDB 0.4.0 has listed each table that a cascade had reached, so prefer the replay
+            # a stored marker may list each table that a cascade has reached, so prefer the replay
             needs_replay = table in self._cascaded and self._options.atomic
             is_listed = self._name in writers and not needs_replay
             if table in restored or is_listed:

@@ -5,8 +5,9 @@ These rows may come from the same events: before a rename, or from a dump withou
 
 import logging
 
-from pyesdb.projections.checkpoints.checkpoint import TABLE, Checkpoint
+from pyesdb.projections.checkpoints.checkpoint import Checkpoint
 from pyesdb.projections.checkpoints.losses import describe_tables
+from pyesdb.projections.checkpoints.table import TABLE
 from pyesdb.projections.declaration import BaseProjection
 from pyesdb.projections.owned.resolving import resolve_rows
 from pyesdb.projections.read_models.interface import SQLITE, ReadModel
