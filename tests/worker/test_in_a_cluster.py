@@ -18,7 +18,7 @@ from pyesdb.cluster.logs.receiver import EntryReceiver
 from pyesdb.engine.node.watching.feeds import FeedHub
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.calls.monitoring import ListNodeWorkers
-from pyesdb.model.commands import Claim, ClaimNew
+from pyesdb.model.commands import ClaimNew
 from pyesdb.worker import Worker
 from tests.support.cluster.placement import hosts
 from tests.support.cluster.served import Served, overview
@@ -98,10 +98,9 @@ def test_a_worker_turn_makes_no_linearizable_read(
     assert 0 < counts[0] == reads.count("t-1")
 
 
-def test_the_feed_claims_new_events_only_after_the_upgrade(
+def test_the_feed_claims_new_events_in_a_cluster(
     served: Served, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A node of the previous release could not apply an entry with `ClaimNew`."""
     commands, record = set[type](), FeedHub.record
 
     def recording(hub: FeedHub, store_id: str, applied: Any) -> Any:
@@ -120,10 +119,6 @@ def test_the_feed_claims_new_events_only_after_the_upgrade(
             rig.until(lambda: appended <= set(rig.handled))
 
         with rig.running(worker):
-            for _ in range(3):
-                handle_an_event_in_each_store()
-            assert (Claim in commands, ClaimNew in commands) == (True, False)
-            overview(served.nodes).upgrade()
             while ClaimNew not in commands:
                 handle_an_event_in_each_store()
 

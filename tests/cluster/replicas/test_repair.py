@@ -65,16 +65,15 @@ def test_no_entry_is_removed_that_a_node_has_not_applied(
     assert firsts(nodes)["shop"] == 5
 
 
-def test_the_log_of_a_removed_store_is_checked_for_truncation_only_once(
+def test_a_log_that_cannot_be_truncated_is_checked_only_once(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(nodes, 3)
-    nodes.databases[0].remove_store("shop")
-    real, asked = nodes.list_replicas, []
+    asked: list[str] = []
 
-    def copies(member: Member, wanted: Any) -> list[Any]:
+    def copies(member: Member, _: object) -> list[Any]:
         asked.append(member.name)
-        return real(member, wanted)
+        return []
 
     monkeypatch.setattr(nodes, "list_replicas", copies)
     monkeypatch.setattr(truncation, "GROWN_BYTES", 0)
@@ -328,6 +327,8 @@ def test_repairing_a_replica_does_not_overwrite_a_new_store_with_the_same_id(
         nodes.databases[1].create_store("shop").append("s", NewEvent("E", "second"))
 
     monkeypatch.setattr(nodes, "fetch", fetch)
+    # as if the removal, which ends the log, came after the check for a gap
+    monkeypatch.setattr(node.replication, "first_entry", lambda *_: 1)
     renew_replica(node, record, time.monotonic() + LONGEST_S)
     assert [event.json() for event in nodes.databases[1].store("shop").read("s")] == ["second"]
 

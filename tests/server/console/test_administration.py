@@ -9,10 +9,10 @@ import pytest
 
 import pyesdb
 from pyesdb import operations
-from pyesdb.engine.machine.state import MACHINE_VERSION
 from pyesdb.operations.cluster import describe
 from pyesdb.server.http.table import ROUTES
 from tests.support.cluster.fixtures import program, served
+from tests.support.cluster.later_node import LATER, know_later
 from tests.support.cluster.served import SECRET, Served
 from tests.support.cluster.store_elsewhere import shop
 from tests.support.server.console import Browser, browser
@@ -148,7 +148,10 @@ def test_each_curl_example_is_a_valid_api_request(tmp_path: Path) -> None:
         assert not refused, "\n".join(refused)
 
 
-def test_a_cluster_shows_its_replicas_and_can_be_drained_and_upgraded(served: Served) -> None:
+@pytest.mark.usefixtures("unrecorded")  # the process that replays all entries lacks LATER
+def test_a_cluster_shows_its_replicas_and_can_be_drained_and_upgraded(
+    served: Served, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with pyesdb.open(served.url(0)) as db, browser(served.servers[0].port, SECRET) as admin:
         having, _ = shop(served)
         assert len(admin.get("/stores/shop/settings").one("tbody").all("tr")) == 3
@@ -161,8 +164,10 @@ def test_a_cluster_shows_its_replicas_and_can_be_drained_and_upgraded(served: Se
         page = admin.act(admin.get("/server").link("Undo drain"))
         assert describe(db).nodes[4].left is None
 
-        page = admin.act(page.link("Upgrade"))  # these nodes begin with the first version
-        assert page.one("#message").text.endswith(f"to {MACHINE_VERSION}.")
+        assert "Upgrade" not in page.text
+        know_later(monkeypatch.setattr)
+        page = admin.act(admin.get("/server").link("Upgrade"))
+        assert page.one("#message").text.endswith(f"to {LATER}.")
         assert "Upgrade" not in page.text
 
         served.halt(having[0])

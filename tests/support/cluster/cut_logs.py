@@ -27,8 +27,9 @@ def cut(nodes: Nodes, data_dir: Path, later: int = 0) -> int:
     incarnation = next(
         log.incarnation for log in logs.streams.list_sizes() if log.store_id == "shop"
     )
+    period = logs.streams.get_record(incarnation).current
     logs.delete(incarnation)
-    logs.create("shop", incarnation, last)
+    logs.create("shop", incarnation, last, {}, period)
     nodes.close()
     for name in "ab":
         shutil.rmtree(data_dir / name / "stores" / "shop")
