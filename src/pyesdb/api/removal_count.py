@@ -7,8 +7,8 @@ class RemovalCount:
     """The removed events in the positions that one follower has examined."""
 
     def __init__(self) -> None:
-        self.total: int | None = 0
-        """The store's removed events at the last fetch. None: the server does not count them."""
+        self.total = 0
+        """The store's removed events at the last fetch."""
         self.last_selected = 0
         """No removed event after this position was selected, as far as the follower has read."""
         self._gaps: list[tuple[int, int]] = []
@@ -16,8 +16,9 @@ class RemovalCount:
     def add(self, examined: q.Examined) -> None:
         """Record a query's result. A server may have truncated it after counting."""
         removed = examined.removed
-        self.total = None if removed is None else removed.total
-        if removed is not None and removed.gaps:
+        assert removed is not None  # the query had `counts_removed`
+        self.total = removed.total
+        if removed.gaps:
             last = examined.scanned if removed.last_selected is None else removed.last_selected
             self.last_selected = max(self.last_selected, last)
             self._gaps += [gap for gap in removed.gaps if gap[0] < examined.scanned]
