@@ -1,9 +1,18 @@
-"""Today's version restores and continues the bucket of a release, and the release notices that."""
+"""The current code continues the continuous backup that a release has begun.
+
+Each file `shipping-RELEASE.tar.xz` has two folders, each with a directory, its bucket, and times.
+In `shipped`, the bucket has a base and an entry, and a third event is still in the journal.
+In `folded`, the release has also shipped that event, two more and a second store, and folded them.
+These commits wrote the files: c22b414e (0.2.0), efccb35e (0.3.0), 11d2fca5 (0.4.0) and de45b318
+(0.5.0). `tests/engine/shipping/test_golden.py` restores a bucket with every kind of entry.
+"""
 
 from __future__ import annotations
 
+import json
+import tarfile
 from contextlib import closing
-from datetime import UTC, datetime
+from datetime import datetime
 from pathlib import Path
 
 import pytest
@@ -12,40 +21,42 @@ import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.shipping.shipper import Shipper
-from tests.support.versions.fixtures import BEFORE_THIS_FORMAT, LATEST, Process, Raised, Start, rare
+from tests.support.clock import Clock
+from tests.support.golden.look import HERE
+from tests.support.unpacking import unpack
+from tests.support.versions.fixtures import LATEST, Start
+
+WORK = Path("/proc/self/cwd")
+"""The directories have recorded the URL of their bucket, which must not name a real folder."""
+URL = (WORK / "bucket").as_uri()
 
 pytestmark = pytest.mark.slow
 
-SHIP = """
-from datetime import UTC, datetime
-from pyesdb import operations
-
-db = open(BASE, durability='os')
-shop = db.create_store('shop')
-shop.append('s', NewEvent('E', 'base')); operations.ship(db, URL)
-shop.append('s', NewEvent('E', 'entry')); operations.ship(db, URL)
-shipped_at = datetime.now(UTC).isoformat()
-shop.append('s', NewEvent('E', 'journal'))
-db.close()
-"""
-RESTORE = """
-with open(':memory:') as target:
-    operations.restore_store(target, 'shop', at=at, url=URL)
-    restored = [event.json() for event in target.store('shop').read('s')]
-"""
-
 
 @pytest.fixture
-def url(tmp_path: Path) -> str:
-    return (tmp_path / "bucket").as_uri()
+def folder() -> str:
+    """The folder of the golden file. A test may override it."""
+    return "shipped"
 
 
-@pytest.fixture(params=[LATEST, rare(BEFORE_THIS_FORMAT), rare("efccb35e"), rare("c22b414e")])
-def released(request: pytest.FixtureRequest, start: Start, data_dir: Path, url: str) -> Process:
-    """It has shipped a base and an entry. A third event is still in the journal."""
-    process = start(request.param)
-    process(f"BASE, URL = {str(data_dir)!r}, {url!r}" + SHIP)
-    return process
+@pytest.fixture(params=["0.2.0", "0.3.0", "0.4.0", "0.5.0"])
+def shipped_at(
+    request: pytest.FixtureRequest,
+    folder: str,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    clock: Clock,
+) -> datetime:
+    """Enter a copy of a golden folder, a minute after its time. Return when "entry" was shipped."""
+    if not WORK.exists():
+        pytest.skip("the recorded URL of the bucket needs Linux")
+    with tarfile.open(HERE / f"shipping-{request.param}.tar.xz") as tar:
+        unpack(tar, tmp_path)
+    monkeypatch.chdir(tmp_path / folder)
+    times = json.loads(Path("times.json").read_text("utf-8"))
+    offset = datetime.fromisoformat(times["closed"]) - clock.now
+    clock.move(seconds=offset.total_seconds() + 60)
+    return datetime.fromisoformat(times["shipped"])
 
 
 def restore(url: str, at: datetime | None = None) -> list[str]:
@@ -55,93 +66,86 @@ def restore(url: str, at: datetime | None = None) -> list[str]:
 
 
 def test_the_backup_continues_over_the_upgrade_without_a_gap(
-    released: Process, data_dir: Path, url: str
+    shipped_at: datetime, clock: Clock
 ) -> None:
-    assert restore(url) == ["base", "entry"]
-    before = operations.backup_windows(url, "shop")
-    with pyesdb.open(data_dir, durability="os") as db:
-        upgraded_at = datetime.now(UTC)
+    assert restore(URL) == ["base", "entry"]
+    [before] = operations.backup_windows(URL, "shop")
+    with pyesdb.open("./data", durability="os") as db:
+        upgraded_at = clock.now
+        clock.move(seconds=10)
         db.store("shop").append("s", NewEvent("E", "today"))
-        operations.ship(db, url)
-    [window] = operations.backup_windows(url, "shop")
-    assert (window.since, len(window.gaps)) == (before[0].since, 0)
-    assert restore(url, datetime.fromisoformat(released("shipped_at"))) == ["base", "entry"]
-    assert restore(url, upgraded_at) == ["base", "entry", "journal"]
-    assert restore(url) == ["base", "entry", "journal", "today"]
-    assert not operations.verify_restore(url).errors
+        operations.ship(db, URL)
+    [window] = operations.backup_windows(URL, "shop")
+    assert (window.since, len(window.gaps)) == (before.since, 0)
+    assert restore(URL, shipped_at) == ["base", "entry"]
+    assert restore(URL, upgraded_at) == ["base", "entry", "journal"]
+    assert restore(URL) == ["base", "entry", "journal", "today"]
+    assert not operations.verify_restore(URL).errors
 
 
-@pytest.mark.parametrize("released", [LATEST], indirect=True)
-def test_a_release_with_the_same_format_restores_what_the_current_code_has_shipped(
-    released: Process, data_dir: Path, url: str
-) -> None:
-    with pyesdb.open(data_dir, durability="os") as db:
+@pytest.mark.parametrize("folder", ["folded"])
+def test_folded_objects_of_a_release_are_restored_and_continued(shipped_at: datetime) -> None:
+    texts = ["base", "entry", "journal", "x", "y"]
+    with pyesdb.open("./new") as new:
+        assert not operations.restore_database(new, URL).errors
+        assert [event.json() for event in new.store("shop").read("s")] == texts
+        assert new.store("tenant").info().template == "gold"
+    with (
+        pyesdb.open("./data", durability="os") as db,
+        closing(Shipper(node_of(db), URL)) as shipper,
+    ):
         db.store("shop").append("s", NewEvent("E", "today"))
-        operations.ship(db, url)
-    released("at = None" + RESTORE)
-    assert released("restored") == ["base", "entry", "journal", "today"]
-
-
-@pytest.mark.parametrize(
-    "released", [BEFORE_THIS_FORMAT, rare("efccb35e"), rare("c22b414e")], indirect=True
-)
-def test_a_release_with_an_older_format_can_restore_only_times_before_the_upgrade(
-    released: Process, data_dir: Path, url: str
-) -> None:
-    with pyesdb.open(data_dir, durability="os") as db:
-        db.store("shop").append("s", NewEvent("E", "today"))
-        operations.ship(db, url)
-    released("at = datetime.fromisoformat(shipped_at)" + RESTORE)
-    assert released("restored") == ["base", "entry"]
-    with pytest.raises(Raised, match=r"^NewerFormat:"):
-        released("at = None" + RESTORE)
-
-
-FOLD = """
-from contextlib import closing
-from pyesdb.embedded.database import node_of
-from pyesdb.engine.shipping.shipper import Shipper
-
-with open(BASE, durability='os') as db, closing(Shipper(node_of(db), URL)) as shipper:
-    db.save_template('gold', max_events=99)
-    db.create_store('tenant', template='gold')
-    for text in 'xy':
-        db.store('shop').append('s', NewEvent('E', text))
         shipper.ship()
         shipper.fold()
+    assert restore(URL) == [*texts, "today"]
+    assert restore(URL, shipped_at) == ["base", "entry"]
+    assert not any(window.gaps for window in operations.backup_windows(URL))
+
+
+@pytest.mark.usefixtures("shipped_at")
+def test_an_empty_directory_is_restored_from_the_bucket_of_a_release(clock: Clock) -> None:
+    expected = ["base", "entry"]
+    for disk in "second", "third":
+        clock.move(seconds=10)
+        with pyesdb.open(Path(disk), durability="os") as db:
+            assert operations.restore_if_empty(db, URL)
+            assert [event.json() for event in db.store("shop").read("s")] == expected
+            db.store("shop").append("s", NewEvent("E", disk))
+            operations.ship(db, URL)
+        expected.append(disk)
+
+
+SHIP = """
+from pyesdb import operations
+
+with open(BASE, durability='os') as db:
+    shop = db.create_store('shop')
+    shop.append('s', NewEvent('E', 'base')); operations.ship(db, URL)
+    shop.append('s', NewEvent('E', 'entry')); operations.ship(db, URL)
+    shop.append('s', NewEvent('E', 'journal'))
+"""
+RESTORE = """
+with open(':memory:') as target:
+    operations.restore_store(target, 'shop', url=URL)
+    restored = [event.json() for event in target.store('shop').read('s')]
 """
 
 
-def test_folded_objects_of_the_release_are_restored_and_continued(
-    released: Process, data_dir: Path, url: str, tmp_path: Path
+def test_the_latest_release_restores_what_the_current_code_has_shipped_and_folded(
+    start: Start, data_dir: Path, tmp_path: Path
 ) -> None:
-    released(FOLD)
-    texts = ["base", "entry", "journal", "x", "y"]
-    with pyesdb.open(tmp_path / "new") as new:
-        assert not operations.restore_database(new, url).errors
-        assert [event.json() for event in new.store("shop").read("s")] == texts
-        assert new.store("tenant").info().template == "gold"
+    url = (tmp_path / "bucket").as_uri()
+    texts = ["base", "entry", "journal", "today"]
+    released = start(LATEST)
+    released(f"BASE, URL = {str(data_dir)!r}, {url!r}" + SHIP)
     with (
         pyesdb.open(data_dir, durability="os") as db,
         closing(Shipper(node_of(db), url)) as shipper,
     ):
         db.store("shop").append("s", NewEvent("E", "today"))
-        shipper.ship()
-        shipper.fold()
-    assert restore(url) == [*texts, "today"]
+        for step in shipper.ship, shipper.fold:
+            step()
+            released(RESTORE)
+            assert released("restored") == texts
+    assert restore(url) == texts
     assert not any(window.gaps for window in operations.backup_windows(url))
-    released("at = datetime.fromisoformat(shipped_at)" + RESTORE)  # it reads today's index
-    assert released("restored") == ["base", "entry"]
-
-
-def test_an_empty_directory_is_restored_from_the_bucket_of_the_release(
-    released: Process, url: str, tmp_path: Path
-) -> None:
-    expected = ["base", "entry"]
-    for disk in "second", "third":
-        with pyesdb.open(tmp_path / disk, durability="os") as db:
-            assert operations.restore_if_empty(db, url)
-            assert [event.json() for event in db.store("shop").read("s")] == expected
-            db.store("shop").append("s", NewEvent("E", disk))
-            operations.ship(db, url)
-        expected.append(disk)

@@ -1,0 +1,53 @@
+"""The golden directories of three-node clusters, `cluster-NAME.tar.xz`.
+
+    NAME     written by                                       machine version
+    2        a22f5762                                         2
+    3        4356f45f                                         3
+    4        c22b414e (0.2.0)                                 4
+    5        efccb35e (0.3.0)                                 5
+    2-to-5   a22f5762, then upgraded by 11d2fca5 (0.4.0)      5, but its idle stores have 2
+    6        de45b318 (0.5.0)                                 6
+
+Each file has the directories of the nodes a, b and c of the cluster `shop`, with the data of their
+nats-servers. Its `expected.json` has what a client of that commit has read (`describe_store`), the
+stores' statuses, the audit, and a token that may read the store `awake`.
+
+`make.fill` has written to the stores `awake`, `sleeping`, `frozen`, `trashed`, `single` (one
+replica) and, from version 4, `shared` (in a shared stream). Each also has a subscription with a
+parked event, a stream `person` with the text "person in ID", and a deleted stream with the text
+"forgotten in ID". The store `empty` was never written. If the cluster began at version 3 or later,
+`sleeping`, `frozen` and `empty` are asleep. Node c stopped first, so it must still apply the last
+entries of `awake` and `shared`. No retention, trash or token expires.
+
+The files lack what names a machine or a process: nats.conf, which each start writes, the output and
+the pid of nats-server, and the lock of the database. They also lack the reserve of disk space. The
+passwords in server.json are dummies. A test gives the nodes other ports.
+"""
+
+from __future__ import annotations
+
+import json
+import tarfile
+from pathlib import Path
+from typing import Any
+
+import pyesdb
+from tests.support.golden import look
+from tests.support.unpacking import unpack
+
+
+def unpack_cluster(name: str, folder: Path) -> dict[str, Any]:
+    """Unpack the nodes' directories into a folder, and return their expected content."""
+    with tarfile.open(look.HERE / f"cluster-{name}.tar.xz") as tar:
+        unpack(tar, folder)
+    path = folder / "expected.json"
+    expected = json.loads(path.read_text("utf-8"))
+    path.unlink()  # tests search the folder for erased text
+    return expected
+
+
+def describe_store(store: pyesdb.Store) -> dict[str, Any]:
+    """The events, cursors, streams, outcomes, snapshots and subscriptions of a store, as JSON."""
+    content = look.one(store)
+    content["consumers"] = look.consumers(store)
+    return json.loads(json.dumps(content))
