@@ -148,7 +148,6 @@ def test_parallel_batches_with_a_start_time_work_for_a_store_on_another_node(
 
 
 def test_a_consumer_can_be_replaced_through_another_node(served: Served, tmp_path: Path) -> None:
-    overview(served.nodes).upgrade()
     with pyesdb.open(served.url(1), timeout=60) as db:
         check_replacing_a_consumer(Harness(db, served.url(1), tmp_path, is_async=True))
 
@@ -206,7 +205,6 @@ def test_skipped_events_are_recorded_and_accepted_through_different_nodes(served
         return worker
 
     issued = make_dataclass("Issued", [])
-    overview(served.nodes).upgrade()
     with pyesdb.open(served.url(1), timeout=60) as db:
         rig, store = Harness(db, None, Path(), is_async=False), store_elsewhere(served, db)
         old, new = release(1, "Old"), release(0, "New", "Old")

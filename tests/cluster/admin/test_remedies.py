@@ -27,6 +27,7 @@ from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.nats.process import find_server_pid
 from pyesdb.cluster.nats.replies import Peer
 from pyesdb.cluster.remedies import Remedy
+from pyesdb.cluster.upkeep import stuck_periods
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.lifecycle.nodes import set_drained, set_zone
 from pyesdb.engine.node.replicas import files as replica_files
@@ -375,7 +376,6 @@ def test_a_resolved_problem_is_no_longer_reported(nodes: Nodes) -> None:
 def test_a_replica_whose_file_is_gone_is_replaced(
     nodes: Nodes, data_dir: Path, state: str, lost: str
 ) -> None:
-    nodes.raise_machine()
     fill(nodes, 2)
     last_entry(nodes, "shop")
     if state == "asleep":
@@ -435,9 +435,9 @@ def test_the_remedy_for_damaged_replicas_restores_a_backup_under_a_new_id(
 
 @pytest.mark.usefixtures("quick")
 def test_the_status_names_a_store_that_prevents_the_deletion_of_a_shared_stream(
-    nodes: Nodes, data_dir: Path, tmp_path: Path
+    nodes: Nodes, data_dir: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    nodes.raise_machine(4)  # later versions take the store out of the stream
+    monkeypatch.setattr(stuck_periods, "GRACE_S", float("inf"))  # else the store leaves the stream
     for name in "shop", "neighbour":
         nodes.databases[0].create_store(name, raft_group="shared").append("t", NewEvent("E"))
     fill(nodes, 3, size=20_000)
@@ -489,7 +489,6 @@ def test_the_status_warns_until_a_node_has_the_space_to_send_its_largest_store(
 def test_the_problem_of_a_shared_stream_is_printed_once(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    nodes.raise_machine()
     for name in "xyz":
         nodes.databases[0].create_store(name, raft_group="shared").append("s", NewEvent("E"))
     logs = nodes.replications[0]

@@ -275,6 +275,12 @@ class Five:
                 if not any(map(is_moving, streams)) and true(logs):
                     return logs
 
+    def wake(self, store_id: str) -> None:
+        """Write to a store, because a new store has no stream."""
+        self.nodes.catch_up()
+        host = self.nodes.databases[FIVE.index(min(hosts(self.nodes, store_id)))]
+        host.store(store_id).append("wake", NewEvent("E"), timeout=60)
+
     def wait_for_replicas(self, *store_ids: str) -> None:
         until(lambda: all(equals(having(self.nodes, s), hosts(self.nodes, s)) for s in store_ids))
 
@@ -286,7 +292,9 @@ def five(
     monkeypatch.setattr(reconciler, "_RETRY_S", 0.1)
     nodes = Nodes(data_dir, FIVE, servers)
     nodes.open()
-    yield Five(nodes, servers)
+    cluster = Five(nodes, servers)
+    cluster.wake("default")
+    yield cluster
     nodes.discard()
     for server in servers:
         server.set_draining(yes=False)
@@ -318,11 +326,16 @@ def test_replicas_and_logs_follow_the_zones(five: Five, servers: list[LogServer]
     assert all(survives(having(five.nodes, name), five.placement) for name in names)
     append(1)
 
-    for number in range(3):  # no duty runs: these are made in the right place
-        first._backend.administer(CreateStore(f"new-{number}", {}))
-    after = five.logs_when(lambda logs: len(logs) == len(before) + 3 and all(logs.values()))
-    for incarnation in after.keys() - before.keys():
-        assert after[incarnation] == set(five.placement.hosts(incarnation))
+    # No log is moved here: these streams are created in the right place.
+    first._backend.administer(CreateStore("new", {}))
+    five.wake("new")
+    source = five.nodes.databases[FIVE.index(min(hosts(five.nodes, "default")))]
+    source.copy_store("default", "copy")
+    five.nodes.catch_up()
+    after = five.logs_when(lambda logs: len(logs) == len(before) + 2 and all(logs.values()))
+    assert spread(after)
+    copy = five.all[0].catalog.records()["copy"].incarnation
+    assert after[copy] == set(five.placement.hosts(copy))  # a first stream follows its store
 
     gone = min(node for node in before[0] if zones[node] == "x")
     set_drained(five.all[0], gone, drained=True)
@@ -354,6 +367,7 @@ def test_changing_the_replicas_setting_moves_the_replicas_and_the_log(five: Five
     incarnation = five.all[0].catalog.records()["shop"].incarnation
     (home,) = five.placement.hosts(incarnation)
     db = five.nodes.databases[FIVE.index(home)]
+    five.wake("shop")
     arrive(1)
     db.save_template("t", replicas=5)
     arrive(5)

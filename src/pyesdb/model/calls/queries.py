@@ -136,7 +136,7 @@ class ContinueRead(Query[Page], frozen=True):
     read: ReadStream | ReadAll
     state: ReadState
     columns: bool = False
-    """Whether the answer may be a `ColumnPage`. An older server ignores this field."""
+    """Whether the answer may be a `ColumnPage`."""
 
 
 class Removed(msgspec.Struct, frozen=True, array_like=True):
@@ -163,7 +163,7 @@ class Examined(msgspec.Struct, frozen=True):
     scanned_id: bytes = b""
     """The id of the event at `scanned`, if a selector has left that event out."""
     removed: Removed | None = None
-    """Set if the query has `counts_removed`, unless an older server has answered."""
+    """Set if the query has `counts_removed`."""
 
 
 class Examine(Query[Examined], frozen=True):
@@ -279,8 +279,7 @@ class Snapshots(Query[list[Snapshot]], frozen=True):
     source: str | None
     stream: str | None
     newest_of: str | UnsetType = UNSET
-    """With a stream: list only the newest snapshot of each source that has this prefix. An older
-    server ignores this field, and lists them all."""
+    """With a stream: list only the newest snapshot of each source that has this prefix."""
 
 
 class SnapshotAt(Query[Snapshot], frozen=True):
@@ -319,8 +318,7 @@ class LoadedPage(msgspec.Struct, frozen=True):
 class LoadStream(Query[LoadedPage], frozen=True):
     """`SnapshotToLoad` and `ReadStream` in one read transaction. A missing stream is empty.
 
-    The page is longer than the first page of a read, because a load needs all events. Releases up
-    to 0.5.0 refuse this query.
+    The page is longer than the first page of a read, because a load needs all events.
     """
 
     stream: str
@@ -382,7 +380,7 @@ class Sql(Query[SqlResult], frozen=True):
 
 
 class SqlWithLimits(Sql, Query[SqlResult], frozen=True):
-    """A statement with its own limits. A subclass, because an older server ignores new fields."""
+    """A statement with its own limits."""
 
     max_rows: int
     cpu_s: float
@@ -444,14 +442,10 @@ class Poll(Query[PollResult | None], frozen=True):
     scanned: int
     hidden: bool | UnsetType = UNSET
     shows_after: int | UnsetType = UNSET
-    """`hidden` applies only up to this position. An older server ignores this field."""
+    """`hidden` applies only up to this position."""
 
 
 class WithoutHidden(Query[None], frozen=True):
-    """The envelope in which a query with `hidden=False` is sent to another process.
-
-    An older server ignores unknown fields of a query, and would return the hidden events. Such a
-    server does not know this envelope, so it refuses the query.
-    """
+    """The envelope in which a query with `hidden=False` is sent to another process."""
 
     query: ReadAll | ContinueRead | Examine | EventsAt | Poll

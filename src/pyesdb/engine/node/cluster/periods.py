@@ -24,7 +24,6 @@ from pyesdb.engine.node.cluster.log_records import ONLY_FIRST, LogRecords, OnWri
 from pyesdb.engine.node.cluster.replica_keys import ReplicaKey
 from pyesdb.engine.node.cluster.replication import Replication
 from pyesdb.engine.node.cluster.waking import OwnStreamWaker, SharedStreamWaker
-from pyesdb.engine.sqlite.files import MACHINE as FIRST_MACHINE
 from pyesdb.engine.store.reading import progress
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.engine.store.writing.proposer import Proposer
@@ -65,11 +64,6 @@ class Periods:
         """The position in the catalog up to which `_unrecorded` is complete."""
         self._unrecorded: set[int] = set()
         """The existing stores whose logs are still in their first period, without a record."""
-
-    @property
-    def is_on(self) -> bool:
-        """Whether the catalog has a machine version with periods."""
-        return self._system.applier.machine_version > FIRST_MACHINE
 
     def source(self) -> StorePeriodSource:
         """Return the source for the log of a new runtime."""
