@@ -41,6 +41,7 @@ from tests.support.cluster.fixtures import SECRET, Make, three
 from tests.support.cluster.lost_logs import Shop, recover
 from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.serving import Cluster
+from tests.support.replicated.nodes import replicate
 from tests.support.waiting import equals, until
 
 # -- which copy the others follow
@@ -295,6 +296,7 @@ class Logs:
 def recovery(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
     """That of a node of which all logs are there, whatever the log servers say."""
     monkeypatch.setattr(lost_logs, "PATIENCE_S", 0.0)
+    replicate(monkeypatch)
     rest: Any = None
     with pyesdb.open(tmp_path / "a") as db:
         db.create_store("shop")
