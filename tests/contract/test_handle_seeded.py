@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 
 from pyesdb import Decider, IncompleteState, NewEvent, SnapshotConflict
+from tests.support.marks import long
 from tests.support.options import chosen
-from tests.support.versions.fixtures import rare
 
 State = list[list[int]]
 STREAMS = 6
@@ -142,7 +142,7 @@ class History:
 
 @pytest.mark.slow
 @pytest.mark.smoke
-@pytest.mark.parametrize("seed", ["1", *map(rare, "23456")])
+@pytest.mark.parametrize("seed", ["1", *long(*"23456")])
 def test_every_loaded_state_is_the_fold_of_its_events(
     db: Any, own_store: Any, rival: Any, seed: str
 ) -> None:

@@ -1,4 +1,4 @@
-"""Catalogs as earlier releases created them, for tests in which incarnations must coincide."""
+"""Catalogs that begin at a fixed position, for tests in which incarnations must coincide."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager

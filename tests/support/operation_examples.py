@@ -1,6 +1,6 @@
 """One example of each operation of `Database`: in Python, on the command line and over HTTP.
 
-The contract runs them, and so do the tests of tenants, of released servers, of --json, of --url and
+The contract runs them, and so do the tests of tenants, of --json, of --url and
 of all routes. In this order, they all succeed on a new database.
 """
 

@@ -22,7 +22,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.operations.access import add_token
-from tests.support.versions.fixtures import rare
+from tests.support.marks import long
 from tests.support.waiting import reaches
 from tests.support.worker.harness import counted
 from tests.support.worker.processes import ServerProcess, Service, WorkerProcess, to_url, wait_for
@@ -132,7 +132,7 @@ class Tenants:
 
 @pytest.mark.long
 @pytest.mark.timeout(3600)
-@pytest.mark.parametrize("count", [300, rare(10_000)])
+@pytest.mark.parametrize("count", [300, *long(10_000)])
 def test_a_stalled_worker_stays_within_the_resource_budgets(
     tmp_path: Path, data_dir: Path, count: int
 ) -> None:

@@ -12,9 +12,10 @@ from pathlib import Path
 import pytest
 
 from tests.support.cluster.serving import Cluster
+from tests.support.marks import long
 from tests.support.options import chosen
 from tests.support.stress.tools import stress_seconds
-from tests.support.versions.fixtures import LATEST, TODAY, Sources, rare
+from tests.support.versions.fixtures import LATEST, TODAY, Sources
 from tests.support.worker.seeded import rules
 from tests.support.worker.seeded.scenario import Scenario, plan_rounds
 from tests.support.worker.seeded.sites import ClusterSite, ServerSite, Site
@@ -42,7 +43,7 @@ def run(
     assert rules.fed_share(scenario.journal.read()) >= FED_SHARE_MIN
 
 
-@pytest.mark.parametrize("seed", ["1", *map(rare, "234")])
+@pytest.mark.parametrize("seed", ["1", *long(*"234")])
 def test_workers_survive_seeded_faults_on_a_server(
     tmp_path: Path, server_site: ServerSite, seed: str
 ) -> None:
@@ -51,7 +52,7 @@ def test_workers_survive_seeded_faults_on_a_server(
     run(tmp_path, server_site, seed, plan_rounds(seed))
 
 
-@pytest.mark.parametrize("seed", [*map(rare, "567")])
+@pytest.mark.parametrize("seed", long(*"567"))
 def test_workers_survive_seeded_faults_beside_the_latest_release(
     tmp_path: Path, server_site: ServerSite, sources: Sources, seed: str
 ) -> None:
@@ -66,7 +67,7 @@ def test_workers_survive_one_round_of_faults_on_a_cluster(tmp_path: Path, cluste
     run(tmp_path, ClusterSite(cluster, cluster.start()), chosen.seed or "0", rounds)
 
 
-@pytest.mark.parametrize("seed", [*map(rare, "89")])
+@pytest.mark.parametrize("seed", long(*"89"))
 def test_workers_survive_seeded_faults_on_a_cluster(
     tmp_path: Path, cluster: Cluster, seed: str
 ) -> None:

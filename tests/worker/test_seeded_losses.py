@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.marks import long
 from tests.support.options import chosen
 from tests.support.projections.fixtures import require_postgres
 from tests.support.stress.tools import stress_seconds
-from tests.support.versions.fixtures import rare
 from tests.support.worker.seeded.losses.scenario import LossScenario, plan_faults
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900 + stress_seconds())]
@@ -30,7 +30,7 @@ def run(folder: Path, seed: str, repeats: int = 1) -> None:
             scenario.run_round(fault)
 
 
-@pytest.mark.parametrize("seed", ["1", *map(rare, "234")])
+@pytest.mark.parametrize("seed", ["1", *long(*"234")])
 def test_read_models_are_right_or_named_after_seeded_losses(tmp_path: Path, seed: str) -> None:
     run(tmp_path, chosen.seed or seed)
 

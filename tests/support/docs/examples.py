@@ -35,8 +35,7 @@ def program(page: Path) -> str:
     text = page.read_text("utf-8")
     lines = [""] * (text.count("\n") + 1)
     for block in BLOCK.finditer(text):
-        needs_server = page.name == "README.md" and ADDRESS in block[1]  # in released READMEs
-        if needs_server or FILE.match(block[1]):
+        if FILE.match(block[1]):
             continue
         first = text.count("\n", 0, block.start(1))
         for offset, line in enumerate(block[1].splitlines()):
@@ -59,13 +58,14 @@ _FORKS = "default:This process:DeprecationWarning:__main__"
 """Python warns if a page forks beside the database's threads. Python 3.15 can raise this."""
 
 
-def run(script: Path) -> None:
+def run(script: Path, *arguments: str, **variables: str) -> str:
     """Run a page, in a session of its own: what it started ends with it, also when it hangs."""
     process = subprocess.Popen(
-        [sys.executable, "-W", "error", "-W", _FORKS, str(script)], cwd=script.parent, text=True,
+        [sys.executable, "-W", "error", "-W", _FORKS, str(script), *arguments],
+        cwd=script.parent, text=True,
         stdout=subprocess.PIPE, stderr=subprocess.STDOUT, start_new_session=True,
         env={k: v for k, v in os.environ.items() if not k.startswith("PYESDB_")}
-        | {"SHOPS": str(ROOT / "examples/shops")},
+        | {"SHOPS": str(ROOT / "examples/shops")} | variables,
     )  # fmt: skip
     try:
         output, _ = process.communicate()
@@ -74,6 +74,7 @@ def run(script: Path) -> None:
         process.communicate()
         raise
     assert process.returncode == 0, output
+    return output
 
 
 WITHOUT_A_PAGE = "statements.py", "other_stores.py"

@@ -1,1 +1,1 @@
-"""A database written by an earlier version: every later one opens it, reads it and goes on."""
+"""Files that the releases have written. Every later version must open and continue them."""

@@ -1,4 +1,4 @@
-"""Writes format-N.tar.xz and format-N.json: run once per format of directories, never by a test.
+"""Writes format-N.tar.xz, format-N.json and the archive of `files`: once per format, by no test.
 
     make golden
 
@@ -35,6 +35,7 @@ from pyesdb.model.commands import ClaimNew, EventKeys, event_key, with_digest, w
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.subscriptions import GENERATION
 from pyesdb.runtime.telemetry.clock import set_source
+from tests.support.golden.files import write_archive
 from tests.support.golden.look import FEED, HERE, continued, look, records_of_format_6
 
 SECOND = 1_000_000_000
@@ -304,6 +305,7 @@ def main() -> None:
     archive = HERE / f"format-{directory.FORMAT}.tar.xz"
     if archive.exists():
         raise SystemExit(f"{archive.name} is there: a landed format is never written again")
+    write_archive(HERE / f"files-{directory.FORMAT}-{pyesdb.__version__}.tar.xz")
     set_source(Clock())
     transaction.RUN = 16  # so that each store has indexed events and recent events
     actor._process_identity.cache_clear()

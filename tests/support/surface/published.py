@@ -8,10 +8,6 @@
 
 Words may come, and none may go. With those that end in ! it is the other way round: what can be
 left out today can be left out for ever.
-
-    python -m tests.support.surface.published >tests/support/surface/published.txt
-
-prints those of this tree, for the next release.
 """
 
 import importlib
@@ -226,7 +222,3 @@ def facts() -> Facts:
         of_modules, of_plugin, of_errors, of_configuration, of_views, of_commands, of_answers,
     ):  # fmt: skip
         yield from source()
-
-
-if __name__ == "__main__":
-    print(written(facts()), end="")

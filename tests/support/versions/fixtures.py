@@ -1,6 +1,6 @@
-"""Processes of the released commits and of this tree.
+"""Processes of the latest release and of this tree.
 
-The releases come from the history of the repository, else their tests are skipped. With
+The release comes from the history of the repository, else its tests are skipped. With
 `--require history` that is a failure: so CI notices when they would not run.
 """
 
@@ -28,34 +28,11 @@ from tests.support.unpacking import unpack
 ROOT = Path(__file__).parents[3]
 TODAY = Path(pyesdb.__file__).parents[1]
 """The sources under test, which may be those of a mutant."""
-BEFORE_THIS_FORMAT = "11d2fca5"
-"""Version 0.4.0, the last release with an older format. Tests of the format's upgrade use it."""
-OLDER = "1a16b51", "a22f5762", "4356f45f", "c22b414e", "efccb35e", BEFORE_THIS_FORMAT
-"""They write the formats 1 to 5. The second adds the server, the third HTTP, the fourth buckets."""
 LATEST = "8a4370e95"
 """Version 0.6.0. It writes format 6, as the current code does."""
-RELEASES = *OLDER, LATEST
-UNSUPPORTED = OLDER[:2] if sys.version_info >= (3, 14) else ()
-"""The releases that cannot run on this Python. The first two support only Python 3.11 to 3.13."""
-
-
-def slow(*values: str) -> Any:
-    """Parameters with the mark `slow`."""
-    return pytest.param(*values, marks=pytest.mark.slow)
-
-
-def rare(*values: object) -> Any:
-    """Parameters with an older release, which only `make release-check` tests."""
-    return pytest.param(*values, marks=pytest.mark.long)
-
-
-LATEST_FIRST = [LATEST, *map(rare, OLDER)]
-"""All releases, for a test that `make check` runs only with the latest."""
-
-
-def surface_of(release: str) -> str:
-    """The folder in which a release describes its public interface."""
-    return "tests/surface" if release in OLDER[:2] else "tests/support/surface"
+_UNPACKED = (
+    "src", "docs", "examples", "README.md", "pyproject.toml", "tests/__init__.py", "tests/support",
+)  # fmt: skip
 
 
 class Raised(Exception):
@@ -72,7 +49,7 @@ class Process:
             stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, cwd=sources,
             env={**os.environ, "PYTHONPATH": str(sources)},
         )  # fmt: skip
-        assert str(sources) in self("pyesdb.__file__")
+        assert Path(self("pyesdb.__file__")).parents[1].samefile(sources)
 
     def __call__(self, code: str) -> Any:
         assert self._child.stdin is not None
@@ -115,17 +92,14 @@ def _declare_version(folder: Path) -> None:
 
 @pytest.fixture(scope="session")
 def sources(tmp_path_factory: pytest.TempPathFactory) -> Sources:
-    """The folder with the package of a release, or of "today". Its documentation is beside it."""
+    """The folder with the package of `LATEST` or of "today". Its documentation is beside it."""
 
     @cache
     def of(version: str) -> Path:
         if version == "today":
             return TODAY
-        if version in UNSUPPORTED:
-            pytest.skip(f"release {version} does not run on this Python")
-        paths = "src", "docs", "README.md", "pyproject.toml", "tests/__init__.py"
-        support = "tests/support" if version in RELEASES[3:] else surface_of(version)
-        command = ["git", "archive", version, *paths, support]
+        assert version == LATEST, "golden files replace the other releases"
+        command = ["git", "archive", version, *_UNPACKED]
         try:
             archive = subprocess.check_output(command, cwd=ROOT)
         except (FileNotFoundError, subprocess.CalledProcessError):
@@ -144,7 +118,7 @@ Start = Callable[[str], Process]
 
 @pytest.fixture(scope="session")
 def start(sources: Sources) -> Iterator[Start]:
-    """A process of a release or of "today": one of each, started again when it was killed."""
+    """A process of `LATEST` or of "today": one of each, started again when it was killed."""
     running: dict[str, Process] = {}
 
     def started(version: str) -> Process:

@@ -1,4 +1,4 @@
-"""Typed events that the released version stored, and what it read back.
+"""Typed events that the latest release stored, and what it read back.
 
 A process of either version imports this module, so it needs nothing but the package.
 """

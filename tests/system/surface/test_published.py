@@ -1,27 +1,8 @@
-"""Nothing that was published disappears: a program written against its documentation keeps working.
-
-`published.pyi` and `published.txt` are what commit 1a16b51 had, and are never written again.
-Additions are free: an argument that has a default, a field, a command.
-"""
+"""The comparison by which `tests/system/versions` finds a published name that is gone."""
 
 import pytest
 
 from tests.support.surface import published
-from tests.support.surface.spec import HERE, load_surface
-
-CORRECTED = ["Store.handle: retries=3"]
-"""Defaults whose result was wrong: with 3 retries, calls of 20 threads failed; now none does."""
-
-
-def test_the_interface_keeps_every_published_name() -> None:
-    before = published.of_interface(load_surface("published.pyi"))
-    today = published.of_interface(load_surface())
-    assert published.lost(before, today) == CORRECTED
-
-
-def test_modules_commands_settings_and_json_keep_every_published_name() -> None:
-    before = published.read((HERE / "published.txt").read_text("utf-8"))
-    assert published.lost(before, published.facts()) == []
 
 
 @pytest.mark.parametrize(

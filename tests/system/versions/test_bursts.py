@@ -1,4 +1,4 @@
-"""A burst that fits into its timeouts is no overload, for the clients of any release."""
+"""A burst that fits into its timeouts is no overload, also for a client of the latest release."""
 
 from pathlib import Path
 
@@ -6,7 +6,7 @@ import pytest
 
 import pyesdb
 from tests.support.server.tools import serving
-from tests.support.versions.fixtures import LATEST, Start, rare
+from tests.support.versions.fixtures import LATEST, Start
 
 pytestmark = pytest.mark.slow
 
@@ -21,7 +21,7 @@ async def burst(url):
 """
 
 
-@pytest.mark.parametrize("version", [LATEST, rare("11d2fca5"), "today"])
+@pytest.mark.parametrize("version", [LATEST, "today"])
 def test_a_burst_of_appends_is_stored_in_order(start: Start, tmp_path: Path, version: str) -> None:
     client = start(version)
     client(BURST)

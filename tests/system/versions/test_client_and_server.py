@@ -1,4 +1,4 @@
-"""Clients of the releases use today's server, and today's clients use their servers."""
+"""Clients of the latest release use today's server, and today's clients use its server."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import closing
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from pathlib import Path
 from urllib.request import ProxyHandler, build_opener
 
@@ -17,46 +17,21 @@ import pytest
 
 import pyesdb
 from pyesdb import operations
-from pyesdb.api.requests import widen_subscription
-from pyesdb.model.calls.browsing import Previews
-from pyesdb.model.calls.monitoring import SumUpStores
-from pyesdb.model.catalog_summary import CatalogSummary, TokenDigest
-from pyesdb.operations import backup_catalog
-from pyesdb.operations.restore_catalog import CatalogRestore, Outcome
-from pyesdb.transfer import copy_events
-from pyesdb.worker import Worker
 from tests.support.cluster.ports import free_ports
-from tests.support.contract.newer_calls import NEWER_CALLS
-from tests.support.operation_examples import EXAMPLES
 from tests.support.server.serve_command import SERVE
 from tests.support.versions.fixtures import (
     LATEST,
-    OLDER,
-    UNSUPPORTED,
     Process,
     Raised,
     Sources,
     Start,
-    rare,
-    slow,
 )
-from tests.support.worker import school
 
 pytestmark = [pytest.mark.slow, pytest.mark.smoke]
 
-PAIRS = [
-    (LATEST, "today"),
-    ("today", LATEST),
-    rare("11d2fca5", "today"),
-    rare("today", "11d2fca5"),
-    rare("efccb35e", "today"),
-    rare("today", "efccb35e"),
-    rare("c22b414e", "today"),
-    rare("today", "c22b414e"),
-    rare("4356f45f", "today"),
-    rare("today", "4356f45f"),
-]
-"""The versions of a client and its server."""
+both_directions = pytest.mark.parametrize(
+    ("client_version", "server_version"), [(LATEST, "today"), ("today", LATEST)]
+)
 
 
 class Server:
@@ -99,10 +74,9 @@ class Server:
 
 @pytest.fixture
 def server(data_dir: Path, sources: Sources, start: Start) -> Iterator[Server]:
-    oldest = "4356f45f" if "a22f5762" in UNSUPPORTED else "a22f5762"
-    made = Server(data_dir, sources, start(oldest))
-    yield made
-    made.kill()
+    server = Server(data_dir, sources, start(LATEST))
+    yield server
+    server.kill()
 
 
 @pytest.fixture
@@ -131,10 +105,7 @@ async def main():
 """
 
 
-@pytest.mark.parametrize(
-    ("client_version", "server_version"),
-    [*PAIRS, slow("a22f5762", "today"), slow("today", "a22f5762")],
-)
+@both_directions
 def test_every_kind_of_call_works_between_releases(
     server: Server,
     connect: Callable[[str], Process],
@@ -192,11 +163,8 @@ def test_every_kind_of_call_works_between_releases(
     assert client("asyncio.run(main())") == [*range(50)]
 
 
-@pytest.mark.parametrize(
-    ("client_version", "server_version"),
-    [*PAIRS, rare("a22f5762", "today"), rare("today", "a22f5762")],
-)
-def test_a_long_read_works_between_releases_with_and_without_columnar_pages(
+@both_directions
+def test_a_long_read_works_between_releases(
     server: Server, connect: Callable[[str], Process], client_version: str, server_version: str
 ) -> None:
     server.start(server_version)
@@ -209,29 +177,15 @@ def test_a_long_read_works_between_releases_with_and_without_columnar_pages(
     assert client("[e.json() for e in store.read('s', backwards=True)][::-1]") == [*range(2997)]
 
 
-@pytest.mark.parametrize(
-    ("release", "client_version"),
-    [
-        (LATEST, LATEST),
-        slow(LATEST, "today"),
-        rare("11d2fca5", "11d2fca5"),
-        rare("11d2fca5", "today"),
-        rare("c22b414e", "c22b414e"),
-        rare("c22b414e", "today"),
-        rare("4356f45f", "4356f45f"),
-        rare("a22f5762", "a22f5762"),
-        rare("a22f5762", "today"),
-    ],
-)
+@pytest.mark.parametrize("client_version", [LATEST, "today"])
 def test_a_follower_continues_across_an_upgrade_and_a_downgrade_of_its_server(
     server: Server,
     connect: Callable[[str], Process],
-    release: str,
     client_version: str,
     data_dir: Path,
 ) -> None:
     """The way back is a copy of the directory from before the upgrade."""
-    server.start(release)
+    server.start(LATEST)
     client = connect(client_version)
     client("shop = db.create_store('shop'); follower = shop.follow()")
 
@@ -247,28 +201,25 @@ def test_a_follower_continues_across_an_upgrade_and_a_downgrade_of_its_server(
     server.kill()
     shutil.rmtree(data_dir)
     copy.rename(data_dir)
-    for number, version in enumerate([release, "today"], 1):
+    for number, version in enumerate([LATEST, "today"], 1):
         server.start(version)
         append_and_follow(number)
         server.kill()
 
 
-@pytest.mark.parametrize("release", [LATEST, *map(rare, OLDER[1:])])
-def test_no_metric_was_removed(
-    server: Server, connect: Callable[[str], Process], release: str
-) -> None:
+def test_no_metric_was_removed(server: Server, connect: Callable[[str], Process]) -> None:
     opener = build_opener(ProxyHandler({}))
     opener.addheaders = [("Authorization", f"Bearer {server.token}")]
     metrics: dict[str, set[str]] = {}
-    for version in release, "today":
+    for version in LATEST, "today":
         server.start(version)
         connect(version)("db.store().append('s', NewEvent('E')); db.close()")
         with opener.open(f"http://127.0.0.1:{server.port}/metrics", timeout=60) as answer:
             lines = answer.read().decode().splitlines()
         metrics[version] = {line for line in lines if line.startswith("# TYPE pyesdb")}
         server.kill()
-    assert len(metrics[release]) > 10
-    assert metrics[release] <= metrics["today"]
+    assert len(metrics[LATEST]) > 10
+    assert metrics[LATEST] <= metrics["today"]
 
 
 DEFER_AND_ERASE = """
@@ -284,8 +235,8 @@ db.create_store('gone'); db.remove_store('gone'); db.erase_from_trash('gone')
 """
 
 
-@pytest.mark.parametrize(("client_version", "server_version"), PAIRS)
-def test_the_calls_that_4356f45f_added_work_between_releases(
+@both_directions
+def test_deferring_erasing_and_sql_work_between_releases(
     server: Server, connect: Callable[[str], Process], client_version: str, server_version: str
 ) -> None:
     server.start(server_version)
@@ -312,8 +263,8 @@ add_token(db, 'shop', stores=['shop'], may=['read'], expires=datetime(2400, 1, 1
 """
 
 
-@pytest.mark.parametrize(("client_version", "server_version"), PAIRS[:6])
-def test_the_calls_that_0_2_0_added_work_between_releases(
+@both_directions
+def test_redactions_and_replaced_subscriptions_work_between_releases(
     server: Server, connect: Callable[[str], Process], client_version: str, server_version: str
 ) -> None:
     server.start(server_version)
@@ -334,8 +285,8 @@ db.copy_store('shop', 'copied', frozen=True)
 """
 
 
-@pytest.mark.parametrize(("client_version", "server_version"), [slow(*pair) for pair in PAIRS[:2]])
-def test_the_calls_that_0_3_0_added_work_between_releases(
+@both_directions
+def test_recoveries_and_the_metadata_of_a_handle_work_between_releases(
     server: Server, connect: Callable[[str], Process], client_version: str, server_version: str
 ) -> None:
     server.start(server_version)
@@ -365,27 +316,16 @@ worker.projection(confirmed, into=MODEL)
 """
 
 
-@pytest.mark.parametrize(
-    ("release", "server_version"),
-    [
-        (LATEST, "today"),
-        slow(LATEST, LATEST),
-        rare("11d2fca5", "today"),
-        rare("11d2fca5", "11d2fca5"),
-        rare("c22b414e", "today"),
-        rare("c22b414e", "c22b414e"),
-    ],
-)
+@pytest.mark.parametrize("server_version", ["today", LATEST])
 def test_workers_of_both_releases_continue_each_others_work(
     server: Server,
     connect: Callable[[str], Process],
     tmp_path: Path,
-    release: str,
     server_version: str,
 ) -> None:
     """Each worker continues the other's subscription and read model, and repeats no event."""
     server.start(server_version)
-    workers, model = [connect(release), connect("today")], tmp_path / "read.db"
+    workers, model = [connect(LATEST), connect("today")], tmp_path / "read.db"
     for worker in workers:
         worker(f"URL, MODEL = {server.url()!r}, {str(model)!r}" + WORKER)
     bookings = [f"booking-{number}" for number in range(4)]
@@ -400,141 +340,14 @@ def test_workers_of_both_releases_continue_each_others_work(
         assert [row[0] for row in connection.execute("SELECT * FROM confirmed")] == bookings
 
 
-def test_a_released_server_refuses_a_new_query_or_request_clearly(
-    server: Server, tmp_path: Path
-) -> None:
-    server.start("a22f5762")
-    with pyesdb.open(server.url()) as db:
-        with pytest.raises(pyesdb.NewerFormat, match=r"too old for the call Previews\. .* Upgrade"):
-            db.store()._ask(Previews())
-        with pytest.raises(pyesdb.NewerFormat, match="too old for the call SumUpStores"):
-            db._backend.administer(SumUpStores())
-        refusals: dict[str, str] = {}
-        for example in EXAMPLES:
-            try:
-                example.run(db, example.fill("STORE", "shop"), tmp_path)
-            except pyesdb.NewerFormat as error:
-                refusals[example.method] = str(error)
-        assert "too old for the call EraseFromTrash" in refusals["erase_from_trash"]
-        assert db.store().append("s", pyesdb.NewEvent("E")).version == 0
-
-
-def test_a_released_server_cannot_defer_and_a_released_consumer_gets_deferred_events(
-    server: Server, connect: Callable[[str], Process]
-) -> None:
-    server.start("a22f5762")
-    with pyesdb.open(server.url(), timeout=60) as db:
-        store = db.store()
-        store.append("s", [pyesdb.NewEvent("E", n) for n in range(4)])
-        store.save_subscription("sub", pyesdb.select.everything)
-        with store.consume("sub") as consumer:
-            event = consumer.get(60)
-            with pytest.raises(pyesdb.NewerFormat, match="Upgrade the server"):
-                consumer.defer(event, until=timedelta(days=1))
-            consumer.ack(event)
-        assert store.subscription_info("sub").deferred == 0
-        server.kill()
-        server.start("today")
-        with store.consume("sub") as consumer:
-            consumer.defer(consumer.get(60), until=datetime.max.replace(tzinfo=UTC))
-            consumer.defer(consumer.get(60), until=timedelta(seconds=0.3))
-
-    client = connect("a22f5762")
-    client("consumer = db.store().consume('sub'); got = set()")
-    client("for _ in 'ab': event = consumer.get(60); got.add(event.json()); consumer.ack(event)")
-    assert client("got, consumer.get(0.01)") == ({2, 3}, None)
-    assert client("consumer.flush(), db.store().subscription_info('sub').lag") == (None, 0)
-
-
-def test_a_released_server_refuses_newer_arguments_and_a_released_client_reads_their_results(
-    server: Server, connect: Callable[[str], Process]
-) -> None:
-    server.start("a22f5762")
-    with pyesdb.open(server.url(), timeout=60) as db:
-        store = db.store()
-        store.append("kept", pyesdb.NewEvent("E"))
-        store.set_stream_metadata("kept", max_count=5)
-        reads = [
-            lambda store: list(store.read_all(hidden=False)),
-            lambda store: next(store.follow(hidden=False)),
-            lambda store: store.consume("sub", hidden=False).get(60),
-            lambda store: store.redact(1, data={"name": ""}, dry_run=True),
-            lambda store: store.recover_stream("kept"),
-            lambda store: db.copy_store(store.id, "copy", frozen=True),
-        ]
-        store.save_subscription("sub", pyesdb.select.everything)
-        counter = pyesdb.Decider(initial=int, evolve=lambda count, _: count + 1)
-        store.handle(counter, "counted", lambda _: pyesdb.NewEvent("E"), snapshot_every=1)
-        assert store.list_snapshots()  # without the guard against redactions
-        for call in NEWER_CALLS + reads:
-            with pytest.raises(pyesdb.NewerFormat, match="too old"):
-                call(store)
-        server.kill()
-        server.start("today")
-        for call in NEWER_CALLS:
-            call(store)
-
-    client = connect("a22f5762")
-    assert client("db.store().stream_info('unused').version") == -1
-    assert client("db.store().subscription_info('custom').position") == 0
-    assert client("db.store().consume('custom').get(60).stream") == "kept"
-
-
-def test_a_released_server_accepts_classes_but_refuses_features_of_version_5(
-    server: Server,
-) -> None:
-    server.start("c22b414e")
-    with school.open_database(server.url()) as db:
-        store, enrolled = db.store(), pyesdb.select.event_type(school.Enrolled)
-        store.save_subscription("mails", pyesdb.select.event_type(school.Left))
-        assert store.handle(school.places, enrolled, lambda _: school.Enrolled("a", "b")).state == 1
-        with pytest.raises(pyesdb.NewerFormat, match="too old"):
-            db.store(metadata={"user": "ada"}).append("s", pyesdb.NewEvent("E"))
-        with pytest.raises(pyesdb.NewerFormat, match="too old"):
-            store._submit(widen_subscription("mails", pyesdb.select.event_type("Left", "Gone")))
-        assert not store.exists("s")
-
-
-def test_a_worker_says_that_the_released_server_is_too_old(server: Server) -> None:
-    server.start("a22f5762")
-    worker = Worker(server.url())
-    worker.consumer("notes", pyesdb.select.everything)(print)
-    with pytest.raises(pyesdb.NewerFormat, match="too old"):
-        worker.run()
-
-
 LATER = datetime(2400, 1, 1, tzinfo=UTC)
 
 
-@pytest.mark.parametrize("release", [rare("a22f5762"), slow("4356f45f")])
-def test_a_released_server_refuses_expiring_tokens_instead_of_making_them_permanent(
-    server: Server, release: str
-) -> None:
-    server.start(release)
-    with pyesdb.open(server.url(), timeout=60) as db:
-        operations.add_token(db, "shop", stores=["*"], may=["read"], expires="never")
-        before = operations.tokens(db)
-        with pytest.raises(pyesdb.NewerFormat, match="too old"):
-            operations.add_token(db, "new", stores=["*"], may=["read"], expires=LATER)
-        with pytest.raises(pyesdb.NewerFormat, match="too old"):
-            operations.rotate_token(db, "shop", expires=60)
-        if release == "4356f45f":  # the first that restores tokens
-            token = TokenDigest("new", bytes(32), ("*",), ("read",), None, LATER)
-            record = backup_catalog.CatalogRecord(
-                "", LATER, CatalogSummary(guarded=True, tokens=(token,), templates={})
-            )
-            with pytest.raises(pyesdb.NewerFormat, match="too old"):
-                CatalogRestore(db, record, Outcome()).finish(has_failures=False)
-        assert operations.tokens(db) == before
-        assert [token.expires for token in before] == [None, None]
-
-
-@pytest.mark.parametrize("release", [slow(LATEST), *map(rare, OLDER[1:])])
 def test_a_released_client_lists_rotates_and_uses_expiring_tokens(
-    server: Server, connect: Callable[[str], Process], release: str
+    server: Server, connect: Callable[[str], Process]
 ) -> None:
     server.start("today")
-    client = connect(release)
+    client = connect(LATEST)
     client("from pyesdb.operations import rotate_token, tokens")
     with pyesdb.open(server.url(), timeout=60) as db:
         operations.add_token(db, "shop", stores=["*"], may=["read"], expires=LATER)
@@ -548,63 +361,6 @@ def test_a_released_client_lists_rotates_and_uses_expiring_tokens(
             client(call.format(server.url(brief)))
     with pytest.raises(Raised, match=r"^ConflictError: .*new expiry"):
         client("rotate_token(db, 'brief')")
-
-
-@pytest.mark.long
-def test_backups_by_a_released_client_omit_expiring_tokens(
-    server: Server, connect: Callable[[str], Process], tmp_path: Path
-) -> None:
-    server.start("today")
-    client = connect("4356f45f")
-    client("from pathlib import Path; from pyesdb.operations import back_up, catalog_record")
-    with pyesdb.open(server.url(), timeout=60) as db:
-        operations.add_token(db, "shop", stores=["*"], may=["read"], expires=LATER)
-        database = backup_catalog.identity_of(db)
-        operations.back_up(db, tmp_path / "new")
-    assert client(f"[row.error for row in back_up(db, {str(tmp_path / 'old')!r})]") == [""]
-    record = backup_catalog.read(tmp_path / "old", database)
-    assert record is not None
-    assert [token.name for token in record.catalog.tokens or ()] == ["root"]
-    with pytest.raises(Raised, match=r"^NewerFormat:"):
-        client(f"catalog_record.read(Path({str(tmp_path / 'new')!r}), {database!r})")
-
-
-FAILING = """
-store = db.store()
-store.append('a', NewEvent('E'))
-store.save_subscription('mail', pyesdb.select.everything)
-with store.consume('mail') as consumer:
-    consumer.nack(next(consumer), reason='down', delay=3600)
-"""
-
-
-@pytest.mark.parametrize(
-    ("version", "expected"), [("today", (1, ["down"])), slow("efccb35e", (0, []))]
-)
-def test_only_a_current_server_lists_the_retries_of_a_released_consumer(
-    server: Server, connect: Callable[[str], Process], version: str, expected: object
-) -> None:
-    server.start(version)
-    released = connect("efccb35e")
-    released(FAILING)
-    assert released("store.subscription_info('mail').lag") == 1
-    with pyesdb.open(server.url(), timeout=60) as db:
-        info = db.store().subscription_info("mail")
-    assert (info.retrying, [retry.reason for retry in info.retries]) == expected
-
-
-@pytest.mark.parametrize("release", [slow("11d2fca5"), slow("a22f5762")])
-def test_events_are_copied_on_an_older_server(server: Server, release: str) -> None:
-    server.start(release)
-    with pyesdb.open(server.url(), timeout=60) as db:
-        source, target = db.store(), db.create_store("target")
-        for stream in "abcabc":
-            source.append(stream, pyesdb.NewEvent("E"))
-        source.delete_stream("c")
-        assert [copy_events(source, target).events for _ in range(2)] == [4, 0]
-        assert [event.stream for event in target.read_all()] == [*"abab"]
-        with pytest.raises(pyesdb.NewerFormat):
-            target.append_many([pyesdb.Append("a", [], created=datetime.now(UTC))])
 
 
 WAITING = """
@@ -621,7 +377,7 @@ def wait_for(position, count):
 """
 
 
-@pytest.mark.parametrize(("client_version", "server_version"), PAIRS[:2])
+@both_directions
 def test_a_waiting_follower_of_one_stream_works_between_releases(
     server: Server, connect: Callable[[str], Process], client_version: str, server_version: str
 ) -> None:

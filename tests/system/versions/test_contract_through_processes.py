@@ -11,9 +11,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.marks import long
 from tests.support.programs import FEW_PLUGINS
 from tests.support.unpacking import unpack
-from tests.support.versions.fixtures import LATEST, ROOT, TODAY, Sources, rare, slow
+from tests.support.versions.fixtures import LATEST, ROOT, TODAY, Sources
 
 PARTS = "test_[a-c]*.py", "test_[d-o]*.py", "test_[p-z]*.py"
 
@@ -45,8 +46,9 @@ def released_contract(sources: Sources, tmp_path_factory: pytest.TempPathFactory
     return folder
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(3600)
-@pytest.mark.parametrize("modules", [slow("test_idempotence.py"), *map(rare, PARTS)])
+@pytest.mark.parametrize("modules", ["test_idempotence.py", *long(*PARTS)])
 def test_the_contract_of_the_latest_release_passes_through_three_processes(
     sources: Sources, released_contract: Path, modules: str
 ) -> None:

@@ -19,16 +19,12 @@ from pyesdb.engine.node import directory
 from pyesdb.engine.sqlite import files, formats
 from pyesdb.engine.store.checking.verify import verify_file
 from pyesdb.runtime.telemetry.clock import set_source
-from tests.support.golden.look import HERE, continued, look
+from tests.support.golden.look import HERE, UNRELEASED, continued, look
 from tests.support.golden.make import append_keyed, append_with_context, numbered
 from tests.support.unpacking import unpack
 from tests.support.verify.tools import told
 
 FORMATS = [int(path.stem.removeprefix("format-")) for path in sorted(HERE.glob("format-*.json"))]
-
-
-UNRELEASED: list[int] = []
-"""A format that may still change. Its last change writes its fixture, and empties this list."""
 
 
 def test_every_released_format_has_a_fixture() -> None:

@@ -1,4 +1,4 @@
-"""The HTTP routes and the MCP tools of each release still exist, and accept what they accepted."""
+"""The HTTP routes and the MCP tools of the latest release exist, and accept what they accepted."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.versions.fixtures import LATEST, ROOT, Sources, Start, rare
+from tests.support.versions.fixtures import LATEST, ROOT, Sources, Start
 from tests.support.versions.schemas import Json, find_openapi_breaks, find_tool_breaks
 
 pytestmark = pytest.mark.slow
@@ -26,7 +26,7 @@ with open(':memory:') as db:
 
 @pytest.fixture(scope="module")
 def released(sources: Sources) -> Json:
-    return json.loads((sources("4356f45f").parent / DOCUMENT).read_bytes())
+    return json.loads((sources(LATEST).parent / DOCUMENT).read_bytes())
 
 
 def edit(document: Json, path: str, value: Any) -> Json:
@@ -47,11 +47,7 @@ def edit(document: Json, path: str, value: Any) -> Json:
     return document
 
 
-@pytest.mark.parametrize(
-    "release", [LATEST, rare("11d2fca5"), rare("efccb35e"), rare("c22b414e"), "4356f45f"]
-)
-def test_the_openapi_document_breaks_no_client(sources: Sources, release: str) -> None:
-    released = json.loads((sources(release).parent / DOCUMENT).read_bytes())
+def test_the_openapi_document_breaks_no_client(released: Json) -> None:
     assert len(released["paths"]) > 30
     assert list(find_openapi_breaks(released, json.loads((ROOT / DOCUMENT).read_bytes()))) == []
 
@@ -112,13 +108,10 @@ def test_the_comparison_allows_an_addition(released: Json, path: str, value: Any
     assert list(find_openapi_breaks(released, edit(released, path, value))) == []
 
 
-@pytest.mark.parametrize(
-    "release", [LATEST, rare("11d2fca5"), rare("efccb35e"), rare("c22b414e"), rare("4356f45f")]
-)
-def test_the_mcp_tools_break_no_client(start: Start, release: str) -> None:
-    for version in release, "today":
+def test_the_mcp_tools_break_no_client(start: Start) -> None:
+    for version in LATEST, "today":
         start(version)(LIST_TOOLS)
-    before, now = start(release)("tools"), start("today")("tools")
+    before, now = start(LATEST)("tools"), start("today")("tools")
     assert list(find_tool_breaks(before, now)) == []
 
     del now["list_stores"], now["read_events"]["properties"]["stream"]

@@ -1,4 +1,4 @@
-"""A release's documented requests get the same responses from its server and from today's."""
+"""The latest release's server and today's give the same responses to its documented requests."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ import pytest
 from tests.support.programs import program
 from tests.support.server.http import http_client
 from tests.support.server.route_examples import Tour
-from tests.support.versions.fixtures import LATEST, ROOT, Sources, Start, rare
+from tests.support.versions.fixtures import LATEST, ROOT, Sources, Start
 
 pytestmark = pytest.mark.slow
 _VARYING = re.compile(
@@ -31,21 +31,13 @@ _MEASURED = re.compile(
     r'"(pid|calls|trash_until|lag_s|file_bytes|figures|machine|created)":([\d.e-]+|null|\{.*?\})'
 )
 _HEADERS = "content-type", "etag", "cache-control", "allow", "www-authenticate"
-_ADDED_WARNING = (
-    "Store tour-restored shares events with store tour, and keeps them. If that copy must go too, "
-    "run `pyesdb store remove tour-restored --purge`."
-)
-"""Releases up to 0.5.0 do not name the copies of a scavenged store."""
+_REWORDED = {".recover_stream again.body.detail"}
+"""The messages for people whose wording has changed since the release."""
 
 
 def masked(text: str) -> str:
     """Replace what differs between two runs of the same server, and the versions."""
     return _MEASURED.sub(r'"\1":0', _VARYING.sub("*", text))
-
-
-def as_sentence(message: str) -> str:
-    """The messages of 4356f45f lacked the capital letter and the full stop."""
-    return message[:1].upper() + message[1:].removesuffix(".") + "."
 
 
 def differences(old: Any, new: Any, path: str = "") -> Iterator[str]:
@@ -57,7 +49,7 @@ def differences(old: Any, new: Any, path: str = "") -> Iterator[str]:
     elif kinds == (list, list) and len(old) == len(new):
         for index, item in enumerate(old):
             yield from differences(item, new[index], f"{path}[{index}]")
-    elif old != new and not (path.endswith(".detail") and as_sentence(old) == as_sentence(new)):
+    elif old != new and path not in _REWORDED:
         yield f"{path}: {old!r} is now {new!r}"
 
 
@@ -110,8 +102,7 @@ def summary_of(response: httpx.Response) -> dict[str, Any]:
 def run_reference(document: Any, port: int, token: str) -> dict[str, Any]:
     """Request each route on a missing store, then twice on a real one, then without a token."""
     names = {each["operationId"] for path in document["paths"].values() for each in path.values()}
-    allow_redaction = True if "redact_events" in names else None
-    tour, missing = (Tour(name, allow_redaction=allow_redaction) for name in ("tour", "missing"))
+    tour, missing = (Tour(name, allow_redaction=True) for name in ("tour", "missing"))
     responses: dict[str, Any] = {}
     routes = [route for route in tour.routes() if route.name in names - {"get_openapi"}]
     assert len(routes) == len(names) - 1  # `test_http_and_mcp` compares the document
@@ -128,28 +119,22 @@ def run_reference(document: Any, port: int, token: str) -> dict[str, Any]:
     scavenges = [summaries[name]["body"] for name in ("scavenge_store", "scavenge_store again")]
     for body in *scavenges, *summaries["list_trash"]["body"]["stores"]:
         body["bytes"] = type(body["bytes"])  # the size of a file depends on its format
-    for body in scavenges:
-        if _ADDED_WARNING in body.get("warnings", ()):
-            body["warnings"].remove(_ADDED_WARNING)
     return summaries
 
 
-@pytest.mark.parametrize(
-    "release", [LATEST, rare("11d2fca5"), rare("efccb35e"), rare("c22b414e"), rare("4356f45f")]
-)
 def test_documented_requests_get_the_same_responses(
-    sources: Sources, start: Start, tmp_path: Path, release: str
+    sources: Sources, start: Start, tmp_path: Path
 ) -> None:
-    docs, old = sources(release).parent / "docs", start(release)
+    docs, old = sources(LATEST).parent / "docs", start(LATEST)
     page = (docs / "howto/http.md").read_text("utf-8")
     document = json.loads((docs / "reference/openapi.json").read_bytes())
     current = json.loads((ROOT / "docs/reference/openapi.json").read_bytes())
-    documents = {release: document, "today": current}
+    documents = {LATEST: document, "today": current}
     old(f"from pyesdb import operations\ndb = open({str(tmp_path / 'seed')!r})")
     token = old("''.join(operations.add_token(db, 'admin', stores=['*'], may=['admin']))")
     old("db.close()")
     results: list[dict[str, Any]] = []
-    for version in release, "today":
+    for version in LATEST, "today":
         data = shutil.copytree(tmp_path / "seed", tmp_path / "data")  # for equal incarnations
         with server_of(sources(version), data) as port, http_client(port, token) as client:
             assert client.get("/openapi.json").json() == documents[version]

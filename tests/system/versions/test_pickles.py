@@ -1,4 +1,4 @@
-"""Objects that a program of the released version pickled (a cache, a task queue) load today."""
+"""Objects that a program of the latest release pickled (a cache, a task queue) load today."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import pickle
 import pytest
 
 import pyesdb
-from tests.support.versions.fixtures import RELEASES, Start
+from tests.support.versions.fixtures import LATEST, Start
 
 pytestmark = pytest.mark.slow
 
@@ -34,16 +34,15 @@ with open(":memory:") as db:
 """
 
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_the_pickles_of_a_release_load_as_the_same_objects(start: Start, release: str) -> None:
-    older = start(release)
-    older(OBJECTS)
-    found = pickle.loads(older("pickle.dumps(objects)"))
-    names = older("[type(one).__name__ for one in objects]")
-    assert [type(one).__name__ for one in found] == names
+def test_the_pickles_of_the_release_load_as_the_same_objects(start: Start) -> None:
+    released = start(LATEST)
+    released(OBJECTS)
+    objects = pickle.loads(released("pickle.dumps(objects)"))
+    names = released("[type(item).__name__ for item in objects]")
+    assert [type(item).__name__ for item in objects] == names
     assert all(
-        isinstance(one, getattr(pyesdb, name)) for one, name in zip(found, names, strict=True)
+        isinstance(item, getattr(pyesdb, name)) for item, name in zip(objects, names, strict=True)
     )
-    assert found[1].json() == 1
-    assert found[3].stream == "s"
-    assert isinstance(found[-1], pyesdb.WrongExpectedVersion)
+    assert objects[1].json() == 1
+    assert objects[3].stream == "s"
+    assert isinstance(objects[-1], pyesdb.WrongExpectedVersion)

@@ -1,4 +1,4 @@
-"""Nothing that a release published is gone."""
+"""Nothing that the latest release published is gone. Additions are free."""
 
 from __future__ import annotations
 
@@ -10,56 +10,36 @@ import pytest
 
 from tests.support.surface import published
 from tests.support.surface.spec import load_surface
-from tests.support.versions.fixtures import LATEST, RELEASES, Sources, rare, surface_of
+from tests.support.versions.fixtures import LATEST, Sources
 
 pytestmark = [pytest.mark.slow, pytest.mark.smoke]
 
-CHANGED = {
-    # this default deleted the older backups of a database with a longer window
-    *(f"pyesdb.operations.{name}: window=604800.0" for name in ("ship", "shipping")),
-    # these took and held a worker's internal state, which no public call could create
-    *(
-        f"pyesdb.projections.{kind}{fact}"
-        for kind in ("Projection", "AsyncProjection")
-        for fact in (".in_turn: ", ".in_turn: turn", ".in_turn: turn@1", ": in_turn", ": turn")
-    ),
-}
-"""What has changed on purpose, before the latest release. CHANGELOG.md lists each case."""
+CHANGED_SIGNATURES = [
+    # by default, a decider refuses a state whose only record is an outdated snapshot
+    "Decider.__init__: complete=False",
+]
+CHANGED_FACTS: list[str] = []
+"""Both lists have what has changed on purpose. CHANGELOG.md gives the upgrade step of each."""
+PRINT_FACTS = """
+from tests.support.surface import published
+print(published.written(published.facts()), end="")
+"""
 
 
-@pytest.mark.parametrize("release", RELEASES[1:])
-def test_the_interface_has_every_name_of_the_release(sources: Sources, release: str) -> None:
-    file = sources(release).parent / surface_of(release) / "api.pyi"
+def test_the_interface_has_every_name_of_the_release(sources: Sources) -> None:
+    file = sources(LATEST).parent / "tests/support/surface/api.pyi"
     before = published.of_interface(load_surface(str(file)))
-    assert published.lost(before, published.of_interface(load_surface())) == []
+    assert published.lost(before, published.of_interface(load_surface())) == CHANGED_SIGNATURES
 
 
-@pytest.mark.parametrize(
-    ("release", "unlisted"),
-    [
-        (LATEST, ()),
-        rare("11d2fca5", ()),
-        rare("efccb35e", ()),
-        rare("c22b414e", ()),
-        rare("4356f45f", ("worker",)),
-        rare("a22f5762", ()),
-    ],
-)
 def test_modules_commands_settings_and_json_have_every_name_of_the_release(
-    sources: Sources, release: str, unlisted: tuple[str, ...]
+    sources: Sources,
 ) -> None:
-    """`unlisted` are public modules that the release's own list lacks."""
-    program = (
-        f"from {surface_of(release).replace('/', '.')} import published\n"
-        f"published.MODULES += {unlisted}\n"
-        "print(published.written(published.facts()), end='')"
-    )
     before = subprocess.check_output(
-        [sys.executable, "-c", program],
-        cwd=sources(release).parent,
-        env={**os.environ, "PYTHONPATH": str(sources(release))},
+        [sys.executable, "-c", PRINT_FACTS],
+        cwd=sources(LATEST).parent,
+        env={**os.environ, "PYTHONPATH": str(sources(LATEST))},
         text=True,
     )
     assert "command cluster status:" in before
-    lost = published.lost(published.read(before), published.facts())
-    assert [fact for fact in lost if release == LATEST or fact not in CHANGED] == []
+    assert published.lost(published.read(before), published.facts()) == CHANGED_FACTS

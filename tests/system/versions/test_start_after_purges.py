@@ -1,4 +1,4 @@
-"""Earlier purges add no cost for each tenant to a worker's start, compared with release 0.5.0."""
+"""Earlier purges add no cost for each tenant to a worker's start, beyond the latest release's."""
 
 from pathlib import Path
 from typing import Any
@@ -25,10 +25,7 @@ from pyesdb.worker import Worker
 visits = Projection("visits", auto_rebuild=True)
 visits.setup(lambda tx: tx.execute("CREATE TABLE IF NOT EXISTS visits (shop TEXT)"))
 visits.on("Joined")(lambda tx, event: tx.execute("INSERT INTO visits VALUES (?)", [event.store]))
-if hasattr(visits, "owns"):
-    visits.owns("visits", store="shop")
-else:
-    visits.reset(lambda tx, id_: tx.execute("DELETE FROM visits WHERE shop = ?", [id_]))
+visits.owns("visits", store="shop")
 worker = Worker({url!r}, prefix="t-")
 worker.projection(visits, into={path!r})
 """
@@ -50,8 +47,7 @@ def measure_start(db: Any, server: Serving, process: Process, path: Path) -> tup
     before = count_calls(server)
     process(RUN)
     until(lambda: process("worker.status().ready and not worker.status().busy"))
-    if process.name != LATEST:  # this id is examined last
-        until(lambda: process(f"'t-zz' not in visits.stores({str(path)!r})"))
+    until(lambda: process(f"'t-zz' not in visits.stores({str(path)!r})"))  # examined last
     process(STOP)
     return count_calls(server) - before, [store.store_id for store in node_of(db).open_stores.all()]
 

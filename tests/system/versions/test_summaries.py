@@ -1,4 +1,4 @@
-"""Version 0.4.0 knows no summaries, and works with the same files and checkpoints."""
+"""Workers of the latest release and of today share the checkpoints that summaries advance."""
 
 from __future__ import annotations
 
@@ -10,17 +10,13 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
-from pyesdb.engine.node.summaries import files
-from pyesdb.engine.node.summaries.reading import read_facts
-from pyesdb.engine.store.reader import open_file
 from pyesdb.projections import Projection
 from tests.support.server.tools import serving
 from tests.support.summaries import run_until_quiet
-from tests.support.versions.fixtures import Start
+from tests.support.versions.fixtures import LATEST, Start
 from tests.support.worker.harness import Harness
 
 pytestmark = pytest.mark.slow
-WITHOUT_SUMMARIES = "11d2fca5"
 RELEASED = """
 from pyesdb.projections import Projection
 from pyesdb.worker import Worker
@@ -32,27 +28,10 @@ worker.run_until_idle()
 """
 
 
-def test_a_write_of_the_release_outdates_a_summary_and_its_purge_removes_it(
-    start: Start, data_dir: Path
-) -> None:
-    """A cluster node that is rolled back finds such files."""
-    released, path = start(WITHOUT_SUMMARIES), data_dir / "stores" / "a" / "store.db"
-    with_database = f"with pyesdb.open({str(data_dir)!r}) as db: "
-    released(with_database + "db.create_store('a').append('s', NewEvent('E'))")
-    assert (stamp := files.take_stamp(path))
-    with open_file(path) as reader:
-        assert files.save(path, stamp, facts := read_facts(reader, 1))
-    assert files.load(path, files.read_stamp(path) or "") == facts
-    released(with_database + "db.store('a').append('s', NewEvent('E'))")
-    assert files.load(path, files.read_stamp(path) or stamp) is None
-    released(with_database + "db.remove_store('a', purge=True)")
-    assert not list(data_dir.rglob("summary"))
-
-
 def test_a_released_worker_continues_a_checkpoint_with_an_examined_head(
     start: Start, data_dir: Path, tmp_path: Path
 ) -> None:
-    released, target, positions = start(WITHOUT_SUMMARIES), str(tmp_path / "read.db"), list[int]()
+    released, target, positions = start(LATEST), str(tmp_path / "read.db"), list[int]()
     projection = Projection("one", select=select.stream("s"))
     projection.on("E")(lambda _, event: positions.append(event.position))
     with pyesdb.open(data_dir) as db, serving(db, open_to_all=True) as server:

@@ -1,13 +1,13 @@
-"""Typed events that the released version stored and read back are accepted today."""
+"""Typed events that the latest release stored and read back are accepted today."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.support.versions.fixtures import LATEST_FIRST, Start
+from tests.support.versions.fixtures import LATEST, Start
 
 
-@pytest.mark.parametrize("version", [*LATEST_FIRST, "today"])
+@pytest.mark.parametrize("version", [LATEST, "today"])
 @pytest.mark.slow
 def test_typed_events_decode_as_in_the_release(start: Start, version: str) -> None:
     process = start(version)

@@ -14,10 +14,9 @@ from pyesdb.operations.cluster import upgrade
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster.fixtures import cluster, program  # noqa: F401  (fixtures)
 from tests.support.cluster.serving import Cluster, wait_until_healthy
-from tests.support.versions.fixtures import LATEST, TODAY, Sources, rare
+from tests.support.versions.fixtures import LATEST, TODAY, Sources
 from tests.support.waiting import equals
 from tests.support.worker.processes import wait_for
-from tests.support.worker.seeded import rules
 from tests.support.worker.seeded.scenario import Scenario
 from tests.support.worker.seeded.sites import ClusterSite, ServerSite, server_site  # noqa: F401
 
@@ -41,26 +40,18 @@ def test_a_released_worker_works_alone_and_beside_a_current_one(
     assert {record.process for record in records if record.kind == "done"} == {released.name}
 
 
-@pytest.mark.parametrize(
-    ("release", "has_feed"), [(LATEST, True), rare("11d2fca5", True), rare("c22b414e", False)]
-)
 def test_a_running_worker_uses_the_feed_after_its_server_is_upgraded(
     tmp_path: Path,
     server_site: ServerSite,  # noqa: F811
     sources: Sources,
-    release: str,
-    has_feed: bool,
 ) -> None:
     server = server_site.server
-    server.sources = sources(release)
+    server.sources = sources(LATEST)
     server_site.start()
     scenario = Scenario(tmp_path, server_site, "upgrade")
     with scenario.running():
-        records = scenario.run_round(["lose_answers"])
-        if has_feed:
-            scenario.check_that_the_feed_claims()
-        else:
-            assert rules.fed_share(records) == 0
+        scenario.run_round(["lose_answers"])
+        scenario.check_that_the_feed_claims()
         server.stop()
         server.sources = TODAY
         server.start()
@@ -68,18 +59,12 @@ def test_a_running_worker_uses_the_feed_after_its_server_is_upgraded(
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    ("release", "has_feed"), [(LATEST, True), ("11d2fca5", True), ("c22b414e", False)]
-)
 def test_workers_run_while_a_released_cluster_is_upgraded(
     tmp_path: Path,
     cluster: Cluster,  # noqa: F811
     sources: Sources,
-    release: str,
-    has_feed: bool,
 ) -> None:
-    """A node without the feed could not apply an entry with `ClaimNew`, so `verify` would fail."""
-    wrapper = ["env", f"PYTHONPATH={sources(release)}"]
+    wrapper = ["env", f"PYTHONPATH={sources(LATEST)}"]
     nodes = {name: cluster.begin(name, wrapper=wrapper) for name in "abc"}
     for node in nodes.values():
         node.wait_until_ready()
@@ -99,8 +84,7 @@ def test_workers_run_while_a_released_cluster_is_upgraded(
         for indexes in (0, 1), (2,):
             for index in indexes:
                 upgrade_node(index)
-            records = scenario.run_round(["cut_connections"])
-            assert has_feed or rules.fed_share(records) == 0
+            scenario.run_round(["cut_connections"])
             verify()
         upgrade(scenario.db)
         scenario.check_that_the_feed_claims()
