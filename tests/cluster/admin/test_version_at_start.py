@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -20,10 +21,12 @@ from pyesdb.engine.node.startup.cluster_version import MIN_VERSION
 from pyesdb.engine.sqlite import files, formats
 from pyesdb.engine.store.reader import open_file
 from pyesdb.engine.store.reading import answers
+from pyesdb.operations.cluster import describe
 from tests.support.cluster.copies import last_entry, versions
 from tests.support.cluster.later_node import know_later
+from tests.support.cluster.lost_logs import recover
 from tests.support.cluster.nodes import Nodes
-from tests.support.cluster.serving import Cluster, stop_together
+from tests.support.cluster.serving import Cluster, stop_together, wait_until_healthy
 from tests.support.contract.erasing import found
 from tests.support.waiting import equals, until
 
@@ -185,3 +188,38 @@ def test_a_store_of_an_old_version_is_erased_from_the_trash(old: Nodes) -> None:
     until(lambda: equals(len(list(old.base.glob(pattern))), 3))
     old.databases[0].erase_from_trash("trashed")
     until(lambda: equals(list(old.base.glob(pattern)), []))
+
+
+AS_OLD = f"""
+import sys
+import pyesdb.cli
+from pyesdb.cluster.logs import catalog_log
+from pyesdb.engine.node.startup import cluster_version
+
+catalog_log.MACHINE_VERSION = cluster_version.MIN_VERSION = {OLD}
+del sys.argv[1:4]
+sys.exit(pyesdb.cli.main())
+"""
+"""Runs the command of a node, which forms a cluster of the lowest version."""
+
+
+@pytest.mark.long
+@pytest.mark.timeout(400)
+def test_an_old_cluster_that_has_lost_its_logs_is_raised_by_its_recovery(cluster: Cluster) -> None:
+    running = [cluster.begin(name, wrapper=[sys.executable, "-c", AS_OLD]) for name in "abc"]
+    for node in running:
+        node.wait_until_ready()
+    with pyesdb.open(cluster.url("a"), timeout=60) as db:
+        db.create_store("shop").append("s", NewEvent("Before"))
+        assert describe(db).machine == OLD
+    wait_until_healthy(cluster.url("a"))
+    stop_together(running)
+    for name in "abc":
+        shutil.rmtree(cluster.folder / name / "log")
+
+    cluster.start(healthy=False)
+    until(lambda: equals(recover(cluster.url("a"), "--yes")[0], 0))
+    with pyesdb.open(cluster.url("b"), timeout=60) as db:
+        db.store("shop").append("s", NewEvent("After"))
+        assert [event.type for event in db.store("shop").read("s")] == ["Before", "After"]
+        assert describe(db).machine == MIN_VERSION
