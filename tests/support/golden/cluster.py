@@ -43,11 +43,20 @@ def unpack_cluster(name: str, folder: Path) -> dict[str, Any]:
     path = folder / "expected.json"
     expected = json.loads(path.read_text("utf-8"))
     path.unlink()  # tests search the folder for erased text
+    for content in *expected["stores"].values(), expected["trashed"]:
+        _drop_outcomes(content)
     return expected
 
 
 def describe_store(store: pyesdb.Store) -> dict[str, Any]:
-    """The events, cursors, streams, outcomes, snapshots and subscriptions of a store, as JSON."""
+    """The events, cursors, streams, snapshots and subscriptions of a store, as JSON."""
     content = look.one(store)
     content["consumers"] = look.consumers(store)
+    _drop_outcomes(content)
     return json.loads(json.dumps(content))
+
+
+def _drop_outcomes(content: dict[str, Any]) -> None:
+    """Recorded outcomes expire after `dedup_window`, and no test can stop a nats-server's clock."""
+    del content["outcome"]
+    del content["refused"]

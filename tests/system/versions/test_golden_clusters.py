@@ -195,7 +195,8 @@ def test_stores_that_keep_their_version_are_erased(cluster: Mixed, expected: Exp
             until(lambda store_id=store_id: operations.finish_erasure(db, store_id))
             assert files_with(f" in {store_id}", cluster.folder) == []
         db.update_store("single", allow_redaction=True)
-        db.store("single").redact(pyesdb.select.stream("person"), data={"name": None})
+        person = pyesdb.select.stream("person")
+        db.store("single").redact(person, data={"name": None}, reason="a request")
         until(lambda: db.store("single").scavenge(rewrite=True).erased)
         assert files_with("person in single", cluster.folder) == []
         assert db.store("sleeping").stream_info("person").count == 1
@@ -206,18 +207,18 @@ def test_stores_that_keep_their_version_are_erased(cluster: Mixed, expected: Exp
 @pytest.mark.parametrize("golden", long("2", "5"))
 def test_the_raise_waits_for_a_missing_member(cluster: Mixed, expected: Expected) -> None:
     """The waiting nodes change no version, and can be stopped. The member may return empty."""
-    nodes = [cluster.begin(name) for name in "ab"]
-    advice = "but node c does not answer. Restart all nodes together"
+    nodes = [cluster.begin(name) for name in "ac"]
+    advice = "but node b does not answer. Restart all nodes together"
     until(lambda: all(advice in node.said for node in nodes))
     stop_together(nodes)
-    for name, node in zip("ab", nodes, strict=True):
+    for name, node in zip("ac", nodes, strict=True):
         assert "Traceback" not in node.said
         assert read_file_version(cluster, name, "$system") == expected["machine"]
 
-    nodes = [cluster.begin(name) for name in "ab"]
+    nodes = [cluster.begin(name) for name in "ac"]
     until(lambda: all(advice in node.said for node in nodes))
-    shutil.rmtree(cluster.folder / "c")
-    cluster.run("today", "c")
+    shutil.rmtree(cluster.folder / "b")
+    cluster.run("today", "b")
     for node in nodes:
         node.wait_until_ready()
     assert cluster.machine() == MIN_VERSION
@@ -236,14 +237,11 @@ def test_empty_nodes_join_an_upgraded_cluster(cluster: Mixed, expected: Expected
         until(lambda: equals(members(db).names("active"), {"a", "b", "c", "d"}))
     cluster.wait_for("status")
     check_content(cluster, expected, "d")
-    with connect(cluster, "a") as db:
-        [single] = describe(db, "single").stores
-    name = "b" if single.hosts == ("c",) else "c"
-    cluster.running.pop(name).stop()
-    shutil.rmtree(cluster.folder / name)
-    cluster.run("today", name)
-    assert "Restart all nodes" not in cluster.running[name].said
-    check_content(cluster, expected, name)
+    cluster.running.pop("b").stop()
+    shutil.rmtree(cluster.folder / "b")
+    cluster.run("today", "b")
+    assert "Restart all nodes" not in cluster.running["b"].said
+    check_content(cluster, expected, "b")
     check_writes(cluster, ["sleeping", "awake"])
 
 
