@@ -53,7 +53,7 @@ def evolve(order: Order, event: object) -> Order:
     return order
 
 
-orders = Decider(initial=Order, evolve=evolve, complete=True)
+orders = Decider(initial=Order, evolve=evolve)
 
 
 # -- open

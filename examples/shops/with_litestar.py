@@ -76,7 +76,7 @@ def evolve(order: Order, event: object) -> Order:
     return order
 
 
-orders = Decider(initial=Order, evolve=evolve, complete=True)
+orders = Decider(initial=Order, evolve=evolve)
 
 
 class Refused(Exception):

@@ -215,13 +215,11 @@ def test_the_tags_of_a_class_protect_a_decision(
 @pytest.mark.parametrize(
     "decision", [Closed("art"), Append("t", NewEvent("Enrolled", {"course": "atr"}))]
 )
-def test_a_decider_whose_selector_matches_none_of_its_new_events_warns_once(
-    store: Any, caplog: pytest.LogCaptureFixture, decision: object
+def test_a_decider_whose_selector_matches_none_of_its_new_events_is_refused(
+    store: Any, decision: object
 ) -> None:
-    first, second = counter(), counter()
-    for decider in (first, first, second):
-        store.handle(decider, ART, lambda _: decision)
-    assert ["none of the new events" in r.getMessage() for r in caplog.records] == [True, True]
+    with pytest.raises(RequestError, match="none of the new events"):
+        store.handle(counter(), ART, lambda _: decision)
 
 
 def test_a_repeated_event_is_recognized_regardless_of_the_order_of_its_tags(

@@ -288,7 +288,7 @@ def test_zero_retries_means_one_attempt(own_store: Any, rival: Any) -> None:
 def test_a_decision_that_overlaps_a_stream_recovery_leaves_no_wrong_snapshot(
     own_store: Any, rival: Any, during: bool
 ) -> None:
-    counter = pyesdb.Decider(initial=int, evolve=lambda count, _: count + 1)
+    counter = pyesdb.Decider(initial=int, evolve=lambda count, _: count + 1, complete=False)
     own_store.append("s", [NewEvent("Booked") for _ in range(4)])
     own_store.truncate_stream("s", before_version=2)
 
@@ -821,7 +821,7 @@ def test_a_snapshot_that_fails_does_not_fail_the_command(
         handled = own_store.handle(decider, "s", lambda state: sold(0), snapshot_every=1)
     assert handled.result.version == 0
     assert own_store.list_snapshots() == []
-    assert "No snapshot was stored for the stream of the event at position 1" in caplog.text
+    assert "stores no snapshots of such states" in caplog.text
 
 
 def test_an_existing_snapshot_does_not_fail_the_command(
@@ -884,7 +884,7 @@ def test_no_snapshot_is_stored_for_a_stream_that_was_deleted_during_the_decision
 
 def behind_the_look(monkeypatch: pytest.MonkeyPatch, meddle: Callable[[], Any]) -> None:
     """Something happens once, when the snapshot of a load is known and its events are not."""
-    asked, left = answers.snapshot_to_load, [1]
+    asked, left = answers.newest_snapshot, [1]
 
     def meddled(*arguments: Any) -> Any:
         found = asked(*arguments)
@@ -893,7 +893,7 @@ def behind_the_look(monkeypatch: pytest.MonkeyPatch, meddle: Callable[[], Any]) 
             meddle()
         return found
 
-    monkeypatch.setattr(answers, "snapshot_to_load", meddled)
+    monkeypatch.setattr(answers, "newest_snapshot", meddled)
 
 
 @pytest.mark.not_on(
@@ -947,7 +947,7 @@ def test_a_load_that_a_scavenge_interrupts_starts_again(own_store: Any, rival: A
             assert rival.scavenge().events == 1200
         return SEATS.evolve(seats, event)
 
-    decider = Decider(initial=Seats, evolve=meddled)
+    decider = Decider(initial=Seats, evolve=meddled, complete=False)
     handled = own_store.handle(decider, "s", lambda seats: None)
     assert handled.state == Seats(list(range(1200, 1300)))
 
@@ -968,30 +968,26 @@ def hidden_altogether(store: Any) -> None:
     store.truncate_stream("s", before_version=16)
 
 
-@pytest.mark.not_on(
-    "processes", reason="it reads the log or the spans of the server, which is in another process"
-)
 @pytest.mark.parametrize(
     ("hide", "left"),
     [(hidden_by_count, 11), (hidden_by_truncation, 11), (hidden_altogether, 16)],
     ids=["max_count", "truncated", "all"],
 )
 def test_a_snapshot_is_not_used_if_the_events_after_it_are_hidden(
-    own_store: Any, caplog: pytest.LogCaptureFixture, hide: Any, left: int
+    own_store: Any, hide: Any, left: int
 ) -> None:
     own_store.handle(
         VERSIONED_SEATS, "s", lambda seats: [sold(n) for n in range(10)], snapshot_every=10
     )
     hide(own_store)
-    with caplog.at_level(logging.WARNING, "pyesdb"):
-        kept = own_store.handle(VERSIONED_SEATS, "s", lambda seats: None, snapshot_every=10)
+    with pytest.raises(pyesdb.IncompleteState):
+        own_store.handle(VERSIONED_SEATS, "s", lambda seats: None, snapshot_every=10)
+    window = Decider(initial=Seats, evolve=SEATS.evolve, version=1, complete=False)
+    kept = own_store.handle(window, "s", lambda seats: None, snapshot_every=10)
     assert kept.state == Seats(list(range(left, 16))), "a state that was, made of what is visible"
-    assert own_store.handle(VERSIONED_SEATS, "s", lambda seats: None).state == kept.state
-    assert "version 9" in caplog.text
+    assert own_store.handle(window, "s", lambda seats: None).state == kept.state
     for n in (16, 17):
-        handled = own_store.handle(
-            VERSIONED_SEATS, "s", lambda seats, n=n: sold(n), snapshot_every=1
-        )
+        handled = own_store.handle(window, "s", lambda seats, n=n: sold(n), snapshot_every=1)
     assert handled.state == Seats(list(range(left, 18)))
 
 

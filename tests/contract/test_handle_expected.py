@@ -66,7 +66,7 @@ def test_a_repeated_call_gets_its_first_result(store: Any) -> None:
     assert [(result.version, result.duplicate) for result in results] == [(2, False), (2, True)]
 
 
-@pytest.mark.parametrize("target", ["s", "other", select.stream("other")])
+@pytest.mark.parametrize("target", ["s", "other", select.event_type("Other")])
 @pytest.mark.parametrize("expected", [0, NO_STREAM])
 def test_an_expected_version_that_the_stream_has_passed_is_not_retried(
     store: Any, target: Any, expected: Any

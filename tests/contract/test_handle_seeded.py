@@ -131,13 +131,13 @@ class History:
         self.random.choices([self.handle, self.disturb, self.change_decider], [12, 4, 1])[0]()
         first = self.check(self.store.state(self.decider(), self.stream).state)
         strict = self.decider(complete=True)
-        if first:
+        if first > self.deleted_before:
             with pytest.raises(IncompleteState):
                 self.store.state(strict, self.stream)
             self.seen["refused"] += 1
         else:
-            assert self.check(self.store.state(strict, self.stream).state) == 0
-            self.seen["covered" if self.visible_from else "whole"] += 1
+            assert self.check(self.store.state(strict, self.stream).state) == first
+            self.seen["covered" if self.visible_from > first else "whole"] += 1
 
 
 @pytest.mark.slow

@@ -108,7 +108,7 @@ def test_a_load_that_a_change_has_outdated_is_not_stored(
             rival.append("s", pyesdb.NewEvent("E"))
         return state + 1
 
-    counter = Decider(initial=int, evolve=add, version=1)
+    counter = Decider(initial=int, evolve=add, version=1, complete=False)
     assert own_store.handle(counter, "s", lambda _: None, snapshot_every=2).state == count
 
 

@@ -110,7 +110,7 @@ def test_a_subscription_gets_no_event_twice(shop: Any) -> None:
 def test_a_recovery_drops_snapshots_that_lack_the_truncated_events(
     shop: Any, before_version: int
 ) -> None:
-    counter = pyesdb.Decider(initial=int, evolve=lambda count, _: count + 1)
+    counter = pyesdb.Decider(initial=int, evolve=lambda count, _: count + 1, complete=False)
     shop.truncate_stream("s", before_version=before_version)
     shop.handle(counter, "s", lambda _: NewEvent("Booked"), snapshot_every=1)
     assert shop.state(counter, "s").state == 5 - before_version

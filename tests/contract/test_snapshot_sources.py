@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Annotated, Any
@@ -195,9 +194,7 @@ def kept(db: Any, own_store: Any) -> Any:
     return store
 
 
-def test_registering_an_unused_type_keeps_a_snapshot_valid(
-    db: Any, kept: Any, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_registering_an_unused_type_keeps_a_snapshot_valid(db: Any, kept: Any) -> None:
     @dataclass
     class Closed:
         reason: str
@@ -205,19 +202,16 @@ def test_registering_an_unused_type_keeps_a_snapshot_valid(
     gone(kept)
     store = db.store(kept.id, types=registered(Deposited, Withdrawn, Closed))
     assert decided(store, ACCOUNT, snapshot_every=1) == 271
-    assert "gone" not in caplog.text
 
 
-def test_loading_a_state_without_its_first_events_logs_a_warning(
-    db: Any, kept: Any, caplog: pytest.LogCaptureFixture
-) -> None:
-    gone(kept)
-    store = db.store(kept.id, types=registered(Deposited))
-    with caplog.at_level(logging.WARNING, "pyesdb"):
-        partial = Decider(initial=int, evolve=evolve, complete=False)
-        assert decided(store, partial, snapshot_every=9) == 1
-    assert "from version 3 on" in caplog.text
-    assert "Decider(version=...)" in caplog.text
+def test_a_changed_event_class_is_refused_once_events_are_hidden(db: Any, own_store: Any) -> None:
+    decider = Decider(initial=int, evolve=evolve, version=1)
+    store = db.store(own_store.id, types=BOTH)
+    store.handle(decider, "a", lambda _: [Deposited(3)] * 3, snapshot_every=1)
+    gone(store)
+    with pytest.raises(IncompleteState, match="go back to that declaration"):
+        decided(db.store(own_store.id, types=in_cents(100)), decider)
+    assert decided(store, decider) == 10
 
 
 def test_an_explicit_version_keeps_snapshots_valid_when_code_changes(
@@ -316,7 +310,7 @@ def test_the_newest_snapshot_is_adopted(own_store: Any) -> None:
 def test_a_later_version_adopts_nothing(own_store: Any) -> None:
     record(own_store, UNVERSIONED["named by functions"])
     with pytest.raises(IncompleteState):
-        own_store.state(account(version=2, complete=True), "a")
+        own_store.state(account(version=2), "a")
 
 
 def test_a_snapshot_that_does_not_decode_is_not_adopted(own_store: Any) -> None:

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 import pyesdb
-from pyesdb import StreamState
+from pyesdb import IncompleteState, StreamState
 from tests.support.contract.tools import head, named, new_events, one, versions
 
 NO_STREAM = StreamState.NO_STREAM
@@ -174,7 +174,7 @@ def test_load_with_a_snapshot_of_the_last_version_has_no_events(five: Any) -> No
     assert loaded.events.to_list() == []
 
 
-def test_load_leaves_out_a_snapshot_whose_next_events_are_hidden(five: Any) -> None:
+def test_load_raises_at_a_gap_after_its_snapshot(five: Any) -> None:
     five.record_snapshot("A", "s", 1, {"x": 1})
     five.truncate_stream("s", before_version=2)
     loaded = five.load("s", source="A")
@@ -182,13 +182,15 @@ def test_load_leaves_out_a_snapshot_whose_next_events_are_hidden(five: Any) -> N
         "just what it covers"
     )
     five.truncate_stream("s", before_version=4)
-    loaded = five.load("s", source="A")
-    assert (loaded.snapshot, versions(loaded.events), loaded.version) == (None, [4], 4)
-    assert five.load("s", source="A", to_version=1).snapshot.version == 1, "nothing is asked behind"
-    assert five.load("s", source="A", to_version=3).snapshot is None
+    for to_version in None, 3:
+        with pytest.raises(IncompleteState, match="omit the source") as caught:
+            five.load("s", source="A", to_version=to_version)
+        assert caught.value.first_version == 4
+    assert five.load("s", source="A", to_version=1).snapshot.version == 1
+    assert versions(five.load("s").events) == [4]
     five.truncate_stream("s", before_version=5)
-    loaded = five.load("s", source="A")
-    assert (loaded.snapshot, versions(loaded.events), loaded.version) == (None, [], 4)
+    with pytest.raises(IncompleteState):
+        five.load("s", source="A")
     five.record_snapshot("A", "s", 4, {"x": 4})
     assert five.load("s", source="A").snapshot.version == 4
     assert five.read_snapshot("A", "s", 1).json() == {"x": 1}, "it is there for who asks for it"

@@ -1,4 +1,4 @@
-"""A snapshot that changes a state causes a warning, and a correct program causes none.
+"""A snapshot that would change a state is not stored, and a correct program gets its snapshots.
 
 Each class is the state of a small program. Its `result` is what a decision would see.
 """
@@ -308,7 +308,7 @@ def evolve(state: Any, event: object) -> Any:
 
 @pytest.fixture
 def store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[pyesdb.Store]:
-    monkeypatch.setattr("pyesdb.deciders.snapshot_changes._reported", set[object]())
+    monkeypatch.setattr("pyesdb.api.snapshotting._reported", set[object]())
     with pyesdb.open(tmp_path) as db:
         yield db.store()
 
@@ -351,14 +351,15 @@ def get_result(state: Any) -> object:
         (Schedule, ["Schedule.due loses its time zone"]),
     ],
 )
-def test_each_changed_field_is_named_once(
+def test_a_changed_state_gets_no_snapshot_and_its_fields_are_named_once(
     store: pyesdb.Store, caplog: pytest.LogCaptureFixture, cls: Any, changes: list[str]
 ) -> None:
     for stream in "st":
         state = run(store, Decider(initial=cls, evolve=evolve), stream)
-        assert get_result(state) != get_result(fold(cls))
-    for change, message in zip(changes, caplog.messages, strict=True):
-        assert change in message
+        assert get_result(state) == get_result(fold(cls))
+    assert store.list_snapshots() == []
+    assert len(caplog.messages) == len(set(caplog.messages))
+    assert [change for change in changes if change not in caplog.text] == []
     assert "ada@" not in caplog.text
 
 
@@ -371,11 +372,48 @@ def test_a_correct_state_causes_no_warning(
     assert caplog.messages == []
 
 
-def test_a_suspicious_state_survives_a_later_truncation(store: pyesdb.Store) -> None:
-    decider = Decider(initial=SharedDefault, evolve=evolve, complete=True)
-    run(store, decider)
+def test_a_changed_state_is_refused_before_a_limit_hides_its_events(store: pyesdb.Store) -> None:
+    store.append("s", NewEvent("Happened"))
+    store.set_stream_metadata("s", max_count=3)
+    with pytest.raises(pyesdb.RequestError, match=r"retention limit.*Attribute\.count"):
+        run(store, Decider(initial=Attribute, evolve=evolve, version=1))
+    assert store.version("s") == 0
+    assert run(store, Decider(initial=Derived, evolve=evolve, version=1)).result()
+
+
+def test_an_existing_snapshot_of_such_a_state_still_loads(
+    store: pyesdb.Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    decider = Decider(initial=SharedDefault, evolve=evolve, version=1)
+    with monkeypatch.context() as patch:
+        patch.setattr("pyesdb.deciders.snapshot_changes.ChangeCheck.iter_changes", lambda *_: [])
+        run(store, decider)
     store.truncate_stream("s", before_version=4)
+    decider = Decider(initial=SharedDefault, evolve=evolve, version=1)
     assert store.state(decider, "s").state == fold(SharedDefault)
+
+
+class Strict(pydantic.BaseModel):
+    count: int = 0
+
+
+@pytest.mark.parametrize(
+    ("initial", "state"),
+    [
+        (dict, {"email": "ada@example.org", "at": datetime.now(UTC)}),
+        (dict, {"email": "ada@example.org", "lock": threading.Lock()}),
+        (Strict, Strict.model_construct(count="ada@example.org")),
+    ],
+    ids=["unequal", "not encodable", "not decodable"],
+)
+@pytest.mark.filterwarnings("ignore:Pydantic serializer warnings")
+def test_no_value_of_a_state_is_logged(
+    store: pyesdb.Store, caplog: pytest.LogCaptureFixture, initial: Any, state: Any
+) -> None:
+    run(store, Decider(initial=initial, evolve=lambda *_: state, version=1))
+    [message] = caplog.messages
+    assert "stores no snapshots" in message
+    assert "ada@" not in message
 
 
 def test_a_program_without_snapshots_gets_no_warning(
@@ -395,7 +433,7 @@ def test_only_the_keys_of_the_initial_state_are_named(
 
     run(store, Decider[Any](initial=lambda: {"counts": {}}, evolve=replace))
     assert "state['counts'] is restored as dict" in caplog.messages[0]
-    assert "state[...] is restored as dict" in caplog.messages[1]
+    assert "state[...] is restored as dict" in caplog.messages[0]
 
 
 def test_the_extra_keys_of_a_model_are_not_named(
@@ -442,32 +480,3 @@ def test_a_failing_comparison_does_not_prevent_the_snapshot(store: pyesdb.Store)
 
     run(store, Decider(initial=Matrix, evolve=keep))
     assert len(store.list_snapshots()) == 2
-
-
-@pytest.mark.parametrize(("stored_bytes", "computed_rows"), [(2000, 0), (0, 2000)])
-def test_a_large_state_is_not_examined_for_each_snapshot(
-    store: pyesdb.Store, monkeypatch: pytest.MonkeyPatch, stored_bytes: int, computed_rows: int
-) -> None:
-    monkeypatch.setattr("pyesdb.deciders.snapshot_changes.FIRST_BUDGET_BYTES", 1000)
-    comparisons: list[object] = []
-
-    class Probe:
-        __hash__ = object.__hash__
-
-        def __eq__(self, other: object) -> bool:
-            comparisons.append(other)
-            return True
-
-    @dataclass
-    class Large:
-        text: str = "x" * stored_bytes
-
-        def __post_init__(self) -> None:
-            self.probe = Probe()
-            self.rows = [[number] for number in range(computed_rows)]
-
-        def apply(self) -> None:
-            pass
-
-    run(store, Decider(initial=Large, evolve=evolve))
-    assert (len(store.list_snapshots()), len(comparisons)) == (2, 1)

@@ -230,11 +230,8 @@ def test_evolve_must_accept_the_decided_events_and_gets_a_copy_of_the_state() ->
 
 
 @pytest.mark.parametrize("changes", [True, False])
-def test_a_decision_that_changes_its_state_is_logged_and_fails_no_test(
-    caplog: pytest.LogCaptureFixture, changes: bool
-) -> None:
+def test_a_decision_that_changes_its_state_fails_the_test(changes: bool) -> None:
     def evolve(seats: set[int], event: object) -> set[int]:
-        assert not seats, "as in handle, evolve gets the state without the change"
         seats.add(1)
         return seats
 
@@ -244,7 +241,8 @@ def test_a_decision_that_changes_its_state_is_logged_and_fails_no_test(
         return NewEvent("Sold")
 
     decider = Decider(initial=set[int], evolve=evolve)
-    result = given(decider).when(decide)
-    result.then(NewEvent("Sold"))
-    assert result.raised is None
-    assert caplog.text.count("has changed its state, a set") == changes
+    if changes:
+        with pytest.raises(AssertionError, match="has changed its state, a set"):
+            given(decider).when(decide)
+    else:
+        given(decider).when(decide).then(NewEvent("Sold"))

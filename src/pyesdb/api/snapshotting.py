@@ -3,7 +3,7 @@
 Invariants:
 - A snapshot never comes from an object that `decide` has seen.
 - A snapshot never restores the state of a deleted stream, or a redacted value.
-- A failure is only logged, because no command depends on a snapshot.
+- A failure is only logged, without any value of the state, because the command has succeeded.
 """
 
 # pyright: reportPrivateUsage=false
@@ -17,7 +17,7 @@ from pyesdb.api.decision_store import DecisionStore, for_each
 from pyesdb.api.decisions import Result, get_stream_result
 from pyesdb.api.state_loading import LOADS
 from pyesdb.deciders.folding import Fold
-from pyesdb.deciders.snapshots import SnapshotCodec
+from pyesdb.deciders.snapshots import SnapshotCodec, UnstorableState
 from pyesdb.model import errors as e
 from pyesdb.model.calls.outcomes import Done
 from pyesdb.model.calls.queries import Head
@@ -30,6 +30,7 @@ from pyesdb.runtime.concurrency.blocking import result_of
 from pyesdb.runtime.telemetry.log import logger
 
 S = TypeVar("S")
+_reported: set[tuple[str, str]] = set()
 
 
 class SnapshotWriter(Generic[S]):
@@ -68,12 +69,24 @@ class SnapshotWriter(Generic[S]):
             self._had_long_load = True
             await self._submit(fold, version)
         except Exception as error:  # noqa: BLE001  (the decision needs no snapshot)
-            logger.warning("No snapshot was stored after a long load: %s", _without_name(error))
+            self._log_failure("after a long load", error)
 
     async def _has_retention_limit(self, info: StreamInfo) -> bool:
         config = (await result_of(self._store.info())).config
         limits = info.max_count, info.max_age, config.max_count, config.max_age
         return any(limit is not None for limit in limits)
+
+    def check_storable(self, fold: Fold[S]) -> None:
+        """Raise before the append if a limit will hide events that no snapshot could cover."""
+        count = fold.loaded_count + fold.stored_count
+        if fold.has_limit and (fold.snapshot is None or count >= self._interval):
+            try:
+                self._codec.encode(fold.state)
+            except UnstorableState as error:
+                raise e.RequestError(
+                    f"This stream has a retention limit, so its state needs snapshots. Nothing was "
+                    f"stored. {error}"
+                ) from error.__cause__
 
     async def record_append(
         self, fold: Fold[S], loaded_version: StreamVersion, result: Result
@@ -94,11 +107,15 @@ class SnapshotWriter(Generic[S]):
             if is_due or await self._read_base(fold) is None:  # the long load's snapshot is gone
                 await self._record(fold, part.version)
         except Exception as error:  # noqa: BLE001  (the command has succeeded in any case)
-            logger.warning(
-                "No snapshot was stored for the stream of the event at position %s: %s",
-                part.position,
-                _without_name(error),
-            )
+            self._log_failure(f"for the stream of the event at position {part.position}", error)
+
+    def _log_failure(self, occasion: str, error: Exception) -> None:
+        """Most errors are logged by class, because their text may have personal data."""
+        if not isinstance(error, UnstorableState):
+            reason = error if isinstance(error, e.Unavailable) else type(error).__name__
+            logger.warning("No snapshot was stored %s: %s", occasion, reason)
+        elif _is_first_report(self._codec.prefix, str(error)):
+            logger.warning("%s stores no snapshots of such states. %s", self._codec.prefix, error)
 
     async def _record(self, decided: Fold[S], version: int) -> None:
         """Fold the decision's state again, because `decide` may have changed it, and store that."""
@@ -128,7 +145,7 @@ class SnapshotWriter(Generic[S]):
         first_version = fold.count_missing(version)
         if first_version > version:
             return True  # all events are hidden, and a recovery would keep such a snapshot
-        metadata = codec.metadata(fold.types, first_version)
+        metadata = codec.metadata(fold.types, 0 if fold.is_complete(version) else first_version)
         data = codec.data(fold.state)
         command = requests.record_snapshot(codec.source, stream, version, data, metadata)
         guarded_command = replace(command, loaded_at=fold.loaded_at)
@@ -181,6 +198,8 @@ class SnapshotWriter(Generic[S]):
         return max_count is None or info.count < max_count  # otherwise retention hid the events
 
 
-def _without_name(error: Exception) -> object:
-    """Return an error for the log. Some errors name the stream, which may be personal data."""
-    return type(error).__name__ if isinstance(error, (e.NotFound, e.ConflictError)) else error
+def _is_first_report(decider_name: str, problem: str) -> bool:
+    """Each later command meets the same problem, and a program may create a decider per call."""
+    is_first = (decider_name, problem) not in _reported
+    _reported.add((decider_name, problem))
+    return is_first

@@ -1,7 +1,7 @@
 """Loads a decider's state. The sync and the async API share these coroutines.
 
-Invariant: a state is the fold of consecutive events. A decider with `complete=True` gets no state
-that lacks the first events of its stream, whether the state comes from events or from a snapshot.
+Invariant: a state is the fold of all events since its stream's last deletion, whether it comes from
+events or from a snapshot. Only a decider with `complete=False` gets a state without the first ones.
 """
 
 # pyright: reportPrivateUsage=false
@@ -12,17 +12,15 @@ from typing import Generic, TypeVar
 
 from pyesdb.api.decision_store import DecisionStore, for_each
 from pyesdb.api.decisions import DecideCall
-from pyesdb.deciders.decider import get_retention_check, needs_all_events
+from pyesdb.deciders.decider import get_codec, needs_all_events
 from pyesdb.deciders.folding import Fold
-from pyesdb.deciders.snapshots import SnapshotCodec
+from pyesdb.deciders.snapshots import SnapshotCodec, get_first_version
 from pyesdb.deciders.substitutes import Substitutes
 from pyesdb.model import errors as e
 from pyesdb.model.calls import queries as q
-from pyesdb.model.durations import to_datetime
 from pyesdb.model.results import Snapshot
 from pyesdb.model.states import StreamState, StreamVersion
 from pyesdb.runtime.concurrency.blocking import result_of
-from pyesdb.runtime.telemetry.clock import now_us
 
 S = TypeVar("S")
 LOADS = 20
@@ -33,6 +31,7 @@ _USE_SNAPSHOTS = (
     "Call recover_stream(), or restore the store if they were scavenged. To keep hiding events, "
     "pass snapshot_every to handle(), so that a snapshot covers them first."
 )
+_OPT_OUT = "If the state does not need those events, pass complete=False to the Decider."
 _NEEDS_VERSION = (
     "This stream has a retention limit, so its snapshot becomes the only record of the hidden "
     "events. A snapshot without a version is outdated by any change of the code. Nothing was "
@@ -47,7 +46,14 @@ class StateLoader(Generic[S]):
         self._store = store
         self._call = call
         self.codec: SnapshotCodec[S] | None = None
-        """Without a codec, a load uses no snapshot."""
+        """Without a codec, a load uses a snapshot only if events are hidden."""
+        self._advice = ""
+        """How to use an outdated snapshot of the hidden events, if the last load has found one."""
+
+    def use_snapshots(self) -> None:
+        """Let the loads start from snapshots. A state that cannot be stored has none."""
+        with suppress(e.RequestError):
+            self.codec = get_codec(self._call.decider, self._call.types)
 
     async def load(self) -> tuple[Fold[S], StreamVersion]:
         """Return the current state, and its version or head.
@@ -55,24 +61,18 @@ class StateLoader(Generic[S]):
         The load is repeated if a scavenge interfered, because the folded state never existed.
         """
         target = self._call.target
+        if not isinstance(target, str):
+            fold = Fold(self._call.decider, None)
+            events = self._store.read_all(select=target)
+            await for_each(events, fold.add_selected)
+            return fold, events.head
         for _ in range(LOADS):
-            fold = Fold(self._call.decider, self.codec)
-            if not isinstance(target, str):
-                events = self._store.read_all(select=target)
-                await for_each(events, fold.add_selected)
-                return fold, events.head
-            version = await self._fold_stream(fold, target)
-            if fold.has_gap(version):
-                continue
-            first_version = fold.count_missing(version)
-            if needs_all_events(self._call.decider):
-                if first_version:
-                    raise _incomplete_error(target, first_version, _USE_SNAPSHOTS)
-                if version is StreamState.NO_STREAM and fold.visible_from != 0:  # it may be deleted
-                    await self._check_nothing_hidden(target, _USE_SNAPSHOTS)
-            elif first_version and fold.snapshot is None and not fold.has_reported_loss:
-                await self._check_retention(target, first_version)
-            return fold, version
+            fold, loaded = await self._begin(target)
+            self._check_complete(target, fold, loaded)
+            await self._fold_pages(fold, target, loaded.page)
+            version = loaded.page.version
+            if not fold.has_gap(version) and _has_all_visible_events(fold, version):
+                return fold, version
         raise e.Corrupt(f"Stream {target!r} has a gap in its events: run verify().")
 
     async def load_past(self, as_of: int | datetime) -> tuple[Fold[S], StreamVersion]:
@@ -84,74 +84,110 @@ class StateLoader(Generic[S]):
             await for_each(store.read_all(select=target, as_of=as_of), fold.add_selected)
             return fold, fold.position
         await for_each(store.read(target, as_of=as_of, missing_ok=True), fold.add_next)
-        # last, because a scavenge may have overlapped the read
-        await self._check_nothing_hidden(target, "An earlier state needs them all.")
-        return fold, fold.loaded_count - 1 if fold.loaded_count else StreamState.NO_STREAM
+        first_version = 0
+        with suppress(e.StreamNotFound):  # last, because a scavenge may have overlapped the read
+            first_version = (await result_of(store.stream_info(target))).first_version
+        if first_version and not await self._begins_after_deletion(fold, target, first_version):
+            raise _incomplete_error(target, first_version, "An earlier state needs them all.")
+        if not fold.loaded_count:
+            return fold, StreamState.NO_STREAM
+        return fold, first_version + fold.loaded_count - 1
 
-    async def _check_nothing_hidden(self, stream: str, advice: str) -> None:
-        with suppress(e.StreamNotFound):
-            if first_version := (await result_of(self._store.stream_info(stream))).first_version:
-                raise _incomplete_error(stream, first_version, advice)
+    async def _begins_after_deletion(self, fold: Fold[S], stream: str, first_version: int) -> bool:
+        if fold.first_loaded != first_version:
+            return False
+        return (await self._ask(q.LoadStream(stream))).begins_at == first_version
 
-    async def _check_retention(self, stream: str, first_version: int) -> None:
-        """Warn if a retention limit, and not the application, has hidden the first events."""
-        store = self._store
-        check = get_retention_check(self._call.decider)
-        if check.begin(store._place, stream, first_version):
-            with suppress(e.PyesdbError):  # a warning must not fail the call
-                info = await result_of(store.stream_info(stream))
-                store_info = await result_of(store.info())
-                now = to_datetime(now_us())
-                check.warn_if_limited(store_info.store_id, info, store_info.config, now)
-
-    async def _fold_stream(self, fold: Fold[S], stream: str) -> StreamVersion:
-        codec = self.codec
-        if codec is None:
+    async def _begin(self, stream: str) -> tuple[Fold[S], q.LoadedPage]:
+        """Return a fold that starts from the best snapshot, and the first events after that."""
+        if self.codec is None:
             loaded = await self._ask(q.LoadStream(stream))
-        else:
-            loaded = await self._ask(q.LoadStream(stream, codec.source, codec.prefix))
-            if loaded.has_limit and codec.version is None and self._call.snapshot_every:
-                raise e.RequestError(_NEEDS_VERSION)
-            if substitute := await self._find_substitute(codec, fold, stream, loaded):
-                loaded = await self._ask(q.LoadStream(stream, substitute.source))
-            if not fold.start(loaded.snapshot):
-                loaded = await self._ask(q.LoadStream(stream))
-        page = loaded.page
-        fold.loaded_at = page.head
+            if not _count_hidden(loaded):
+                return self._new_fold(loaded), loaded
+            self.use_snapshots()
+            if self.codec is None:
+                return self._new_fold(loaded), loaded
+        codec = self.codec
+        loaded = await self._ask(q.LoadStream(stream, codec.source, codec.prefix))
+        has_limit = loaded.has_limit
+        if has_limit and codec.version is None and self._call.snapshot_every:
+            raise e.RequestError(_NEEDS_VERSION)
+        if substitute := await self._find_substitute(codec, stream, loaded):
+            loaded = await self._ask(q.LoadStream(stream, substitute.source))
+        fold = self._new_fold(loaded)
+        if not fold.start(loaded.snapshot):
+            loaded = await self._ask(q.LoadStream(stream))
+            fold = self._new_fold(loaded)
+        fold.has_limit = has_limit
+        return fold, loaded
+
+    def _new_fold(self, loaded: q.LoadedPage) -> Fold[S]:
+        fold = Fold(self._call.decider, self.codec)
+        fold.loaded_at = loaded.page.head
         fold.visible_from = loaded.visible_from
+        fold.begins_at = _find_beginning(loaded)
+        return fold
+
+    def _check_complete(self, stream: str, fold: Fold[S], loaded: q.LoadedPage) -> None:
+        """Raise IncompleteState before `evolve` gets events whose predecessors are missing."""
+        first_version = loaded.visible_from or 0
+        if fold.snapshot is not None:
+            first_version = get_first_version(fold.snapshot)
+        if first_version <= fold.begins_at:
+            return
+        must_be_complete = needs_all_events(self._call.decider)
+        if must_be_complete is None:  # a server of 0.6.0 does not tell a deletion from a loss
+            must_be_complete = loaded.begins_at is not None or bool(self._advice)
+        if must_be_complete:
+            advice = f"{self._advice or _USE_SNAPSHOTS} {_OPT_OUT}"
+            raise _incomplete_error(stream, first_version, advice)
+
+    async def _fold_pages(self, fold: Fold[S], stream: str, page: q.Page) -> None:
         fold.add_page(page.events)
         if page.following is not None:
             query = q.ReadStream(stream, missing_ok=True)
             read = self._store._binding.last.resume(query, page, self._store._query_timeout_s)
             while not read.is_done:
                 fold.add_page(await result_of(read.next_piece()))
-        return page.version
 
     async def _find_substitute(
-        self, codec: SnapshotCodec[S], fold: Fold[S], stream: str, loaded: q.LoadedPage
+        self, codec: SnapshotCodec[S], stream: str, loaded: q.LoadedPage
     ) -> Snapshot | None:
         """Return a snapshot that other code of the application has stored, if one may be used."""
         version = loaded.page.version
         if not loaded.may_have_substitute or not isinstance(version, int):
             return None
-        first_version = loaded.visible_from or 0
+        has_hidden_events = _count_hidden(loaded) > 0
         is_long = version + 1 >= (self._call.snapshot_every or _LONG_STREAM)
-        if not (first_version or is_long):
+        if not (has_hidden_events or is_long):
             return None
         snapshots = await result_of(self._store._ask(q.Snapshots(None, stream, codec.prefix)))
-        substitutes = Substitutes(codec, stream, snapshots, first_version)
-        if fitting := substitutes.find_fitting():
+        substitutes = Substitutes(codec, snapshots, loaded.visible_from or 0)
+        fitting = substitutes.find_fitting()
+        if fitting or not has_hidden_events:
             return fitting
-        if not first_version:
-            return None
-        is_required = needs_all_events(self._call.decider) is not False
-        if adopted := substitutes.adopt(is_required=is_required):
-            return adopted
-        fold.has_reported_loss = substitutes.warn_of_outdated()
-        return None
+        self._advice = substitutes.advise()
+        return substitutes.find_adoptable()
 
     async def _ask(self, query: q.LoadStream) -> q.LoadedPage:
         return await result_of(self._store._ask(query))
+
+
+def _has_all_visible_events(fold: Fold[S], version: StreamVersion) -> bool:
+    """False if a scavenge has removed the first events between the two queries of a load."""
+    return fold.snapshot is not None or fold.count_missing(version) <= (fold.visible_from or 0)
+
+
+def _find_beginning(loaded: q.LoadedPage) -> int:
+    """Return the first version that belongs to the state. A deleted stream has none yet."""
+    if loaded.page.version is StreamState.NO_STREAM:
+        return loaded.visible_from or 0
+    return loaded.begins_at or 0
+
+
+def _count_hidden(loaded: q.LoadedPage) -> int:
+    """Count the hidden events that belong to the state."""
+    return (loaded.visible_from or 0) - _find_beginning(loaded)
 
 
 def _incomplete_error(stream: str, first_version: int, advice: str) -> e.IncompleteState:

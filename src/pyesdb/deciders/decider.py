@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 import msgspec
 
-from pyesdb.deciders.retention import RetentionCheck
 from pyesdb.model.checks import check_bool, check_optional_int
 from pyesdb.model.errors import RequestError
 from pyesdb.model.fingerprints import unwrap_function
+from pyesdb.model.initial_states import isolate
 from pyesdb.model.module_sources import read_modules
 from pyesdb.model.results import AppendManyResult, AppendResult
 from pyesdb.model.states import StreamState, StreamVersion
@@ -31,7 +31,8 @@ class Decider(Generic[S]):
     (The decider pattern is J. Chassaing's.)
 
     Args:
-        initial: Returns the state without events.
+        initial: Returns the state without events. If its results share a mutable part, as a
+            constant does, each load gets a copy.
         evolve: Called with the state and an event, and returns the new state. It receives the
             event's body if the type is registered, and otherwise the RecordedEvent. `evolve` must
             be deterministic and must have no side effects, because every decision reruns it.
@@ -41,17 +42,16 @@ class Decider(Generic[S]):
             freely, and you increase the number when the same events produce a different state.
             A stream with a retention limit needs a number. Version 1 adopts the snapshots that
             were stored without one, where they cover hidden events.
-        complete: With True, the state needs every event of its stream, as a balance does.
-            `Store.handle` and `Store.state` then raise IncompleteState if a retention limit, a
-            truncation or a deletion has hidden events that no snapshot covers. The target must be
-            a stream. With False, they fold the visible events. With None, they raise only if the
-            hidden events have an outdated snapshot without a version.
+        complete: By default, a state needs every event of its stream since the last deletion.
+            `Store.handle` and `Store.state` raise IncompleteState if a retention limit or a
+            truncation has hidden events that no snapshot covers. With False, they fold the visible
+            events instead. It has no effect on a selector.
     """
 
     # If `evolve` is a method of a subclass, every slot without two leading underscores is part of
     # the snapshots' digest. A new slot with another name would invalidate stored snapshots.
     __slots__ = (
-        "__complete__", "__has_changed_state__", "__has_warned__", "__retention__",
+        "__complete__", "__has_changed_state__", "__isolated_initial__",
         "__types_without_class__", "_codecs", "evolve", "initial", "version",
     )  # fmt: skip
     initial: Callable[[], S]
@@ -80,8 +80,6 @@ class Decider(Generic[S]):
         self.version = check_optional_int(version, "version", least=1)
         self._codecs = {}
         self.__complete__ = None if complete is None else check_bool(complete, "complete")
-        self.__has_warned__ = False
-        self.__retention__ = RetentionCheck()
         if version is None:  # a deploy may replace the files before the first snapshot
             functions = unwrap_function(initial), unwrap_function(evolve)
             read_modules(getattr(function, "__module__", None) or "" for function in functions)
@@ -99,11 +97,13 @@ def _is_async_or_generator(function: object) -> bool:
     return any(check(candidate) for check in checks for candidate in (function, call))
 
 
-def is_first_warning(decider: Decider[S]) -> bool:
-    """Return True only the first time that this is called for a decider."""
-    has_warned = getattr(decider, "__has_warned__", False)
-    object.__setattr__(decider, "__has_warned__", True)  # a subclass may be frozen
-    return not has_warned
+def new_state(decider: Decider[S]) -> S:
+    """Return an initial state that shares nothing mutable with any other."""
+    initial: Callable[[], S] | None = getattr(decider, "__isolated_initial__", None)
+    if initial is None:
+        initial = isolate(decider.initial)
+        object.__setattr__(decider, "__isolated_initial__", initial)  # a subclass may be frozen
+    return initial()
 
 
 def is_first_state_change(decider: Decider[S]) -> bool:
@@ -142,15 +142,10 @@ def take_unreported_types(decider: Decider[S], types: set[str]) -> set[str]:
     return types - reported
 
 
-def get_retention_check(decider: Decider[S]) -> RetentionCheck:
-    """Return a decider's check. A subclass that skips `__init__` gets it now."""
-    if not hasattr(decider, "__retention__"):
-        object.__setattr__(decider, "__retention__", RetentionCheck())
-    return decider.__retention__
-
-
 def get_codec(decider: Decider[S], types: "TypeShapes | None") -> "SnapshotCodec[S]":
     """Return a decider's snapshot codec. Raises RequestError if its states cannot be stored."""
+    if not hasattr(decider, "_codecs"):  # a subclass may skip `__init__`
+        object.__setattr__(decider, "_codecs", {})
     codecs = decider._codecs  # pyright: ignore[reportPrivateUsage]
     codec = codecs.get(types)
     if codec is None:

@@ -5,7 +5,7 @@ from contextlib import suppress
 from copy import copy
 from typing import Generic, TypeVar
 
-from pyesdb.deciders.decider import Decider
+from pyesdb.deciders.decider import Decider, new_state
 from pyesdb.deciders.snapshots import SnapshotCodec, get_first_version
 from pyesdb.model.errors import RequestError
 from pyesdb.model.events import RecordedEvent, to_bodies_or_events, to_body_or_event
@@ -22,7 +22,7 @@ class Fold(Generic[S]):
     def __init__(self, decider: Decider[S], codec: SnapshotCodec[S] | None) -> None:
         self._decider = decider
         self._codec = codec
-        self.state = decider.initial()
+        self.state = new_state(decider)
         self.snapshot: Snapshot | None = None
         """The snapshot that the fold starts from."""
         self.base = -1
@@ -48,8 +48,10 @@ class Fold(Generic[S]):
         self._first_version: int | None = None
         self._next_version: int | None = None
         self._has_gap = False
-        self.has_reported_loss = False
-        """Whether a warning has said that the stream's first events are missing."""
+        self.begins_at = 0
+        """The version at which the stream has begun again after a deletion, or 0."""
+        self.has_limit = False
+        """Whether a retention limit applies to the stream. Only a load with a codec asks."""
 
     def start(self, snapshot: Snapshot | None) -> bool:
         """Load the state from a snapshot. Return False if the caller must fold from scratch."""
@@ -60,8 +62,8 @@ class Fold(Generic[S]):
             return False  # another process has just replaced the usable snapshot
         try:
             self.state = codec.decode(snapshot.data)
-        except RequestError as error:
-            logger.warning("A snapshot of %r is ignored: %s", snapshot.source, error)
+        except RequestError:  # its text may have values of the state
+            logger.warning("A snapshot of %r is ignored: it does not decode.", snapshot.source)
             return False
         self.rebase(snapshot)
         return True
@@ -79,6 +81,7 @@ class Fold(Generic[S]):
     def restart(self, snapshot: Snapshot | None) -> "Fold[S]":
         """Return a fold without events, whose state shares no object with this one."""
         fold = Fold(self._decider, self._codec)
+        fold.begins_at = self.begins_at
         if not fold.start(snapshot):
             raise RequestError("The state's snapshot can no longer be read.")
         return fold
@@ -173,8 +176,12 @@ class Fold(Generic[S]):
     def count_missing(self, at: StreamVersion) -> int:
         """Count the stream's first versions that the state lacks. `at` is the state's version."""
         if self.snapshot is not None:
-            return get_first_version(self.snapshot)
+            return max(get_first_version(self.snapshot), self.begins_at)
         return at + 1 - self.loaded_count - self.stored_count if isinstance(at, int) else 0
+
+    def is_complete(self, at: StreamVersion) -> bool:
+        """Return True if the state lacks no event after the stream's last deletion."""
+        return self.count_missing(at) <= self.begins_at
 
     def has_only_visible_events(self, at: StreamVersion) -> bool:
         """Return True if all events of the state were visible at the load."""
@@ -184,6 +191,11 @@ class Fold(Generic[S]):
     def stored_count(self) -> int:
         """The number of folded events that the current call appended."""
         return len(self._stored)
+
+    @property
+    def first_loaded(self) -> int | None:
+        """The first version of a stream that was loaded after its snapshot."""
+        return self._first_version
 
     @property
     def loaded_count(self) -> int:

@@ -1,10 +1,9 @@
 """Finds what a snapshot changes in a state although `==` does not show it.
 
-Such a change is harmless if the program never relies on the lost part, so it is only logged.
+Only the program's code shows whether such a change matters, so the snapshot is not stored.
 Invariant: a message names fields and classes, but no values, which may be personal data.
 """
 
-import logging
 from collections import defaultdict, deque
 from collections.abc import Collection, Iterator, Mapping
 from collections.abc import Set as AbstractSet
@@ -17,24 +16,14 @@ from types import MemberDescriptorType
 from typing import Any, NamedTuple, cast
 from uuid import UUID
 
-from pyesdb.model.event_classes import kind_of
+from pyesdb.model.event_classes import is_mutable_class, kind_of
 from pyesdb.model.fingerprints import describe_bytecode
-
-logger = logging.getLogger("pyesdb")
-
-FIRST_BUDGET_BYTES = 100_000
-"""A check costs more than a snapshot, so only a decider's first snapshots are all checked."""
-BYTES_PER_SNAPSHOT = 32
-"""Each snapshot that is not checked adds this to the budget."""
 
 _SCALARS = frozenset((type(None), bool, int, float, str, bytes, Decimal, UUID, date))
 _SEQUENCES: tuple[type, ...] = list, tuple, deque
 _CONTAINERS: tuple[type, ...] = Mapping, AbstractSet, *_SEQUENCES
 _MISSING = object()
 _NOT_RESTORED = "is not restored. Make it a stored field, or compute it from the fields."
-
-_reported: set[tuple[str, str]] = set()
-"""The deciders and fields that a warning has named. A program may create a decider per call."""
 
 
 class Change(NamedTuple):
@@ -55,40 +44,19 @@ class _Part(NamedTuple):
 class ChangeCheck:
     """Compares the states of a decider with their decoded snapshots."""
 
-    def __init__(self, decider_name: str, initial_state: object) -> None:
-        self._decider_name = decider_name
-        self._budget_bytes = FIRST_BUDGET_BYTES
+    def __init__(self, initial_state: object) -> None:
         self._field_keys: Collection[object] = ()
         """The keys that serve as field names. Other keys are values."""
         if isinstance(initial_state, dict):
             self._field_keys = set(cast("dict[object, object]", initial_state))
 
-    def warn_if_due(self, state: object, decoded: object, size: int) -> None:
-        """Log each changed field once. `size` is the length of the encoded state."""
-        if self._budget_bytes < 0:
-            self._budget_bytes += BYTES_PER_SNAPSHOT
-            return
-        self._budget_bytes -= size
-        for change in self.iter_changes(state, decoded):
-            key = self._decider_name, change.field
-            if key not in _reported:
-                _reported.add(key)
-                logger.warning(
-                    "A snapshot changes the state of %s, so later decisions may be wrong: %s %s "
-                    "This is logged once per field.",
-                    self._decider_name,
-                    change.field,
-                    change.text,
-                )
-
     def iter_changes(self, state: object, decoded: object) -> Iterator[Change]:
-        """Yield the changes. This never raises, because a stream may depend on its snapshot."""
+        """Yield the changes. A part that cannot be compared counts as unchanged."""
         pending = deque([_Part("state", state, decoded)])
         visited: dict[tuple[int, int], _Part] = {}  # holds the objects, so that no id is reused
         first_parts: dict[int, _Part] = {}
         while pending:
             part = pending.popleft()
-            self._budget_bytes -= 1  # the snapshot's size omits the parts that are not stored
             identity = id(part.original), id(part.decoded)
             if part.original is part.decoded or identity in visited:
                 continue
@@ -160,7 +128,7 @@ def _describe_change(part: _Part, first: _Part) -> str | None:
             f"is restored as {type(decoded).__name__} instead of {cls.__name__}. Use the type that "
             "the field is restored as, or annotate the field with the type of its value."
         )
-    if first.decoded is not decoded and _is_mutable(cls):
+    if first.decoded is not decoded and is_mutable_class(cls):
         return (
             f"is the same {cls.__name__} as {first.field}, but is restored as a separate copy. "
             "Keep the object in one place and refer to it by a key, or use an immutable type."
@@ -211,16 +179,3 @@ def _find_slots(cls: type) -> list[MemberDescriptorType]:
     bases = [base for base in cls.__mro__ if "__slots__" in vars(base)]
     members = [member for base in bases for member in vars(base).values()]
     return [member for member in members if isinstance(member, MemberDescriptorType)]
-
-
-@lru_cache(maxsize=1024)
-def _is_mutable(cls: Any) -> bool:
-    match kind_of(cls):
-        case "struct":
-            return not cls.__struct_config__.frozen
-        case "pydantic":
-            return not cls.model_config.get("frozen")
-        case "dataclass" | "attrs":  # a frozen class replaces this method
-            return cls.__delattr__ is object.__delattr__
-        case None:
-            return cls.__hash__ is None

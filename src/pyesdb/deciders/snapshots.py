@@ -1,7 +1,7 @@
 """`SnapshotCodec`: converts a decider's states to snapshots and back.
 
 Invariants: a snapshot is used only if the same decider would compute the same state today, with its
-current `evolve`, initial state and event types. A state that is unequal when it is read back is not
+current `evolve`, initial state and event types. A state that differs when it is read back is not
 stored. So the source of a snapshot has the decider's name and a digest of everything that
 determines the state, and each state is read back before it is stored. With `version=`, the
 program vouches for its code instead.
@@ -29,6 +29,14 @@ from pyesdb.model.results import Snapshot
 
 S = TypeVar("S")
 _NAME_MAX = 120
+_ANNOTATE = (
+    "Annotate each field with the type of its values (tuple, not Sequence), and evolve with its "
+    "return type."
+)
+
+
+class UnstorableState(Exception):
+    """A snapshot would change the state. The message has no value of the state, so it is logged."""
 
 
 class TypeShapes(Protocol):
@@ -61,8 +69,8 @@ class SnapshotCodec(Generic[S]):
         self._kinds = _find_state_classes(initial_state, evolve)
         function = unwrap_function(evolve)
         name = f"{getattr(function, '__module__', '')}.{getattr(function, '__qualname__', '')}"
-        self._changes = ChangeCheck(name, initial_state)
-        self._round_trip(initial_state)  # without warnings: `state` needs a codec, too
+        self._changes = ChangeCheck(initial_state)
+        self._check_initial_state(initial_state)
         code = version is None
         parts = [describe_value(evolve)]
         for kind_name, kind in sorted(self._kinds.items()):
@@ -77,6 +85,14 @@ class SnapshotCodec(Generic[S]):
         """The start of the sources of all versions of this decider."""
         self._name = self.prefix + ("" if version is None else f"@{version}")
         self.source = f"{self._name}/{self._compute_digest(self._shapes)}"
+
+    def _check_initial_state(self, state: S) -> None:
+        """Raise if it is read back unequal. With lesser changes, old snapshots must still load."""
+        try:
+            if not self._is_equal(state, *self._round_trip(state)):
+                self.encode(state)  # its error names the fields
+        except UnstorableState as error:
+            raise RequestError(str(error)) from None
 
     def _encode_initial_state(self, first: S, second: S) -> str:
         """Return the initial state as text, or "" if it differs from call to call."""
@@ -128,37 +144,47 @@ class SnapshotCodec(Generic[S]):
     # -- states and their data
 
     def data(self, state: S) -> dict[str, object]:
-        """Return a snapshot's data. Raises RequestError if it would decode to an unequal state."""
+        """Return a snapshot's data. Raises UnstorableState."""
         self.encode(state)
         return _to_data(state)
 
     def encode(self, state: S) -> bytes:
         """Like `data`, but return bytes, which share nothing with the state."""
-        encoded, copy = self._round_trip(state)
-        self._changes.warn_if_due(state, copy, len(encoded))
+        try:
+            encoded, copy = self._round_trip(state)
+        except UnstorableState:
+            raise
+        except PyesdbError as error:  # its text may have values of the state
+            raise UnstorableState(f"{self._describe(state)} {_ANNOTATE}") from error
+        changes = dict(self._changes.iter_changes(state, copy))
+        if changes:
+            details = " ".join(f"{field} {text}" for field, text in changes.items())
+            raise UnstorableState(f"{self._describe(state)} {details}")
+        if not self._is_equal(state, encoded, copy):
+            raise UnstorableState(f"{self._describe(state)} {_ANNOTATE}")
         return encoded
 
+    @staticmethod
+    def _describe(state: object) -> str:
+        return f"A state of {name_of(type(state))} changes when it is read from a snapshot."
+
     def _round_trip(self, state: S) -> tuple[bytes, S]:
-        """Return the encoded and the decoded state. Raises RequestError if that is unequal."""
+        """Return the encoded and the decoded state."""
         if type(state).__name__ not in self._kinds:
             names = ", ".join(sorted(self._kinds))
-            raise RequestError(
+            raise UnstorableState(
                 f"The state is a {name_of(type(state))}, but the type for snapshots is {names}: "
                 "annotate evolve with its return type."
             )
         encoded = encoding.encode(_to_data(state), "the state")
-        copy = self.decode(encoded)
-        if copy != state and not _has_same_encoding(copy, state, encoded):
-            message = (
-                f"A state of {name_of(type(state))} changes when it is read from a snapshot "
-                f"({copy!r:.200} instead of {state!r:.200}): annotate each field with the type of "
-                "its values (tuple, not Sequence), and evolve with its return type."
-            )
-            # The two texts are the same if a private attribute differs.
-            if change := next(self._changes.iter_changes(state, copy), None):
-                message += f" Here, {change.field} {change.text}"
-            raise RequestError(message)
-        return encoded, copy
+        return encoded, self.decode(encoded)
+
+    @staticmethod
+    def _is_equal(state: object, encoded: bytes, decoded: object) -> bool:
+        """Compare by `==`, or by the encoding if the state has no `__eq__`."""
+        if type(state).__eq__ is not object.__eq__ or type(decoded) is not type(state):
+            return decoded == state
+        return encoding.encode(_to_data(decoded), "the state") == encoded
 
     def decode(self, data: bytes) -> S:
         """Decode a snapshot's data. Raises RequestError if it does not fit this decider."""
@@ -181,13 +207,6 @@ def get_first_version(snapshot: Snapshot) -> int:
 
 def _to_data(state: object) -> dict[str, object]:
     return {"kind": type(state).__name__, "state": state}
-
-
-def _has_same_encoding(decoded: object, state: object, encoded: bytes) -> bool:
-    """Return True if a state without `__eq__` has the same encoding after a round trip."""
-    if type(state).__eq__ is not object.__eq__ or type(decoded) is not type(state):
-        return False
-    return encoding.encode(_to_data(decoded), "the state") == encoded
 
 
 def _find_state_classes(initial_state: object, evolve: Callable[..., object]) -> dict[str, Any]:

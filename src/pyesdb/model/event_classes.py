@@ -4,6 +4,7 @@ attrs and pydantic are recognised by attributes of a class, without importing th
 """
 
 from collections.abc import Iterable, Mapping
+from functools import lru_cache
 from types import UnionType
 from typing import Any, Literal, Union, cast, get_args, get_origin
 
@@ -77,3 +78,17 @@ def non_event_error(value: object) -> InvalidEvent:
         f"append takes NewEvent objects, not {name}: register it with EventTypes and get the store "
         f"with store(types=...), or append NewEvent({name!r}, data)."
     )
+
+
+@lru_cache(maxsize=1024)
+def is_mutable_class(cls: Any) -> bool:
+    """Return False for a frozen class with fields, and for any other hashable class."""
+    match kind_of(cls):
+        case "struct":
+            return not cls.__struct_config__.frozen
+        case "pydantic":
+            return not cls.model_config.get("frozen")
+        case "dataclass" | "attrs":  # a frozen class replaces this method
+            return cls.__delattr__ is object.__delattr__
+        case None:
+            return cls.__hash__ is None

@@ -34,7 +34,7 @@ class _ImagePickler(pickle.Pickler):
         kind = cast("type[Any]", type(value))
         if value is tuple or kind in _COLLECTIONS:
             return NotImplemented
-        layout = None if isinstance(value, type) else _find_layout(kind)
+        layout = None if isinstance(value, type) else find_layout(kind)
         if layout is None:
             return tuple, (id(value),)
         slots, caches = layout
@@ -68,7 +68,7 @@ def _is_default(value: object) -> bool:
 
 
 @lru_cache(maxsize=1024)
-def _find_layout(kind: type) -> tuple[list[Any], set[str]] | None:
+def find_layout(kind: type) -> tuple[list[Any], set[str]] | None:
     """Return a class's slots and its cached properties, or None if only its identity counts."""
     is_container = issubclass(kind, (dict, SimpleNamespace))
     if str(kind.__module__).partition(".")[0] in _NOT_STATE and not is_container:
@@ -101,7 +101,7 @@ def _list_flat_values(state: object) -> list[object] | None:
 def _is_plain_dataclass(kind: type) -> bool:
     """Return True for a dataclass whose instances have their whole state in `__dict__`."""
     is_container = issubclass(kind, (dict, list, tuple, set, deque))
-    has_dict = "__slots__" not in vars(kind) and _find_layout(kind) == ([], set())
+    has_dict = "__slots__" not in vars(kind) and find_layout(kind) == ([], set())
     return is_dataclass(kind) and has_dict and not is_container
 
 

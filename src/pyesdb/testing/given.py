@@ -6,7 +6,6 @@ events are compared by all fields that the user has specified.
 
 import asyncio
 import re
-import warnings
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from copy import deepcopy
@@ -23,8 +22,8 @@ from pyesdb.model.durations import to_us
 from pyesdb.model.event_classes import to_events
 from pyesdb.model.events import Origin, bind_types, to_body_or_event, to_recorded
 from pyesdb.model.formats.encoding import is_json
+from pyesdb.model.initial_states import isolate
 from pyesdb.model.state_images import describe_change, take_image
-from pyesdb.runtime.telemetry.log import logger
 from pyesdb.testing.clock import START
 from pyesdb.types.carried import resolve
 
@@ -57,7 +56,7 @@ def given(decider: Decider[S], *events: object, types: EventTypes | None = None)
             state, to_body_or_event(event) if isinstance(event, RecordedEvent) else event
         )
 
-    return Given(reduce(evolve, events, decider.initial()), evolve)
+    return Given(reduce(evolve, events, isolate(decider.initial)()), evolve)
 
 
 class Given(Generic[S]):
@@ -70,14 +69,13 @@ class Given(Generic[S]):
         """Run a decision on the state. Any error is kept for `When.then` or `When.raises`.
 
         As in `Store.handle`, `evolve` gets the decided events, except for the events in an
-        `Append`. It works on a copy of the state. If it fails, `When.raises` sees its error, and
-        `When.then` only warns, because the selector of `handle` may not match that event.
-        If the decision changes the state, a warning is logged.
+        `Append`. It works on a copy of the state. If it fails, that is the decision's error.
+        If the decision changes the state, this raises AssertionError.
 
         Args:
             decide: Called with the state. It may be a coroutine function.
         """
-        unchanged_state = _copy(self.state)
+        __tracebackhide__ = True
         image = take_image(self.state)
         try:
             result = decide(self.state)
@@ -87,11 +85,11 @@ class Given(Generic[S]):
         except Exception as error:  # noqa: BLE001  (`raises` and `then` handle the error)
             return When([], error)
         if image is not None and take_image(self.state) != image:
-            logger.warning("%s", describe_change(decide, self.state))
+            raise AssertionError(describe_change(decide, self.state))
         own = [event for event in decided if not isinstance(event, Append)]
         try:
             if own and self._evolve is not None:
-                reduce(self._evolve, map(_copy, own), unchanged_state)
+                reduce(self._evolve, map(_copy, own), _copy(self.state))
         except Exception as error:  # noqa: BLE001  (as above)
             return When(decided, error)
         return When(decided, None)
@@ -122,13 +120,7 @@ class When:
         """
         __tracebackhide__ = True
         if self.raised is not None:
-            if not self.decided:  # the decision itself has failed
-                raise self.raised
-            warnings.warn(
-                f"The decider's evolve has failed on a decided event with {self.raised!r}. "
-                "Store.handle would raise this error too, if its selector matches that event.",
-                stacklevel=2,
-            )
+            raise self.raised
         expected = list(map(_to_comparable, events))
         decided = list(map(_to_comparable, self.decided))
         if expected == decided:

@@ -71,7 +71,9 @@ def copy_events(
         raise pyesdb.RequestError(f"Store {source_info.store_id!r} cannot be copied into itself.")
     if transform is not None and not callable(transform):
         raise pyesdb.RequestError(f"transform must be a function, not {transform!r:.60}.")
-    reader = StoreEvents(source, select and source.resolve(select), after, before, transform)
+    if select is not None:
+        select = source.resolve(select)
+    reader = StoreEvents(source, select, after, before, transform)
     target = target.plain()
     if not (after or target.tracked(source_id or reader.names[0])):
         _warn_of_subscriptions(source)

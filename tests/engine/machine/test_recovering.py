@@ -203,7 +203,7 @@ def test_a_state_loaded_before_the_recovery_is_not_stored_as_a_snapshot(new: Lab
 
 @pytest.mark.parametrize("before_version", [2, 3])
 def test_a_recovery_during_a_decision_leaves_no_wrong_snapshot(before_version: int) -> None:
-    counter = pyesdb.Decider(initial=int, evolve=lambda count, _: count + 1)
+    counter = pyesdb.Decider(initial=int, evolve=lambda count, _: count + 1, complete=False)
 
     def decide(_: int) -> pyesdb.NewEvent:
         store.recover_stream("s")

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from types import TracebackType
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING, NoReturn, Self
 
 from pyesdb.api.sync.events import Events, describe_read
 from pyesdb.model.docstrings import documented_like
@@ -30,6 +30,9 @@ class AsyncEvents(AsyncIterator[RecordedEvent]):
         self._next_index = 0
         self._is_closed = False
         self._pending_fetch: asyncio.Future[list[RecordedEvent]] | None = None
+
+    def __bool__(self) -> NoReturn:
+        raise TypeError("A read has no truth value. Test `await read.first() is None` instead.")
 
     def __repr__(self) -> str:
         state = "before the first page" if self._read is None else describe_read(self._read)

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from itertools import chain
 from types import TracebackType
-from typing import Self
+from typing import NoReturn, Self
 
 from pyesdb.api.backend import Read, ReadPosition
 from pyesdb.model.events import RecordedEvent
@@ -48,6 +48,9 @@ class Events(Iterator[RecordedEvent]):
         self._read = read
         page = read.open()
         self._events = iter(page) if read.is_done else _iter_events(read, page, owner)
+
+    def __bool__(self) -> NoReturn:
+        raise TypeError("A read has no truth value. Test `read.first() is None` instead.")
 
     def __repr__(self) -> str:
         return f"<Events {describe_read(self._read)}: iterate, or call to_list()>"

@@ -82,12 +82,14 @@ def redact(
         raise click.UsageError("Specify --set, --set-metadata or --whole-data.")
     if not (reason or dry_run):
         raise click.UsageError("Specify --reason for the audit, such as a ticket number.")
+    if selector is None:
+        selector = pyesdb.select.everything
     data, metadata = _parse_pairs(data_pairs), _parse_pairs(metadata_pairs)
     with database() as db:
         store = store_to_read(db)
         run = partial(
             store.redact,
-            positions or selector or pyesdb.select.everything,
+            positions or selector,
             data=data,
             metadata=metadata,
             whole_data=whole_data and whole_data.read(),

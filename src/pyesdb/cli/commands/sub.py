@@ -121,7 +121,9 @@ def create(
 
     It receives all events, or the events that the options select.
     """
-    selector = build_selector() or select.everything
+    selector = build_selector()
+    if selector is None:
+        selector = select.everything
     with database() as db:
         info = db.store(current().store).save_subscription(
             name,

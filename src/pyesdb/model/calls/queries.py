@@ -293,8 +293,8 @@ class SnapshotAt(Query[Snapshot], frozen=True):
 class SnapshotToLoad(Query[Snapshot | None], frozen=True):
     """The snapshot that a load starts from, at most at version `to_version`.
 
-    None if events after the snapshot are hidden, because skipping them would produce a state that
-    never existed. Repeat the query after reading the events, to confirm that the read had no gap.
+    Raises IncompleteState if events after the snapshot are hidden. Repeat the query after reading
+    the events, to confirm that the read had no gap.
     """
 
     source: str
@@ -313,6 +313,8 @@ class LoadedPage(msgspec.Struct, frozen=True):
     """True if there is no usable snapshot of the source, but one of a source with the prefix."""
     has_limit: bool = False
     """True if `max_count` or `max_age` applies to the stream. Only a query with a source asks."""
+    begins_at: int | None = None
+    """The version after the stream's last recorded deletion, or 0. A server of 0.6.0 sends None."""
 
 
 class LoadStream(Query[LoadedPage], frozen=True):

@@ -38,7 +38,7 @@ class Selection(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def named_types(self) -> frozenset[str]:
         """Return the event types that this selection names explicitly and handles."""
-        clauses = self.select.clauses if self.select else ()
+        clauses = () if self.select is None else self.select.clauses
         named = frozenset(name for clause in clauses for name in clause.types or ())
         if self.types is None:
             return named

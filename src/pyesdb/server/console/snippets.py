@@ -155,7 +155,9 @@ def _build_curl_read(
     parameters = [*bounds, ("backwards", "true")]
     if options is None:
         selector = filter_line.selector(terms)
-        body = msgspec.json.encode({"select": selector.clauses if selector else []}).decode()
+        body = msgspec.json.encode(
+            {"select": [] if selector is None else selector.clauses}
+        ).decode()
         query = "&".join(f"{name}={value.replace('+', '%2B')}" for name, value in parameters)
         words = [f"curl {shlex.quote(f'{api}/read?{query}')}", f"--json {shlex.quote(body)}"]
     else:

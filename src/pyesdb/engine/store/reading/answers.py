@@ -40,8 +40,9 @@ from pyesdb.engine.store.reading.subscriptions import (
 )
 from pyesdb.model.calls import queries as q
 from pyesdb.model.calls.outcomes import Appended, Refused, decode_outcome
+from pyesdb.model.commands import RECOVERS_SINCE
 from pyesdb.model.durations import to_datetime, to_us
-from pyesdb.model.errors import NewerFormat, SnapshotNotFound, StreamNotFound
+from pyesdb.model.errors import IncompleteState, NewerFormat, SnapshotNotFound, StreamNotFound
 from pyesdb.model.formats.encoding import decode_json, keep_if_lossy
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.results import Snapshot, StoreStats, StreamInfo, build_snapshot, stored_metadata
@@ -49,7 +50,6 @@ from pyesdb.model.states import StreamVersion
 from pyesdb.model.subscriptions import ParkedEvent
 from pyesdb.model.versions import version_of
 from pyesdb.runtime.telemetry.clock import now_us
-from pyesdb.runtime.telemetry.log import store_logger as logger
 
 T = TypeVar("T")
 
@@ -190,26 +190,40 @@ def snapshot_to_load(
     first = visible_from(reader, stream)
     if first <= snapshot.version + 1:
         return snapshot
-    logger.warning(
-        "A snapshot of %r at version %d is not used: the events from there to version %d are "
-        "hidden.",
-        source,
-        snapshot.version,
-        first - 1,
+    raise IncompleteState(
+        f"The snapshot of stream {stream!r} ends at version {snapshot.version}, and the events "
+        f"from there to version {first - 1} are hidden. Call recover_stream(), or restore the "
+        "store. To load only the visible events, omit the source.",
+        stream=stream,
+        first_version=first,
     )
-    return None
 
 
 def load_stream(reader: Reader, store: Source, query: q.LoadStream) -> q.LoadedPage:
     """See `LoadStream`."""
     if query.source is None:
-        return _load_events(reader, store, query, None)
+        return _load_events(reader, store, query)
+    stream = query.stream
     with reader.transaction():  # no deletion may come between the snapshot and its events
-        snapshot = snapshot_to_load(reader, query.source, query.stream, None)
-        loaded = _load_events(reader, store, query, snapshot)
-        if _has_limit(reader, query.stream):
-            return msgspec.structs.replace(loaded, has_limit=True)
-        return loaded
+        snapshot = newest_snapshot(reader, query.source, stream, None)
+        first = 0 if snapshot is None else visible_from(reader, stream)
+        has_limit = _has_limit(reader, stream)
+        if snapshot is None or first > snapshot.version + 1:
+            return _load_events(reader, store, query, has_limit=has_limit)
+        read = q.ReadStream(stream, snapshot.version + 1, missing_ok=True)
+        size = len(snapshot.data) + len(stored_metadata(snapshot))
+        page = first_page_of_load(reader, store, read, size)
+        begins_at = _find_beginning(reader, stream, first)
+        return q.LoadedPage(snapshot, page, first, False, has_limit, begins_at)  # noqa: FBT003
+
+
+def _find_beginning(reader: Reader, stream: str, first_visible: int) -> int:
+    """See `LoadedPage.begins_at`."""
+    if not first_visible or read_machine_version(reader) < RECOVERS_SINCE:
+        return 0
+    rows = reader.all("deleted_until", stream)
+    # A later version belongs to a deletion after the events were read.
+    return rows[0][0] if rows and rows[0][0] <= first_visible else 0
 
 
 def _has_limit(reader: Reader, stream: str) -> bool:
@@ -226,14 +240,9 @@ def _has_store_limit(encoded_settings: bytes | None) -> bool:
 
 
 def _load_events(
-    reader: Reader, store: Source, query: q.LoadStream, snapshot: Snapshot | None
+    reader: Reader, store: Source, query: q.LoadStream, *, has_limit: bool = False
 ) -> q.LoadedPage:
     stream = query.stream
-    if snapshot is not None:
-        read = q.ReadStream(stream, snapshot.version + 1, missing_ok=True)
-        size = len(snapshot.data) + len(stored_metadata(snapshot))
-        page = first_page_of_load(reader, store, read, size)
-        return q.LoadedPage(snapshot, page, visible_from(reader, stream), may_have_substitute=False)
     read = q.ReadStream(stream, missing_ok=True)
     prefix = query.prefix
     has_other_source = False
@@ -248,7 +257,8 @@ def _load_events(
     else:
         rows = reader.all("visible_from", stream) or reader.query_erased("visible_from", stream)
         first = rows[0][0] if rows else 0
-    return q.LoadedPage(None, page, first, has_other_source)
+    begins_at = _find_beginning(reader, stream, first)
+    return q.LoadedPage(None, page, first, has_other_source, has_limit, begins_at)
 
 
 def _answer_snapshots(reader: Reader, query: q.Snapshots) -> list[Snapshot]:

@@ -23,10 +23,11 @@ async def redact(visit: Visit) -> ActionForm:
     event_url = visit.url("/stores/{store}/event", position=event.position)
 
     async def submit(form: Form) -> ActionResult:
+        selector = filter_line.selector(filter_line.parse(form.text("q")))
         with report_progress(visit) as report:
             run = partial(
                 visit.store.redact,
-                filter_line.selector(filter_line.parse(form.text("q"))) or event.position,
+                event.position if selector is None else selector,
                 data=_parse_values(form, "data"),
                 metadata=_parse_values(form, "metadata"),
                 whole_data=form.text("whole_data").strip().encode() or None,

@@ -220,7 +220,9 @@ async def create_subscription(visit: Visit) -> ActionForm:
 
     async def submit(form: Form) -> ActionResult:
         store_id, name = visit.store_id or form.required("store").strip(), form.trimmed("name")
-        selector = filter_line.selector(filter_line.parse(form.text("q"))) or select.everything
+        selector = filter_line.selector(filter_line.parse(form.text("q")))
+        if selector is None:
+            selector = select.everything
         store = visit.handle.store(store_id)
         await store.save_subscription(
             name, selector, after=_parse_start(form), **_parse_settings(form)
