@@ -1,4 +1,4 @@
-"""How the client's WebSocket ends if the last frames arrive together."""
+"""How the client's WebSocket begins and ends if several frames arrive together."""
 
 from __future__ import annotations
 
@@ -11,19 +11,21 @@ from typing import Any
 import pytest
 from websockets.asyncio.server import ServerConnection, serve
 from websockets.frames import Close, CloseCode, Frame, Opcode
+from websockets.http11 import Request
+from websockets.server import ServerProtocol
 
 from pyesdb.client.address import parse
 from pyesdb.client.handshake import Dialer
 from pyesdb.client.websocket import WebSocket
-from pyesdb.wire.frames import encode_binary
 from tests.support.server.serve_command import make_certificate
 
 pytestmark = pytest.mark.slow
 
 GOODBYE = Close(CloseCode.GOING_AWAY, "")
-LAST_FRAMES = encode_binary(b"last", masked=False) + Frame(
-    Opcode.CLOSE, GOODBYE.serialize()
-).serialize(mask=False)
+LAST_FRAMES = b"".join(
+    frame.serialize(mask=False)
+    for frame in (Frame(Opcode.BINARY, b"last"), Frame(Opcode.CLOSE, GOODBYE.serialize()))
+)
 
 
 def run_until_closed(folder: Path, prepare: Callable[[WebSocket], Awaitable[None]]) -> WebSocket:
@@ -62,8 +64,8 @@ def test_a_client_may_disconnect_while_it_handles_a_message(
     messages: list[bytes] = []
 
     async def prepare(socket: WebSocket) -> None:
-        socket.on_message = lambda data: (
-            messages.append(bytes(data)) or socket.transport.close() or True
+        socket.set_receiver(
+            lambda data: messages.append(bytes(data)) or socket.transport.close() or True
         )
 
     run_until_closed(tmp_path, prepare)
@@ -72,10 +74,14 @@ def test_a_client_may_disconnect_while_it_handles_a_message(
 
 
 def test_a_closing_client_skips_a_message_and_reads_the_close_frame(tmp_path: Path) -> None:
-    async def prepare(socket: WebSocket) -> None:
-        socket.protocol.send_close()
+    messages: list[bytes] = []
 
-    assert run_until_closed(tmp_path, prepare).protocol.close_rcvd == GOODBYE
+    async def prepare(socket: WebSocket) -> None:
+        socket.set_receiver(lambda data: messages.append(data) or True)
+        socket.begin_close(CloseCode.NORMAL_CLOSURE)
+
+    assert run_until_closed(tmp_path, prepare).protocol.close_code == GOODBYE.code
+    assert messages == []
 
 
 @pytest.mark.parametrize("hangs_up", [False, True])
@@ -87,7 +93,31 @@ def test_a_tls_transport_is_not_closed_twice(tmp_path: Path, *, hangs_up: bool) 
         transport: Any = socket.transport
         close = transport.close
         transport.close = lambda: repeated.append(transport.is_closing()) or close()
-        socket.on_message = lambda _: (hangs_up and transport.close()) or True
+        socket.set_receiver(lambda _: (hangs_up and transport.close()) or True)
 
     run_until_closed(tmp_path, prepare)
     assert not any(repeated)
+
+
+def test_frames_that_arrive_with_the_handshake_are_not_lost() -> None:
+    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        protocol = ServerProtocol()
+        protocol.receive_data(await reader.readuntil(b"\r\n\r\n"))
+        (request,) = protocol.events_received()
+        assert isinstance(request, Request)
+        protocol.send_response(protocol.accept(request))
+        protocol.send_binary(b"first\nmessage")
+        writer.write(b"".join(protocol.data_to_send()))
+        writer.close()
+
+    async def receive_first() -> bytes:
+        async with await asyncio.start_server(answer, "127.0.0.1", 0) as server:
+            port = server.sockets[0].getsockname()[1]
+            dialer = Dialer(parse(f"pyesdb://dummy@127.0.0.1:{port}"))
+            socket = await dialer.connect("127.0.0.1", port, 60)
+            try:
+                return bytes(await socket.receive())
+            finally:
+                await socket.end()
+
+    assert asyncio.run(receive_first()) == b"first\nmessage"

@@ -279,7 +279,7 @@ def test_a_token_file_that_is_being_replaced_ends_no_client(
     database: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def connects() -> None:
-        await (await dialer.connect("127.0.0.1", server.port, 60)).close()
+        await (await dialer.connect("127.0.0.1", server.port, 60)).end()
 
     file = tmp_path / "token"
     file.write_text(add_token(database, "first"))

@@ -18,7 +18,7 @@ import pyesdb
 from pyesdb.client import handshake
 from pyesdb.client.address import parse
 from pyesdb.client.host_names import Resolver, connect_to_first
-from pyesdb.client.websocket import WebSocket
+from pyesdb.client.websocket import Handshake
 from pyesdb.operations.webhooks import Endpoint
 from tests.support.cluster.authority import Authority
 from tests.support.server.tools import serving
@@ -52,8 +52,10 @@ def test_a_client_connects_to_the_second_address_if_the_first_is_silent(
 ) -> None:
     async def find_peer(port: int) -> str:
         dialer = handshake.Dialer(parse(f"pyesdb://{NAME}:{port}?tls=off"))
-        async with await dialer.connect(NAME, port, PATIENCE_S) as connection:
-            return connection.remote_address[0]
+        connection = await dialer.connect(NAME, port, PATIENCE_S)
+        peer = connection.transport.get_extra_info("peername")
+        await connection.end()
+        return peer[0]
 
     with serving(database, open_to_all=True, names=None) as server:
         port = server.port
@@ -117,15 +119,15 @@ def test_a_connection_that_is_cancelled_at_the_end_of_its_tls_handshake_is_close
     database: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """asyncio would wait for the server's answer, and the client's loop may end before that."""
-    authority, sockets, connection_made = Authority(tmp_path / "ca"), [], WebSocket.connection_made
+    authority, sockets, connection_made = Authority(tmp_path / "ca"), [], Handshake.connection_made
 
     async def connect(port: int) -> None:
-        def cancel(socket: WebSocket, transport: asyncio.Transport) -> None:
+        def cancel(socket: Handshake, transport: asyncio.Transport) -> None:
             connection_made(socket, transport)
             sockets.append(transport.get_extra_info("socket"))
             attempt.cancel()
 
-        monkeypatch.setattr(WebSocket, "connection_made", cancel)
+        monkeypatch.setattr(Handshake, "connection_made", cancel)
         dialer = handshake.Dialer(parse(f"pyesdb://{WORKING}:{port}?tls_ca={authority.ca}"))
         attempt = asyncio.create_task(dialer.connect(WORKING, port, PATIENCE_S))
         await asyncio.wait([attempt])

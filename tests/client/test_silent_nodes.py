@@ -18,6 +18,7 @@ from pyesdb.client import blocking, failover, reconnecting, websocket
 from pyesdb.client.handshake import Dialer
 from pyesdb.model.members import NodeHealth
 from pyesdb.server.calls.queries import ClientQueries
+from pyesdb.wire.websocket import OpenWebSocket
 from tests.support.server.proxy import Proxy, through_proxy
 from tests.support.server.reading import SOON_S, numbers
 from tests.support.server.tools import serving
@@ -89,8 +90,13 @@ def test_a_slow_host_is_kept_as_long_as_it_answers_pings(
             assert pongs.acquire(timeout=SOON_S)
         query(queries, call)
 
+    def count_pongs(socket: websocket.WebSocket, data: bytes) -> None:
+        if data.startswith(b"\x8a\x00"):
+            pongs.release()
+        OpenWebSocket.data_received(socket, data)
+
     monkeypatch.setattr(ClientQueries, "_answer_on_thread", slow)
-    monkeypatch.setattr(websocket.WebSocket, "acknowledge_pings", lambda *_: pongs.release())
+    monkeypatch.setattr(websocket.WebSocket, "data_received", count_pongs)
     monkeypatch.setattr(websocket, "TICK_S", 0.01)
     monkeypatch.setattr(websocket, "SILENT_TICKS", 10_000)
     with pyesdb.open(both(proxy)) as db:
@@ -107,7 +113,7 @@ def test_a_ping_queued_after_large_calls_gets_more_time(
     urgent: bool, unanswered: int, ticks: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(websocket, "TICK_S", 0)
-    silent, is_awaited = Mock(_has_received=False, _is_open=True), Mock(return_value=urgent)
+    silent, is_awaited = Mock(has_received=False), Mock(return_value=urgent)
     asyncio.run(websocket.WebSocket.end_when_silent(silent, is_awaited, lambda: unanswered))
     assert (is_awaited.call_count, silent.transport.abort.call_count) == (ticks, 1)
 

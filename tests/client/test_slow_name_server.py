@@ -70,8 +70,10 @@ def test_a_lookup_does_not_count_towards_the_time_to_connect(
 
     async def connect(port: int) -> str:
         dialer = handshake.Dialer(parse(f"pyesdb://{NAME}:{port}?tls=off"))
-        async with await dialer.connect(NAME, port, PATIENCE_S) as connection:
-            return connection.remote_address[0]
+        connection = await dialer.connect(NAME, port, PATIENCE_S)
+        peer = connection.transport.get_extra_info("peername")
+        await connection.end()
+        return peer[0]
 
     with serving(database, open_to_all=True, names=None) as server:
         assert asyncio.run(connect(server.port)) == "127.0.0.1"

@@ -13,6 +13,7 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
+from websockets.frames import Frame, Opcode
 
 import pyesdb
 from pyesdb import NewEvent, select
@@ -20,7 +21,6 @@ from pyesdb.client import blocking, websocket
 from pyesdb.model import limits
 from pyesdb.server.native import websocket as server_websocket
 from pyesdb.wire import messages as m
-from pyesdb.wire.frames import encode_binary
 from tests.support.server.proxy import Proxy, through_proxy
 from tests.support.server.raw_client import HELLO, raw
 from tests.support.server.reading import SOON_S
@@ -29,6 +29,7 @@ from tests.support.server.waiting_call import Caller
 from tests.support.waiting import until
 
 LARGE = b"x" * 500_000
+LARGE_FRAME = Frame(Opcode.BINARY, LARGE).serialize(mask=True)
 both_connections = pytest.mark.parametrize("open_after", [0, 1000], ids=["blocking", "link"])
 
 
@@ -61,15 +62,15 @@ def on_loop(connection: Any, function: Any) -> Any:
 def test_a_client_keeps_a_connection_while_bytes_arrive(monkeypatch: pytest.MonkeyPatch) -> None:
     """No ping is ever answered. The client still sends them, as its own signs of life."""
     monkeypatch.setattr(websocket, "TICK_S", 0)
-    connection, ticks = Mock(_has_received=False, _is_open=True), iter(range(1000))
+    connection, ticks = Mock(has_received=False), iter(range(1000))
 
     def unanswered_bytes() -> int:
-        connection._has_received = next(ticks) < 200
+        connection.has_received = next(ticks) < 200
         return 0
 
     asyncio.run(websocket.WebSocket.end_when_silent(connection, lambda: False, unanswered_bytes))
     assert next(ticks) > 200 + websocket.DEAD_TICKS
-    assert connection.protocol.send_ping.call_count > 200 // (websocket.KEEPALIVE_TICKS + 1)
+    assert connection.ping.call_count > 200 // (websocket.KEEPALIVE_TICKS + 1)
     assert connection.transport.abort.call_count == 1
 
 
@@ -81,9 +82,8 @@ def test_a_server_signals_liveness_while_a_long_message_arrives(
     peer = "127.0.0.1", served.port
     with blocking.open_socket(url, "", peer, None, SOON_S) as client:  # type: ignore[arg-type]
         connection_of(served)
-        frame = encode_binary(LARGE, masked=True)
         client.settimeout(10)  # less than the interval of the keepalive
-        for part in (frame[:1000], frame[1000:2000]):
+        for part in (LARGE_FRAME[:1000], LARGE_FRAME[1000:2000]):
             client.sendall(part)
             assert client.recv(2) == b"\x89\x00"
 
@@ -92,14 +92,34 @@ def test_a_server_counts_any_byte_as_a_pong(served: Serving) -> None:
     url, peer = f"ws://127.0.0.1:{served.port}/connect", ("127.0.0.1", served.port)
     with blocking.open_socket(url, "", peer, None, SOON_S) as client:  # type: ignore[arg-type]
         connection = connection_of(served)
-        on_loop(connection, connection.send_keepalive_ping)
-        client.sendall(encode_binary(LARGE, masked=True)[:1000])
-        until(lambda: connection._has_received)
-        on_loop(connection, connection.keepalive_timeout)
+        on_loop(connection, connection._send_keepalive)
+        client.sendall(LARGE_FRAME[:1000])
+        until(lambda: connection.has_received)
+        on_loop(connection, connection._check_keepalive)
         assert not connection.transport.is_closing()
-        on_loop(connection, connection.send_keepalive_ping)
-        on_loop(connection, connection.keepalive_timeout)
+        on_loop(connection, connection._check_keepalive)
         assert connection.transport.is_closing()
+
+
+def test_a_server_pings_a_silent_client_and_then_disconnects_it(
+    served: Serving, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(server_websocket, "_KEEPALIVE_S", 0.01)
+    url, peer = f"ws://127.0.0.1:{served.port}/connect", ("127.0.0.1", served.port)
+    with blocking.open_socket(url, "", peer, None, SOON_S) as client:  # type: ignore[arg-type]
+        with client.makefile("rb") as stream:
+            assert stream.read() == b"\x89\x00\x88\x18\x03\xf3keepalive ping timeout"
+        until(lambda: not served.sessions)
+
+
+def test_a_server_expects_no_pong_while_it_does_not_read(served: Serving) -> None:
+    url, peer = f"ws://127.0.0.1:{served.port}/connect", ("127.0.0.1", served.port)
+    with blocking.open_socket(url, "", peer, None, SOON_S):  # type: ignore[arg-type]
+        connection = connection_of(served)
+        on_loop(connection, connection.transport.pause_reading)
+        on_loop(connection, connection._send_keepalive)
+        on_loop(connection, connection._check_keepalive)
+        assert not connection.transport.is_closing()
 
 
 def test_a_slow_reader_is_not_mistaken_for_a_stalled_one(served: Serving) -> None:

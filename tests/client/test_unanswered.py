@@ -245,16 +245,16 @@ def test_a_database_that_is_closed_while_its_connection_ends_leaves_no_socket(
 ) -> None:
     closing: list[WebSocket] = []
 
-    async def unanswered(socket: WebSocket) -> None:
+    def unanswered(socket: WebSocket, _code: int) -> None:
         closing.append(socket)
-        await asyncio.sleep(SOON_S)
 
     def garbled(*_: object) -> None:
         raise ValueError
 
     token = operations.add_token(database, "app", stores=["*"], may=["read"])
     with pyesdb.open(server.url(token)) as db:
-        monkeypatch.setattr(WebSocket, "close", unanswered)
+        monkeypatch.setattr(WebSocket, "begin_close", unanswered)
+        monkeypatch.setattr("pyesdb.client.websocket._CLOSE_S", SOON_S)
         monkeypatch.setattr(messages, "from_server", garbled)
         caller = Caller(db.list_stores)
         until(lambda: closing)

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, cast
 
 import msgspec
 from websockets.client import ClientProtocol
-from websockets.protocol import State
+from websockets.protocol import Protocol, Side, State
 from websockets.uri import parse_uri
 
 from pyesdb.client.link import GRACE_S, Link, OutgoingCall
@@ -30,7 +30,7 @@ from pyesdb.runtime.telemetry.log import client_logger as logger
 from pyesdb.runtime.telemetry.tracing import trace_context
 from pyesdb.wire import messages as m
 from pyesdb.wire.errors import decode_error
-from pyesdb.wire.frames import encode_binary
+from pyesdb.wire.websocket import logger as websockets_logger
 
 if TYPE_CHECKING:
     from pyesdb.client.websocket import WebSocket
@@ -50,7 +50,7 @@ _STALLED_S = 2.0
 """Past its deadline, a follower's or consumer's query fails only if it stalls for this long."""
 _PONG_S = 5.0
 """How often to send unsolicited pongs while a long message holds up the server's pings."""
-_BINARY, _PING, _PONG = 0x82, 0x89, 0x8A
+_BINARY, _PING = 0x82, 0x89
 
 
 class LostError(Exception):
@@ -74,6 +74,8 @@ class BlockingConnection:
         self._socket: socket.socket | None = None
         self._welcome: m.Welcome | None = None
         """The link's `welcome` at the time when this connection was opened."""
+        self._encoder = Protocol(Side.CLIENT, logger=websockets_logger)
+        """Builds the outgoing frames. It receives nothing, so it serves all successive sockets."""
         self._receive_buffer = memoryview(bytearray(16 << 10))
         self._unparsed = b""
         """The bytes that were received after the last frame."""
@@ -211,12 +213,15 @@ class BlockingConnection:
             self._close_socket()
 
     def _send(self, message: bytes) -> None:
-        self._send_frame(encode_binary(m.frame([message]), masked=True))
+        self._encoder.send_binary(m.frame([message]))
+        self._flush()
 
     def _send_pong(self, data: bytes) -> None:
-        self._send_frame(bytes([_PONG]) + encode_binary(data, masked=True)[1:])
+        self._encoder.send_pong(data)
+        self._flush()
 
-    def _send_frame(self, frame: bytes | memoryview) -> None:
+    def _flush(self) -> None:
+        frame: bytes | memoryview = b"".join(self._encoder.data_to_send())
         while (count := self._send_or_receive("send", frame)) < len(frame):
             self._is_frame_partial = True
             frame = memoryview(frame)[count:]
@@ -300,7 +305,7 @@ def open_socket(
         if tls is not None:
             set_timeout(sock)
             sock = tls.wrap_socket(sock, server_hostname=uri.host)
-        protocol = ClientProtocol(uri)
+        protocol = ClientProtocol(uri, logger=websockets_logger)
         request = protocol.connect()
         if token:
             request.headers["Authorization"] = Secret(f"Bearer {token}")

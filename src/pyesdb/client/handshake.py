@@ -9,7 +9,6 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-import logging
 import ssl
 import time
 import urllib.request
@@ -44,13 +43,8 @@ if TYPE_CHECKING:
     from pyesdb.client.websocket import WebSocket
 
 HostPort = tuple[str, int]
-_CLOSE_S = 1.0
-"""How long to wait for the server when the connection is closed."""
 _TOKENS_MAX = 3
 """The maximum number of different tokens tried in one connection attempt."""
-
-_websockets_logger = logging.getLogger("pyesdb.websockets")
-_websockets_logger.setLevel(logging.INFO)  # DEBUG would log the handshake, and the token in it
 
 
 class Dialer:
@@ -136,7 +130,8 @@ class Dialer:
         from websockets.asyncio.client import connect
         from websockets.exceptions import InvalidMessage, InvalidProxy, InvalidStatus
 
-        from pyesdb.client.websocket import WebSocket
+        from pyesdb.client.websocket import Handshake
+        from pyesdb.wire.websocket import logger
 
         address = self._address
         is_proxied = not address.between_nodes and await uses_proxy(host, port, tls=address.tls)
@@ -151,22 +146,19 @@ class Dialer:
             async with asyncio.timeout(connect_s):
                 options["sock"] = await connect_to_first(addresses)
         connected: list[asyncio.Transport] = []
-        create_socket = partial(WebSocket, on_connected=connected.append)
+        create_handshake = partial(Handshake, on_connected=connected.append)
         try:
-            socket = await connect(
+            handshake = await connect(
                 url,
                 additional_headers={"Authorization": Secret(f"Bearer {token}")} if token else {},
                 proxy=True if is_proxied else None,
                 compression=None,
-                max_size=m.FRAME_BYTES_MAX,
                 ssl=address.context(),
                 server_hostname=host if address.tls else None,  # `url` may hold an IP address
-                max_queue=64,
-                logger=_websockets_logger,
-                create_connection=cast("type[WebSocket]", create_socket),
+                logger=logger,
+                create_connection=cast("type[Handshake]", create_handshake),
                 open_timeout=end - time.monotonic(),
-                close_timeout=_CLOSE_S,
-                ping_interval=None,  # a `websockets` ping would time out after a long message
+                ping_interval=None,  # `WebSocket` has its own keepalive
                 **options,
             )
         except asyncio.CancelledError:
@@ -189,10 +181,10 @@ class Dialer:
                 "malformed. Write it as http://[USER:PASSWORD@]HOST:PORT, with special characters "
                 f"percent-encoded, or add {host} to no_proxy."
             )
-        assert isinstance(socket, WebSocket)
+        assert isinstance(handshake, Handshake)
         if is_proxied:
-            self._proxied_sockets.add(socket)
-        return socket
+            self._proxied_sockets.add(handshake.socket)
+        return handshake.socket
 
 
 def _is_name(host: str) -> bool:

@@ -166,9 +166,9 @@ class Reconnector:
         """
         hosts = self.hosts if self.members.may_learn else ()
         hello = m.Hello(m.PROTOCOL, m.package_version(), self._caller, hosts)
-        await socket.send(m.frame([m.encode(hello)]))
+        socket.send(m.frame([m.encode(hello)]))
         async with asyncio.timeout(connect_s):
-            received = await socket.recv(decode=False)
+            received = await socket.receive()
         first, *later_messages = m.from_server(received)
         if isinstance(first, m.Failed):
             raise decode_error(first)
@@ -262,7 +262,7 @@ class Reconnector:
         try:
             welcome = await self.greet(socket, f"{host}:{port}", connect_s)
             self.socket, self.last_error, self.dialer.database = socket, None, welcome.database
-            socket.on_message = self._on_message
+            socket.set_receiver(self._on_message)
             calls.attach(welcome)
             if not self._started.done():
                 self._started.set_result(None)
@@ -270,7 +270,7 @@ class Reconnector:
                 self._is_loss_logged = False
                 _log(logging.INFO, "Connected to %s again.", self.address)
             while True:
-                calls.receive(await socket.recv(decode=False))
+                calls.receive(await socket.receive())
         except ConnectionClosed as error:
             if watchdog.done():
                 self.last_error = TimeoutError(f"{host} does not answer")

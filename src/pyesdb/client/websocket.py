@@ -1,21 +1,20 @@
-"""The WebSocket of a link, which sends and receives without a task for each direction.
-
-The tasks and queues of `websockets` would cost more per call than the rest of the client.
-"""
+"""The WebSocket of a link, and how it takes over the connection from the client of `websockets`."""
 
 import asyncio
 import time
 from collections.abc import Callable
+from contextlib import suppress
+from io import BytesIO
 from itertools import count
 from math import inf
-from typing import Any
+from typing import Any, cast
 
 from websockets.asyncio.client import ClientConnection
-from websockets.frames import Frame, Opcode
-from websockets.protocol import Event, State
+from websockets.frames import CloseCode
+from websockets.protocol import Side, State
 
 from pyesdb.wire import transports
-from pyesdb.wire.frames import CONTROL_BYTES_MAX, FrameSplitter, encode_binary
+from pyesdb.wire.websocket import OpenWebSocket
 
 BytesLike = bytes | bytearray | memoryview
 TICK_S = 0.5
@@ -32,28 +31,49 @@ STALLED_S = 2.0
 TICK_BYTES = 16 << 10
 """How many bytes a slow network is assumed to carry per tick.
 
-A ping is delayed by the calls sent before it, and older servers send nothing while they receive a
-long message.
+A ping is delayed by the calls sent before it, and a proxy may hold back a message until it is
+complete. The server then cannot signal its progress.
 """
+_CLOSE_S = 1.0
+"""How long to wait for the server when the connection is closed."""
 
 
-class WebSocket(ClientConnection):
-    """A connection that passes each message directly to the callback `on_message`, if it is set.
+class Handshake(ClientConnection):
+    """Performs the handshake, then gives the connection to `socket`.
 
-    If `on_message(data)` returns False, `recv` returns the message instead.
+    It overrides only the callbacks that asyncio defines.
     """
+
+    socket: "WebSocket"
 
     def __init__(
         self, *arguments: Any, on_connected: Callable[[asyncio.Transport], None], **options: Any
     ) -> None:
         super().__init__(*arguments, **options)
         self._on_connected = on_connected
-        self.on_message: Callable[[BytesLike], bool] | None = None
-        self._fragments: list[BytesLike] = []
-        """The frames received so far, if a proxy has fragmented the current message."""
-        self._splitter = FrameSplitter(masked=False)
-        self._has_received = False
-        """Whether something was received since the last tick."""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Report the transport, after any TLS handshake. Called by the event loop."""
+        super().connection_made(transport)
+        self._new_transport = cast("asyncio.Transport", transport)
+        self._on_connected(self._new_transport)
+
+    def data_received(self, data: bytes) -> None:
+        """Pass on the response line by line, because the first frames may arrive with it."""
+        unread = BytesIO(data)
+        for line in unread:
+            super().data_received(line)
+            if self.state is State.OPEN:
+                self.socket = WebSocket(self._new_transport)
+                self.socket.data_received(unread.read())
+                return
+
+
+class WebSocket(OpenWebSocket):
+    """The client's end of a connection."""
+
+    def __init__(self, transport: asyncio.Transport) -> None:
+        super().__init__(transport, Side.CLIENT)
         self._last_part_at = -inf
         """When a part of a long message last arrived (monotonic seconds)."""
 
@@ -62,74 +82,32 @@ class WebSocket(ClientConnection):
         """Whether long messages are arriving."""
         return time.monotonic() < self._last_part_at + STALLED_S
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Report the transport, after any TLS handshake. Called by the event loop."""
-        super().connection_made(transport)
-        self._on_connected(self.transport)
-
-    def data_received(self, data: bytes) -> None:
-        """Handle bytes from the server. Called by the event loop."""
-        self._has_received = True
-        for is_whole, part in self._splitter.split(data):
-            state = self.protocol.state
-            if state is State.CLOSED:  # `on_message` closed a TLS transport, which reports the EOF
-                return
-            if not is_whole:
-                if len(part) > CONTROL_BYTES_MAX:
-                    self._last_part_at = time.monotonic()
-                super().data_received(part)
-            elif state is State.OPEN and (self.on_message is None or not self.on_message(part)):
-                super().process_event(Frame(Opcode.BINARY, part))
-
-    def process_event(self, event: Event) -> None:
-        """Handle a frame. Called by `websockets`."""
-        if (
-            self.on_message is None
-            or not isinstance(event, Frame)
-            or event.opcode not in (Opcode.BINARY, Opcode.CONT)
-        ):
-            super().process_event(event)
-            return
-        data = event.data
-        if not event.fin:
-            self._fragments.append(data)
-            return
-        if self._fragments:
-            data, self._fragments = b"".join([*self._fragments, data]), []
-        if not self.on_message(data):
-            super().process_event(Frame(Opcode.BINARY, data))
-
-    def send_data(self) -> None:
-        """Write the protocol's queued data. Called by `websockets`.
-
-        A TLS transport must not be closed twice, because `websockets` aborts it later: see
-        `transports.abort`. The error of that abort would hide why the connection ended.
-        """
-        if self.transport.is_closing() and not self.transport.can_write_eof():
-            self.protocol.data_to_send()
-        else:
-            super().send_data()
-
-    @property
-    def _is_open(self) -> bool:
-        # check the transport too, because uvloop raises on a write to a closed transport
-        return self.protocol.state is State.OPEN and not self.transport.is_closing()
+    def on_long_message(self) -> None:
+        """Record the progress for `is_receiving`."""
+        self._last_part_at = time.monotonic()
 
     def send_now(self, frames: list[bytes]) -> None:
         """Send messages without waiting for the network. A closing connection ignores them."""
-        if self._is_open:  # otherwise `recv` raises the reason for the close
-            for data in frames:
-                self.transport.write(encode_binary(data, masked=True))
+        for data in frames:
+            self.send(data)
+
+    async def receive(self) -> BytesLike:
+        """Return the next message that the receiver has not handled. Raises ConnectionClosed."""
+        message = await self.next_message()
+        if message is None:
+            raise self.protocol.close_exc
+        return message.data
 
     async def end(self) -> None:
         """Close the connection. If cancelled, abort it without waiting for the server's answer."""
+        self.begin_close(CloseCode.NORMAL_CLOSURE)
         try:
-            await self.close()
-        except asyncio.CancelledError:  # the loop may end next, and would leave the socket open
-            if self.protocol.state is not State.CLOSED:
-                transports.abort(self.transport)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_CLOSE_S):
+                    await self.wait_closed()
+        finally:  # the loop may end next, and would leave the socket open
+            transports.abort(self.transport)
             await self.wait_closed()
-            raise
 
     async def end_when_silent(
         self, is_urgent: Callable[[], bool], unanswered_bytes: Callable[[], int]
@@ -142,14 +120,13 @@ class WebSocket(ClientConnection):
         bytes_ahead: int | None = None  # bytes of the calls sent before the first unanswered ping
         for tick in count(1):
             await asyncio.sleep(TICK_S)
-            if self._has_received:
-                self._has_received, silent, urgent, bytes_ahead = False, 0, 0, None
+            if self.has_received:
+                self.has_received, silent, urgent, bytes_ahead = False, 0, 0, None
             else:
                 silent, urgent = silent + 1, urgent + 1 if is_urgent() else 0
-            if (urgent == PING_TICKS or tick % KEEPALIVE_TICKS == 0) and self._is_open:
+            if urgent == PING_TICKS or tick % KEEPALIVE_TICKS == 0:
                 bytes_ahead = unanswered_bytes() if bytes_ahead is None else bytes_ahead
-                self.protocol.send_ping(b"")
-                self.send_data()
+                self.ping()
             extra_ticks = min(bytes_ahead or 0, unanswered_bytes()) // TICK_BYTES
             if silent >= DEAD_TICKS + extra_ticks or urgent >= SILENT_TICKS + extra_ticks:
                 break

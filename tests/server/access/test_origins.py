@@ -117,11 +117,13 @@ def test_a_token_is_shown_nowhere(
     handler = logging.StreamHandler(log)
     logging.getLogger().addHandler(handler)
     monkeypatch.setattr(logging.getLogger(), "level", logging.DEBUG)
+    monkeypatch.setattr("pyesdb.client.blocking.OPEN_AFTER", 0)
     token = operations.add_token(database, "billing", stores=["*"], may=["read"])
     shown: list[str] = [repr(parse(f"pyesdb://{token}@127.0.0.1"))]
     with serving(database) as server:
         with pyesdb.open(server.url(token)) as db:
             shown += [repr(db), str(db), repr(db.store())]
+            db.store().version("s")  # opens the blocking connection
             with pytest.raises(pyesdb.AccessDenied) as denied:
                 db.create_store("a")
             shown.append(str(denied.value))

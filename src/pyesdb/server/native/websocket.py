@@ -1,58 +1,55 @@
-"""Extends uvicorn's WebSocket protocol for `pyesdb serve` with a fast path that needs no task.
+"""Takes over the WebSockets of `pyesdb serve` from uvicorn, once the application has accepted them.
 
 An ASGI application gets each message from a queue, and awaits each send. Together these cost
 three turns of the event loop per call. A `Session` may therefore handle small messages as they
-arrive, and send small answers at once. Everything else goes through the application.
+arrive, and send small answers at once. Everything else still travels as ASGI messages.
 """
 
-from asyncio import AbstractEventLoop, TimerHandle
+import asyncio
 from collections.abc import Callable
-from typing import Any, cast
+from contextlib import suppress
+from contextvars import ContextVar
 
-from uvicorn.protocols.websockets.websockets_sansio_impl import WebSocketsSansIOProtocol
-from websockets.frames import CloseCode, Frame
-from websockets.protocol import State
+from websockets.frames import CloseCode, Opcode
+from websockets.protocol import Side
 
 from pyesdb.platform.sockets import count_queued_bytes
+from pyesdb.server.asgi import Application, Message, Receive, Scope, Send
 from pyesdb.server.listening import Listener
 from pyesdb.server.native.sending import DIRECT
 from pyesdb.wire import transports
-from pyesdb.wire.frames import CONTROL_BYTES_MAX, FrameSplitter, encode_binary
+from pyesdb.wire.websocket import OpenWebSocket
 
-FRAGMENTS_MAX = 4096
-"""The maximum number of fragments in a message."""
+TRANSPORT: ContextVar[Callable[[], asyncio.Transport | None]] = ContextVar("pyesdb.transport")
+"""A weak reference to the transport of the current request, for a WebSocket to take over."""
 _LINGER_S = 10.0
 """How long a client may take to read the last message."""
+_KEEPALIVE_S = 20.0
+"""The server pings this often, and disconnects a client that has sent nothing since the ping."""
 _PROGRESS_PING_S = 1.0
 """The server pings this often during a long incoming message, which delays the client's pings."""
 
 
-class ServerWebSocket(WebSocketsSansIOProtocol):
-    """The WebSocket connection of one client."""
+class _DisconnectedError(OSError):
+    """The application has sent a message on a closed WebSocket."""
 
-    listener: Listener
-    """The listener, which is notified when the client's token is accepted."""
-    loop: AbstractEventLoop
 
-    def __init__(self, *arguments: Any, **options: Any) -> None:
-        super().__init__(*arguments, **options)
-        self.conn.debug = False  # the debug log of the handshake would contain the token
-        self._incoming = FrameSplitter(masked=True)
-        self._receiver: Callable[[bytes], bool] | None = None
-        self._has_received = False
-        """True if anything was received since the last keepalive ping."""
-        self._ping_timer: TimerHandle | None = None
+class ServerWebSocket(OpenWebSocket):
+    """The WebSocket connection of one client. It is a `sending.DirectSocket`."""
 
-    def set_receiver(self, receiver: Callable[[bytes], bool]) -> None:
-        """See `sending.DirectSocket`."""
-        self._receiver = receiver
+    def __init__(self, transport: asyncio.Transport) -> None:
+        super().__init__(transport, Side.SERVER)
+        self.loop = asyncio.get_running_loop()
+        self._is_writable = asyncio.Event()
+        self._is_writable.set()
+        self._progress_timer: asyncio.TimerHandle | None = None
+        self._keepalive_timer = self.loop.call_later(_KEEPALIVE_S, self._send_keepalive)
 
     def send_now(self, data: bytes) -> bool:
         """See `sending.DirectSocket`."""
-        is_open = self.conn.state is State.OPEN and not self.transport.is_closing()
-        if not is_open or self.transport.get_write_buffer_size():
+        if not self.is_open or self.transport.get_write_buffer_size():
             return False
-        self.transport.write(encode_binary(data, masked=False))
+        self.send(data)
         return True
 
     def unsent_bytes(self) -> int:
@@ -62,67 +59,113 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
         queued = count_queued_bytes(self.transport.get_extra_info("socket"))
         return self.transport.get_write_buffer_size() + queued
 
-    def data_received(self, data: bytes) -> None:
-        """Handle bytes from the client."""
-        self._has_received = True
-        for is_whole, part in self._incoming.split(data):
-            if not is_whole:
-                if self._ping_timer is None and self._receiver and len(part) > CONTROL_BYTES_MAX:
-                    self._ping_timer = self.loop.call_later(_PROGRESS_PING_S, self._send_ping)
-                super().data_received(part)
-            elif self.conn.state in (State.CLOSING, State.CLOSED):
-                return
-            elif self._receiver is None or not self.queue.empty() or not self._receiver(part):
-                self.curr_msg_data_type, self.frames = "bytes", [part]
-                self.send_receive_event_to_app()
+    async def receive_asgi(self) -> Message:
+        """See `receive` in the ASGI specification."""
+        message = await self.next_message()
+        if message is None:
+            return {"type": "websocket.disconnect", "code": self.protocol.close_code}
+        if message.opcode is Opcode.TEXT:
+            return {"type": "websocket.receive", "text": str(message.data, "utf-8", "replace")}
+        return {"type": "websocket.receive", "bytes": message.data}
 
-    def start_keepalive(self) -> None:
-        """Mark the connection as authenticated after the handshake, and start the keepalive."""
-        self.listener.admit(self.transport)
-        super().start_keepalive()
+    async def send_asgi(self, message: Message) -> None:
+        """See `send` in the ASGI specification. Waits while the send buffer is full."""
+        await self._is_writable.wait()
+        if not self.is_open:
+            raise _DisconnectedError
+        if message["type"] == "websocket.close":
+            self.begin_close(message["code"])
+        else:
+            self.send(message["bytes"])
 
-    def _send_ping(self) -> None:
-        self._ping_timer = None
-        is_open = self.conn.state is State.OPEN and not self.transport.is_closing()
-        if is_open and not self.transport.get_write_buffer_size():
-            self.conn.send_ping(b"")
-            self.transport.write(b"".join(self.conn.data_to_send()))
+    async def linger(self) -> None:
+        """Wait for the reply to a close frame. A reset could destroy the last message."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_LINGER_S):
+                while self.protocol.close_expected() and await self.next_message():
+                    pass
 
-    def send_keepalive_ping(self) -> None:
-        """Send a ping, and start tracking whether the client sends anything in response."""
-        self._has_received = False
-        super().send_keepalive_ping()
+    def pause_writing(self) -> None:
+        """Record that the send buffer is full."""
+        self._is_writable.clear()
 
-    def keepalive_timeout(self) -> None:
-        """Handle a pong timeout.
+    def resume_writing(self) -> None:
+        """Record that the send buffer has room again."""
+        self._is_writable.set()
 
-        Any received byte counts as a pong, because a long message may delay the real pong.
+    def hang_up(self) -> None:
+        """Also stop the keepalive, and fail a send that waits."""
+        super().hang_up()
+        self._keepalive_timer.cancel()
+        self._is_writable.set()
+
+    def on_long_message(self) -> None:
+        """Show the client that the server is alive."""
+        if self._progress_timer is None:
+            self._progress_timer = self.loop.call_later(_PROGRESS_PING_S, self._send_progress)
+
+    def _send_progress(self) -> None:
+        self._progress_timer = None
+        if self.is_open and not self.transport.get_write_buffer_size():
+            self.ping()
+
+    def _send_keepalive(self) -> None:
+        self.has_received = False
+        self.ping()
+        self._keepalive_timer = self.loop.call_later(_KEEPALIVE_S, self._check_keepalive)
+
+    def _check_keepalive(self) -> None:
+        """Any received byte counts as a pong, because a long message may delay the real pong.
 
         While reading is paused, `Session.check_progress` decides whether to close the connection.
         """
-        if self._has_received or self.read_paused:
-            self.stop_keepalive()
-            super().start_keepalive()
+        if self.is_open and (self.has_received or not self.transport.is_reading()):
+            self._send_keepalive()
         else:
-            super().keepalive_timeout()
+            self.begin_close(CloseCode.INTERNAL_ERROR, "keepalive ping timeout")
+            self.hang_up()
 
-    def handle_cont(self, event: Frame) -> None:
-        """Accept the next fragment. Their number is limited, as even empty fragments use memory."""
-        if len(self.frames) >= FRAGMENTS_MAX:
-            self.conn.fail(CloseCode.MESSAGE_TOO_BIG, "too many fragments")
-            self.handle_parser_exception()
+
+class WebSocketTakeover:
+    """ASGI middleware that serves each accepted WebSocket with a `ServerWebSocket`."""
+
+    def __init__(self, application: Application, listener: Listener) -> None:
+        self._application = application
+        self._listener = listener
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """See the ASGI specification."""
+        if scope["type"] == "websocket":
+            await self._serve(scope, receive, send)
         else:
-            super().handle_cont(event)
+            await self._application(scope, receive, send)
 
-    async def run_asgi(self) -> None:
-        """Serve the connection, then abort it, so that a stalled client cannot keep it open."""
-        cast("dict[str, Any]", self.scope)["state"][DIRECT] = self
+    async def _serve(self, scope: Scope, receive: Receive, send: Send) -> None:
+        transport = TRANSPORT.get()()
+        assert transport is not None
+        socket: ServerWebSocket | None = None
+        shutdown: asyncio.Future[Message] | None = None
+
+        async def receive_message() -> Message:
+            return await (socket.receive_asgi() if socket else receive())
+
+        async def send_message(message: Message) -> None:
+            nonlocal socket, shutdown
+            await (socket.send_asgi(message) if socket else send(message))
+            if message["type"] == "websocket.accept" and not transport.is_closing():
+                self._listener.admit(transport)
+                socket = scope["state"][DIRECT] = ServerWebSocket(transport)
+                # uvicorn reads nothing more, so its next message is a disconnect.
+                shutdown = asyncio.ensure_future(receive())
+                shutdown.add_done_callback(lambda _, socket=socket: socket.hang_up())
+
         try:
-            await super().run_asgi()
+            with suppress(_DisconnectedError):
+                await self._application(scope, receive_message, send_message)
+            if socket is not None:
+                await socket.linger()
         finally:
-            self.loop.call_later(_LINGER_S, transports.abort, self.transport)
-
-
-def build_protocol_class(listener: Listener) -> type[WebSocketsSansIOProtocol]:
-    """Return the WebSocket protocol class for one listener."""
-    return type("Accepted", (ServerWebSocket,), {"listener": listener})
+            if shutdown is not None:
+                shutdown.cancel()
+            # A stalled client must not keep the connection open.
+            asyncio.get_running_loop().call_later(_LINGER_S, transports.abort, transport)
