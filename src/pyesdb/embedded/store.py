@@ -143,7 +143,9 @@ class EmbeddedStore(LocalStore):
             if applies_expiry:
                 runtime.expiry.check_before_read(timeout_s)
             return runtime.ask(question)
-        return runtime.ask_short(question, applies_expiry=applies_expiry)
+        if not applies_expiry:
+            return runtime.ask_short(question, applies_expiry=False)
+        return runtime.ask_short(question)
 
     def sql(
         self,
