@@ -13,6 +13,9 @@
 This module uses only the public interface, so it also runs with the sources of a release. An
 archive lacks the parts that its release lacks. Never rename the module or `evolve`: the name of a
 stored snapshot contains both.
+
+The archives of version 0.1.0 come from the commits 1a16b51, a22f5762 and 4356f45f. The tests
+describe `shared-history-5.tar.xz`, which 0.3.0 and 0.4.0 have written in turns.
 """
 
 from __future__ import annotations
