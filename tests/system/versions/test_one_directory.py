@@ -8,11 +8,13 @@ import tarfile
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 import pyesdb
 from pyesdb.engine.node.directory import FORMAT
+from pyesdb.engine.node.startup import upgrade
 from pyesdb.engine.sqlite import formats
 from pyesdb.engine.sqlite.files import open_reader
 from pyesdb.operations import verify_catalog
@@ -92,12 +94,22 @@ def test_the_upgrade_is_refused_while_other_processes_have_the_directory_open(
 
 
 @pytest.mark.usefixtures("old_directory")
-def test_the_upgrade_also_raises_the_format_of_the_catalog(data_dir: Path) -> None:
+def test_the_upgrade_raises_the_format_of_the_catalog_before_that_of_the_directory(
+    data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """This stops a process that has read pyesdb.json before the upgrade, and locks it later."""
+    catalog_formats: list[int] = []
+    set_format = upgrade.set_format
+
+    def record_and_set_format(*arguments: Any) -> None:
+        with closing(open_reader(data_dir / "stores" / "$system" / "store.db")) as connection:
+            catalog_formats.append(formats.format_of(connection))
+        set_format(*arguments)
+
+    monkeypatch.setattr(upgrade, "set_format", record_and_set_format)
     pyesdb.open(data_dir).close()
+    assert catalog_formats == [formats.FORMAT]
     assert marker(data_dir) == FORMAT
-    with closing(open_reader(data_dir / "stores" / "$system" / "store.db")) as connection:
-        assert formats.format_of(connection) == formats.FORMAT
 
 
 @pytest.mark.usefixtures("old_directory")
