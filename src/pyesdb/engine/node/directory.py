@@ -406,7 +406,7 @@ def check_local(base: Path, *, exists: bool, allowed: bool) -> None:
     Pass `exists` if the directory already has a database, and `allowed` if the user accepts the
     risk.
 
-    Kinds in `ALWAYS_REFUSED` are refused for existing databases too, as in the first release. Kinds
+    Kinds in `ALWAYS_REFUSED` are refused for existing databases too. Kinds
     that were added later are refused for new databases only: an existing database opens with a
     warning.
     """
