@@ -29,7 +29,7 @@ def test_a_client_of_the_release_decides_beside_todays(
     server.start(version)
     clients = connect(LATEST), connect("today")
     for client in clients:
-        client(COUNTER)
+        client(COUNTER.replace("version=1", "version=1, complete=False"))
     assert [clients[number % 2]("book('s', 3)") for number in range(8)] == [*range(3, 25, 3)]
     for client in clients:  # today's snapshot of this stream has a first version
         client("db.store().append('cut', [pyesdb.NewEvent('E') for _ in range(9)]) and None")
