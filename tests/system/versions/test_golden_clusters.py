@@ -249,13 +249,22 @@ def test_empty_nodes_join_an_upgraded_cluster(cluster: Mixed, expected: Expected
 def test_an_old_cluster_that_has_lost_its_logs_is_recovered(
     cluster: Mixed, expected: Expected
 ) -> None:
+    """Node c has stopped first, so its catalog may be too old. It then exits, to copy another."""
+
+    def is_healthy() -> bool:
+        if nodes["c"].process.poll() is not None:
+            assert "The catalog of this node is too old" in nodes["c"].said
+            nodes["c"] = cluster.begin("c")
+        return equals(run_here("cluster", "status", "--url", cluster.url("a")).code, 0)
+
     for name in cluster.members:
         shutil.rmtree(cluster.folder / name / "log")
-    for node in [cluster.begin(name) for name in cluster.members]:
+    nodes = {name: cluster.begin(name) for name in cluster.members}
+    for node in nodes.values():
         node.wait_until_ready()
     recover = "cluster", "recover", "--yes", "--url", cluster.url("a")
     until(lambda: equals(run_here(*recover).code, 0))
-    cluster.wait_for("status")
+    until(is_healthy)
     check_content(cluster, expected)
     assert cluster.machine() == MIN_VERSION
     check_writes(cluster, ["sleeping", "awake"])
