@@ -23,7 +23,7 @@ from pyesdb.engine.machine.state import MACHINE_VERSION
 from pyesdb.engine.node.startup.cluster_version import MIN_VERSION
 from pyesdb.engine.store.reader import open_file
 from pyesdb.engine.store.reading.answers import read_machine_version
-from pyesdb.operations.cluster import add_nodes, describe, members
+from pyesdb.operations.cluster import add_nodes, members
 from tests.support.chaos.erasing import files_with
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster.fixtures import program
@@ -206,12 +206,13 @@ def test_stores_that_keep_their_version_are_erased(cluster: Mixed, expected: Exp
 
 @pytest.mark.parametrize("golden", long("2", "5"))
 def test_the_raise_waits_for_a_missing_member(cluster: Mixed, expected: Expected) -> None:
-    """The waiting nodes change no version, and can be stopped. The member may return empty."""
+    """The waiting nodes neither serve nor change a version. The member may return empty."""
     nodes = [cluster.begin(name) for name in "ac"]
     advice = "but node b does not answer. Restart all nodes together"
     until(lambda: all(advice in node.said for node in nodes))
     stop_together(nodes)
     for name, node in zip("ac", nodes, strict=True):
+        assert "serving" not in node.said
         assert "Traceback" not in node.said
         assert read_file_version(cluster, name, "$system") == expected["machine"]
 
