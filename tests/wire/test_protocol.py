@@ -71,7 +71,12 @@ def value_of(message: list[Any]) -> Any:
     """The content of an answer, or the code of an error."""
     if message[0] == "failed":
         return message[2]
-    return decode(message[2]) if message[2] else None
+    value = decode(message[2]) if message[2] else None
+    match value:
+        case {"bytes": int(freed), "held_by": _}:  # of a scavenge; it depends on the file's format
+            return value | {"bytes": freed > 0}
+        case _:
+            return value
 
 
 @pytest.fixture

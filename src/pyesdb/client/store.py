@@ -15,7 +15,7 @@ from pyesdb.model.calls import queries as q
 from pyesdb.model.calls.administration import Job
 from pyesdb.model.calls.outcomes import Appended, Done, Outcome, Refused, error_of
 from pyesdb.model.checks import check_progress
-from pyesdb.model.commands import AppendEvents, Command
+from pyesdb.model.commands import AppendEvents, Command, split_loaded_part
 from pyesdb.model.errors import ConnectionLost, PyesdbError
 from pyesdb.model.events import Origin, RecordedEvent
 from pyesdb.model.states import StreamState, StreamVersion
@@ -90,7 +90,8 @@ class RemoteStore:
     def _call_command(self, command: Command, timeout_s: float | None) -> OutgoingCall:
         self.connection.check_writable()
         limit = self.timeout_s if timeout_s is None else timeout_s
-        return self._call("command", m.encode(command), limit, command.id)
+        command, loaded_part = split_loaded_part(command)
+        return self._call("command", m.encode(command), limit, command.id, loaded_part=loaded_part)
 
     def _query_call(self, query: q.Query[T], timeout_s: float | None) -> OutgoingCall:
         limit = self.timeout_s if timeout_s is None else timeout_s
@@ -121,9 +122,12 @@ class RemoteStore:
         *,
         applied: int = 0,
         follows: bool = False,
+        loaded_part: int | None = None,
     ) -> OutgoingCall:
-        store = self.store_id, self.incarnation
-        return OutgoingCall(kind, *store, body, timeout_s, id_, applied, "", follows, self.history)
+        return OutgoingCall(
+            kind, self.store_id, self.incarnation, body, timeout_s, id_, applied, "", follows,
+            self.history, None, None, loaded_part,
+        )  # fmt: skip
 
     def _barrier_call(self, timeout_s: float) -> OutgoingCall | None:
         """Build a call that makes a node catch up. None for a single server, which never lags."""

@@ -15,6 +15,7 @@ from typing import TypeGuard
 from uuid import UUID, SafeUUID
 
 from pyesdb.model.errors import RequestError
+from pyesdb.model.raw_ids import derive_raw_id, derive_raw_uuid
 from pyesdb.platform.forks import make_fork_mark
 
 _random: deque[bytes] = deque()
@@ -51,27 +52,20 @@ def uuid7_bytes() -> bytes:
 
 
 def derive_uuid(time: bytes, origin: bytes, name: str, *, version: int) -> UUID:
-    """Build a UUID from a 6-byte time and a hash of an id and a name. Stored ids depend on this."""
-    from hashlib import blake2b
-
-    digest = blake2b(origin + name.encode("utf-8", "surrogatepass"), digest_size=10).digest()
-    raw = bytearray(time + digest)
-    raw[6] = raw[6] & 0x0F | version << 4
-    raw[8] = raw[8] & 0x3F | 0x80
-    return UUID(bytes=bytes(raw))
+    """Build a UUID from a 6-byte time and a hash of an id and a name."""
+    return UUID(bytes=derive_raw_uuid(time, origin, name, version))
 
 
 def derived_id(command_id: UUID, stream: object, number: int) -> UUID:
     """Derive an event's id from its command's id. Both ids have the same timestamp."""
-    raw, version = command_id.bytes, 7 if command_id.version == 7 else 8
-    return derive_uuid(raw[:6], raw, f"{number}/{stream}", version=version)
+    return UUID(bytes=derive_raw_id(command_id.bytes, stream, number))
 
 
 def to_effect_id(id_: UUID) -> UUID:
-    """Mark a UUID of version 8 as an effect id, without changing its value or its class.
+    """Flag a UUID of version 8 as an effect id, without changing its value or its class.
 
-    The version cannot be the mark, as users have such ids too, and sqlite3 rejects a subclass.
-    So the mark is `is_safe`, which Python sets only for version 1, and keeps in copies and pickles.
+    The version cannot be the flag, as users have such ids too, and sqlite3 rejects a subclass.
+    So the flag is `is_safe`, which Python sets only for version 1, and keeps in copies and pickles.
     """
     return UUID(int=id_.int, is_safe=SafeUUID.safe)
 
@@ -80,7 +74,8 @@ def to_command_id(text: str) -> UUID:
     """Convert a text, such as the id of a webhook's delivery, to a `command_id`.
 
     The same text gives the same id in every process and in every release. As with
-    `RecordedEvent.effect_id`, an append derives the ids of events without `id=` from it.
+    `RecordedEvent.effect_id`, the store keeps the id as long as the command's events, and an append
+    derives the ids of events without `id=` from it.
 
     Args:
         text: Identifies one command in a store. Begin it with its source, as in "stripe:evt_1".

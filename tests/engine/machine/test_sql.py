@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from pyesdb.engine.machine.indexes import Index, StreamIndex
+from pyesdb.engine.machine.state import MACHINE_VERSION
 from pyesdb.engine.sqlite.statements import repeat_rows, statement, texts
 from pyesdb.model.commands import RaiseMachine, RecordLog
 from pyesdb.model.versions import ANY
@@ -18,7 +19,10 @@ from tests.support.machine.lab import Lab, event
 PARTS = ("and_", "pick_", "join_")
 """Statements that are pieces of a larger one (store.reading.plan); planned through it, below."""
 
-ONLY_3 = r"\b(recent(_tag|_records)?|event_key|removed_type|stream_(revision|revival|hiding|due))\b"
+ONLY_3 = (
+    r"\b(recent(_tag|_records)?|event_key|removed_type|effect"
+    r"|stream_(revision|revival|hiding|due|beginning))\b"
+)
 """Columns, tables and views that format 1 does not have."""
 
 ONCE = "cut_"
@@ -27,9 +31,9 @@ ONCE = "cut_"
 
 @pytest.fixture(scope="module")
 def planned(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
-    """The plans of a statement in format 6, followed by format 1 if it has the statement."""
+    """The plans of a statement in the newest format, then in format 1 if it has the statement."""
     folder = tmp_path_factory.mktemp("plans")
-    old, new = _filled(folder / "1.db", 2), _filled(folder / "6.db", 6)
+    old, new = _filled(folder / "1.db", 2), _filled(folder / "new.db", MACHINE_VERSION)
 
     def plans(text: str) -> list[str]:
         found = _plan(new, text)
@@ -109,6 +113,9 @@ INDEXES = {
     "event_created": "event_by_stream",
     "records": "PRIMARY KEY",
     "later_record": "PRIMARY KEY",
+    "old_records_of_version_8": "PRIMARY KEY (id>? AND (id,digest)<(?,?))",
+    "effects": "PRIMARY KEY (id=?)",
+    "effects_at": "effect_by_position (position=?)",
     "drop_old_records": "PRIMARY KEY (id>? AND (id,digest)<(?,?))",
     "outcome": "PRIMARY KEY",
     "streams_to_sweep": "stream_to_sweep",

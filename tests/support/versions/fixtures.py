@@ -29,7 +29,7 @@ ROOT = Path(__file__).parents[3]
 TODAY = Path(pyesdb.__file__).parents[1]
 """The sources under test, which may be those of a mutant."""
 LATEST = "8a4370e95"
-"""Version 0.6.0. It writes format 6, as the current code does."""
+"""Version 0.6.0. It writes format 6, and refuses a directory that the current code has written."""
 _UNPACKED = (
     "src", "docs", "examples", "README.md", "pyproject.toml", "tests/__init__.py", "tests/support",
 )  # fmt: skip

@@ -24,7 +24,7 @@ from pyesdb.engine.shipping.shipper import Shipper
 from tests.support.clock import Clock
 from tests.support.golden.look import HERE
 from tests.support.unpacking import unpack
-from tests.support.versions.fixtures import LATEST, Start
+from tests.support.versions.fixtures import LATEST, Raised, Start
 
 WORK = Path("/proc/self/cwd")
 """The directories have recorded the URL of their bucket, which must not name a real folder."""
@@ -131,7 +131,7 @@ with open(':memory:') as target:
 """
 
 
-def test_the_latest_release_restores_what_the_current_code_has_shipped_and_folded(
+def test_the_current_code_continues_a_bucket_which_the_latest_release_then_refuses(
     start: Start, data_dir: Path, tmp_path: Path
 ) -> None:
     url = (tmp_path / "bucket").as_uri()
@@ -145,7 +145,7 @@ def test_the_latest_release_restores_what_the_current_code_has_shipped_and_folde
         db.store("shop").append("s", NewEvent("E", "today"))
         for step in shipper.ship, shipper.fold:
             step()
-            released(RESTORE)
-            assert released("restored") == texts
-    assert restore(url) == texts
+            assert restore(url) == texts
+            with pytest.raises(Raised, match="NewerFormat"):
+                released(RESTORE)
     assert not any(window.gaps for window in operations.backup_windows(url))

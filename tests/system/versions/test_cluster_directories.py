@@ -20,6 +20,7 @@ from tests.support.cli.fixtures import run_here
 from tests.support.cluster.fixtures import SECRET, program  # noqa: F401  (a fixture)
 from tests.support.cluster.serving import Cluster, Node
 from tests.support.cluster.writer import Writer
+from tests.support.contract.deleting import is_deletion_a_conflict
 from tests.support.versions.fixtures import LATEST, Sources, Start
 from tests.support.waiting import reaches, until
 
@@ -151,6 +152,18 @@ def consume_through_every_node(cluster: Mixed) -> None:
             assert store.subscription_info("sub").lag == 0
 
 
+def decide_through_every_node(cluster: Mixed, store_id: str, *, is_upgraded: bool) -> None:
+    """The calls that machine version 7 treats differently work before the upgrade, too."""
+    for name in cluster.members:
+        with pyesdb.open(cluster.url(name), timeout=60) as db:
+            store = db.store(store_id)
+            assert is_deletion_a_conflict(store, f"deleted-{name}") is is_upgraded
+            for is_repeated in False, True:
+                effect_id = pyesdb.to_command_id(name)
+                result = store.append("paid", NewEvent("Paid"), command_id=effect_id)
+                assert result.duplicate is is_repeated
+
+
 @pytest.mark.parametrize(
     "variables",
     [
@@ -169,11 +182,14 @@ def test_a_release_is_upgraded_node_by_node_under_load(cluster: Mixed) -> None:
         for number, (version, name) in enumerate(steps):
             cluster.run(version, name)
             cluster.write(f"step-{number}")
+            decide_through_every_node(cluster, f"step-{number}-a", is_upgraded=False)
             wait_for_appends(writer)
         assert cluster.machine() == before
         cluster.wait_for("upgrade")
         assert cluster.machine() == MACHINE_VERSION
         cluster.write("upgraded")
+        for store_id in "released-a", "upgraded-a":
+            decide_through_every_node(cluster, store_id, is_upgraded=True)
         wait_for_appends(writer)
     finally:
         writer.stop()

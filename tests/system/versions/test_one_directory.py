@@ -1,4 +1,4 @@
-"""Processes meet in one directory: beside the latest release, and during a format's upgrade."""
+"""Processes meet in one directory: during and after the upgrade of its format."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from tests.support.versions.fixtures import (
 
 pytestmark = pytest.mark.slow
 
-OLD_FORMAT = 5
+OLD_FORMAT = 6
 APPEND = "db.store().append('s', NewEvent('E')).version"
 
 
@@ -52,21 +52,22 @@ def files(data_dir: Path) -> dict[Path, bytes]:
     return {p: p.read_bytes() for p in paths if p.suffix != ".lock" and p.name != "store.db-shm"}
 
 
-def test_the_latest_release_shares_a_directory(start: Start, data_dir: Path) -> None:
+def test_the_latest_release_refuses_a_directory_once_it_is_upgraded(
+    start: Start, data_dir: Path
+) -> None:
     released = start(LATEST)
     released(f"db = open({str(data_dir)!r}, durability='os')")
     assert released(APPEND) == 0
+    released("db.close()")
     with pyesdb.open(data_dir, durability="os") as db:
         assert db.store().append("s", pyesdb.NewEvent("E")).version == 1
-        assert released(APPEND) == 2
-        db.create_store("new").append("s", pyesdb.NewEvent("E"))
-        assert released("db.store('new').version('s')") == 0
-        released("db.close()")
         assert db.store().verify().problems == ()
         assert verify_catalog(db).problems == ()
-    released(f"db = open({str(data_dir)!r}, durability='os')")
-    assert released(APPEND) == 3
-    released("db.close()")
+    before = files(data_dir)
+    for is_read_only in False, True:
+        with pytest.raises(Raised, match="NewerFormat"):
+            released(f"open({str(data_dir)!r}, read_only={is_read_only})")
+    assert files(data_dir) == before
 
 
 @pytest.mark.usefixtures("old_directory")

@@ -22,23 +22,20 @@ def begin(db: pyesdb.Database, backup: Path) -> None:
     db.store("shop").append("s", NewEvent("Undone", -2))
 
 
-@pytest.mark.parametrize("place", ["directory", "server"])
 def test_a_released_program_follows_a_replacement(
-    start: Start, data_dir: Path, tmp_path: Path, place: str
+    start: Start, data_dir: Path, tmp_path: Path
 ) -> None:
     released, backup = start(LATEST), tmp_path / "backup"
     with pyesdb.open(data_dir) as db, serving(db) as server:
         begin(db, backup)
         token = operations.add_token(db, "released", stores=["*"], may=["write", "read"])
-        released(f"db = open({str(data_dir) if place == 'directory' else server.url(token)!r})")
+        released(f"db = open({server.url(token)!r})")
         released("old = db.store('shop'); old.append('s', NewEvent('Undone'))")
         db.restore_backup(backup, replace=True)
         with pytest.raises(Raised, match="StoreRemoved"):
             released("old.append('s', NewEvent('Late'))")
         released("db.store('shop').append('s', NewEvent('New'))")
+        assert released(TYPES) == ["Kept", "New"]
         released("db.close()")
-    released(f"db = open({str(data_dir)!r})")
-    assert released(TYPES) == ["Kept", "New"]
-    assert released("db.store('shop').verify().ok")
-    assert released("db.recover_store('shop', as_='undone').stats().events") == 3
-    released("db.close()")
+        assert db.store("shop").verify().ok
+        assert db.recover_store("shop", as_="undone").stats().events == 3

@@ -9,10 +9,12 @@ from hashlib import blake2b
 from struct import Struct as Layout
 from typing import NamedTuple
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from pyesdb.engine.machine.append_conditions import find_matching_position
-from pyesdb.engine.machine.deduplication import RecordMap
+from pyesdb.engine.machine.effects import RecordMap
+from pyesdb.engine.machine.marking import mark_events
 from pyesdb.engine.machine.refusals import (
     over_limit,
     refuse,
@@ -50,6 +52,7 @@ from pyesdb.model.formats.encoding import (
     payload_value,
 )
 from pyesdb.model.formats.traceparents import add_traceparent, get_traceparent, get_tracestate
+from pyesdb.model.raw_ids import is_lasting_id, is_stored_id
 from pyesdb.model.redaction import is_original, redacted_paths
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
 
@@ -96,6 +99,7 @@ def append_one(tx: Tx, command: AppendEvents, records: RecordMap) -> tuple[Appen
         or len(appends) != 1
         or command.trace
         or command.context
+        or (id_[6] >> 4 == 8 and is_lasting_id(id_))
         or part.expected not in (ANY, stream.last)
         or stream.state != ACTIVE
         or stream.max_count is not None
@@ -142,7 +146,7 @@ def append(tx: Tx, command: AppendEvents) -> Appended | Refused:
     parts, begins = command.appends, set(command.begins or ())
     has_context = bool(command.context)
     command = apply_context(command)  # `parts` lack the context, to recognise duplicates
-    refusal = _check_limits(tx, command)
+    refusal = _check_limits(tx, command) or _check_loaded_part(tx, command)
     if refusal:
         return refusal
     if command.many and (refusal := _check_tombstones(tx, command)):
@@ -183,6 +187,7 @@ def _write(
 ) -> Appended:
     if command.tracking:
         tx.run("set_tracked", *command.tracking)
+    command = mark_events(tx, command)
     command = _add_trace(tx, command, command.trace) if command.trace else command
     if command.created:
         return _write_with_times(tx, command, command.created, joined)
@@ -282,6 +287,21 @@ def _check_limits(tx: Tx, command: AppendEvents) -> Refused | None:
     return None
 
 
+def _check_loaded_part(tx: Tx, command: AppendEvents) -> Refused | None:
+    """Refuse a decision whose stream was deleted after its load, which leaves the version as it is.
+
+    After a recovery of the stream, the same decision is valid. So the refusal has an expiry.
+    """
+    if command.loaded_part is UNSET:
+        return None
+    part = command.appends[command.loaded_part]
+    stream = tx.stream(part.stream)
+    if stream is None or stream.state != DELETED or part.expected < 0:
+        return None
+    refusal = wrong_version(part.stream, part.expected, -1)
+    return refuse(refusal.code, **refusal.fields, expires=command.expires)
+
+
 def _check_tombstones(tx: Tx, command: AppendEvents) -> Refused | None:
     for part in command.appends:
         stream = tx.stream(part.stream)
@@ -310,7 +330,7 @@ def _check_expected(
         if expected in (ANY, NO_STREAM, stream.last):
             return None
     if expected in (ANY, EXISTS):
-        if part.events and stream.last_id == part.events[-1][_ID]:
+        if part.events and is_stored_id(stream.last_id, part.events[-1][_ID]):
             start = stream.last - len(part.events) + 1
             return _find_duplicate(tx, part, stream, start, has_context=has_context)
         return None
@@ -381,7 +401,9 @@ def _find_duplicate(
         return None
     tx.flush()
     rows = tx.all("stored_ids", stream.id, start, start + count - 1)
-    if [id_ for _, id_, _ in rows] != [event[_ID] for event in part.events]:
+    stored_ids = [id_ for _, id_, _ in rows]
+    sent_ids = [event[_ID] for event in part.events]
+    if len(rows) != count or not all(map(is_stored_id, stored_ids, sent_ids)):
         return None
     contents = tx.all("stored_content", stream.id, start, start + count - 1)
     pairs = list(zip(part.events, [_Content(*columns) for _, *columns in contents], strict=True))

@@ -11,6 +11,7 @@ Invariants:
 from __future__ import annotations
 
 from pyesdb.engine.machine.deliveries import Deliveries
+from pyesdb.engine.machine.marking import record_consumer
 from pyesdb.engine.machine.refusals import refuse
 from pyesdb.engine.machine.subscriptions import IN_FLIGHT, decode_clauses, find_by_number
 from pyesdb.engine.machine.tidy import has_pending_task
@@ -67,6 +68,7 @@ def claim_new(tx: Tx, command: c.ClaimNew, newest: NewestEvents) -> Done | Refus
     rules, id_, after = subscription.rules, subscription.id, subscription.cursor
     if command.epoch != rules.epoch:
         return Done()
+    record_consumer(tx, command.consumer)
     deliveries = Deliveries(subscription)
     if command.acks:
         deliveries.settle(command.consumer, command.acks, ())

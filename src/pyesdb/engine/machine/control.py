@@ -8,7 +8,13 @@ import msgspec
 
 from pyesdb.engine.machine import tidy
 from pyesdb.engine.machine.expiry import DUE_EXPIRY_SINCE, restart_expiry
-from pyesdb.engine.machine.state import MACHINE_VERSION, REVISIONS_SINCE, MachineSettings
+from pyesdb.engine.machine.marking import delay_marks
+from pyesdb.engine.machine.state import (
+    EFFECTS_SINCE,
+    MACHINE_VERSION,
+    REVISIONS_SINCE,
+    MachineSettings,
+)
 from pyesdb.engine.machine.transaction import Tx, newer_machine_error
 from pyesdb.engine.sqlite.statements import Meta
 from pyesdb.model.calls.outcomes import Done
@@ -118,6 +124,8 @@ def raise_machine(tx: Tx, command: RaiseMachine) -> Done:
             tx.run("first_revisions")
         if tx.meta["machine"] < DUE_EXPIRY_SINCE <= command.version:
             restart_expiry(tx)
+        if tx.meta["machine"] < EFFECTS_SINCE <= command.version:
+            delay_marks(tx)
         tx.set_meta("machine", command.version)
         if tx.can_defer:
             tx.run("index_deliveries")  # a file of an older release lacks some of these indexes

@@ -3,17 +3,18 @@
 A success reserves the command's id for `dedup_window`. A refusal is replayed only for the same id
 and content, so a caller may reuse the id with other content. A refusal by a freeze, a removal or a
 limit also requires the same expiry, so a new call with the same id is evaluated again.
+After the window, only the ids of effects remain (`effects`).
 """
 
 from collections.abc import Sequence
 
+from pyesdb.engine.machine.effects import RecordMap, keep_effect
 from pyesdb.engine.machine.refusals import refuse
+from pyesdb.engine.machine.state import EFFECTS_SINCE
 from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model.calls.outcomes import Appended, Outcome, Refused, decode_outcome, encode_outcome
 from pyesdb.model.commands import Command
-
-RecordMap = dict[bytes, list[tuple[bytes, bytes]]]
-"""Command id -> (content digest, encoded outcome), for the commands that have records."""
+from pyesdb.model.raw_ids import is_lasting_id
 
 _TRANSIENT_CODES = ("store_frozen", "store_removed")
 PRUNE_EVERY = 1000
@@ -73,6 +74,10 @@ def prune_outcomes(tx: Tx) -> None:
     last = tx.all("later_record", cursor, _PRUNE_ROWS - 1)
     oldest = tx.now - tx.settings.dedup_window
     bounds = cursor, *(last[0] if last else _END), oldest
+    if tx.meta["machine"] >= EFFECTS_SINCE:
+        for id_, encoded in tx.all("old_records_of_version_8", *bounds):
+            if is_lasting_id(id_):
+                keep_effect(tx, id_, encoded)
     tx.run("drop_old_records", *bounds)
     if tx.has_recent:
         tx.run("drop_old_recent_records", *bounds)

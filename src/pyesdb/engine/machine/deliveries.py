@@ -20,6 +20,7 @@ from msgspec.structs import replace
 
 from pyesdb.engine.machine.deferred_counts import change_deferred_count
 from pyesdb.engine.machine.deferring import defer, queue_due_events
+from pyesdb.engine.machine.marking import record_consumer
 from pyesdb.engine.machine.refusals import over_limit, refuse
 from pyesdb.engine.machine.state import REDACTED_AT
 from pyesdb.engine.machine.subscriptions import (
@@ -349,6 +350,7 @@ def claim(tx: Tx, command: c.Claim) -> Done | Refused:
     epoch = subscription.rules.epoch
     if command.epoch != epoch:
         return Done([epoch, subscription.cursor, 0, [], 0, [], False])
+    record_consumer(tx, command.consumer)
     tx.flush()
     handler = ClaimHandler(subscription, command)
     if command.subscription != subscription.rules.number(subscription.id):  # outdated selector

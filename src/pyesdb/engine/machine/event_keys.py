@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from pyesdb.engine.machine import deduplication
 from pyesdb.engine.machine.append import Result, append
+from pyesdb.engine.machine.effects import RecordMap
 from pyesdb.engine.machine.refusals import refuse, stream_deleted, stream_tombstoned, wrong_version
 from pyesdb.engine.machine.state import DELETED, REDACTED_AT, TOMBSTONED, Stream
 from pyesdb.engine.machine.transaction import Tx
@@ -67,7 +68,7 @@ def check_duplicates(tx: Tx, command: Command) -> Appended | None:
     return outcome if isinstance(outcome, Appended) else None
 
 
-def recall_events(tx: Tx, records: deduplication.RecordMap, command: Command) -> Appended | None:
+def recall_events(tx: Tx, records: RecordMap, command: Command) -> Appended | None:
     """Return the command id's recorded success if the events match, even with other metadata."""
     repetition = check_duplicates(tx, command)
     if repetition and sum(result[1] for result in repetition.results) == weight(command)[0]:

@@ -9,6 +9,8 @@ from pyesdb.engine.machine.state import Stream
 from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model.commands import RECOVERS_SINCE, digest_of
 
+BEGINNINGS_SINCE = 7
+"""From this version on, `stream_beginning` keeps the end of a deletion whose record is replaced."""
 _DIGEST_BYTES = 16
 
 
@@ -45,7 +47,7 @@ def record_deletion(tx: Tx, name: str, stream: Stream) -> None:
         snapshots = len(tx.all("snapshots_since", name, 0))
         deadlines = len(tx.all("deferred_of_stream", stream.id, 1))
         hiding = Hiding(1, stream.first, stream.last + 1, tx.now, snapshots, b"", deadlines)
-        tx.run("set_hiding", stream.id, *hiding)
+        _replace_hiding(tx, stream, hiding)
 
 
 def record_truncation(tx: Tx, name: str, stream: Stream, until: int) -> None:
@@ -53,7 +55,14 @@ def record_truncation(tx: Tx, name: str, stream: Stream, until: int) -> None:
     if _is_recorded(tx):
         sources = [row[0] for row in tx.all("snapshot_sources_since", name, until - 1)]
         hiding = Hiding(0, stream.first, until, tx.now, sources=b"".join(map(digest_of, sources)))
-        tx.run("set_hiding", stream.id, *hiding)
+        _replace_hiding(tx, stream, hiding)
+
+
+def _replace_hiding(tx: Tx, stream: Stream, hiding: Hiding) -> None:
+    """Only an active stream gets a new record. So if the old one is a deletion, it began again."""
+    if tx.meta["machine"] >= BEGINNINGS_SINCE:
+        tx.run("keep_beginning", stream.id)
+    tx.run("set_hiding", stream.id, *hiding)
 
 
 def record_cancelled_deadline(tx: Tx, stream: int) -> None:

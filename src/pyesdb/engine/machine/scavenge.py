@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from pyesdb.engine.machine.effects import release_effects
 from pyesdb.engine.machine.forgetting import record_removals
 from pyesdb.engine.machine.indexes import Ask
 from pyesdb.engine.machine.removed_types import record_removed_types
@@ -178,6 +179,7 @@ def _remove_events(tx: Tx, name: str, stream: Stream, rows: list[Row]) -> int:
         freed_bytes += sum(_drop_event(tx, row) for row in part)
         last_positions.update((row[3], row[1]) for row in part)
     record_removed_types(tx, last_positions)
+    release_effects(tx, [row[1] for row in rows])
     if not leaves_gap:
         next_rows = tx.all("places_to_sweep", stream.id, end_version, 1)
         stream.swept = min(next_rows[0][0], stream.first) if next_rows else stream.first

@@ -50,6 +50,16 @@ UPDATE stream_hiding SET until = min(until, (SELECT s.first FROM stream s WHERE 
 UPDATE stream_hiding SET first = min(first, until);
 DELETE FROM stream_hiding WHERE first = until AND NOT deleted;
 
+-- name: cut_beginnings
+DELETE FROM stream_beginning WHERE stream NOT IN (SELECT id FROM stream);
+UPDATE stream_beginning SET version = min(version, (SELECT s.first FROM stream s WHERE s.id = stream));
+
+-- name: cut_effects
+DELETE FROM effect WHERE position > ?;
+
+-- name: cut_doubtful_effects
+SELECT id, outcome FROM effect WHERE position > ?;
+
 -- name: cut_removed_types
 UPDATE removed_type SET position = min(position, ?);
 

@@ -131,6 +131,21 @@ CREATE TABLE removed_type (         -- what scavenges have removed (machine.remo
     position INTEGER NOT NULL       -- no later event of this type was removed
 ) STRICT, WITHOUT ROWID;
 
+-- name: format_7
+PRAGMA user_version=7;
+
+CREATE TABLE effect (               -- recorded outcomes that outlast their window (machine.effects)
+    id BLOB PRIMARY KEY,
+    position INTEGER NOT NULL,      -- of the append's last event that no scavenge has removed
+    outcome BLOB NOT NULL           -- as in `command`
+) STRICT, WITHOUT ROWID;
+CREATE INDEX effect_by_position ON effect (position);
+
+CREATE TABLE stream_beginning (     -- the last deletion that `stream_hiding` no longer shows
+    stream INTEGER PRIMARY KEY,
+    version INTEGER NOT NULL        -- the first version after it
+) STRICT;
+
 -- name: format_1_views
 -- Each view names an index that format 3 makes partial, so it fails once the file is migrated.
 CREATE TEMP VIEW by_stream AS SELECT * FROM main.event INDEXED BY event_by_stream;

@@ -111,6 +111,9 @@ SELECT first FROM stream WHERE name = ?;
 -- name: deleted_until
 SELECT until FROM stream_hiding WHERE stream = (SELECT id FROM stream WHERE name = ?) AND deleted;
 
+-- name: kept_beginning
+SELECT version FROM stream_beginning WHERE stream = (SELECT id FROM stream WHERE name = ?);
+
 -- name: stream_limits
 SELECT (SELECT coalesce(max_age, max_count) FROM stream WHERE name = ?),
     (SELECT value FROM meta WHERE key = 'settings');

@@ -129,6 +129,10 @@ SELECT k.key, k.content, k.position,
 FROM event_key k LEFT JOIN event e ON e.position = k.position LEFT JOIN stream s ON s.id = k.stream
 WHERE (k.key, k.content) > (?, ?) ORDER BY k.key, k.content LIMIT ?;
 
+-- name: verify_effects
+SELECT id, position, outcome, EXISTS (SELECT 1 FROM event e WHERE e.position = effect.position)
+FROM effect WHERE id > ? ORDER BY id LIMIT ?;
+
 -- name: verify_commands
 SELECT id, digest, time, outcome FROM records WHERE (id, digest) > (?, ?) ORDER BY id, digest LIMIT ?;
 

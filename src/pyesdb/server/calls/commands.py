@@ -11,6 +11,8 @@ import time
 from collections.abc import Callable
 from functools import partial
 
+from msgspec.structs import replace
+
 from pyesdb.embedded.store import EmbeddedStore
 from pyesdb.engine.node import full_disk
 from pyesdb.engine.store.writing.group_commit import WriteQueue
@@ -70,7 +72,7 @@ class ClientCommands:
                 # Never drop an ack, whose loss would cause more work.
                 if is_overloaded and codec.is_append(message.body):
                     call.drop_if_late()
-                command = codec.decode_command(message.body)
+                command = _decode_command(message)
                 is_append = type(command) is AppendEvents and not command.created
                 if (
                     is_append
@@ -91,7 +93,7 @@ class ClientCommands:
         overload = self._client.share.overload
         if overload.limits_appends and codec.is_append(call.message.body):
             call.drop_if_late()
-        command = codec.decode_command(call.message.body)
+        command = _decode_command(call.message)
         call.run_on_loop(self._route, _check_command(call, command))
 
     def _route(self, call: ClientCall, command: Command) -> EmbeddedStore | None:
@@ -194,6 +196,13 @@ class ClientCommands:
 
 def _to_key(call: ClientCall) -> _Key:
     return call.message.store, call.message.incarnation, call.waits_for_replica
+
+
+def _decode_command(message: m.Call) -> Command:
+    command = codec.decode_command(message.body)
+    if message.loaded_part is not None and type(command) is AppendEvents:
+        return replace(command, loaded_part=message.loaded_part)
+    return command
 
 
 def _check_command(call: ClientCall, command: Command) -> Command:

@@ -17,6 +17,7 @@ from functools import partial
 from pyesdb.embedded.store import EmbeddedStore
 from pyesdb.model.calls import queries as q
 from pyesdb.model.errors import HistoryChanged, PyesdbError
+from pyesdb.model.raw_ids import is_stored_id
 from pyesdb.runtime.telemetry.log import server_logger as logger
 from pyesdb.server.calls.call import ClientCall
 from pyesdb.wire import messages as m
@@ -84,7 +85,7 @@ def check_mark(store: EmbeddedStore, mark: m.Mark) -> None:
         raise _replaced_error(store, f"it ends at position {head}, and this client saw {mark.head}")
     if 0 < mark.position <= head:  # an event that a scavenge has removed cannot be compared
         events = store.ask(q.EventsAt([mark.position]))
-        if events and events[0].id.bytes != mark.event_id:
+        if events and not is_stored_id(events[0].id.bytes, mark.event_id):
             raise _replaced_error(store, f"position {mark.position} has another event now")
 
 

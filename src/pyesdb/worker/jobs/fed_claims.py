@@ -37,6 +37,7 @@ from pyesdb.model.calls.queries import SubscriptionRow
 from pyesdb.model.durations import delay_us, time_us
 from pyesdb.model.events import Origin
 from pyesdb.model.ids import uuid7_bytes
+from pyesdb.model.raw_ids import with_mark
 from pyesdb.model.subscriptions import DeliveredEvent, Lease
 from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.telemetry.clock import now_us
@@ -66,7 +67,7 @@ class FeedState:
 
     def new_consumer_id(self) -> bytes:
         """Return an id by which the node recognizes this worker's own commands."""
-        return self._worker_id + urandom(16 - WORKER_ID_BYTES)
+        return with_mark(self._worker_id + urandom(16 - WORKER_ID_BYTES))
 
     def mark_unsent(self, claims: "FedClaims") -> None:
         """Include a subscription in the next `Pull`. The caller holds the mutex."""

@@ -234,6 +234,7 @@ class _PageVerifier:
             ("command", tables.check_commands),
             ("event", tables.check_commands),
             ("event_key", tables.check_event_keys),
+            ("effect", tables.check_effects),
             ("event_tag", tables.check_tags),
             ("recent_tag", tables.check_tags),
             ("event_payload", tables.check_payloads),

@@ -111,6 +111,7 @@ def verify(
     tables.check_snapshots()
     tables.check_subscriptions()
     tables.check_event_keys()
+    tables.check_effects()
     last_recorded = tables.check_commands()
     with reader.transaction():  # the state is in two rows, and an entry may update either
         end = last_state(reader, findings)

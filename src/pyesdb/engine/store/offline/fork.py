@@ -19,9 +19,11 @@ from pyesdb.engine.machine import Tx
 from pyesdb.engine.machine.deferred_counts import drop_deferred_count
 from pyesdb.engine.machine.expiry import DUE_EXPIRY_SINCE, restart_expiry
 from pyesdb.engine.machine.forgetting import record_removals
+from pyesdb.engine.machine.hiding import BEGINNINGS_SINCE
 from pyesdb.engine.machine.removed_types import RECORDS_REMOVED_TYPES_SINCE
 from pyesdb.engine.machine.state import (
     DELETED,
+    EFFECTS_SINCE,
     ERASING_PAST_DEFERRED_SINCE,
     KEPT_CREATED,
     RECOVERED_AT,
@@ -42,6 +44,7 @@ from pyesdb.engine.sqlite.backup import compact
 from pyesdb.engine.sqlite.cipher import Keys, read_check
 from pyesdb.model.calls.outcomes import Appended, decode_outcome
 from pyesdb.model.commands import KEYS_SINCE, RECOVERS_SINCE, encoded_size
+from pyesdb.model.limits import APPEND_EVENTS_MAX
 
 _PAGE = 1000
 _EVENTS = 64
@@ -79,15 +82,7 @@ def _truncate_after(tx: Tx, position: int) -> None:
         size += array_header_bytes(kept_count) if kept_count else 0
         size -= array_header_bytes(last - first + 1)
     removed_streams = _truncate_streams(tx)
-    if tx.meta["machine"] >= ERASING_PAST_DEFERRED_SINCE:
-        tx.run("cut_revivals")
-        tx.run("cut_revival_positions", position)
-    if tx.meta["machine"] >= RECOVERS_SINCE:
-        tx.run("cut_hidings")
-    if tx.meta["machine"] >= DUE_EXPIRY_SINCE:
-        restart_expiry(tx)
-    if tx.meta["machine"] >= RECORDS_REMOVED_TYPES_SINCE:
-        tx.run("cut_removed_types", position)
+    _truncate_later_tables(tx, position)
     for key in (KEPT_CREATED, REDACTED_AT, RECOVERED_AT):
         if tx.meta.get(key, 0) > position:
             tx.set_meta(key, position)
@@ -95,6 +90,36 @@ def _truncate_after(tx: Tx, position: int) -> None:
         tx.run(name)
     _truncate_subscriptions(tx, position)
     _set_state(tx, position, size, removed_streams)
+
+
+def _truncate_later_tables(tx: Tx, position: int) -> None:
+    """Truncate the tables that a file of an older format lacks. The streams must come first."""
+    if tx.meta["machine"] >= ERASING_PAST_DEFERRED_SINCE:
+        tx.run("cut_revivals")
+        tx.run("cut_revival_positions", position)
+    if tx.meta["machine"] >= RECOVERS_SINCE:
+        tx.run("cut_hidings")
+    if tx.meta["machine"] >= BEGINNINGS_SINCE:
+        tx.run("cut_beginnings")
+    if tx.meta["machine"] >= EFFECTS_SINCE:
+        _truncate_effects(tx, position)
+    if tx.meta["machine"] >= DUE_EXPIRY_SINCE:
+        restart_expiry(tx)
+    if tx.meta["machine"] >= RECORDS_REMOVED_TYPES_SINCE:
+        tx.run("cut_removed_types", position)
+
+
+def _truncate_effects(tx: Tx, position: int) -> None:
+    """After a scavenge, an effect may name an earlier event of the append that the fork splits."""
+    tx.run("cut_effects", position)
+    for id_, outcome in tx.all("cut_doubtful_effects", position - APPEND_EVENTS_MAX):
+        if _ends_after(outcome, position):
+            tx.run("drop_effect", id_)
+
+
+def _ends_after(encoded: bytes, position: int) -> bool:
+    outcome = decode_outcome(encoded)
+    return isinstance(outcome, Appended) and any(row[3] > position for row in outcome.results)
 
 
 def _truncate_subscriptions(tx: Tx, position: int) -> None:
@@ -174,6 +199,5 @@ def _set_state(tx: Tx, position: int, size: int, removed_streams: int) -> None:
     tx.run("cut_marks", state.seq)
     tx.run("cut_records", state.clock)
     for id_, digest, outcome in tx.all("cut_doubtful_records", state.clock):
-        decoded = decode_outcome(outcome)
-        if isinstance(decoded, Appended) and any(r[3] > position for r in decoded.results):
+        if _ends_after(outcome, position):
             tx.run("drop_record", id_, digest)

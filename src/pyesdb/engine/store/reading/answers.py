@@ -13,7 +13,8 @@ from pyesdb.engine.log.clock import LogClock
 from pyesdb.engine.machine.control import SEALING
 from pyesdb.engine.machine.erased import MARK
 from pyesdb.engine.machine.expiry import DUE_EXPIRY_SINCE, HAS_STREAM_LIMITS
-from pyesdb.engine.machine.state import ACTIVE, REVISIONS_SINCE, MachineSettings
+from pyesdb.engine.machine.hiding import BEGINNINGS_SINCE
+from pyesdb.engine.machine.state import ACTIVE, EFFECTS_SINCE, REVISIONS_SINCE, MachineSettings
 from pyesdb.engine.sqlite.late_imports import importing
 from pyesdb.engine.sqlite.statements import Row
 from pyesdb.engine.store import leftovers
@@ -45,6 +46,7 @@ from pyesdb.model.durations import to_datetime, to_us
 from pyesdb.model.errors import IncompleteState, NewerFormat, SnapshotNotFound, StreamNotFound
 from pyesdb.model.formats.encoding import decode_json, keep_if_lossy
 from pyesdb.model.limits import POSITION_MAX
+from pyesdb.model.raw_ids import is_lasting_id
 from pyesdb.model.results import Snapshot, StoreStats, StreamInfo, build_snapshot, stored_metadata
 from pyesdb.model.states import StreamVersion
 from pyesdb.model.subscriptions import ParkedEvent
@@ -138,6 +140,9 @@ def recorded_outcome(reader: Reader, command_id: bytes) -> q.Recorded:
     """Read the recorded outcome of a command id, and the names of the streams that it wrote."""
     entry = last_applied(reader)
     outcomes = [decode_outcome(row[0]) for row in reader.all("outcome", command_id)]
+    if is_lasting_id(command_id) and read_machine_version(reader) >= EFFECTS_SINCE:
+        # second, because an entry may move the record to this table meanwhile
+        outcomes += [decode_outcome(row[1]) for row in reader.find("effects", [command_id])]
     outcome = next(
         (o for o in outcomes if not isinstance(o, Refused)), outcomes[0] if outcomes else None
     )
@@ -219,9 +224,12 @@ def load_stream(reader: Reader, store: Source, query: q.LoadStream) -> q.LoadedP
 
 def _find_beginning(reader: Reader, stream: str, first_visible: int) -> int:
     """See `LoadedPage.begins_at`."""
-    if not first_visible or read_machine_version(reader) < RECOVERS_SINCE:
+    if not first_visible:
         return 0
-    rows = reader.all("deleted_until", stream)
+    machine = read_machine_version(reader)
+    rows = reader.all("deleted_until", stream) if machine >= RECOVERS_SINCE else []
+    if not rows and machine >= BEGINNINGS_SINCE:
+        rows = reader.all("kept_beginning", stream)
     # A later version belongs to a deletion after the events were read.
     return rows[0][0] if rows and rows[0][0] <= first_visible else 0
 
