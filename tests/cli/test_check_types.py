@@ -36,8 +36,12 @@ class Rated(pydantic.BaseModel):
 
 
 TYPES = pyesdb.EventTypes()
-TYPES.add(Placed)
+TYPES.add(Placed, ignore=["fax"])
+TYPES.untyped("Noted")
 TYPES.add(Rated)
+TYPES.add(Line, version=2)
+TYPES.add(Line, name="Item")
+TYPES.upcast("Line", from_version=1)(dict)
 
 
 @pytest.fixture(autouse=True)
@@ -52,10 +56,10 @@ def fill(shell: Shell, store_id: str, *events: NewEvent) -> None:
 
 
 def test_events_that_fit_their_classes_pass(shell: Shell) -> None:
-    placed = NewEvent("Placed", {"lines": [{"sku": "a"}], "notes": {"any": 1}})
-    fill(shell, "t-1", placed, NewEvent("Rated", {"rating": 5}))
+    placed = NewEvent("Placed", {"lines": [{"sku": "a"}], "notes": {"any": 1}, "fax": ""})
+    fill(shell, "t-1", placed, NewEvent("Rated", {"rating": 5}), NewEvent("Noted"))
     assert (
-        "checked 2 events in 1 store: no problem"
+        "checked 3 events in 1 store: no problem"
         in shell("check-types", "shop:types", "--prefix", "t-").out
     )
     assert not shell("check-types", "shop:types", "--prefix", "x", "--json", code=1).documents[0][
@@ -77,8 +81,9 @@ def test_events_that_fit_their_classes_pass(shell: Shell) -> None:
             ("Rated", 2, "undecodable", "newer version"),
         ),
         (NewEvent("Lent", SECRET), ("Lent", 1, "no class", "")),
+        (NewEvent("Item", {"sku": SECRET}), ("Item", 1, "undecodable", "SkippedUpcaster")),
     ],
-    ids=["renamed", "nested", "invalid", "newer", "unknown"],
+    ids=["renamed", "nested", "invalid", "newer", "unknown", "earlier name"],
 )
 def test_a_problem_is_reported_without_the_payload(
     shell: Shell, event: NewEvent, expected: tuple[object, ...]

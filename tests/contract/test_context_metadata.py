@@ -32,7 +32,9 @@ def test_context_metadata_is_added_to_new_events_without_overwriting_their_keys(
     db: Any, own_store: Any
 ) -> None:
     context = {"user": "é", "n": {"deep": 1}}
-    store = db.store(own_store.id, types=versioned(), metadata=context)
+    types = versioned()
+    types.untyped("E")
+    store = db.store(own_store.id, types=types, metadata=context)
     expected, context["user"] = dict(context), "changed later"
     store.append("s", NewEvent("E"))
     store.append("s", [])

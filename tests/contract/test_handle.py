@@ -209,18 +209,17 @@ def test_an_object_that_evolve_refuses_is_not_stored(db: Any, own_store: Any, ta
 
 
 def test_an_event_without_a_class_is_folded_in_its_place_with_its_position(
-    db: Any, own_store: Any, caplog: pytest.LogCaptureFixture
+    db: Any, own_store: Any
 ) -> None:
     def note(seen: list[Any], event: Any) -> list[Any]:
         return [*seen, event if isinstance(event, Sold) else event.version]
 
-    typed, decider = db.store(own_store.id, types=seat_types()), Decider(initial=list, evolve=note)
+    types = seat_types()
+    types.untyped("Lent")
+    typed, decider = db.store(own_store.id, types=types), Decider(initial=list, evolve=note)
     decided = [Sold(0), NewEvent("Lent"), Sold(1), Append("other", [Sold(7)])]
     assert typed.handle(decider, "s", lambda _: decided).state == [Sold(0), 1, Sold(1)]
-    for _ in range(2):
-        assert typed.state(decider, "s").state == [Sold(0), 1, Sold(1)]
-    [warning] = [text for text in caplog.messages if "without a class" in text]
-    assert "'Lent'" in warning
+    assert typed.state(decider, "s").state == [Sold(0), 1, Sold(1)]
 
 
 def test_a_text_is_a_command_id(own_store: Any) -> None:

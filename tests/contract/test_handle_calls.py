@@ -88,7 +88,9 @@ def test_context_metadata_costs_no_extra_call(
 
 
 def test_registered_types_are_decoded_and_upcast(db: Any, own_store: Any, calls: list[str]) -> None:
-    typed = db.store(own_store.id, types=versioned())
+    types = versioned()
+    types.untyped("Unknown")
+    typed = db.store(own_store.id, types=types)
     own_store.append("s", NewEvent("Paid", {"amount": 2}))
     calls.clear()
     state = typed.handle(EVENTS, "s", lambda _: [Renamed(5, "EUR"), NewEvent("Unknown")]).state

@@ -1,6 +1,5 @@
 """Common slips of newcomers get a warning or advice, and values print usefully."""
 
-from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 from uuid import UUID
@@ -10,38 +9,6 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, operations, select
 from pyesdb.model import names
-
-
-@dataclass
-class Lent:
-    to: str
-
-
-def by_pattern(reader: str, event: Any) -> str:
-    match event:
-        case Lent(to):
-            return to
-        case _:
-            return reader
-
-
-@pytest.mark.parametrize(
-    ("evolve", "warnings"),
-    [
-        (by_pattern, 1),
-        (lambda reader, event: event.to if isinstance(event, Lent) else reader, 1),
-        (lambda reader, event: event.decode(Lent).to if event.type == "Lent" else reader, 0),
-        (lambda reader, _: reader + ".", 0),
-    ],
-)
-def test_forgotten_types_are_logged_once_if_evolve_expects_classes(
-    store: Any, evolve: Any, warnings: int, caplog: pytest.LogCaptureFixture
-) -> None:
-    decider = pyesdb.Decider(initial=str, evolve=evolve)
-    store.append("book-1", NewEvent("Lent", {"to": "ada"}))
-    store.state(decider, "book-1")
-    store.handle(decider, "book-1", lambda _: [])
-    assert caplog.text.count("No class is registered for 'Lent'") == warnings
 
 
 def test_tags_as_a_mapping_are_logged_if_values_are_lost(caplog: pytest.LogCaptureFixture) -> None:

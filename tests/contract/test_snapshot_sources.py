@@ -38,9 +38,11 @@ ACCOUNT = Decider(initial=int, evolve=evolve)
 
 
 def registered(*classes: type) -> EventTypes:
+    """The types of these tests that get no class are admitted without one."""
     types = EventTypes()
     for cls in classes:
         types.add(cls, name=cls.__name__)
+    types.untyped(*{"Deposited", "Withdrawn", "Noted"} - {cls.__name__ for cls in classes})
     return types
 
 
@@ -114,11 +116,8 @@ def by_dataclass(factor: int) -> type:
 def by_default_factory(factor: int) -> type:
     @dataclass
     class Deposited:
+        amount: int
         rate: int = field(default_factory=lambda: factor)
-
-        @property
-        def amount(self) -> int:
-            return 5 * self.rate
 
     return Deposited
 
@@ -170,7 +169,7 @@ def test_a_snapshot_made_with_another_conversion_is_not_used(
     """The classes have the same name and the same fields."""
 
     def add(balance: int, event: Any) -> int:
-        return balance + event.amount
+        return balance + event.amount * getattr(event, "rate", 1)
 
     account = Decider(initial=int, evolve=add)
     own_store.append("a", NewEvent("Deposited", {"amount": 5}))

@@ -81,6 +81,7 @@ def test_given_folds_recorded_events_in_the_same_way_as_handle() -> None:
 
     decider: Decider[list[Any]] = Decider(initial=list, evolve=collect)
     types = seat_types()
+    types.untyped("Note")
     with pyesdb.open(":memory:") as db:
         typed, plain = db.store(types=types), db.store()
         typed.append("s", [Sold(0), NewEvent("Note"), Sold(1)])

@@ -365,32 +365,29 @@ def test_a_new_name_needs_no_upcaster_for_versions_before_the_rename() -> None:
 
 
 @pytest.mark.parametrize(
-    ("old", "total", "advice", "corrected", "corrected_total"),
+    ("old", "advice", "corrected", "corrected_total"),
     [
-        ((1, {}), 1, "'Old' with version=2, too", (2, {}), 2),
+        ((1, {}), "'Old' with version=2, too", (2, {}), 2),
         (
             (2, {1: tenfold}),
-            10,
             "version=3, and decorate the same function with upcast('Old', from_version=2)",
             (3, {1: tenfold, 2: plus_one}),
             11,
         ),
     ],
 )
-def test_a_type_name_that_skips_an_upcaster_gets_a_warning_with_working_advice(
-    caplog: pytest.LogCaptureFixture,
+def test_an_event_whose_name_skips_an_upcaster_is_refused_with_working_advice(
     old: Any,
-    total: int,
     advice: str,
     corrected: Any,
     corrected_total: int,
 ) -> None:
     new = 2, {1: plus_one}
-    assert totals(with_names(New=new, Old=old), ("Old", 1)) == [total]
+    with pytest.raises(pyesdb.InvalidEvent, match="without the upcaster plus_one") as caught:
+        totals(with_names(New=new, Old=old), ("Old", 1))
+    assert advice in str(caught.value)
+    assert totals(with_names(New=new, Old=old), ("New", 1), ("New", 2)) == [2, 1]
     assert totals(with_names(New=new, Old=corrected), ("Old", 1)) == [corrected_total]
-    [warning] = caplog.messages
-    assert "'Old' are read without the upcaster plus_one" in warning
-    assert advice in warning
 
 
 @pytest.mark.parametrize(
@@ -409,3 +406,9 @@ def test_a_missing_upcaster_of_a_renamed_class_is_refused(
     db: pyesdb.Database, new: Any, old: Any, gap: str
 ) -> None:
     assert gap in problems(db, with_names(New=new, Old=old))
+
+
+def test_a_type_cannot_have_a_class_and_be_untyped(db: pyesdb.Database) -> None:
+    types = with_names(New=(1, {}))
+    types.untyped("New")
+    assert "'New' has a class, and is untyped" in problems(db, types)

@@ -118,6 +118,8 @@ class StateLoader(Generic[S]):
         if not fold.start(loaded.snapshot):
             loaded = await self._ask(q.LoadStream(stream))
             fold = self._new_fold(loaded)
+        if fold.snapshot is not None and self._call.types is not None:
+            self._call.types.check_snapshot(fold.snapshot, fold.types)
         fold.has_limit = has_limit
         return fold, loaded
 

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Protocol, TypeVar, cast
 
 from pyesdb.model.appends import EventEncoder
 from pyesdb.model.events import BodyDecoder
+from pyesdb.model.results import Snapshot
 from pyesdb.model.selectors import ClassSelector, Selector
 
 if TYPE_CHECKING:
@@ -22,6 +23,14 @@ class Types(EventEncoder, BodyDecoder, Protocol):
 
     def has_name(self, name: str) -> bool:
         """Whether a class is registered for this event type."""
+        ...
+
+    def check_decided(self, name: str) -> None:
+        """Raise InvalidEvent unless a decision may add an event of this type to its own state."""
+        ...
+
+    def check_snapshot(self, snapshot: Snapshot, names: Collection[str]) -> None:
+        """Raise InvalidEvent unless `evolve` may get all types that a snapshot has folded."""
         ...
 
     def names_of(self, cls: type) -> list[str]:

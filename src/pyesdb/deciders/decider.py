@@ -1,10 +1,8 @@
 """Defines `Decider`, and the result types of `Store.handle` and `Store.state`."""
 
-import dis
 import inspect
 from collections.abc import Callable
-from functools import lru_cache, partial
-from types import CodeType
+from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 import msgspec
@@ -34,8 +32,9 @@ class Decider(Generic[S]):
         initial: Returns the state without events. If its results share a mutable part, as a
             constant does, each load gets a copy.
         evolve: Called with the state and an event, and returns the new state. It receives the
-            event's body if the type is registered, and otherwise the RecordedEvent. `evolve` must
-            be deterministic and must have no side effects, because every decision reruns it.
+            event's body. It receives the RecordedEvent if the store has no `types`, or if
+            `EventTypes.untyped` admits the type. `evolve` must be deterministic and must have no
+            side effects, because every decision reruns it.
         version: Determines when snapshots (`snapshot_every`) are outdated. If it is None, they are
             used until the source changes: of the modules that define `evolve`, the state and the
             events, or of a module that those import. If it is a number, the code may change
@@ -52,7 +51,7 @@ class Decider(Generic[S]):
     # the snapshots' digest. A new slot with another name would invalidate stored snapshots.
     __slots__ = (
         "__complete__", "__has_changed_state__", "__isolated_initial__",
-        "__types_without_class__", "_codecs", "evolve", "initial", "version",
+        "_codecs", "evolve", "initial", "version",
     )  # fmt: skip
     initial: Callable[[], S]
     evolve: Callable[[S, Any], S]
@@ -116,30 +115,6 @@ def is_first_state_change(decider: Decider[S]) -> bool:
 def needs_all_events(decider: Decider[S]) -> bool | None:
     """Return the argument `complete`. A subclass that skips `__init__` lacks it."""
     return getattr(decider, "__complete__", None)
-
-
-def expects_classes(decider: Decider[S]) -> bool:
-    """True if `evolve` tells events apart by their class, and reads nothing of a RecordedEvent."""
-    function: Any = decider.evolve
-    while isinstance(function, partial):
-        function = cast("partial[object]", function).func
-    code = getattr(inspect.unwrap(function), "__code__", None)
-    return isinstance(code, CodeType) and _checks_only_classes(code)
-
-
-@lru_cache(maxsize=256)
-def _checks_only_classes(code: CodeType) -> bool:
-    if not {"type", "json", "decode", "RecordedEvent"}.isdisjoint(code.co_names):
-        return False
-    operations = {instruction.opname for instruction in dis.get_instructions(code)}
-    return "isinstance" in code.co_names or "MATCH_CLASS" in operations
-
-
-def take_unreported_types(decider: Decider[S], types: set[str]) -> set[str]:
-    """Return the event types for which this was not called before."""
-    reported: set[str] = getattr(decider, "__types_without_class__", set())
-    object.__setattr__(decider, "__types_without_class__", reported | types)
-    return types - reported
 
 
 def get_codec(decider: Decider[S], types: "TypeShapes | None") -> "SnapshotCodec[S]":

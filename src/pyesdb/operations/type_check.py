@@ -64,6 +64,7 @@ def check_types(
 ) -> TypeCheck:
     """Find the stored events that fail to decode, have no class, or have a field that it ignores.
 
+    It does not report the types of `EventTypes.untyped`, or the fields in `ignore=`.
     The call changes nothing, and needs only the right "read". It includes hidden events, because
     projections receive them until a scavenge.
 
@@ -139,11 +140,10 @@ def _find_problems(event: pyesdb.RecordedEvent, types: ResolvedTypes) -> list[_K
     with suppress(pyesdb.InvalidEvent):
         version = read_schema_version(raw_metadata(event)) or 1
     if not types.has_name(event.type):
-        return [(event.type, version, "no class", "")]
+        return [] if types.admits(event.type) else [(event.type, version, "no class", "")]
     try:
-        types.body(event)
+        ignored = types.list_ignored_fields(event)
     except pyesdb.InvalidEvent as error:
         detail = "newer version" if error.retryable else type(error.__cause__ or error).__name__
         return [(event.type, version, "undecodable", detail)]
-    ignored = types.list_ignored_fields(event)
     return [(event.type, version, "ignored field", name) for name in ignored]

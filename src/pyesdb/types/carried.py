@@ -7,6 +7,7 @@ Pickles name this module and `registry.restored`, and pass between processes in 
 """
 
 import pickle
+from collections.abc import Callable, Mapping
 from functools import lru_cache, partial
 
 from pyesdb.model.errors import RequestError
@@ -19,8 +20,8 @@ from pyesdb.types.upcasting import (
     Name,
     Upcaster,
     complete_chain,
+    describe_skipped_upcaster,
     get_function_name,
-    warn_of_skipped_names,
 )
 
 
@@ -63,12 +64,13 @@ class Carried:
                 "decode()."
             ) from error
 
-    def body(self, event: RecordedEvent) -> object:
-        """Decode the event as its registered class. Raises RequestError without the types."""
-        return self._types().body(event)
+    @property
+    def readers(self) -> Mapping[str, Callable[[RecordedEvent], object]]:
+        """The function that decodes each type. Raises RequestError without the types."""
+        return self._types().readers
 
     def view(self, event: RecordedEvent) -> object:
-        """Return the body, or the event itself if its type is not registered."""
+        """Return the body, or the event itself if its type is admitted without a class."""
         return self._types().view(event)
 
     def __reduce__(self) -> tuple[object, ...]:
@@ -115,10 +117,20 @@ class _Resolver:
         chains = self._build_upcaster_chains(
             {name: entries[-1][1] for name, entries in self._classes.items()}
         )
+        untyped = tuple(self._types._untyped)  # pyright: ignore[reportPrivateUsage]
+        ignored = tuple(self._types._ignored)  # pyright: ignore[reportPrivateUsage]
+        refusals = {
+            entry.name: describe_skipped_upcaster(entry, names)
+            for names in self._names.values()
+            for entry in names
+        }
         codecs: list[Codec] = []
         for name, ((cls, version), *_) in self._classes.items():
+            if name in untyped:
+                self._problems.append(f"event type {name!r} has a class, and is untyped: keep one")
+            ignore = [field for owner, field in ignored if owner is cls]
             try:
-                codecs.append(Codec(name, cls, version, chains[name]))
+                codecs.append(Codec(name, cls, version, chains[name], ignore, refusals[name]))
             except NoCodec as error:
                 self._problems.append(f"event type {name!r}: {error}")
         writers = self._build_writers()
@@ -126,11 +138,12 @@ class _Resolver:
             count = len(self._problems)
             summary = "a problem" if count == 1 else f"{count} problems"
             raise RequestError(f"These EventTypes have {summary}: {'; '.join(self._problems)}")
-        for names in self._names.values():
-            warn_of_skipped_names(names)
         classes, upcasters, taggers, *_ = self._types.__reduce__()[1]
         # a stored event needs no taggers, and a lambda cannot be pickled
-        return ResolvedTypes(codecs, partial(_pickle_types, (classes, upcasters)), taggers, writers)
+        source = (classes, upcasters)
+        if untyped or ignored:
+            source = (classes, upcasters, (), (), untyped, ignored)
+        return ResolvedTypes(codecs, partial(_pickle_types, source), taggers, writers, untyped)
 
     def _build_writers(self) -> dict[type, Codec]:
         """Return the codecs of the write-only classes."""

@@ -1,10 +1,11 @@
 """`Codec`: converts one event type between stored data and objects of its class.
 
-Invariants: data that does not fit the class is an error, and an old version is never read as the
-current one.
+Invariants: data that does not fit the class is an error, an old version is never read as the
+current one, and a renamed field is never read as its default.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -16,11 +17,18 @@ from pyesdb.model.fingerprints import describe_code, describe_shape, describe_va
 from pyesdb.model.formats import encoding
 from pyesdb.model.formats.pydantic_models import build_decoder, supports_by_name
 from pyesdb.types.comparing import find_difference
+from pyesdb.types.ignored_fields import find_ignored_fields
+from pyesdb.types.mirrors import build_mirrors
+from pyesdb.types.renamed_fields import RenamedField, check_fields
 from pyesdb.types.upcasting import Upcaster, upcast_data
 
 
 class NoCodec(Exception):
     """A class cannot be registered. The message gives the reason."""
+
+
+class SkippedUpcaster(Exception):
+    """An earlier name of a class lacks an upcaster of a newer name."""
 
 
 class _Metadata(msgspec.Struct):
@@ -51,10 +59,19 @@ def read_schema_version(metadata: bytes) -> int | None:
 class Codec:
     """An event type, its class, the current version, and the upcasters from version 1 up to it.
 
-    Raises NoCodec if objects of the class could not be created from stored data.
+    Raises NoCodec if objects of the class could not be created from stored data. With a
+    `refusal`, no event of this type is decoded, for that reason.
     """
 
-    def __init__(self, name: str, cls: type, version: int, chain: tuple[Upcaster, ...]) -> None:
+    def __init__(
+        self,
+        name: str,
+        cls: type,
+        version: int,
+        chain: tuple[Upcaster, ...],
+        ignore: Collection[str] = (),
+        refusal: str = "",
+    ) -> None:
         self.name = name
         self.cls = cls
         self.version = version
@@ -63,6 +80,12 @@ class Codec:
         self._decode = (
             _pydantic_decoder(cls) if kind_of(cls) == "pydantic" else _msgspec_decoder(cls)
         )
+        if refusal:
+            self._decode = partial(_refuse, refusal)
+        self._ignore = ignore
+        self._mirrors = build_mirrors(cls, ignore)
+        self._mirror = self._mirrors[0] if self._mirrors else None
+        """The mirror that has accepted the last event, because the next one is usually similar."""
 
     def shape(self, *, code: bool) -> str:
         """Return a digest of the version, the class and the upcasters."""
@@ -75,26 +98,53 @@ class Codec:
     def body(self, event: RecordedEvent) -> object:
         """Decode the event as an object of the class. Raises InvalidEvent with the reason."""
         metadata = event._metadata  # pyright: ignore[reportPrivateUsage]  (a call costs 10 %)
-        if metadata == self.stamp or (not metadata and self.version == 1):
-            stored_version = self.version
-        else:
+        if metadata != self.stamp and (metadata or self.version != 1):
             stored_version = self._read_version(event, metadata)
-        try:
-            data = event.data
             if stored_version < self.version:
-                data = upcast_data(data, self._chain, stored_version)
-            return self._decode(data)
+                return self._upcast(event, stored_version)
+        try:
+            body = self._decode(event.data)
+            mirror = self._mirror
+            if mirror is not None:
+                try:
+                    mirror(event.data)
+                except msgspec.DecodeError:
+                    self._check_fields(event.data, body, mirror)
+        except Exception as error:  # validators of the user may raise anything
+            raise self._read_error(event, self.version, error) from error
+        return body
+
+    def _upcast(self, event: RecordedEvent, stored_version: int) -> object:
+        try:
+            return self._decode(upcast_data(event.data, self._chain, stored_version))
         except Exception as error:  # upcasters and validators of the user may raise anything
             raise self._read_error(event, stored_version, error) from error
 
-    def list_ignored_fields(self, event: RecordedEvent) -> set[str]:
-        """Return the fields of a decodable event that its class ignores, after the upcasters."""
-        from pyesdb.types.ignored_fields import find_ignored_fields
+    def _check_fields(self, data: bytes, body: object, failed_mirror: object) -> None:
+        """Raise RenamedField, unless the other mirror or an exact comparison accepts the data."""
+        first, second = self._mirrors
+        mirror = second if failed_mirror is first else first
+        try:
+            mirror(data)
+        except msgspec.DecodeError:
+            check_fields(data, body, self._decode, self._ignore)
+        else:
+            self._mirror = mirror
 
+    def list_ignored_fields(self, event: RecordedEvent) -> set[str]:
+        """Return the fields that the class ignores after the upcasters, except the declared ones.
+
+        Raises InvalidEvent if the event cannot be decoded for another reason.
+        """
+        try:
+            self.body(event)
+        except InvalidEvent as error:
+            if not isinstance(error.__cause__, RenamedField):
+                raise
         version, data = read_schema_version(raw_metadata(event)) or 1, event.data
         if version < self.version:
             data = upcast_data(data, self._chain, version)
-        return find_ignored_fields(data, self._decode)
+        return find_ignored_fields(data, self._decode).difference(self._ignore)
 
     def check(self, event: NewEvent, original: object) -> object:
         """Decode a new event, and raise InvalidEvent unless the result matches `original`.
@@ -150,14 +200,39 @@ class Codec:
         self, event: RecordedEvent, stored_version: int | None, error: Exception
     ) -> InvalidEvent:
         reason = f"{type(error).__name__}: {error}" if str(error) else type(error).__name__
+        advice = "Correct the class or its upcasters; the"
+        if isinstance(error, (RenamedField, SkippedUpcaster)):  # these have their own advice
+            reason = str(error)
+            advice = "The"
         version = "" if stored_version is None else f" with schema_version {stored_version}"
         return _invalid_event_error(
             event,
             stored_version,
             f"{_describe(event)}{version} cannot be decoded as a {name_of(self.cls)} of version "
-            f"{self.version}: {reason.rstrip('.')}. Correct the class or its upcasters; the stored "
-            "data is in event.data, and event.json() decodes it without the class",
+            f"{self.version}: {reason.rstrip('.')}. {advice} stored data is in event.data, and "
+            "event.json() decodes it without the class",
         )
+
+
+def no_class_error(event: RecordedEvent) -> InvalidEvent:
+    """Build the error for a stored event that `evolve` would not understand."""
+    message = f"{_describe(event)} has no class. {advise_on_missing_class(event.type)}"
+    error = _invalid_event_error(event, None, message)
+    error.retryable = True
+    return error
+
+
+def advise_on_missing_class(name: str) -> str:
+    """Return the end of each message about a type that is neither registered nor admitted."""
+    return (
+        "A state that overlooks such an event may be wrong, so nothing was stored. If a newer "
+        "release wrote it, retry with that release. Otherwise register its class, or call "
+        f"EventTypes.untyped({name!r}), so that evolve gets it as a RecordedEvent."
+    )
+
+
+def _refuse(reason: str, _: bytes) -> object:
+    raise SkippedUpcaster(reason)
 
 
 def _describe(event: RecordedEvent) -> str:

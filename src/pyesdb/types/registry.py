@@ -30,6 +30,8 @@ class EventTypes:
         self._upcasters: list[tuple[str, int, Upcaster]] = []
         self._taggers: list[tuple[type, Tagger]] = []
         self._write_only: dict[tuple[str, type, int], None] = {}
+        self._untyped: dict[str, None] = {}
+        self._ignored: dict[tuple[type, str], None] = {}
         self._resolved: ResolvedTypes | None = None
         self._lock = new_rlock()  # any thread may import a module that registers, at any time
 
@@ -41,6 +43,7 @@ class EventTypes:
         version: int = 1,
         tags: Callable[[T], Iterable[str]] | None = None,
         write_only: bool = False,
+        ignore: Iterable[str] = (),
     ) -> builtins.type[T]:
         """Register an event class. Repeating a registration has no effect.
 
@@ -59,6 +62,9 @@ class EventTypes:
             write_only: Objects of this class are appended as the earlier `version` of `name`, and
                 are read as the current class, which also supplies their tags. With it, a release
                 reads a new version while it still writes the previous one.
+            ignore: The names of stored fields whose values are no longer needed, at any depth.
+                An event raises InvalidEvent if the class ignores any other field of it and also
+                uses a default, because that field may have been renamed.
 
         Returns:
             The class, so you can use this method as a decorator.
@@ -75,13 +81,31 @@ class EventTypes:
             )
         if check_bool(write_only, "write_only") and tags is not None:
             raise RequestError("A write-only class gets the current class's tags: remove tags=.")
+        ignored_names = _check_field_names(ignore)
+        if write_only and ignored_names:
+            raise RequestError("A write-only class reads no events: remove ignore=.")
         key = (check_type(type.__name__ if name is None else name), type, version)
         with self._lock:
             (self._write_only if write_only else self._classes)[key] = None
             if tags is not None and (type, tags) not in self._taggers:
                 self._taggers.append((type, tags))
+            self._ignored |= {(type, field): None for field in ignored_names}
             self._resolved = None
         return type
+
+    def untyped(self, *names: str) -> None:
+        """Admit event types that have no class, so that `evolve` gets them as a RecordedEvent.
+
+        `Store.handle` and `Store.state` raise InvalidEvent for any other type without a class,
+        unless its name begins with `$`.
+
+        Args:
+            *names: The event types.
+        """
+        checked_names = [check_type(name) for name in names]
+        with self._lock:
+            self._untyped |= dict.fromkeys(checked_names)
+            self._resolved = None
 
     def upcast(self, name: str, *, from_version: int) -> Callable[[F], F]:
         """Decorate a function that converts data of version `from_version` to the next version.
@@ -111,8 +135,19 @@ class EventTypes:
         return f"<EventTypes {', '.join(sorted({name for name, _, _ in self._classes}))}>"
 
     def __reduce__(self) -> tuple[Any, ...]:
-        parts = tuple(self._classes), tuple(self._upcasters), tuple(self._taggers)
-        return restored, ((*parts, tuple(self._write_only)) if self._write_only else parts)
+        parts = [tuple(self._classes), tuple(self._upcasters), tuple(self._taggers)]
+        optional = [tuple(self._write_only), tuple(self._untyped), tuple(self._ignored)]
+        while optional and not optional[-1]:  # in a rolling upgrade, `restored` may take fewer
+            optional.pop()
+        return restored, (*parts, *optional)
+
+
+def _check_field_names(names: Any) -> list[str]:
+    is_list = isinstance(names, Iterable) and not isinstance(names, str)
+    items: list[Any] = [*names] if is_list else []
+    if not is_list or not all(isinstance(item, str) for item in items):
+        raise RequestError(f"ignore must be a list of field names, not {names!r:.60}.")
+    return items
 
 
 def restored(
@@ -120,6 +155,8 @@ def restored(
     upcasters: tuple[tuple[str, int, Upcaster], ...],
     taggers: tuple[tuple[type, Tagger], ...] = (),
     write_only: tuple[tuple[str, type, int], ...] = (),
+    untyped: tuple[str, ...] = (),
+    ignored: tuple[tuple[type, str], ...] = (),
 ) -> EventTypes:
     """Create EventTypes from their pickled contents."""
     types = EventTypes()
@@ -129,5 +166,7 @@ def restored(
         types.add(cls, name=name, version=version, write_only=True)
     for name, from_version, function in upcasters:
         types.upcast(name, from_version=from_version)(function)
+    types.untyped(*untyped)
+    types._ignored |= dict.fromkeys(ignored)  # pyright: ignore[reportPrivateUsage]
     types._taggers += taggers  # pyright: ignore[reportPrivateUsage]
     return types

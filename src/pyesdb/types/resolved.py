@@ -19,8 +19,9 @@ from pyesdb.model.events import (
 from pyesdb.model.formats import encoding
 from pyesdb.model.ids import derived_id
 from pyesdb.model.names import check_tags
+from pyesdb.model.results import Snapshot
 from pyesdb.model.selectors import ClassSelector, Selector, glob_to_regex
-from pyesdb.types.codecs import Codec, read_schema_version
+from pyesdb.types.codecs import Codec, advise_on_missing_class, no_class_error, read_schema_version
 
 Tagger = Callable[[Any], Iterable[str]]
 logger = logging.getLogger("pyesdb")
@@ -35,10 +36,13 @@ class ResolvedTypes:
         carried: Callable[[], object],
         taggers: Iterable[tuple[type, Tagger]],
         writers: Mapping[type, Codec],
+        untyped: Iterable[str],
     ) -> None:
+        self._untyped = frozenset(untyped)
         self._writers = writers
         """The codecs of the write-only classes, which are earlier versions of their types."""
         self._by_name = {codec.name: codec for codec in codecs}
+        self.readers = {codec.name: codec.body for codec in codecs}
         self._by_class: dict[type, Codec] = {}
         self._names: dict[type, list[str]] = {}
         for codec in codecs:  # a class is appended under its first name
@@ -55,18 +59,45 @@ class ResolvedTypes:
 
     # -- reading
 
-    def body(self, event: RecordedEvent) -> object:
-        """Decode the event as its registered class. Return None if its type is not registered."""
-        codec = self._by_name.get(event.type)
-        return None if codec is None else codec.body(event)
-
     def view(self, event: RecordedEvent) -> object:
-        """Return the body, or the event itself if its type is not registered."""
+        """Return what `evolve` gets: the body, or an admitted event itself. Raises InvalidEvent."""
         codec = self._by_name.get(event.type)
-        return event if codec is None else codec.body(event)
+        if codec is not None:
+            return codec.body(event)
+        if not self.admits(event.type):
+            raise no_class_error(event)
+        return event
+
+    def admits(self, name: str) -> bool:
+        """Whether `evolve` may get events of this type."""
+        return name in self._by_name or name in self._untyped or name.startswith("$")
+
+    def check_decided(self, name: str) -> None:
+        """Raise InvalidEvent unless a decision may add an event of this type to its own state."""
+        if not self.admits(name):
+            raise InvalidEvent(
+                f"The decision has an event {name!r}, which has no class, so the next decision "
+                "would be refused. Nothing was stored. Register its class, or call "
+                f"EventTypes.untyped({name!r}), so that evolve gets it as a RecordedEvent.",
+                type=name,
+            )
+
+    def check_snapshot(self, snapshot: Snapshot, names: Iterable[str]) -> None:
+        """Raise InvalidEvent unless all types that a snapshot has folded are admitted."""
+        name = min((name for name in names if not self.admits(name)), default=None)
+        if name is not None:
+            error = InvalidEvent(
+                f"The snapshot of stream {snapshot.stream!r} covers an event {name!r}, which has "
+                f"no class. {advise_on_missing_class(name)}",
+                stream=snapshot.stream,
+                type=name,
+                created=snapshot.created,
+            )
+            error.retryable = True
+            raise error
 
     def list_ignored_fields(self, event: RecordedEvent) -> set[str]:
-        """Return the fields that an event's class ignores. The event must have a body."""
+        """Return the fields that an event's class ignores. Raises InvalidEvent."""
         return self._by_name[event.type].list_ignored_fields(event)
 
     def shapes(self, *, code: bool) -> dict[str, str]:

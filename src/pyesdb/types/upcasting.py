@@ -1,6 +1,5 @@
 """Upcasts the data of old events, and decides which upcasters apply to a renamed type."""
 
-import logging
 from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple, cast
@@ -12,7 +11,6 @@ from pyesdb.model.formats.encoding import is_object
 
 Upcaster = Callable[[dict[str, Any]], dict[str, Any]]
 _SCALARS = (str, int, type(None), msgspec.Raw)
-logger = logging.getLogger("pyesdb")
 
 
 def upcast_data(data: bytes, chain: tuple[Upcaster, ...], stored_version: int) -> bytes:
@@ -79,8 +77,8 @@ class Name(NamedTuple):
     """A name of a class, its version, and the upcasters that are registered for it, by version.
 
     Nothing records how the versions of two names correspond. So an upcaster applies to another name
-    only if both are registered at the same version, and never replaces that name's own upcaster. An
-    upcaster that skips an earlier name causes a warning.
+    only if both are registered at the same version, and never replaces that name's own upcaster. If
+    an upcaster skips an earlier name, the events of that name are refused.
     """
 
     name: str
@@ -109,31 +107,26 @@ def _refuse(name: str, earlier_name: str, start: int, _: dict[str, object]) -> d
     )
 
 
-def warn_of_skipped_names(names: list[Name]) -> None:
-    """Log a warning for each name whose events are read without an upcaster of a newer name."""
-    for index, old in enumerate(names):
-        applied_upcasters = complete_chain(old, names).values()
-        skipped = [
-            (new, start)
-            for new in names[:index]
-            for start, upcaster in sorted(new.upcasters.items())
-            if upcaster not in applied_upcasters
-        ]
-        if not skipped:
-            continue
-        new, start = skipped[0]
-        advice = f"register {old.name!r} with version={new.version}, too"
-        if start < old.version:  # the two names count their versions differently
-            advice = (
-                f"register {old.name!r} with version={old.version + 1}, and decorate the same "
-                f"function with upcast({old.name!r}, from_version={old.version}), too"
-            )
-        logger.warning(
-            "Events of type %r are read without the upcaster %s of %r from version %d, although "
-            "both are names of one class. Their values may be wrong. To convert them, %s.",
-            old.name,
-            get_function_name(new.upcasters[start]),
-            new.name,
-            start,
-            advice,
+def describe_skipped_upcaster(old: Name, names: list[Name]) -> str:
+    """Say which upcaster of a newer name does not apply to this name. "" if all of them do."""
+    applied_upcasters = complete_chain(old, names).values()
+    skipped = [
+        (new, start)
+        for new in names[: names.index(old)]
+        for start, upcaster in sorted(new.upcasters.items())
+        if upcaster not in applied_upcasters
+    ]
+    if not skipped:
+        return ""
+    new, start = skipped[0]
+    advice = f"register {old.name!r} with version={new.version}, too"
+    if start < old.version:  # the two names count their versions differently
+        advice = (
+            f"register {old.name!r} with version={old.version + 1}, and decorate the same "
+            f"function with upcast({old.name!r}, from_version={old.version}), too"
         )
+    return (
+        f"it would be read without the upcaster {get_function_name(new.upcasters[start])} of "
+        f"{new.name!r} from version {start}, although both are names of one class. To convert it, "
+        f"{advice}. If it needs no conversion, let that upcaster return such data unchanged"
+    )

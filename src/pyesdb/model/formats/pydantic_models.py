@@ -63,6 +63,11 @@ def build_decoder(cls: Any) -> Callable[[bytes], Any]:
     if not supports_by_name(cls):
         return validate
     names, aliases, has_clash = _collect_names(cls)
+    if not has_clash and validate.__qualname__ == "BaseModel.model_validate_json":
+        # unless a class overrides it, the method only calls the validator, and adds 50 % to that
+        return lambda data: cls.__pydantic_validator__.validate_json(
+            data, by_alias=True, by_name=True
+        )
     if not has_clash:
         return lambda data: validate(data, by_alias=True, by_name=True)
     alias_patterns = [re.escape(alias) for alias in sorted(aliases - names)]

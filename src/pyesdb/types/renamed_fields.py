@@ -1,0 +1,81 @@
+"""Finds an event whose class ignores one of its fields, and uses a default for another.
+
+That is how a renamed field looks, or one that has moved into a nested class.
+"""
+
+import json
+from collections.abc import Callable, Collection, Mapping
+from typing import Any, cast
+
+import msgspec
+
+from pyesdb.model.formats.encoding import JsonDict, is_array, is_object
+from pyesdb.model.formats.pydantic_models import is_model
+from pyesdb.types.ignored_fields import find_ignored_fields
+from pyesdb.types.mirrors import Layout, get_layout, is_root_model
+
+
+class RenamedField(Exception):
+    """The message names the fields, and has no value of the event."""
+
+
+def check_fields(
+    data: bytes, body: object, decode: Callable[[bytes], object], ignore: Collection[str]
+) -> None:
+    """Compare an event's data with the object that `decode` has returned. Raises RenamedField."""
+    comparison = _Comparison()
+    comparison.add(json.loads(data), body)  # unlike msgspec, it accepts all that pydantic does
+    unknown_keys = comparison.unknown_keys.difference(ignore)
+    if not (unknown_keys and comparison.defaulted_names):
+        return
+    ignored = sorted(unknown_keys & find_ignored_fields(data, decode))  # a validator may read them
+    if ignored:
+        defaulted = ", ".join(map(repr, sorted(comparison.defaulted_names)))
+        raise RenamedField(
+            f"the class ignores the field {', '.join(map(repr, ignored))}, and uses the default of "
+            f"{defaulted}. If the field was renamed, raise the type's version, and rename the "
+            "field in an upcaster. If its value is not needed, register the class with "
+            f"ignore={sorted({*ignore, *ignored})}"
+        )
+
+
+class _Comparison:
+    """Follows the decoded objects, because only they show which class of a union was chosen."""
+
+    def __init__(self) -> None:
+        self.unknown_keys: set[str] = set()
+        self.defaulted_names: set[str] = set()
+
+    def add(self, stored: object, value: Any) -> None:
+        if not (is_object(stored) or is_array(stored)):
+            return
+        cls = value.__class__
+        layout = get_layout(cls)
+        if is_root_model(cls):
+            self.add(stored, value.root)
+        elif layout is not None and is_object(stored):
+            self._add_object(stored, value, layout)
+        elif is_object(stored) and isinstance(value, Mapping):
+            items = cast("Mapping[Any, object]", value).items()
+            for (key, part), at_same_index in zip(items, stored.values(), strict=False):
+                self.add(stored.get(key, at_same_index), part)  # a decoded key may be a number
+        elif is_array(stored) and isinstance(value, msgspec.Struct):
+            start = 0 if value.__struct_config__.tag is None else 1
+            self.add(stored[start:], msgspec.structs.astuple(value))
+        elif is_array(stored) and isinstance(value, Collection):
+            for stored_part, part in zip(stored, value, strict=False):
+                self.add(stored_part, part)
+
+    def _add_object(self, stored: JsonDict, value: Any, layout: Layout) -> None:
+        known_keys = {layout.tag_field, *layout.computed}
+        # a validator may have supplied a field that the data lacks
+        supplied_names = value.model_fields_set if is_model(value.__class__) else ()
+        for field in layout.fields:
+            keys = [key for key in field.keys if key in stored]
+            known_keys.update(keys)
+            if keys:
+                self.add(stored[keys[0]], getattr(value, field.name, None))
+            elif field.has_default and field.name not in supplied_names:
+                self.defaulted_names.add(field.name)
+        if not layout.keeps_extras:
+            self.unknown_keys.update(stored.keys() - known_keys)
