@@ -17,6 +17,7 @@ from websockets.server import ServerProtocol
 from pyesdb.client.address import parse
 from pyesdb.client.handshake import Dialer
 from pyesdb.client.websocket import WebSocket
+from pyesdb.model.errors import ConnectionLost
 from tests.support.server.serve_command import make_certificate
 
 pytestmark = pytest.mark.slow
@@ -121,3 +122,27 @@ def test_frames_that_arrive_with_the_handshake_are_not_lost() -> None:
                 await socket.end()
 
     assert asyncio.run(receive_first()) == b"first\nmessage"
+
+
+def test_the_lines_after_a_malformed_response_are_ignored(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    """The client closes at the first line. If TLS has ended too, that reports the EOF at once."""
+    cert, key = make_certificate(tmp_path, "server")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(cert, key)
+
+    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"220 mail server\r\n500 unknown command\r\n")
+        writer.close()
+
+    async def connect() -> None:
+        async with await asyncio.start_server(answer, "127.0.0.1", 0, ssl=context) as server:
+            port = server.sockets[0].getsockname()[1]
+            dialer = Dialer(parse(f"pyesdb://dummy@127.0.0.1:{port}?tls_ca={cert}"))
+            await dialer.connect("127.0.0.1", port, 60)
+
+    with pytest.raises(ConnectionLost):
+        asyncio.run(connect())
+    assert [record.exc_info for record in caplog.records if record.exc_info] == []

@@ -67,6 +67,8 @@ class Handshake(ClientConnection):
                 self.socket = WebSocket(self._new_transport)
                 self.socket.data_received(unread.read())
                 return
+            if self.state is State.CLOSED:  # closing a TLS transport may report its EOF at once
+                return
 
 
 class WebSocket(OpenWebSocket):

@@ -6,6 +6,7 @@ transport, and uses the sans-I/O layer of `websockets` for the frames.
 
 import asyncio
 import logging
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Any
 
@@ -24,7 +25,7 @@ logger = logging.getLogger("pyesdb.websockets")
 logger.setLevel(logging.WARNING)  # INFO logs each connection, and DEBUG the token in a handshake
 
 
-class OpenWebSocket(asyncio.Protocol):
+class OpenWebSocket(asyncio.Protocol, ABC):
     """Takes over a transport directly after its handshake.
 
     Each binary message goes to the receiver, if one is set. If the receiver returns False, the
@@ -94,9 +95,9 @@ class OpenWebSocket(asyncio.Protocol):
         """Wait until the transport has closed."""
         await self._is_lost.wait()
 
+    @abstractmethod
     def on_long_message(self) -> None:
-        """Handle the arrival of a part of a long message. Each end overrides this."""
-        raise NotImplementedError
+        """Handle the arrival of a part of a long message."""
 
     def data_received(self, data: bytes) -> None:
         """Handle bytes from the peer. Called by the event loop."""

@@ -79,11 +79,10 @@ class ServerWebSocket(OpenWebSocket):
             self.send(message["bytes"])
 
     async def linger(self) -> None:
-        """Wait for the reply to a close frame. A reset could destroy the last message."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(_LINGER_S):
-                while self.protocol.close_expected() and await self.next_message():
-                    pass
+        """Close after the reply to a close frame. A reset could destroy the last message."""
+        while self.protocol.close_expected() and await self.next_message():
+            pass
+        self.hang_up()
 
     def pause_writing(self) -> None:
         """Record that the send buffer is full."""
@@ -144,28 +143,34 @@ class WebSocketTakeover:
         transport = TRANSPORT.get()()
         assert transport is not None
         socket: ServerWebSocket | None = None
-        shutdown: asyncio.Future[Message] | None = None
+        disconnect: asyncio.Task[None] | None = None
 
         async def receive_message() -> Message:
             return await (socket.receive_asgi() if socket else receive())
 
         async def send_message(message: Message) -> None:
-            nonlocal socket, shutdown
+            nonlocal socket, disconnect
             await (socket.send_asgi(message) if socket else send(message))
             if message["type"] == "websocket.accept" and not transport.is_closing():
                 self._listener.admit(transport)
                 socket = scope["state"][DIRECT] = ServerWebSocket(transport)
-                # uvicorn reads nothing more, so its next message is a disconnect.
-                shutdown = asyncio.ensure_future(receive())
-                shutdown.add_done_callback(lambda _, socket=socket: socket.hang_up())
+                disconnect = asyncio.create_task(_wait_for_disconnect(receive, socket))
 
         try:
             with suppress(_DisconnectedError):
                 await self._application(scope, receive_message, send_message)
-            if socket is not None:
-                await socket.linger()
         finally:
-            if shutdown is not None:
-                shutdown.cancel()
             # A stalled client must not keep the connection open.
             asyncio.get_running_loop().call_later(_LINGER_S, transports.abort, transport)
+        if socket is not None and disconnect is not None:
+            await socket.linger()
+            # uvicorn closes the transport when this call returns. After a second close, a TLS
+            # transport ignores `abort`, and raises on the close frame that a shutdown writes.
+            await disconnect
+
+
+async def _wait_for_disconnect(receive: Receive, socket: ServerWebSocket) -> None:
+    """Hang up when uvicorn reports that the connection is lost, or that the server stops."""
+    while (await receive())["type"] != "websocket.disconnect":
+        socket.hang_up()  # the client has sent a message before the end of the handshake
+    socket.hang_up()
