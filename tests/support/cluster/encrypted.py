@@ -20,7 +20,7 @@ SHOP_KEY, OTHER_KEY = "a1" * 32, "b2" * 32
 
 @pytest.fixture
 def keyed(data_dir: Path, program: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Nodes]:
-    """Three nodes of machine version 2, each with the key of the store "shop"."""
+    """Three nodes, each with the key of the store "shop"."""
     del program  # nats-server, which it skips without
     monkeypatch.setattr(stuck_periods, "GRACE_S", 0.2)
     nodes = Nodes(data_dir)

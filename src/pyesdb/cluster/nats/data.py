@@ -110,7 +110,7 @@ class ServerData:
                 f"The cluster {self._cluster.name} was started with one node, and the logs of a "
                 f"single node cannot be replicated to others: delete {self._folder}, start all "
                 "nodes, then create new logs with `pyesdb cluster recover`. Or start it as before, "
-                "then run `pyesdb cluster upgrade` and `pyesdb cluster add`."
+                "then run `pyesdb cluster add`."
             )
         if keeps_streams and settings.is_alone is False and is_alone:
             raise InvalidConfig(
