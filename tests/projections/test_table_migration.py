@@ -9,6 +9,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.projections import MigrationRequired, Projection, migration_sql
+from pyesdb.projections.read_models.interface import POSTGRES
 from pyesdb.projections.transactions import setups
 from tests.support.projections.kits import Kit
 from tests.support.projections.old_tables import add_role, drop_columns
@@ -150,3 +151,27 @@ def test_workers_and_a_projector_migrate_at_once(
         run.result()
     rival.finish(rival.append("x", 1))
     assert kit.totals() == {"a": (3, 2), "x": (2, 2), "y": (1, 1)}
+
+
+@on("psycopg")
+@pytest.mark.parametrize("has_table", [True, False])
+def test_a_takeover_is_repeated_if_its_snapshot_hides_the_migration(
+    workers: Workers, monkeypatch: pytest.MonkeyPatch, *, has_table: bool
+) -> None:
+    import psycopg
+
+    monkeypatch.setattr(setups, "WAIT_S", 600)
+    monkeypatch.setattr(setups, "WAIT_MAX_S", 600)
+    kit = workers.kit
+    fall_behind(kit)
+    if not has_table:
+        kit.change("DROP TABLE pyesdb_checkpoint, totals; DROP VIEW pyesdb_tables")
+    kit.target = kit.url + "%20-cdefault_transaction_isolation%3Dserializable"
+    with psycopg.connect(kit.url) as rival:
+        rival.execute(POSTGRES.lock_schema)
+        run = kit.pool.submit(kit.catch_up, kit.projection())
+        until(lambda: reaches(kit.rows(WAITING)[0][0], 1))
+        for statement in migration_sql("postgres"):
+            rival.execute(statement)
+    run.result()
+    assert kit.totals() == {"a": (3, 2)}

@@ -6,8 +6,9 @@ those that are missing, so all statements that write may assume every column.
 
 from collections.abc import Collection
 
+import pyesdb
 from pyesdb.projections.errors import MigrationRequired
-from pyesdb.projections.read_models.interface import ReadModel
+from pyesdb.projections.read_models.interface import ReadModel, iter_sql_states
 
 TABLE = "pyesdb_checkpoint"
 
@@ -35,6 +36,8 @@ CREATE_INDEX = (
     f"ON {TABLE} (name, version, length(selections)) WHERE selections IS NOT NULL"
 )
 """Serves `Checkpoint.newest_release`. It is partial, so that no plan prefers it to the key."""
+_DUPLICATE_COLUMN = "42701"
+_SERIALIZATION_FAILURE = "40001"
 
 
 def list_columns(missing: Collection[str] = ()) -> str:
@@ -83,15 +86,37 @@ async def create_or_migrate(model: ReadModel) -> None:
             )
         await model.execute(CREATE_TABLE)
         missing = await find_missing_columns(model)  # PostgreSQL's cache may have hidden the table
-    if missing and not (await model.fetch(dialect.may_alter))[0]:
+    if missing:
+        await _add_columns(model, missing)
+    # CREATE INDEX blocks all batches, so only do it while the table is locked anyway
+    is_locked = missing or dialect.has_one_writer
+    if is_locked and await model.fetch(dialect.wants_index):
+        await model.execute(CREATE_INDEX)
+
+
+async def _add_columns(model: ReadModel, missing: list[str]) -> None:
+    may_alter = await model.fetch(model.dialect.may_alter)
+    if may_alter is None:  # the table is newer than the transaction's snapshot
+        raise _stale_snapshot_error()
+    if not may_alter[0]:
         raise MigrationRequired(
             f"The table {TABLE} lacks the columns {', '.join(missing)}, which this database user "
             "may not add. Nothing was changed. Run the statements of "
             "pyesdb.projections.migration_sql(role) as the table's owner."
         )
-    for column in missing or ():
-        await model.execute(f"ALTER TABLE {TABLE} ADD COLUMN {column} {ADDED_COLUMNS[column]}")
-    # CREATE INDEX blocks all batches, so only do it while the table is locked anyway
-    is_locked = missing or dialect.has_one_writer
-    if is_locked and await model.fetch(dialect.wants_index):
-        await model.execute(CREATE_INDEX)
+    try:
+        for column in missing:
+            await model.execute(f"ALTER TABLE {TABLE} ADD COLUMN {column} {ADDED_COLUMNS[column]}")
+    except Exception as error:
+        if _DUPLICATE_COLUMN in iter_sql_states(error):
+            raise _stale_snapshot_error() from error
+        raise
+
+
+def _stale_snapshot_error() -> pyesdb.Unavailable:
+    """Under REPEATABLE READ, the catalog hides what was committed while `lock_schema` waited."""
+    return pyesdb.Unavailable(
+        f"Another transaction has just created or migrated the table {TABLE}. Nothing was changed. "
+        "Try again.",
+        sqlstate=_SERIALIZATION_FAILURE,  # so that a takeover is repeated
+    )
