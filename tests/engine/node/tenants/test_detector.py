@@ -1,6 +1,7 @@
 """When the poller queries a store whose files change. The tests supply the time."""
 
 import os
+import subprocess
 import sys
 from collections.abc import Iterator
 from itertools import pairwise
@@ -188,6 +189,25 @@ def test_a_store_with_a_commit_in_progress_is_queried_without_a_notification(lab
     lab.run(3)
     store.is_locked = False
     assert lab.run(1) == [0]
+
+
+WATCH_UNDER_GEVENT = """
+from gevent import monkey; monkey.patch_all(thread=False)
+import sys, threading
+from pyesdb.platform.inotify import DirectoryWatcher
+
+thread = threading.Thread(target=lambda: print(DirectoryWatcher().add("key", sys.argv[1])))
+thread.start()
+thread.join()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has notices")
+def test_a_native_thread_can_watch_under_gevent(tmp_path: Path) -> None:
+    """Such a thread cannot start a process, as a search for libc would."""
+    command = [sys.executable, "-c", WATCH_UNDER_GEVENT, tmp_path]
+    assert subprocess.check_output(command, text=True) == "True\n"
 
 
 def test_a_store_is_forgotten_when_no_call_waits(lab: Lab) -> None:
