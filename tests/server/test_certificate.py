@@ -131,3 +131,27 @@ def test_the_expiry_is_a_metric(authority: Authority, tmp_path: Path) -> None:
             left = datetime.fromtimestamp(seconds, UTC) - datetime.now(UTC)
             assert round(left / timedelta(days=1)) == days
         application.close()
+
+
+@pytest.mark.parametrize(
+    "extension",
+    [
+        "basicConstraints=CA:FALSE,pathlen:0",
+        "basicConstraints=DER:30:03:01:01:00",  # it encodes the default, which DER forbids
+        "keyUsage=digitalSignature,encipherOnly",
+    ],
+)
+def test_an_irregular_extension_is_accepted_if_openssl_accepts_it(
+    authority: Authority, extension: str
+) -> None:
+    cert, key = authority.sign("server", days=10, more=extension)
+    certificate = Certificate(partial(check_for_clients, cert, key))
+    assert shown(certificate) == der(cert)
+    assert (certificate.state().expires - datetime.now(UTC)).days == 9
+
+
+def test_a_certificate_may_have_the_label_of_a_trust_store(authority: Authority) -> None:
+    cert, key = authority.sign("server")
+    expires = check_for_clients(cert, key).expires
+    cert.write_text(cert.read_text().replace(" CERTIFICATE-", " TRUSTED CERTIFICATE-"))
+    assert check_for_clients(cert, key).expires == expires
