@@ -42,7 +42,7 @@ with pyesdb.open("data") as db:
 """
 UNWANTED = (
     "asyncio", "importlib.metadata", "rich", "socket", "ssl", "statistics", "subprocess", "tomllib",
-    "cryptography", "httpx", "inotify_simple", "prometheus_client", "psutil",
+    "cryptography", "httpcore", "prometheus_client", "psutil",
     "pyesdb.client", "pyesdb.cluster", "pyesdb.engine.node.backups", "pyesdb.engine.shipping",
     "pyesdb.engine.node.cluster.periods", "pyesdb.operations", "pyesdb.server", "pyesdb.transfer",
     "difflib", "pyesdb.config.keys", "pyesdb.engine.node.watching.feeds",

@@ -1,85 +1,138 @@
 """Sends the requests of a webhook, each with one deadline and a limit on the response's size.
 
-The timeouts of httpx restart with each byte. Only its async API can be cancelled, so the requests
-run on an event loop in a thread. They use a bare transport, which has no proxy, redirects or
-cookies, and does not log URLs.
+The timeouts of httpcore restart with each byte, so it gets a stream that knows the deadline. Its
+bare connection has no proxy, redirects or cookies, sends the path unchanged, and does not log it.
 """
 
+import asyncio
+import re
+import socket
 import ssl
-from contextlib import ExitStack, suppress
+import time
+from contextlib import closing, suppress
 from typing import NamedTuple
 
-import anyio
-import httpx
-from anyio.from_thread import start_blocking_portal
+import httpcore
+
+from pyesdb.client.host_names import connect_to_first
 
 ANSWER_BYTES_MAX = 64 << 10
 """At most this much of a response's body is read. A longer body closes the connection."""
-ERRORS = OSError, httpx.TransportError
+ERRORS = OSError, httpcore.RemoteProtocolError
 """The errors of a request that gets no valid response."""
+_FINAL_STATUS = re.compile(rb"^HTTP/1\.[01] +([2-5][0-9]{2})\s", re.MULTILINE)
 
 
 class Response(NamedTuple):
-    """A final response, with the start of its body."""
+    """A final response, with header names in lower case and the start of its body."""
 
     status: int
-    headers: httpx.Headers
+    headers: dict[str, str]
     body: bytes
 
 
-class Connections:
-    """The connections to one origin, such as https://HOST:PORT. Threads may share them."""
+class _Stream(httpcore.NetworkStream):
+    """A socket whose waits all end at `deadline`, in monotonic seconds."""
 
-    def __init__(self, origin: httpx.URL) -> None:
-        self._origin = origin
-        self._tls = ssl.create_default_context()  # the system's authorities, or SSL_CERT_FILE
-        self._idle_transports: list[httpx.AsyncHTTPTransport] = []
-        """Each has one connection. A shared pool would check all of them for each request."""
-        self._stack = ExitStack()
-        self._portal = self._stack.enter_context(start_blocking_portal())
-        self._stack.callback(self._portal.call, self._close_transports)
+    def __init__(self, connection: socket.socket, deadline: float) -> None:
+        self.socket = connection
+        self.deadline = deadline
+        self.received = bytearray()
+        """The first bytes that were received for the current request."""
+
+    def read(self, max_bytes: int, timeout: float | None = None) -> bytes:
+        self.socket.settimeout(_remaining_s(self.deadline))
+        data = self.socket.recv(max_bytes)
+        self.received += data[: ANSWER_BYTES_MAX - len(self.received)]
+        return data
+
+    def write(self, buffer: bytes, timeout: float | None = None) -> None:
+        unsent = memoryview(buffer)
+        try:
+            while unsent:
+                self.socket.settimeout(_remaining_s(self.deadline))
+                unsent = unsent[self.socket.send(unsent) :]
+        except (ConnectionError, ssl.SSLError) as error:
+            raise httpcore.WriteError from error  # httpcore then looks for an early refusal
+
+    def close(self) -> None:
+        self.socket.close()
+
+
+class Connections:
+    """The connections to one endpoint. Threads may share them."""
+
+    def __init__(self, scheme: str, host: str, port: int) -> None:
+        self._scheme = scheme
+        self._host = host
+        self._port = port
+        self._tls = ssl.create_default_context() if scheme == "https" else None
+        self._idle: list[tuple[httpcore.HTTP11Connection, _Stream]] = []
 
     def post(self, target: str, headers: dict[str, str], body: bytes, timeout_s: float) -> Response:
         """Send a request, and return its final response. Raises one of ERRORS."""
-        # httpx would normalize the path of a URL, and its instrumentation would record it
-        extensions = {"target": target.encode()}
-        request = httpx.Request(
-            "POST", self._origin, headers=headers, content=body, extensions=extensions
-        )
-        return self._portal.call(self._post, request, timeout_s)
+        deadline = time.monotonic() + timeout_s
+        url = httpcore.URL(scheme=self._scheme, host=self._host, port=self._port, target=target)
+        fields = [*headers.items(), ("content-length", str(len(body)))]
+        request = httpcore.Request("POST", url, headers=fields, content=body)
+        # there may be no idle connection, or the endpoint may have closed it
+        with suppress(IndexError, ConnectionError, ssl.SSLError, httpcore.RemoteProtocolError):
+            connection, stream = self._idle.pop()
+            stream.deadline = deadline
+            stream.received.clear()
+            return self._exchange(connection, stream, request)
+        stream = self._connect(deadline)
+        return self._exchange(httpcore.HTTP11Connection(url.origin, stream), stream, request)
 
-    async def _post(self, request: httpx.Request, timeout_s: float) -> Response:
-        deadline = anyio.current_time() + timeout_s
-        if self._idle_transports:
-            # the endpoint may close an idle connection just as the request arrives
-            with suppress(httpx.ReadError, httpx.RemoteProtocolError, ssl.SSLError):
-                return await self._exchange(self._idle_transports.pop(), request, deadline)
-        return await self._exchange(httpx.AsyncHTTPTransport(verify=self._tls), request, deadline)
+    def _connect(self, deadline: float) -> _Stream:
+        addresses = socket.getaddrinfo(self._host, self._port, type=socket.SOCK_STREAM)
+        timeout_s = _remaining_s(deadline)
+        connection = asyncio.run(asyncio.wait_for(connect_to_first(addresses), timeout_s))
+        try:
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            if self._tls:
+                connection.settimeout(_remaining_s(deadline))
+                connection = self._tls.wrap_socket(connection, server_hostname=self._host)
+        except BaseException:
+            connection.close()
+            raise
+        return _Stream(connection, deadline)
 
-    async def _exchange(
-        self, transport: httpx.AsyncHTTPTransport, request: httpx.Request, deadline: float
+    def _exchange(
+        self, connection: httpcore.HTTP11Connection, stream: _Stream, request: httpcore.Request
     ) -> Response:
         try:
-            with anyio.fail_after(deadline - anyio.current_time()):
-                response = await transport.handle_async_request(request)
-        except BaseException:
-            await transport.aclose()
+            response = connection.handle_request(request)  # an error closes the connection
+        except (ConnectionError, httpcore.RemoteProtocolError):
+            # an endpoint with malformed headers would otherwise get the same event forever
+            if status := _FINAL_STATUS.search(stream.received):
+                return Response(int(status[1]), {}, b"")
             raise
+        if not stream.received:  # httpcore had buffered it, so it does not answer this request
+            connection.close()
+            raise ConnectionError("The endpoint has answered the previous request twice.")
         body = bytearray()
-        # only the status matters, so a body that is late or broken is no error
-        with suppress(*ERRORS), anyio.CancelScope(deadline=deadline):
-            async for part in response.aiter_raw():
+        with closing(response), suppress(*ERRORS):  # only the status matters
+            for part in response.iter_stream():
                 body += part
                 if len(body) >= ANSWER_BYTES_MAX:
                     break
-        await response.aclose()
-        self._idle_transports.append(transport)
-        return Response(response.status_code, response.headers, bytes(body))
-
-    async def _close_transports(self) -> None:
-        while self._idle_transports:
-            await self._idle_transports.pop().aclose()
+        if connection.is_idle():
+            self._idle.append((connection, stream))
+        headers = {
+            name.decode().lower(): value.decode("latin-1") for name, value in response.headers
+        }
+        return Response(response.status, headers, bytes(body))
 
     def close(self) -> None:
-        """Close the connections, and end the thread."""
-        self._stack.close()
+        """Close the idle connections."""
+        while self._idle:
+            connection, _ = self._idle.pop()
+            connection.close()
+
+
+def _remaining_s(deadline: float) -> float:
+    remaining_s = deadline - time.monotonic()
+    if remaining_s <= 0:
+        raise TimeoutError
+    return remaining_s

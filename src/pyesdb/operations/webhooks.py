@@ -10,7 +10,6 @@ from collections.abc import Mapping, Sequence
 from email.utils import mktime_tz, parsedate_tz
 from urllib.parse import urlsplit
 
-import httpx
 import msgspec
 
 from pyesdb.api.handler_outage import KnownOutage
@@ -91,8 +90,7 @@ class Endpoint:
             host, port = parts.hostname or "", parts.port
             host.encode("idna")
             is_valid = bool(host) and port != 0 and parts.scheme in ("http", "https")
-            origin = httpx.URL(scheme=parts.scheme, host=host, port=port)
-        except (ValueError, httpx.InvalidURL):
+        except ValueError:
             raise _invalid_url_error() from None
         if not is_valid or not re.fullmatch("[!-~]+", url):
             raise _invalid_url_error()
@@ -107,7 +105,7 @@ class Endpoint:
         self._host = parts.netloc.lower().removesuffix(f":{default_port}")
         self._target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
         self._keys, self._timeout_s = keys, timeout_s
-        self._connections = Connections(origin)
+        self._connections = Connections(parts.scheme, *self._address)
         self._backoffs = 0
         self._failures: dict[str, int] = {}
         """The number of consecutive requests that found the endpoint down, by message id."""
@@ -137,9 +135,7 @@ class Endpoint:
         except TimeoutError:
             raise EndpointDown(f"{self.name} did not answer within {self._timeout_s:g} s") from None
         except ERRORS as error:
-            raise EndpointDown(
-                f"{self.name} did not answer ({_find_cause(error)!r:.200})"
-            ) from None
+            raise EndpointDown(f"{self.name} did not answer ({error!r:.200})") from None
         if response.status >= 300:
             raise self._to_error(response, backoffs)
         self._backoffs = 0
@@ -162,16 +158,6 @@ class Endpoint:
     def close(self) -> None:
         """Close the connections."""
         self._connections.close()
-
-
-def _find_cause(error: BaseException) -> BaseException:
-    """Return the system's error, such as a refused connection, if an error of httpx wraps one."""
-    cause: BaseException | None = error
-    while cause is not None:
-        if isinstance(cause, OSError) and cause.errno:
-            return cause
-        cause = cause.__cause__ or cause.__context__
-    return error
 
 
 def _invalid_url_error() -> InvalidConfig:

@@ -277,6 +277,16 @@ def test_a_request_is_repeated_if_the_endpoint_closes_a_reused_connection_instea
     assert len(receiver.received) == 3
 
 
+def test_a_second_response_does_not_acknowledge_the_next_event(
+    receiver: Receiver, endpoint: Endpoint, event: Any
+) -> None:
+    receiver.answer = lambda request: request.wfile.write(b"HTTP/1.1 204 No Content\r\n\r\n" * 2)
+    endpoint.post(event, "first")
+    receiver.answer = lambda request: request.reply(500)
+    with pytest.raises(EventRefused, match="answered 500"):
+        endpoint.post(event, "second")
+
+
 def test_https_needs_a_trusted_certificate(
     event: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -307,7 +317,6 @@ def test_https_needs_a_trusted_certificate(
         ("http://me:PRIVATE@127.0.0.1", SECRETS, "contains credentials"),
         ("127.0.0.1/PRIVATE", SECRETS, "must look like"),
         ("ftp://127.0.0.1", SECRETS, "must look like"),
-        ("http://127.0.0.999", SECRETS, "must look like"),
         ("http://127.0.0.1:99999", SECRETS, "must look like"),
         ("http://127.0.0.1/a\r\nb: c", SECRETS, "must look like"),
         ("http://[", SECRETS, "must look like"),

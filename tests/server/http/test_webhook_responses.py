@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 import pyesdb
-from pyesdb.operations.webhooks import Endpoint, EndpointDown
+from pyesdb.operations.webhooks import Endpoint, EventRefused
 from tests.support.server.webhooks import answering
 
 NO_CONTENT = b"HTTP/1.1 204 No Content\r\n\r\n"
@@ -24,6 +24,9 @@ def post(store: pyesdb.Store, port: int, path: str = "") -> None:
         b"HTTP/1.1 103 Early Hints\r\n\r\n" + NO_CONTENT,
         b"HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\ncut off",
         b"HTTP/1.1 200 OK\r\nContent-Encoding: gzip\r\n\r\nnot compressed",
+        b"HTTP/1.1 200 OK\r\nTransfer-Encoding: identity\r\n\r\n",
+        b"HTTP/1.1 204 No Content\r\nPowered By: me\r\n\r\n",
+        b"HTTP/1.0 200 OK\r\n",
     ],
 )
 def test_only_the_final_status_matters(store: pyesdb.Store, response: bytes) -> None:
@@ -32,11 +35,9 @@ def test_only_the_final_status_matters(store: pyesdb.Store, response: bytes) -> 
     assert paths == ["/"]
 
 
-def test_a_malformed_header_is_named(store: pyesdb.Store) -> None:
-    with (
-        answering(b"HTTP/1.1 204 No Content\r\nPowered By: me\r\n\r\n") as (port, _),
-        pytest.raises(EndpointDown, match=r"illegal header line.*Powered By"),
-    ):
+def test_a_refusal_with_malformed_headers_is_a_refusal(store: pyesdb.Store) -> None:
+    response = b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 500 Error\r\n?\r\n\r\n" + NO_CONTENT
+    with answering(response) as (port, _), pytest.raises(EventRefused, match="answered 500"):
         post(store, port)
 
 
