@@ -156,12 +156,10 @@ def test_workers_and_a_projector_migrate_at_once(
 @on("psycopg")
 @pytest.mark.parametrize("has_table", [True, False])
 def test_a_takeover_is_repeated_if_its_snapshot_hides_the_migration(
-    workers: Workers, monkeypatch: pytest.MonkeyPatch, *, has_table: bool
+    workers: Workers, *, has_table: bool
 ) -> None:
     import psycopg
 
-    monkeypatch.setattr(setups, "WAIT_S", 600)
-    monkeypatch.setattr(setups, "WAIT_MAX_S", 600)
     kit = workers.kit
     fall_behind(kit)
     if not has_table:
