@@ -4,7 +4,6 @@ The timeouts of httpcore restart with each byte, so it gets a stream that knows 
 bare connection has no proxy, redirects or cookies, sends the path unchanged, and does not log it.
 """
 
-import asyncio
 import re
 import socket
 import ssl
@@ -14,7 +13,7 @@ from typing import NamedTuple
 
 import httpcore
 
-from pyesdb.client.host_names import connect_to_first
+from pyesdb.client.host_names import connect_blocking
 
 ANSWER_BYTES_MAX = 64 << 10
 """At most this much of a response's body is read. A longer body closes the connection."""
@@ -86,8 +85,7 @@ class Connections:
 
     def _connect(self, deadline: float) -> _Stream:
         addresses = socket.getaddrinfo(self._host, self._port, type=socket.SOCK_STREAM)
-        timeout_s = _remaining_s(deadline)
-        connection = asyncio.run(asyncio.wait_for(connect_to_first(addresses), timeout_s))
+        connection = connect_blocking(addresses, _remaining_s(deadline))
         try:
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if self._tls:
