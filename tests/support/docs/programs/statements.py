@@ -91,8 +91,8 @@ def snapshots(store):
         store.record_snapshot("v1", "s", 0, {"n": 2})
     assert len(store.load("s", source="v1").events.to_list()) == 2
     store.truncate_stream("s", before_version=2)
-    loaded = store.load("s", source="v1")
-    assert (loaded.snapshot, [event.version for event in loaded.events]) == (None, [2])
+    with raises(pyesdb.IncompleteState):
+        store.load("s", source="v1")
     assert store.load("missing", source="v1").version is pyesdb.StreamState.NO_STREAM
     store.delete_snapshot("v1", "s")
     with raises(pyesdb.SnapshotNotFound):
