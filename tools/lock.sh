@@ -17,7 +17,9 @@ lock() {
 # The widest first: the narrower ones are constrained to the same versions.
 lock check pyproject.toml requirements/build.in requirements/test.in requirements/check.in
 lock test -c requirements/check.txt pyproject.toml requirements/build.in requirements/test.in
-lock run -c requirements/check.txt pyproject.toml --extra server requirements/build.in
+# The demo uses no TLS, and cryptography has no wheel for Intel Macs.
+lock run -c requirements/check.txt pyproject.toml --extra server requirements/build.in \
+    --no-emit-package cryptography --no-emit-package cffi --no-emit-package pycparser
 lock package -c requirements/check.txt pyproject.toml
 lock bench -c requirements/check.txt pyproject.toml --extra cluster requirements/build.in requirements/bench.in
 lock kurrent -c requirements/check.txt pyproject.toml --extra kurrent --extra kurrent-import

@@ -277,6 +277,7 @@ def test_an_unreachable_server_is_a_retryable_error() -> None:
     ("line", "missing", "extra"),
     [
         ("serve", "uvicorn", "server"),
+        ("serve --port 0 --tls-cert cert.pem", "cryptography", "server"),
         ("store list --url pyesdb://127.0.0.1", "websockets", "client"),
     ],
 )
@@ -288,5 +289,6 @@ def test_a_missing_extra_is_named(
         importlib.util, "find_spec", lambda name: (name != missing and find(name)) or None
     )
     monkeypatch.chdir(tmp_path)
+    (tmp_path / "cert.pem").touch()
     answer = run_here(*line.split())
     assert (answer.code, f'pip install "pyesdb[{extra}]"' in answer.err) == (2, True)

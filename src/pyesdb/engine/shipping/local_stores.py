@@ -21,6 +21,7 @@ from pyesdb.engine.shipping.history import Point
 from pyesdb.engine.sqlite import cipher
 from pyesdb.engine.sqlite.connection import FileConnection
 from pyesdb.engine.sqlite.files import content_stamp
+from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.engine.store.offline.commit import last_state
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading import progress
@@ -188,7 +189,7 @@ class LocalStores:
         self.active: set[LocalStore] = set()
         self.position = 0
         """The position of the catalog at the last `scan`."""
-        self._watcher = DirectoryWatcher[LocalStore]()
+        self._watcher = DirectoryWatcher[LocalStore](in_sqlite)
         self._polled: set[LocalStore] = set()
         """The idle stores that inotify does not watch."""
         self._states_from_owners: dict[int, tuple[int, bytes]] = {}

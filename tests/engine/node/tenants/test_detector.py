@@ -194,9 +194,10 @@ def test_a_store_with_a_commit_in_progress_is_queried_without_a_notification(lab
 WATCH_UNDER_GEVENT = """
 from gevent import monkey; monkey.patch_all(thread=False)
 import sys, threading
+from contextlib import nullcontext
 from pyesdb.platform.inotify import DirectoryWatcher
 
-thread = threading.Thread(target=lambda: print(DirectoryWatcher().add("key", sys.argv[1])))
+thread = threading.Thread(target=lambda: print(DirectoryWatcher(nullcontext).add("key", sys.argv[1])))
 thread.start()
 thread.join()
 """
@@ -204,10 +205,10 @@ thread.join()
 
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has notices")
-def test_a_native_thread_can_watch_under_gevent(tmp_path: Path) -> None:
-    """Such a thread cannot start a process, as a search for libc would."""
+def test_a_native_thread_polls_under_gevent(tmp_path: Path) -> None:
+    """Such a thread cannot start the library's search for libc."""
     command = [sys.executable, "-c", WATCH_UNDER_GEVENT, tmp_path]
-    assert subprocess.check_output(command, text=True) == "True\n"
+    assert subprocess.check_output(command, text=True) == "False\n"
 
 
 def test_a_store_is_forgotten_when_no_call_waits(lab: Lab) -> None:

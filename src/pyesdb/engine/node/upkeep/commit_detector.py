@@ -27,6 +27,7 @@ from typing import Generic, TypeVar
 from msgspec import Struct
 
 from pyesdb.engine.sqlite.files import content_stamp
+from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.model.errors import PyesdbError
 from pyesdb.platform.inotify import DirectoryWatcher
@@ -86,7 +87,7 @@ class CommitDetector(Generic[K]):
         """
         self._linger_s, self._notices_above = linger_s, notices_above
         self._states: dict[K, _PollState] = {}
-        self._watcher = DirectoryWatcher[K | None]()
+        self._watcher = DirectoryWatcher[K | None](in_sqlite)
         """Reports changed directories. The key None represents the database's lock file."""
         self._notified_keys: dict[K, None] = {}
         """The stores that inotify has reported since their last poll."""
