@@ -79,7 +79,17 @@ def increment(state: Any) -> int:
     return state.count
 
 
+class Dispatching(Plain):
+    def __init__(self) -> None:
+        super().__init__()
+        self.handlers = (self.add,)
+
+    def add(self) -> int:
+        return increment(self)
+
+
 SHARED = {
+    "its own methods": (Dispatching, lambda state: state.handlers[0]()),
     "a dataclass": (Cart, lambda cart: cart.items.append("a") or len(cart.items)),
     "only numbers": (Total, increment),
     "a plain class": (Plain, increment),

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from pyesdb import Decider, IncompleteState, RequestError, select
+from pyesdb.api.state_loading import StateLoader
 from tests.support.contract.tools import new_events, one
 
 STREAM = "customer-ada"
@@ -106,6 +107,17 @@ def test_a_covering_snapshot_is_used_without_snapshot_every(
         add(own_store, snapshot_every=1)
     hide_the_first_event(own_store, "truncation")
     assert [add(own_store), add(own_store, WINDOW)] == [4, 5]
+
+
+def test_a_window_is_loaded_once(own_store: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    own_store.append(STREAM, new_events(3))
+    hide_the_first_event(own_store, "max_count")
+    queries: list[object] = []
+    ask = StateLoader._ask
+    monkeypatch.setattr(
+        StateLoader, "_ask", lambda loader, query: queries.append(query) or ask(loader, query)
+    )
+    assert (add(own_store, WINDOW), len(queries)) == (3, 1)
 
 
 def test_a_snapshot_completes_the_current_state_but_no_earlier_one(db: Any) -> None:

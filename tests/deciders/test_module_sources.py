@@ -1,8 +1,10 @@
 """Without a version, a snapshot belongs to the source of the application's modules."""
 
+import compileall
 import importlib
 import subprocess
 import sys
+from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
 
 import pytest
@@ -30,7 +32,8 @@ def evolve(balance: int, event) -> int:
 """,
     "bank/fees.py": "from bank.taxes import *\nFEE = 1\n",
     "bank/taxes.py": "import bank.fees\nTAX = 1\n",
-    "bank/late.py": "RATE = 1\n",
+    "bank/late.py": "RATE = 1\ndef compute(): from . import native\n",
+    f"bank/native{EXTENSION_SUFFIXES[0]}": "1",
     "bank/limits.py": "try:\n    import absent_module\nexcept ImportError:\n    LIMIT = 1\n",
     "bank/views.py": "from bank import account\nTITLE = 1\n",
     "bank_rules/interest.py": "INTEREST = 1\n",
@@ -51,6 +54,7 @@ def deploy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     def write_and_import(changed: str = "", place: str = ""):
         forget()
         monkeypatch.setattr("pyesdb.model.module_sources._modules", {})
+        monkeypatch.setattr("pyesdb.model.module_sources._descriptions", {})
         root = tmp_path / str(len(list(tmp_path.iterdir())))
         for name, text in APPLICATION.items():
             path = root / (place if name.startswith("bank/") else "") / name
@@ -73,6 +77,7 @@ def source_of(module) -> str:
     "changed",
     [
         *(f"bank/{name}.py" for name in ("account", "fees", "taxes", "late", "limits")),
+        f"bank/native{EXTENSION_SUFFIXES[0]}",
         "bank_rules/interest.py",
         "site-packages/library-0.dist-info/RECORD",
     ],
@@ -104,6 +109,45 @@ def test_a_file_that_is_replaced_under_a_running_program_is_not_read_again(deplo
     assert source_of(module) == expected
     importlib.reload(fees)
     assert source_of(module) != expected
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "import json, bank.views as views",
+        "from . import (  # the (two) modules\n    fees,\n    views,\n)",
+        "from bank \\\n    import fees, \\\n    views",
+        "from bank import \\\r\n    views\r\n",
+        "# C:\\\nimport bank.views",
+        "TEXT = '#'; import bank.views; COUNT = 2",
+        "if not __name__: from .views import TITLE",
+        "'''\nimport (\n'''\nimport bank.views\nCOUNT = int()",
+    ],
+)
+def test_every_form_of_an_import_counts(deploy, monkeypatch, statement: str) -> None:
+    monkeypatch.setitem(APPLICATION, "bank/late.py", statement)
+    assert source_of(deploy()) != source_of(deploy("bank/views.py"))
+
+
+def test_a_library_beside_the_application_is_not_searched(deploy, monkeypatch) -> None:
+    """`pip install --target` creates this layout."""
+    monkeypatch.setitem(APPLICATION, "bank/late.py", "import bank_vendor")
+    monkeypatch.setitem(APPLICATION, "bank_vendor/__init__.py", "import bank.views")
+    monkeypatch.setitem(APPLICATION, "v-0.dist-info/RECORD", "bank_vendor/__init__.py,sha256=1,17")
+    assert source_of(deploy()) == source_of(deploy("bank/views.py"))
+    assert source_of(deploy()) != source_of(deploy("v-0.dist-info/RECORD"))
+
+
+def test_the_deciders_of_a_compiled_program_share_their_snapshots(deploy) -> None:
+    path = Path(deploy().__file__)
+    compileall.compile_file(path, legacy=True, quiet=1)
+    path.unlink()
+    del sys.modules["bank.account"]
+    importlib.invalidate_caches()
+    module = importlib.import_module("bank.account")
+    before = source_of(module)
+    assert source_of(module) == before
+    assert source_of(importlib.reload(module)) != before
 
 
 def test_code_without_a_source_shares_no_snapshots() -> None:

@@ -372,6 +372,34 @@ def test_a_correct_state_causes_no_warning(
     assert caplog.messages == []
 
 
+class Row(msgspec.Struct):
+    at: datetime
+    color: Color
+    tags: frozenset[str]
+
+
+@dataclass
+class Ledger:
+    rows: dict[str, tuple[Item, Row, Box[int]]] = field(default_factory=dict[str, Any])
+    amounts: list[float | None] = field(default_factory=list[float | None])
+
+    def apply(self) -> None:
+        row = Row(datetime.now(UTC), Color.RED, frozenset("ab"))
+        self.rows[str(len(self.rows))] = Item(), row, Box[int](content=1)
+        self.amounts += [0, 0.5, None]
+
+
+def test_a_state_of_common_classes_is_not_searched_object_by_object(
+    store: pyesdb.Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    parts: list[object] = []
+    monkeypatch.setattr(
+        "pyesdb.deciders.snapshot_changes._describe_change", lambda part, _: parts.append(part)
+    )
+    run(store, Decider(initial=Ledger, evolve=evolve))
+    assert (len(store.list_snapshots()), parts) == (2, [])
+
+
 def test_a_changed_state_is_refused_before_a_limit_hides_its_events(store: pyesdb.Store) -> None:
     store.append("s", NewEvent("Happened"))
     store.set_stream_metadata("s", max_count=3)

@@ -10,6 +10,7 @@ Invariants:
 
 from typing import Generic, TypeVar
 
+from msgspec import Raw
 from msgspec.structs import replace
 
 from pyesdb.api import requests
@@ -146,7 +147,7 @@ class SnapshotWriter(Generic[S]):
         if first_version > version:
             return True  # all events are hidden, and a recovery would keep such a snapshot
         metadata = codec.metadata(fold.types, 0 if fold.is_complete(version) else first_version)
-        data = codec.data(fold.state)
+        data = Raw(codec.encode(fold.state))
         command = requests.record_snapshot(codec.source, stream, version, data, metadata)
         guarded_command = replace(command, loaded_at=fold.loaded_at)
         outcome = await result_of(self._store._submit(guarded_command))

@@ -100,6 +100,8 @@ class StateLoader(Generic[S]):
 
     async def _begin(self, stream: str) -> tuple[Fold[S], q.LoadedPage]:
         """Return a fold that starts from the best snapshot, and the first events after that."""
+        if self.codec is None and needs_all_events(self._call.decider) is False:
+            self.use_snapshots()  # it expects hidden events, which would be loaded twice
         if self.codec is None:
             loaded = await self._ask(q.LoadStream(stream))
             if not _count_hidden(loaded):

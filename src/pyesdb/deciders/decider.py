@@ -91,9 +91,13 @@ def _is_async_or_generator(function: object) -> bool:
     """Return True if a call returns a coroutine or a generator instead of a state."""
     while isinstance(function, partial):
         function = function.func
+    if isinstance(function, type):
+        return False
     checks = inspect.iscoroutinefunction, inspect.isasyncgenfunction, inspect.isgeneratorfunction
-    call = getattr(type(function), "__call__", None)  # noqa: B004
-    return any(check(candidate) for check in checks for candidate in (function, call))
+    candidates = [function]
+    if not inspect.isroutine(function):
+        candidates.append(getattr(type(function), "__call__", None))  # noqa: B004
+    return any(check(candidate) for check in checks for candidate in candidates)
 
 
 def new_state(decider: Decider[S]) -> S:

@@ -5,12 +5,15 @@ Invariant: a message names fields and classes, but no values, which may be perso
 """
 
 from collections import defaultdict, deque
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
-from datetime import date, datetime
+from datetime import date, datetime, timedelta
 from decimal import Decimal
+from enum import Enum
 from functools import lru_cache
+from itertools import chain, compress, repeat
+from operator import is_
 from random import Random
 from types import MemberDescriptorType
 from typing import Any, NamedTuple, cast
@@ -52,6 +55,9 @@ class ChangeCheck:
 
     def iter_changes(self, state: object, decoded: object) -> Iterator[Change]:
         """Yield the changes. A part that cannot be compared counts as unchanged."""
+        with suppress(Exception):  # a slot may be empty, and the program's code may raise
+            if _is_plain_copy(state, decoded):
+                return
         pending = deque([_Part("state", state, decoded)])
         visited: dict[tuple[int, int], _Part] = {}  # holds the objects, so that no id is reused
         first_parts: dict[int, _Part] = {}
@@ -93,7 +99,77 @@ class ChangeCheck:
                 yield _Part(f"{field}[{name}]", original[key], decoded[key])
 
 
-def _are_scalars(values: Collection[object]) -> bool:
+def _is_plain_copy(state: object, decoded: object) -> bool:
+    """Return True if a state of common classes is unchanged. With False, it may be unchanged too.
+
+    This compares all objects of one class and depth at once, which is far faster than one by one.
+    """
+    unique_ids: set[int] = set()
+    pending: list[tuple[list[Any], list[Any]]] = [([state], [decoded])]
+    while pending:
+        originals, copies = pending.pop()
+        classes: set[type] = set(map(type, originals))
+        if classes <= _SCALARS:
+            if originals != copies:
+                return False
+            continue
+        if len(classes) > 1:
+            for cls in classes:
+                mask = list(map(is_, map(type, originals), repeat(cls)))
+                pending.append((list(compress(originals, mask)), list(compress(copies, mask))))
+            continue
+        if set(map(type, copies)) != classes:
+            return False
+        [cls] = classes
+        if not _may_be_shared(cls):
+            expected_count = len(unique_ids) + len(originals)
+            unique_ids.update(map(id, originals))
+            if len(unique_ids) != expected_count:  # an object is shared, or contains itself
+                return False
+        if _are_whole_values(cls, originals):
+            if originals != copies:
+                return False
+        elif columns := _list_columns(cls, originals):
+            pending += zip(columns, _list_columns(cls, copies), strict=True)
+        else:
+            return False
+    return True
+
+
+def _may_be_shared(cls: type) -> bool:
+    return cls in (tuple, frozenset, datetime, timedelta) or issubclass(cls, Enum)
+
+
+def _are_whole_values(cls: type, values: list[Any]) -> bool:
+    """Return True if `==` shows every change of these objects of one class."""
+    if cls in (set, frozenset):
+        return _are_scalars(chain.from_iterable(values))
+    if cls is datetime:
+        return not any(map(_has_varying_offset, values))
+    return cls is timedelta or issubclass(cls, Enum)
+
+
+def _list_columns(cls: type, values: list[Any]) -> list[list[Any]]:
+    """Return the parts of objects of one class, or nothing if the class is not a common one."""
+    if cls in (list, tuple, dict):
+        columns = [map(len, values), chain.from_iterable(values)]
+        if cls is dict:
+            columns.append(chain.from_iterable(map(dict[Any, Any].values, values)))
+        return list(map(list[Any], columns))
+    if kind_of(cls) is None or issubclass(cls, _CONTAINERS):
+        return []
+    slots = [slot for slot in _find_slots(cls) if slot.__name__ != "__pydantic_fields_set__"]
+    getters: list[Callable[[Any], object]] = [slot.__get__ for slot in slots]
+    if hasattr(values[0], "__dict__"):
+        getters.append(vars)
+    return [list(map(getter, values)) for getter in getters]
+
+
+def _has_varying_offset(time: datetime) -> bool:
+    return time.tzinfo is not None and time.tzinfo.utcoffset(None) is None
+
+
+def _are_scalars(values: Iterable[object]) -> bool:
     return _SCALARS.issuperset(map(type, values))
 
 
@@ -151,10 +227,8 @@ def _find_lost_setting(original: object, decoded: Any) -> str | None:
     elif isinstance(original, deque):
         if original.maxlen != decoded.maxlen:
             return "maxlen"
-    elif isinstance(original, datetime) and original.tzinfo is not None:
-        has_fixed_offset = original.tzinfo.utcoffset(None) is not None
-        if not has_fixed_offset and original.tzinfo != decoded.tzinfo:
-            return "time zone"
+    elif isinstance(original, datetime) and _has_varying_offset(original):
+        return None if original.tzinfo == decoded.tzinfo else "time zone"
     return None
 
 

@@ -143,13 +143,8 @@ class SnapshotCodec(Generic[S]):
 
     # -- states and their data
 
-    def data(self, state: S) -> dict[str, object]:
-        """Return a snapshot's data. Raises UnstorableState."""
-        self.encode(state)
-        return _to_data(state)
-
     def encode(self, state: S) -> bytes:
-        """Like `data`, but return bytes, which share nothing with the state."""
+        """Return a snapshot's data. Raises UnstorableState."""
         try:
             encoded, copy = self._round_trip(state)
         except UnstorableState:

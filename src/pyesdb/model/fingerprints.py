@@ -13,7 +13,7 @@ from contextlib import suppress
 from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
-from functools import partial, singledispatchmethod
+from functools import lru_cache, partial, singledispatchmethod
 from hashlib import blake2b
 from types import CodeType, FunctionType, MethodType, UnionType
 from typing import Annotated, Any, Literal, Union, cast, get_args, get_origin, get_type_hints
@@ -76,7 +76,7 @@ class _Describer:
 
     def of(self, value: Any) -> str:
         if isinstance(value, Enum):
-            return f"{name_of(type(value))}.{value.name}"
+            return f"{self._describe_class(type(value))}.{value.name}"
         if value is None or isinstance(value, _SCALARS):
             return f"{type(value).__name__} {value!r}"
         if isinstance(value, type):
@@ -149,13 +149,13 @@ class _Describer:
         inputs = [self.of(function.__defaults__), self.of(function.__kwdefaults__), self.of(cells)]
         if not self._code:
             return self._join([function.__qualname__, *inputs])
-        bytecode = digest(*_iter_bytecode(function.__code__))
+        bytecode = _digest_bytecode(function.__code__)
         constants = self._describe_constants(function)
         return self._join([function.__qualname__, bytecode, *inputs, *constants])
 
     def _describe_constants(self, function: FunctionType) -> Iterator[str]:
         """Describe the module-level constants that a function reads, also through its helpers."""
-        for name in sorted(set(_iter_global_names(function.__code__))):
+        for name in _list_global_names(function.__code__):
             value = function.__globals__.get(name)
             is_local = isinstance(value, FunctionType) and value.__module__ == function.__module__
             is_constant = isinstance(value, (*_SCALARS, *_CONTAINERS, Enum))
@@ -204,6 +204,11 @@ def unwrap_function(function: object) -> object:
     return getattr(type(function), "__call__", function)  # noqa: B004
 
 
+@lru_cache(maxsize=1024)
+def _digest_bytecode(code: CodeType) -> str:
+    return digest(*_iter_bytecode(code))
+
+
 def _iter_bytecode(code: CodeType) -> Iterator[str]:
     """Yield the bytecode, names and literals of a function and of the functions inside it."""
     yield code.co_code.hex()
@@ -213,6 +218,11 @@ def _iter_bytecode(code: CodeType) -> Iterator[str]:
             yield from _iter_bytecode(const)
         else:
             yield describe_value(const)
+
+
+@lru_cache(maxsize=1024)
+def _list_global_names(code: CodeType) -> list[str]:
+    return sorted(set(_iter_global_names(code)))
 
 
 def _iter_global_names(code: CodeType) -> Iterator[str]:

@@ -10,6 +10,7 @@ from contextlib import suppress
 from copy import deepcopy
 from enum import Enum
 from functools import partial
+from types import MethodType
 from typing import Any, TypeVar, cast
 
 from pyesdb.model.errors import RequestError
@@ -18,11 +19,14 @@ from pyesdb.model.state_images import find_layout
 
 S = TypeVar("S")
 _MUTABLE_CONTAINERS = list, dict, set, deque, bytearray
+_SCALARS = frozenset((type(None), bool, int, float, str, bytes))
 
 
 def isolate(initial: Callable[[], S]) -> Callable[[], S]:
     """Return `initial`, or a function that copies its results if they share a mutable part."""
     first_parts = _find_parts(initial())
+    if not first_parts:
+        return initial
     state = initial()
     shared = [part for key, part in _find_parts(state).items() if key in first_parts]
     # Within a new state, an object of a plain class is more likely a marker than data.
@@ -44,12 +48,12 @@ def _copy(initial: Callable[[], S], constants: list[object]) -> S:
 
 
 def _find_parts(state: object) -> dict[int, object]:
-    """Return a state and all objects inside it, by id."""
+    """Return a state and all objects inside it, by id, except for scalars."""
     parts: dict[int, object] = {}
     pending = [state]
     while pending:
         part = pending.pop()
-        if id(part) not in parts:
+        if type(part) not in _SCALARS and id(part) not in parts:
             parts[id(part)] = part
             pending += _list_members(part)
             pending += _list_attributes(part)
@@ -62,6 +66,8 @@ def _list_members(value: object) -> list[object]:
         return [*mapping, *mapping.values()]
     if isinstance(value, (list, tuple, set, frozenset, deque)):
         return list(cast("Iterable[object]", value))
+    if isinstance(value, MethodType):  # a copy's methods must not change the constant
+        return [value.__self__]
     return []
 
 
