@@ -28,7 +28,7 @@ from tests.support.chaos.erasing import files_with
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster.fixtures import program
 from tests.support.cluster.ports import free_ports
-from tests.support.cluster.serving import stop_together
+from tests.support.cluster.serving import Node, stop_together
 from tests.support.cluster.writer import Writer
 from tests.support.golden.cluster import describe_store, unpack_cluster
 from tests.support.golden.look import HERE, tokens
@@ -207,9 +207,13 @@ def test_stores_that_keep_their_version_are_erased(cluster: Mixed, expected: Exp
 @pytest.mark.parametrize("golden", long("2", "5"))
 def test_the_raise_waits_for_a_missing_member(cluster: Mixed, expected: Expected) -> None:
     """The waiting nodes neither serve nor change a version. The member may return empty."""
+
+    def is_waiting(node: Node) -> bool:
+        assert "serving" not in node.said
+        return "but node b does not answer. Restart all nodes together" in node.said
+
     nodes = [cluster.begin(name) for name in "ac"]
-    advice = "but node b does not answer. Restart all nodes together"
-    until(lambda: all(advice in node.said for node in nodes))
+    until(lambda: all(map(is_waiting, nodes)))
     stop_together(nodes)
     for name, node in zip("ac", nodes, strict=True):
         assert "serving" not in node.said
@@ -217,7 +221,7 @@ def test_the_raise_waits_for_a_missing_member(cluster: Mixed, expected: Expected
         assert read_file_version(cluster, name, "$system") == expected["machine"]
 
     nodes = [cluster.begin(name) for name in "ac"]
-    until(lambda: all(advice in node.said for node in nodes))
+    until(lambda: all(map(is_waiting, nodes)))
     shutil.rmtree(cluster.folder / "b")
     cluster.run("today", "b")
     for node in nodes:
