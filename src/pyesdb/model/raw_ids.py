@@ -38,7 +38,7 @@ def is_lasting_id(command_id: bytes) -> bool:
 
 
 def with_mark(id_: bytes) -> bytes:
-    """Put the mark on the id of an event or a consumer (`engine.machine.marking`)."""
+    """Put the mark on the id of an event or a consumer (`engine.machine.effects`)."""
     return id_[: -len(_ID_MARK)] + _ID_MARK
 
 

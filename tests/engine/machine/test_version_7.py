@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 import pyesdb
-from pyesdb.engine.machine import deduplication, marking
+from pyesdb.engine.machine import deduplication, effects
 from pyesdb.engine.store.checking.verify import verify_file
 from pyesdb.engine.store.offline import fork
 from pyesdb.engine.store.reader import open_file
@@ -245,7 +245,7 @@ def test_no_event_is_marked_while_an_old_consumer_may_run(new: Lab, kind: Any) -
         new.now += YEAR
         assert not is_next_effect_marked(new)
         claim(new, kind, NEW_CONSUMER)
-        new.now += marking.DEPLOY_US - 10 * SECOND
+        new.now += effects.DEPLOY_US - 10 * SECOND
         assert not is_next_effect_marked(new)
     claim(new, kind, NEW_CONSUMER)
     new.now += 10 * SECOND
@@ -259,10 +259,10 @@ def test_an_upgraded_store_waits_for_its_consumers(lab: Lab, *, has_subscription
     if has_subscription:
         subscribe(lab)
         claim(lab, c.Claim, OLD_CONSUMER)
-    assert marking.MARKS_FROM not in lab.meta()
+    assert effects.MARKS_FROM not in lab.meta()
     lab.do(c.RaiseMachine, 7)
     assert not is_next_effect_marked(lab)
-    lab.now += marking.DEPLOY_US
+    lab.now += effects.DEPLOY_US
     assert is_next_effect_marked(lab) is not has_subscription
 
 

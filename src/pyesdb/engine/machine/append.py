@@ -13,8 +13,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from pyesdb.engine.machine.append_conditions import find_matching_position
-from pyesdb.engine.machine.effects import RecordMap
-from pyesdb.engine.machine.marking import mark_events
+from pyesdb.engine.machine.effects import RecordMap, mark_events
 from pyesdb.engine.machine.refusals import (
     over_limit,
     refuse,

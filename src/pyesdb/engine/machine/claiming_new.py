@@ -11,7 +11,7 @@ Invariants:
 from __future__ import annotations
 
 from pyesdb.engine.machine.deliveries import Deliveries
-from pyesdb.engine.machine.marking import record_consumer
+from pyesdb.engine.machine.effects import record_consumer
 from pyesdb.engine.machine.refusals import refuse
 from pyesdb.engine.machine.subscriptions import IN_FLIGHT, decode_clauses, find_by_number
 from pyesdb.engine.machine.tidy import has_pending_task

@@ -7,8 +7,8 @@ from collections.abc import Mapping
 import msgspec
 
 from pyesdb.engine.machine import tidy
+from pyesdb.engine.machine.effects import delay_marks
 from pyesdb.engine.machine.expiry import DUE_EXPIRY_SINCE, restart_expiry
-from pyesdb.engine.machine.marking import delay_marks
 from pyesdb.engine.machine.state import (
     EFFECTS_SINCE,
     MACHINE_VERSION,

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from pyesdb.engine.machine.deferred_counts import change_deferred_count
 from pyesdb.engine.machine.deferring import defer, queue_due_events
-from pyesdb.engine.machine.marking import record_consumer
+from pyesdb.engine.machine.effects import record_consumer
 from pyesdb.engine.machine.refusals import over_limit, refuse
 from pyesdb.engine.machine.state import REDACTED_AT
 from pyesdb.engine.machine.subscriptions import (

@@ -25,8 +25,8 @@ from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.directory import Layout
 from pyesdb.engine.node.locking import run_without_writers
 from pyesdb.engine.sqlite import wal_tail
-from pyesdb.engine.sqlite.compacting import Compactor
 from pyesdb.engine.sqlite.files import size_of
+from pyesdb.engine.sqlite.late_imports import importing
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model import commands as c
 from pyesdb.model.errors import DiskFull, PyesdbError
@@ -114,15 +114,15 @@ def append_event(node: Context, record: Record, kind: str, data: NewData) -> Non
 def _make_room(node: Context, runtime: StoreRuntime) -> Iterator[bool]:
     """Free disk space in steps. Yield True after each step, so that the caller retries."""
     remove_file(node.layout.base / RESERVE, missing_ok=True)
-    _shorten_wal(node, node.system, Compactor.empty_wal)
+    _shorten_wal(node, node.system, empties=True)
     if runtime is not node.system:
-        _shorten_wal(node, runtime, Compactor.empty_wal)
+        _shorten_wal(node, runtime, empties=True)
     yield True
     others = _list_stores_by_wal_size(node)
     for store in others:
-        _shorten_wal(node, store, Compactor.truncate_wal_tail)
+        _shorten_wal(node, store, empties=False)
     for store in others:
-        if _shorten_wal(node, store, Compactor.empty_wal):
+        if _shorten_wal(node, store, empties=True):
             yield True
 
 
@@ -136,12 +136,16 @@ def _list_stores_by_wal_size(node: Context) -> list[StoreRuntime]:
     return runtimes
 
 
-def _shorten_wal(node: Context, store: StoreRuntime, shorten: Callable[[Compactor], bool]) -> bool:
+def _shorten_wal(node: Context, store: StoreRuntime, *, empties: bool) -> bool:
     """Free unused space in a store's write-ahead log. Returns False if that is not possible now."""
     if not size_of(f"{store.path}-wal"):
         return False
     keys = node.keys.of(SYSTEM if store is node.system else store.store_id)
     try:
+        with importing():
+            from pyesdb.engine.sqlite.compacting import Compactor
+
+        shorten = Compactor.empty_wal if empties else Compactor.truncate_wal_tail
         with closing(Compactor(store.path, keys)) as file:
             if store.readers.is_synced:  # commits after a damaged frame must be kept
                 wal_tail.check(file.connection, store.path)

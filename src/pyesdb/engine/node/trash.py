@@ -21,8 +21,8 @@ from pyesdb.engine.node.catalog import first_event
 from pyesdb.engine.node.catalog.catalog import TEXT_SETTINGS, find_text_settings
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.locking import run_without_writers
-from pyesdb.engine.sqlite.compacting import Compactor
 from pyesdb.engine.sqlite.errors import map_errors
+from pyesdb.engine.sqlite.late_imports import importing
 from pyesdb.model.commands import Redact, with_digest
 from pyesdb.model.errors import PyesdbError, WrongExpectedVersion
 from pyesdb.model.events import RecordedEvent
@@ -232,6 +232,9 @@ def _erase_old_bytes(node: Context, *, rewrite: bool = False) -> bool:
 
     Returns False if a reader in any process still needs the WAL.
     """
+    with importing():
+        from pyesdb.engine.sqlite.compacting import Compactor
+
     system = node.system
     deadline = time.monotonic() + _TIMEOUT_S
 
