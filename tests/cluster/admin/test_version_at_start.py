@@ -171,7 +171,7 @@ def test_a_store_that_keeps_its_old_version_is_read_backed_up_and_erased(
     assert not found(folder, marker=SECRET)
     assert versions(old, store_id) == {MIN_VERSION}
     runtime = node_of(db).runtime(store_id)
-    assert runtime.peek(lambda reader: formats.format_of(reader.connection)) == formats.FORMAT
+    assert runtime.peek(lambda reader: formats.format_of(reader.connection)) == MIN_VERSION
 
 
 def test_the_first_command_of_an_old_store_may_use_all_features(old: Nodes) -> None:
