@@ -58,11 +58,14 @@ def end_session(server: Serving) -> Any:
     return connection
 
 
-@pytest.mark.usefixtures("client")
 def test_the_server_stops_cleanly_while_a_close_is_unconfirmed(
-    tls_server: Serving, caplog: pytest.LogCaptureFixture
+    tls_server: Serving, client: ssl.SSLSocket, caplog: pytest.LogCaptureFixture
 ) -> None:
     end_session(tls_server)
+    tls_server._server.config.timeout_graceful_shutdown = None
+    tls_server._server.should_exit = True
+    until(lambda: tls_server.listener.fileno() == -1)  # the same step closes the connections
+    client.close()
     tls_server.close()
     assert [record.exc_info for record in caplog.records if record.exc_info] == []
 
