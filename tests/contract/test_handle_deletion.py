@@ -93,3 +93,24 @@ def test_a_copy_of_an_earlier_state_keeps_the_beginning(db: Any, own_store: Any)
         assert copy.state(COUNT, "s").state == count
         assert copy.handle(COUNT, "s", lambda _: NewEvent("E")).state == count + 1
         assert copy.state(COUNT, "s").state == count + 1
+
+
+@pytest.mark.parametrize("writes", [True, False])
+@pytest.mark.parametrize("target", ["wallet", pyesdb.select.event_type("Paid")])
+def test_a_deletion_of_another_expected_stream_is_a_conflict(
+    own_store: Any, rival: Any, target: Any, writes: bool
+) -> None:
+    counter = pyesdb.Decider(initial=int, evolve=lambda count, _: count + 1)
+    own_store.append("voucher", pyesdb.NewEvent("Issued"))
+
+    def redeem(_: int) -> list[object]:
+        voucher = own_store.state(counter, "voucher")
+        if not voucher.state:
+            return []
+        rival.delete_stream("voucher")
+        events = [pyesdb.NewEvent("Redeemed")] * writes
+        return [pyesdb.NewEvent("Paid"), pyesdb.Append("voucher", events, expected=voucher.version)]
+
+    handled = own_store.handle(counter, target, redeem)
+    assert (handled.state, handled.retries) == (0, 1)
+    assert own_store.version("voucher") is pyesdb.StreamState.NO_STREAM

@@ -31,6 +31,10 @@ _USE_SNAPSHOTS = (
     "Call recover_stream(), or restore the store if they were scavenged. To keep hiding events, "
     "pass snapshot_every to handle(), so that a snapshot covers them first."
 )
+_PARTIAL_SNAPSHOT = (
+    "Its snapshot was computed without them. That is right if the stream was deleted at that "
+    "version, but the store has no record of a deletion."
+)
 _OPT_OUT = "If the state does not need those events, pass complete=False to the Decider."
 _NEEDS_VERSION = (
     "This stream has a retention limit, so its snapshot becomes the only record of the hidden "
@@ -143,8 +147,8 @@ class StateLoader(Generic[S]):
         if must_be_complete is None:  # a server of 0.6.0 does not tell a deletion from a loss
             must_be_complete = loaded.begins_at is not None or bool(self._advice)
         if must_be_complete:
-            advice = f"{self._advice or _USE_SNAPSHOTS} {_OPT_OUT}"
-            raise _incomplete_error(stream, first_version, advice)
+            advice = _PARTIAL_SNAPSHOT if fold.snapshot else self._advice or _USE_SNAPSHOTS
+            raise _incomplete_error(stream, first_version, f"{advice} {_OPT_OUT}")
 
     async def _fold_pages(self, fold: Fold[S], stream: str, page: q.Page) -> None:
         fold.add_page(page.events)

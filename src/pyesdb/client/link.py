@@ -92,8 +92,8 @@ class OutgoingCall(msgspec.Struct, frozen=True):
     """For a forwarded call: the mark that the original client sent."""
     trace: str | None = None
     """For a forwarded call: the original client's span."""
-    loaded_part: int | None = None
-    """See `Call.loaded_part`."""
+    is_decision: bool = False
+    """See `Call.is_decision`."""
 
     def within(self, timeout_s: float) -> OutgoingCall:
         """Return the same call with another timeout."""
@@ -107,7 +107,7 @@ class OutgoingCall(msgspec.Struct, frozen=True):
         trace, _, state = trace.partition(" ")
         call = m.Call(
             n, self.kind, self.store, self.incarnation, left_ms, self.body, self.applied, trace,
-            id_, again, mark, state, self.loaded_part,
+            id_, again, mark, state, self.is_decision,
         )  # fmt: skip
         return m.encode(call)
 

@@ -15,7 +15,7 @@ from pyesdb.model.calls import queries as q
 from pyesdb.model.calls.administration import Job
 from pyesdb.model.calls.outcomes import Appended, Done, Outcome, Refused, error_of
 from pyesdb.model.checks import check_progress
-from pyesdb.model.commands import AppendEvents, Command, split_loaded_part
+from pyesdb.model.commands import AppendEvents, Command, split_decision
 from pyesdb.model.errors import ConnectionLost, PyesdbError
 from pyesdb.model.events import Origin, RecordedEvent
 from pyesdb.model.states import StreamState, StreamVersion
@@ -90,8 +90,8 @@ class RemoteStore:
     def _call_command(self, command: Command, timeout_s: float | None) -> OutgoingCall:
         self.connection.check_writable()
         limit = self.timeout_s if timeout_s is None else timeout_s
-        command, loaded_part = split_loaded_part(command)
-        return self._call("command", m.encode(command), limit, command.id, loaded_part=loaded_part)
+        command, is_decision = split_decision(command)
+        return self._call("command", m.encode(command), limit, command.id, is_decision=is_decision)
 
     def _query_call(self, query: q.Query[T], timeout_s: float | None) -> OutgoingCall:
         limit = self.timeout_s if timeout_s is None else timeout_s
@@ -122,11 +122,11 @@ class RemoteStore:
         *,
         applied: int = 0,
         follows: bool = False,
-        loaded_part: int | None = None,
+        is_decision: bool = False,
     ) -> OutgoingCall:
         return OutgoingCall(
             kind, self.store_id, self.incarnation, body, timeout_s, id_, applied, "", follows,
-            self.history, None, None, loaded_part,
+            self.history, None, None, is_decision,
         )  # fmt: skip
 
     def _barrier_call(self, timeout_s: float) -> OutgoingCall | None:

@@ -7,14 +7,12 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-import pyesdb
 from pyesdb.engine.machine import deduplication, effects
 from pyesdb.engine.store.checking.verify import verify_file
 from pyesdb.engine.store.offline import fork
 from pyesdb.engine.store.reader import open_file
 from pyesdb.model import commands as c
 from pyesdb.model.calls.outcomes import Appended, Outcome
-from pyesdb.model.calls.validation import admit
 from pyesdb.model.ids import to_command_id
 from pyesdb.model.raw_ids import derive_raw_id, has_mark, with_mark
 from pyesdb.model.selectors import EVERYTHING
@@ -272,22 +270,16 @@ def test_an_upgraded_store_waits_for_its_consumers(lab: Lab, *, has_subscription
 def test_a_decision_does_not_revive_the_stream_that_it_has_loaded(new: Lab) -> None:
     new.append("s", 2)
     new.do(c.DeleteStream, "s", ANY)
-    decision = replace(new.appending(("s", 1, events(1))), loaded_part=0)
+    decision = replace(new.appending(("s", 1, events(1))), is_decision=True)
     assert refused(new.send(decision)[0]) == "wrong_expected_version"
     new.do(c.RecoverStream, "s")
     assert stored(new.send(decision)[0]) == (1, 2, 3)
 
 
 def test_other_appends_revive_a_stream_by_its_last_version(new: Lab) -> None:
-    for stream in "abc":
+    for stream in "ab":
         new.append(stream)
         new.do(c.DeleteStream, stream, ANY)
     assert stored(new.append("a", 1, 0))[1] == 1
-    decision = new.appending(("b", 0, events(1)), ("c", NO_STREAM, events(1)), many=True)
-    assert stored(new.send(replace(decision, loaded_part=1))[0])[1] == 1
-
-
-@pytest.mark.parametrize("index", [-1, 1])
-def test_a_loaded_part_that_does_not_exist_is_refused(lab: Lab, index: int) -> None:
-    with pytest.raises(pyesdb.RequestError, match="loaded_part"):
-        admit(replace(lab.appending(("s", 0, events(1))), loaded_part=index))
+    decision = new.appending(("b", NO_STREAM, events(1)), ("b", 1, events(1)), many=True)
+    assert stored(new.send(replace(decision, is_decision=True))[0])[1] == 1

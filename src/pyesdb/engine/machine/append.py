@@ -9,7 +9,6 @@ from hashlib import blake2b
 from struct import Struct as Layout
 from typing import NamedTuple
 
-from msgspec import UNSET
 from msgspec.structs import replace
 
 from pyesdb.engine.machine.append_conditions import find_matching_position
@@ -145,7 +144,7 @@ def append(tx: Tx, command: AppendEvents) -> Appended | Refused:
     parts, begins = command.appends, set(command.begins or ())
     has_context = bool(command.context)
     command = apply_context(command)  # `parts` lack the context, to recognise duplicates
-    refusal = _check_limits(tx, command) or _check_loaded_part(tx, command)
+    refusal = _check_limits(tx, command) or _check_deletions(tx, command)
     if refusal:
         return refusal
     if command.many and (refusal := _check_tombstones(tx, command)):
@@ -286,19 +285,20 @@ def _check_limits(tx: Tx, command: AppendEvents) -> Refused | None:
     return None
 
 
-def _check_loaded_part(tx: Tx, command: AppendEvents) -> Refused | None:
-    """Refuse a decision whose stream was deleted after its load, which leaves the version as it is.
+def _check_deletions(tx: Tx, command: AppendEvents) -> Refused | None:
+    """Refuse a decision if a stream was deleted after its load, which leaves the version as it is.
 
     After a recovery of the stream, the same decision is valid. So the refusal has an expiry.
     """
-    if command.loaded_part is UNSET:
+    if command.is_decision is not True:
         return None
-    part = command.appends[command.loaded_part]
-    stream = tx.stream(part.stream)
-    if stream is None or stream.state != DELETED or part.expected < 0:
-        return None
-    refusal = wrong_version(part.stream, part.expected, -1)
-    return refuse(refusal.code, **refusal.fields, expires=command.expires)
+    for part in command.appends:
+        stream = tx.stream(part.stream)
+        is_revival = stream is not None and stream.state == DELETED and part.expected == stream.last
+        if is_revival and part.expected >= 0 and part.stream not in (command.begins or ()):
+            refusal = wrong_version(part.stream, part.expected, -1)
+            return refuse(refusal.code, **refusal.fields, expires=command.expires)
+    return None
 
 
 def _check_tombstones(tx: Tx, command: AppendEvents) -> Refused | None:

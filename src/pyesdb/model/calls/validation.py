@@ -125,7 +125,6 @@ def _check_append(command: c.AppendEvents) -> None:
         raise RequestError("An append to one stream must have one part, and no first version.")
     if command.trace is not msgspec.UNSET and not is_trace_context(command.trace):
         raise RequestError("The trace of an append must be a W3C traceparent.")
-    _check_loaded_part(command)
     if command.begins:
         _check_first_versions(parts, command.begins)
     _check_created(command)
@@ -146,11 +145,6 @@ def _check_append(command: c.AppendEvents) -> None:
     if command.tracking is not None:
         check_label(command.tracking[0], "source")
         _check_int(command.tracking[1], "position")
-
-
-def _check_loaded_part(command: c.AppendEvents) -> None:
-    if command.loaded_part is not msgspec.UNSET:
-        _check_int(command.loaded_part, "loaded_part", most=len(command.appends) - 1)
 
 
 def _check_created(command: c.AppendEvents) -> None:

@@ -200,8 +200,8 @@ def _to_key(call: ClientCall) -> _Key:
 
 def _decode_command(message: m.Call) -> Command:
     command = codec.decode_command(message.body)
-    if message.loaded_part is not None and type(command) is AppendEvents:
-        return replace(command, loaded_part=message.loaded_part)
+    if message.is_decision and type(command) is AppendEvents:
+        return replace(command, is_decision=True)
     return command
 
 
