@@ -48,13 +48,16 @@ def test_without_a_retry_the_stream_stays_deleted(own_store: Any, rival: Any, op
     assert own_store.version("s") is StreamState.NO_STREAM
 
 
-def test_an_expected_version_of_the_caller_still_revives_a_stream(own_store: Any) -> None:
+def test_a_deleted_stream_is_revived_by_append_or_by_expecting_no_stream(own_store: Any) -> None:
     for stream in "s", "a", "b":
         own_store.append(stream, NewEvent("E"))
     own_store.delete_stream("a")
     own_store.delete_stream("b")
     assert own_store.append("a", NewEvent("E"), expected=0).version == 1
-    own_store.handle(COUNT, "s", lambda _: Append("b", NewEvent("E"), expected=0), retries=0)
+    with pytest.raises(pyesdb.WrongExpectedVersion):
+        own_store.handle(COUNT, "s", lambda _: Append("b", NewEvent("E"), expected=0), timeout=999)
+    no_stream = pyesdb.StreamState.NO_STREAM
+    own_store.handle(COUNT, "s", lambda _: Append("b", NewEvent("E"), expected=no_stream))
     assert own_store.version("b") == 1
 
 

@@ -422,7 +422,7 @@ def test_values_without_equality_are_compared_by_their_attributes(db: Any, own_s
     assert typed.read("s").first().body.session.name == "a"
 
 
-@pytest.mark.parametrize("data", [msgspec.Raw(b'{"count":1}'), OrderedDict(count=1), Line("a")])
+@pytest.mark.parametrize("data", [msgspec.Raw(b'{"count":1}'), OrderedDict(count=1), Copied(1)])
 def test_plain_data_for_a_registered_type_is_accepted_if_it_decodes(
     db: Any, own_store: Any, data: Any
 ) -> None:
