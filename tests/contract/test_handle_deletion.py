@@ -54,8 +54,10 @@ def test_a_deleted_stream_is_revived_by_append_or_by_expecting_no_stream(own_sto
     own_store.delete_stream("a")
     own_store.delete_stream("b")
     assert own_store.append("a", NewEvent("E"), expected=0).version == 1
+    attempts = [Append("b", NewEvent("E"), expected=0) for _ in range(3)]
     with pytest.raises(pyesdb.WrongExpectedVersion):
-        own_store.handle(COUNT, "s", lambda _: Append("b", NewEvent("E"), expected=0), timeout=999)
+        own_store.handle(COUNT, "s", lambda _: attempts.pop())
+    assert len(attempts) == 1
     no_stream = pyesdb.StreamState.NO_STREAM
     own_store.handle(COUNT, "s", lambda _: Append("b", NewEvent("E"), expected=no_stream))
     assert own_store.version("b") == 1
