@@ -6,6 +6,7 @@
     pyesdb_async_store      its default store: `async with pyesdb_async_store as store:`
     pyesdb_types            the EventTypes of both stores: None, until you define it yourself
     pyesdb_clock            stands still at 2030-01-01 UTC until it is moved
+    pyesdb_consumer_order   runs the test twice, the second time with the consumers reversed
 
 It stands outside the package, because pytest imports it in every run: pyesdb is imported when a
 fixture is used, not before. That must never change.
@@ -33,6 +34,15 @@ def pyesdb_clock() -> Iterator[FrozenClock]:
 
     with frozen_clock() as clock:
         yield clock
+
+
+@pytest.fixture(params=["declared", "reversed"])
+def pyesdb_consumer_order(request: pytest.FixtureRequest) -> Iterator[str]:
+    """Run the test twice: `run_until_idle` starts the consumers as declared, and then reversed."""
+    from pyesdb.worker.scheduling.consumer_order import use_consumer_order
+
+    with use_consumer_order(request.param):
+        yield request.param
 
 
 @pytest.fixture

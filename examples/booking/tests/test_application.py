@@ -1,4 +1,4 @@
-"""The web application and the worker together, with a frozen clock."""
+"""The web application and the worker together, with a frozen clock and in both consumer orders."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,6 +11,7 @@ from booking.web import app
 from booking.worker import worker
 from pyesdb.testing import FrozenClock
 
+pytestmark = pytest.mark.usefixtures("pyesdb_consumer_order")
 Output = pytest.CaptureFixture[str]
 
 

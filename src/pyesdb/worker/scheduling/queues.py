@@ -23,12 +23,19 @@ CONSUMERS = None
 class ThreadShares:
     """Counts busy threads per group and per read model. `groups` maps a plan's name to its group.
 
-    `max_turns(model)` returns how many turns a read model can run at once.
+    `max_turns(model)` returns how many turns a read model can run at once. With `is_serial`, all
+    consumers together get one thread.
     """
 
     def __init__(
-        self, groups: Mapping[str, Hashable], threads: int, max_turns: Callable[[Hashable], int]
+        self,
+        groups: Mapping[str, Hashable],
+        threads: int,
+        max_turns: Callable[[Hashable], int],
+        *,
+        is_serial: bool = False,
     ) -> None:
+        self._is_serial = is_serial
         self._max_turns = max_turns
         self._model_turns: dict[Hashable, int] = {}
         self._groups = groups
@@ -66,6 +73,8 @@ class ThreadShares:
         consumers, up to half of all threads. An idle plan must leave only one for the other kind.
         """
         group, busy = self._groups[name], self._busy_threads
+        if self._is_serial and group is CONSUMERS and busy[CONSUMERS]:
+            return False
         idle_groups = [other for other, threads in busy.items() if not threads]
         if group is not CONSUMERS:
             reserved = len(idle_groups) if busy[group] else idle_groups.count(CONSUMERS)

@@ -64,6 +64,7 @@ class Schedule:
     Stores that have just changed go first. The backlog holds their jobs that have used up a turn.
     It alternates with the scan, which holds the other jobs after a start or a reconnect. With
     `holds`, those jobs wait for `release`. `max_turns(model)` limits a read model's turns.
+    With `is_serial`, only one consumer has a turn at a time.
     """
 
     def __init__(
@@ -73,6 +74,7 @@ class Schedule:
         max_turns: Callable[[Hashable], int],
         *,
         holds: bool = False,
+        is_serial: bool = False,
     ) -> None:
         self._plans = list(plans)
         self.threads = threads
@@ -86,7 +88,7 @@ class Schedule:
             plan.name: plan.group if isinstance(plan, ProjectionPlan) else CONSUMERS
             for plan in self._plans
         }
-        self._shares = ThreadShares(groups, threads, max_turns)
+        self._shares = ThreadShares(groups, threads, max_turns, is_serial=is_serial)
         self._fresh = FairQueue[Job](list(groups), self._shares)
         self._backlog = FairQueue[Job](list(groups), self._shares)
         self._scan = FairQueue[Job](list(groups), self._shares)
