@@ -97,6 +97,13 @@ def test_a_problem_is_reported_without_the_payload(
     assert SECRET not in text.out + text.err + str(result)
 
 
+def test_a_sample_reads_each_name_of_a_class(shell: Shell) -> None:
+    fill(shell, "t-1", *[NewEvent(name, {"sku": "a"}) for name in ["Line", "Item"] * 150])
+    with pyesdb.open(shell.data, durability="os") as db:
+        result = operations.check_types(db, TYPES)
+    assert (result.failed, result.events) == ({}, 46)
+
+
 def test_a_sample_has_both_ends_of_each_type_and_needs_only_the_right_to_read(shell: Shell) -> None:
     fields = {0: "oldest", 20: "between", 299: "newest"}
     events = [NewEvent("Placed", {fields.get(number, "customer"): ""}) for number in range(300)]

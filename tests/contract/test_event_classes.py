@@ -167,16 +167,13 @@ def test_an_object_that_is_not_an_event_class_is_refused_at_once(store: Any) -> 
     "partial",
     [select.event_type("Enrolled"), select.event_type("Joined") & ART, select.pattern(type="En*")],
 )
-def test_selecting_one_name_of_a_class_warns_once(
-    store: Any, caplog: pytest.LogCaptureFixture, partial: Selector
-) -> None:
+def test_selecting_one_name_of_a_class_is_refused(store: Any, partial: Selector) -> None:
     both = select.event_type("Joined") | select.event_type("Enrolled")
     for selector in (both, select.event_type("Closed"), select.pattern(type="*ed"), ART):
         store.read_all(select=selector).to_list()
-    assert not caplog.records
     for _ in range(2):
-        store.read_all(select=partial).to_list()
-    assert ["names of one class" in record.getMessage() for record in caplog.records] == [True]
+        with pytest.raises(InvalidSelector, match="names of one class"):
+            store.read_all(select=partial).to_list()
 
 
 def test_objects_and_new_events_both_get_the_tags_of_their_class(store: Any) -> None:

@@ -8,15 +8,58 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations, select
-from pyesdb.model import names
+from pyesdb.model.checks import check_not_unix_time
 
 
-def test_tags_as_a_mapping_are_logged_if_values_are_lost(caplog: pytest.LogCaptureFixture) -> None:
-    names._warn_of_mapping.cache_clear()
-    NewEvent("E", tags=dict.fromkeys(["a", "b"]))
-    assert "tags is a mapping" not in caplog.text
-    assert NewEvent("E", tags={"customer": 42}).tags == ("customer",)
-    assert "tags is a mapping" in caplog.text
+@pytest.mark.parametrize("value", [42, 0, False, ""])
+def test_tags_as_a_mapping_are_refused_if_values_are_lost(db: Any, value: object) -> None:
+    tags = {"customer": value}
+    for call in (
+        lambda: NewEvent("E", tags=tags),
+        lambda: db.create_store("shop", tags=tags),
+        lambda: db.list_stores(tags=tags),
+    ):
+        with pytest.raises(pyesdb.RequestError, match="customer:42"):
+            call()
+    assert "shop" not in db.list_stores()
+    assert NewEvent("E", tags=dict.fromkeys(["a", "b"])).tags == ("a", "b")
+    assert NewEvent("E", tags=tags.keys()).tags == ("customer",)
+
+
+@pytest.mark.parametrize("scale", [1, 1000, 1000**2, 1000**3])
+def test_a_unix_time_is_refused_as_a_position(db: Any, scale: int) -> None:
+    store, time = db.create_store("shop"), 1_798_000_000 * scale
+    store.append("s", NewEvent("E"))
+    store.save_subscription("mails", select.everything)
+    for call in (
+        lambda: store.read_all(after=time).to_list(),
+        lambda: store.read_all(before=time).to_list(),
+        lambda: store.read_all(as_of=time).to_list(),
+        lambda: store.read("s", as_of=time).to_list(),
+        lambda: store.state(pyesdb.Decider(initial=int, evolve=lambda n, _: n), "s", as_of=time),
+        lambda: store.follow(after=time).get(0),
+        lambda: store.save_subscription("other", select.everything, after=time),
+        lambda: store.reset_subscription("mails", after=time),
+        lambda: db.copy_store("shop", "copy", as_of=time),
+    ):
+        with pytest.raises(pyesdb.RequestError, match=r"Unix time.*2026-12-23T04:26:40Z"):
+            call()
+    assert [(info.name, info.position) for info in store.subscriptions()] == [("mails", 0)]
+    assert "copy" not in db.list_stores()
+
+
+@pytest.mark.parametrize("end", [10**9, 2**31 - 1, 2**31, 2**32, 10**12, 2**53, 10**18, 2**62 - 1])
+def test_a_large_number_may_stand_for_no_end(store: Any, end: int) -> None:
+    store.append("s", NewEvent("E"))
+    assert len(store.read("s", as_of=end).to_list()) == 1
+    assert store.read_all(before=end).first() is not None
+
+
+def test_a_large_store_has_positions_that_look_like_unix_times() -> None:
+    for position in 1_798_000_000, 1_900_000_000:
+        check_not_unix_time(position, head=1_800_000_000)
+    with pytest.raises(pyesdb.RequestError, match="Unix time"):
+        check_not_unix_time(1_798_000_000_000, head=1_800_000_000)
 
 
 def test_a_duration_may_be_text_with_a_unit(db: Any) -> None:

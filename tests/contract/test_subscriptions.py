@@ -61,8 +61,19 @@ def test_saving_again_is_accepted_only_with_the_same_settings(store: Any) -> Non
     for other in ((select.everything, {"window": 5}), (SELECT, {}), (SELECT, {"window": 6})):
         with pytest.raises(pyesdb.SubscriptionAlreadyExists, match="exist_ok"):
             store.save_subscription("sub", other[0], **other[1])
-        found = store.save_subscription("sub", other[0], exist_ok=True, **other[1])
-        assert (found.select, found.settings) == (saved.select, saved.settings)
+        kept = store.save_subscription("sub", swapped, exist_ok=True, **other[1])
+        assert (kept.select, kept.settings) == (saved.select, saved.settings)
+
+
+@pytest.mark.parametrize("replaces", [None, "earlier"])
+def test_exist_ok_refuses_another_selector(own_store: Any, replaces: str | None) -> None:
+    saved = own_store.save_subscription("sub", select.event_type("A", "B"))
+    for other in select.event_type("A"), select.event_type("A", "B", "C"), select.everything:
+        with pytest.raises(pyesdb.SubscriptionAlreadyExists, match="replaces 'sub'"):
+            own_store.save_subscription("sub", other, exist_ok=True, replaces=replaces)
+    own_store.save_subscription("earlier", select.everything)  # the name was not retired
+    same = select.event_type("B") | select.event_type("A")
+    assert own_store.save_subscription("sub", same, exist_ok=True).select == saved.select
 
 
 def test_after_end_starts_at_the_current_head(own_store: Any) -> None:

@@ -29,7 +29,7 @@ from tests.support.server.route_examples import BY_NAME
 from tests.support.server.tools import serving
 from tests.support.waiting import until
 
-FAR = 2_000_000_000
+FAR = 20_300_131
 
 
 class Case(NamedTuple):
@@ -110,14 +110,14 @@ CASES = (
             "reset_subscription", f"sub reset mail --after {FAR} --store STORE",
             in_store("reset_subscription", "mail", after=FAR), params=_NAME, json={"after": FAR},
         ),
-        ("looks like a Unix time",),
+        ("far past the end",),
     ),
     Case(
         of_store("read_store", f"read --all --after {FAR} --store STORE",
             lambda find, store, _: find(store).read_all(after=FAR).to_list(),
             params={"after": FAR},
         ),
-        ("looks like a Unix time",),
+        ("far past the end",),
     ),
     Case(
         Example(
@@ -336,10 +336,21 @@ def test_a_read_asks_for_the_head_only_far_past_it(
     prepare(interfaces.db, "shop")
     starts: list[int] = []
     monkeypatch.setattr(reading, "FAR", 1)
-    monkeypatch.setattr(reading, "warn_of_far_start", lambda _, after, __: starts.append(after))
+    monkeypatch.setattr(reading, "check_read_start", lambda _, after, __: starts.append(after))
     for after in 2, 99:
         assert interfaces.client.get("/stores/shop/events", params={"after": after}).is_success
     assert starts == [99]
+
+
+def test_http_refuses_a_unix_time_as_a_position(interfaces: Interfaces) -> None:
+    prepare(interfaces.db, "shop")
+    client, time = interfaces.client, 1_798_000_000
+    names = "after", "before", "as_of"
+    answers = [client.get("/stores/shop/events", params={name: time}) for name in names]
+    path, body = "/stores/shop/subscription", {"after": time}
+    answers.append(client.put(path, params={"name": "other"}, json=body))
+    answers.append(client.post(f"{path}/reset", params={"name": "mail"}, json=body))
+    assert {(one.status_code, "Unix time" in one.text) for one in answers} == {(400, True)}
 
 
 def test_the_server_logs_the_copies_in_the_trash(

@@ -222,7 +222,7 @@ def test_behind_lists_a_consumer_that_cannot_run(rig: Harness, command: Command)
     assert command(consuming(rig, "mails", paid), "--status").code == 1
     assert errors("mails-2", paid, replaces="mails") == ""
     result_of(consuming(rig, "mails-2", paid, replaces="mails").run_until_idle())
-    assert "was replaced by 'mails-2'" in errors("mails", after="end")
+    assert "was replaced by 'mails-2'" in errors("mails")
     assert "was replaced by 'mails-2'" in errors("mails-3", replaces="mails")
     assert errors("mails-2", paid, replaces="mails") == ""
     assert errors("mails-3", replaces=["mails", "mails-2"]) == ""

@@ -11,7 +11,8 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
-from pyesdb.api import empty_selections
+from pyesdb.api import empty_selections, requests
+from pyesdb.api.for_workers import store_backend
 from tests.support.cli.fixtures import run_here
 from tests.support.worker.harness import Harness, result_of
 
@@ -81,16 +82,17 @@ def test_the_commands_print_the_cause(local: Harness, command: Command) -> None:
     assert (answer.code, "lowercase" in json.loads(answer.err)["message"]) == (0, True)
     local.db.create_store("t-1")
     words = "--after", str(UNIX_TIME), "--store", "t-1", "--data", str(local.target)
-    assert "Unix time" in run_here("sub", "create", "mails", *words).err
+    answer = run_here("sub", "create", "mails", *words)
+    assert (answer.code != 0, "Unix time" in answer.err) == (True, True)
 
 
-@pytest.mark.parametrize(("after", "count"), [(UNIX_TIME, 1), (20_300_131, 1), (5_000, 0)])
+@pytest.mark.parametrize(("after", "count"), [(20_300_131, 1), (5_000, 0)])
 def test_a_start_far_past_the_head_is_explained(
     rig: Harness, caplog: Log, after: int, count: int
 ) -> None:
     def check() -> None:
         texts = take_warnings(caplog)
-        assert ["Unix time" in text for text in texts] == [after == UNIX_TIME] * count
+        assert ["far past" in text for text in texts] == [True] * count
 
     async def use_async() -> None:
         async with pyesdb.open_async(rig.target) as db:
@@ -130,8 +132,8 @@ def test_the_distance_counts_from_the_head_of_the_store(local: Harness, caplog: 
 def test_a_worker_and_its_status_name_a_subscription_that_is_far_past_the_head(
     local: Harness, command: Command, caplog: Log
 ) -> None:
-    local.db.create_store("t-1").save_subscription("mails", select.everything, after=UNIX_TIME)
-    take_warnings(caplog)
+    stored = requests.save_subscription("mails", select.everything, UNIX_TIME, False, {})
+    store_backend(local.db.create_store("t-1")).submit(stored)  # as a client of 0.6.0 may
     worker = local.worker()
     worker.consumer("mails", select.everything)(local.note)
     result_of(worker.run_until_idle())

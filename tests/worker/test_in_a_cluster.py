@@ -201,14 +201,14 @@ def test_skipped_events_are_recorded_and_accepted_through_different_nodes(served
         for name in names:
             types.add(issued, name=name)
         worker = Worker(served.url(node), types=types, prefix="t-")
-        worker.consumer("mails", issued, after="end")(lambda *_: None)
+        worker.consumer("mails", issued)(lambda *_: None)
         return worker
 
     issued = make_dataclass("Issued", [])
     with pyesdb.open(served.url(1), timeout=60) as db:
         rig, store = Harness(db, None, Path(), is_async=False), store_elsewhere(served, db)
         old, new = release(1, "Old"), release(0, "New", "Old")
-        store.append("s", NewEvent("New"))
+        store.append("s", NewEvent("Old"))
         old.run_until_idle()
         store.append("s", [NewEvent("New"), NewEvent("Old")])
         old.run_until_idle()

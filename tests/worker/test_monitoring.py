@@ -34,7 +34,6 @@ def metrics(worker: Any, name: str) -> dict[str, float]:
 def test_the_lag_is_summed_over_the_served_stores(rig: Harness) -> None:
     worker = rig.worker()
     worker.consumer("notes", select.everything)(rig.note)
-    worker.consumer("later", select.everything, after="end")(rig.note)
     worker.projection(rig.projection(), into=rig.into)
 
     def lags() -> list[int]:
@@ -43,6 +42,8 @@ def test_the_lag_is_summed_over_the_served_stores(rig: Harness) -> None:
     for store_id in "t-1", "t-2", "t-frozen", "other":
         rig.db.create_store(store_id).append("s", [NewEvent("E"), NewEvent("F")])
     rig.db.freeze_store("t-frozen")
+    newest = max(event.created for id_ in ("t-1", "t-2") for event in rig.db.store(id_).read_all())
+    worker.consumer("later", select.everything, after=newest)(rig.note)
     assert (lags(), rig.into("t-1").exists()) == ([4, 0, 4], False)
     result_of(worker.run_until_idle())
     assert lags() == [0, 0, 0]
@@ -50,7 +51,7 @@ def test_the_lag_is_summed_over_the_served_stores(rig: Harness) -> None:
     with rig.db.store("t-2").consume("notes") as consumer:
         assert consumer.get(0)
         assert lags() == [1, 1, 1]
-    with pytest.raises(pyesdb.RequestError, match="notes, later, counts"):
+    with pytest.raises(pyesdb.RequestError, match="notes, counts, later"):
         result_of(worker.lag("count"))
 
 

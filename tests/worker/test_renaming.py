@@ -208,13 +208,29 @@ def test_behind_distinguishes_a_widened_selector_from_a_rolled_back_release(loca
     assert "also selects 'New'" in old.behind("mails")[0].error
 
 
-def test_a_projection_that_selects_only_one_name_of_a_class_warns(
-    local: Harness, caplog: pytest.LogCaptureFixture
-) -> None:
-    worker = local.worker(types=named("New", "Old"))
+def test_only_some_names_of_a_class_are_refused_each_time(local: Harness) -> None:
+    types = named("New", "Old")
+    local.db.create_store("t-1").append("s", [NewEvent("Old"), NewEvent("New")])
+    store, worker = local.db.store("t-1", types=types), local.worker(types=types)
     worker.projection(ledger(local, "New"), into=local.into)
-    worker.run_until_idle(), worker.rebuild("ledger")
-    assert caplog.text.count("'New' is selected, but not 'Old'") == 1
+    new = select.event_type("New")
+    for call in (
+        worker.run_until_idle,
+        lambda: worker.consumer("mails", new),
+        lambda: store.read_all(select=new),
+        lambda: store.read_all(select=select.pattern(type="N*")),
+        lambda: store.follow(new),
+        lambda: store.save_subscription("mails", new),
+    ):
+        with pytest.raises(pyesdb.InvalidSelector, match="'New' is selected, but not 'Old'"):
+            call()
+    assert store.subscriptions() == []
+    for selector in new | select.event_type("Old"), select.pattern(type="*"), select.stream("s"):
+        assert len(store.read_all(select=selector).to_list()) == 2
+    assert store.plain().read_all(select=new).first().position == 2
+    store.plain().save_subscription("mails", new)
+    with store.consume("mails") as consumer:
+        assert consumer.get(30).body == Issued()
 
 
 def test_a_projection_whose_classes_cannot_be_resolved_does_not_run(local: Harness) -> None:

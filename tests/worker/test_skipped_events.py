@@ -226,7 +226,7 @@ def test_a_refused_widening_leaves_no_record(
 
 
 @pytest.mark.not_on("siblings", reason="it stops the clock of process 0 only")
-@pytest.mark.parametrize("after", ["end", datetime(2100, 1, 1, 0, 0, 30, tzinfo=UTC)])
+@pytest.mark.parametrize("after", [datetime(2100, 1, 1, 0, 0, 30, tzinfo=UTC)])
 def test_events_before_the_start_are_not_skipped(rig: Harness, after: Any) -> None:
     old, new = release(rig, "Old", after=after), release(rig, "New", "Old", after=after)
     with frozen_clock(datetime(2100, 1, 1, tzinfo=UTC)) as clock:

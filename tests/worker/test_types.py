@@ -9,7 +9,7 @@ import subprocess
 import sys
 from contextlib import closing
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -50,14 +50,20 @@ def test_a_class_selects_all_of_its_names(local: Harness) -> None:
             owner.consumer("other", classes)
 
 
-def test_a_bare_timedelta_acknowledges_with_one_warning(
-    local: Harness, caplog: pytest.LogCaptureFixture
-) -> None:
+@pytest.mark.parametrize("batch", [None, 10])
+@pytest.mark.parametrize("until", [timedelta(days=1), datetime(2200, 1, 1, tzinfo=UTC)])
+def test_a_returned_time_defers_the_event(local: Harness, until: Any, batch: int | None) -> None:
     store, worker = local.db.create_store("t-1"), local.worker()
-    worker.consumer("notes", select.everything)(lambda *_: timedelta(days=1))
+    worker.consumer("notes", select.everything, batch=batch)(lambda *_: until)
     store.append("s", [NewEvent("E"), NewEvent("E")])
     worker.run_until_idle()
-    assert (caplog.text.count("return Defer"), store.subscription_info("notes").deferred) == (1, 0)
+    assert store.subscription_info("notes").deferred == 2
+
+
+@pytest.mark.parametrize("after", ["end", 5, 1_798_000_000])
+def test_a_consumer_starts_only_at_the_beginning_or_at_a_time(local: Harness, after: Any) -> None:
+    with pytest.raises(pyesdb.RequestError, match="pass a fixed time"):
+        local.worker().consumer("notes", select.everything, after=after)
 
 
 APPLICATION = """
@@ -83,8 +89,8 @@ async def c(store: AsyncStore, event: TypedEvent[Issued | Paid]) -> None: ...
 @Worker().consumer("d", Issued)
 def d(store: Store, event: DeliveredEvent) -> None: ...
 @Worker().consumer("e", select.everything)  # rejected
-def e(store: Store, event: DeliveredEvent) -> timedelta | None: ...
-@AsyncWorker().consumer("f", Issued)  # rejected
+def e(store: Store, event: DeliveredEvent) -> int | None: ...
+@AsyncWorker().consumer("f", Issued)
 async def f(store: AsyncStore, event: DeliveredEvent) -> timedelta | None: ...
 @Worker().consumer("g", (Issued, Paid))  # rejected
 def g(store: Store, event: TypedEvent[Issued]) -> None: ...

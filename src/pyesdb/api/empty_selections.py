@@ -4,12 +4,12 @@ from collections.abc import Iterable
 from functools import lru_cache
 
 from pyesdb.api.operation_warnings import warn
+from pyesdb.model.checks import UNIX_TIME_MIN, check_not_unix_time
 from pyesdb.model.names import SYSTEM, is_store_id_prefix
 from pyesdb.runtime.telemetry.log import selection_logger as logger
 
 FAR = 1_000_000
 """A start may be this far past the head without a warning, because a replica may lag."""
-_UNIX_TIME_MIN = 1_000_000_000
 
 
 def explain_no_stores(
@@ -43,7 +43,7 @@ def explain_far_start(store_id: str, after: int, head: int, subscription: str | 
     return (
         f"{subject} starts after position {after}, which is far past the end of store "
         f"{store_id!r}. It gets no event until the store has reached that position. "
-        f"{'That number looks like a Unix time, but is a position. ' * (after >= _UNIX_TIME_MIN)}"
+        f"{'That number looks like a Unix time, but is a position. ' * (after >= UNIX_TIME_MIN)}"
         f"{'Start after' if subscription is None else 'Reset it to'} a position that the store has."
     )
 
@@ -54,6 +54,12 @@ def warn_of_far_start(
     """Warn if a read, a follower or a subscription starts far past the head."""
     if reason := explain_far_start(store_id, after, head, subscription):
         warn([reason], warn_once)
+
+
+def check_read_start(store_id: str, after: int, head: int) -> None:
+    """Refuse a Unix time as the start of a read or a follower, and warn of any other far start."""
+    check_not_unix_time(after, head)
+    warn_of_far_start(store_id, after, head)
 
 
 @lru_cache(maxsize=256)

@@ -15,7 +15,7 @@ from msgspec import UNSET, UnsetType
 
 from pyesdb.api import requests
 from pyesdb.api.backend import AsyncStoreBackend, RunningStore, StoreBackend
-from pyesdb.api.empty_selections import warn_of_far_start
+from pyesdb.api.empty_selections import check_read_start
 from pyesdb.model.calls import queries as q
 from pyesdb.model.errors import HistoryChanged
 from pyesdb.model.events import RecordedEvent
@@ -55,7 +55,7 @@ async def find_start(
                 f"Cursor {after} is past the end of store {store.store_id!r}, which is at position "
                 f"{head}. The store was replaced by an older copy. Start again with after=0."
             )
-    warn_of_far_start(store.store_id, start or 0, head)
+    check_read_start(store.store_id, start or 0, head)
     return start, head
 
 

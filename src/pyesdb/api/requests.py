@@ -25,6 +25,7 @@ from pyesdb.model.errors import (
     InvalidConfig,
     InvalidEvent,
     RequestError,
+    SubscriptionAlreadyExists,
 )
 from pyesdb.model.events import RecordedEvent, raw_metadata
 from pyesdb.model.formats import encoding
@@ -35,8 +36,8 @@ from pyesdb.model.names import check_label, check_retention_target, check_stream
 from pyesdb.model.redaction import DATA, METADATA, Replacements
 from pyesdb.model.refusals import over_limit
 from pyesdb.model.results import Snapshot, StoreInfo, StreamInfo, build_snapshot
-from pyesdb.model.selectors import Selector, check_selector, restriction
-from pyesdb.model.subscriptions import check_replaces, check_settings
+from pyesdb.model.selectors import Selector, check_selector, find_added_types, restriction
+from pyesdb.model.subscriptions import SubscriptionInfo, check_replaces, check_settings
 from pyesdb.model.versions import COMMON_INCARNATION_MAX, Cursor, Token, encode_expected
 from pyesdb.runtime.telemetry.clock import now_us
 
@@ -413,6 +414,16 @@ def save_subscription(
         _encode_subscription_custom(custom) or UNSET,
         check_replaces(name, replaces) or UNSET,
     )
+
+
+def check_same_selector(info: SubscriptionInfo, select: object) -> None:
+    """Raise SubscriptionAlreadyExists if `exist_ok` has found a subscription of other events."""
+    if find_added_types(info.select.clauses, check_selector(select).clauses) != set():
+        raise SubscriptionAlreadyExists(
+            f"Subscription {info.name!r} exists with another selector. Nothing was changed. To "
+            "keep that subscription, use its selector. To continue it with the new selector, "
+            f"create a subscription under a new name that replaces {info.name!r}."
+        )
 
 
 def update_subscription(

@@ -42,7 +42,7 @@ class Types(EventEncoder, BodyDecoder, Protocol):
         ...
 
     def select(self, selector: Selector) -> Selector:
-        """Replace a selector's classes by their names. Warn once if it omits a name of a class."""
+        """Replace a selector's classes by their names. Raises InvalidSelector."""
         ...
 
 

@@ -15,7 +15,7 @@ from mcp.server.mcpserver.exceptions import ToolError
 from mcp.types import CallToolResult, InputRequiredResult, ToolAnnotations
 
 import pyesdb
-from pyesdb.api.empty_selections import explain_no_stores, warn_of_far_start
+from pyesdb.api.empty_selections import check_read_start, explain_no_stores
 from pyesdb.api.operation_warnings import collect_warnings
 from pyesdb.cli.output.documents import Subscription
 from pyesdb.cli.output.show import fields_of, to_base64
@@ -184,7 +184,7 @@ class Tools:
         )
         page = self._ask(store, query)
         with collect_warnings() as warnings:
-            warn_of_far_start(self._db.store(store or None).id, query.after, page.head)
+            check_read_start(self._db.store(store or None).id, query.after, page.head)
         events = [*map(_to_row, page.events)]
         return _page("events", events, "position", page.next, head=page.head, warnings=warnings)
 

@@ -1,5 +1,6 @@
 """Validates simple arguments. Each check raises a RequestError that says what to pass instead."""
 
+from datetime import UTC, datetime
 from uuid import UUID
 
 from pyesdb.model.error_text import AN_INT
@@ -9,6 +10,10 @@ from pyesdb.model.versions import Cursor
 
 _POSITION_ARGUMENTS = {"after", "before", "as_of", "at_least"}
 """Arguments that take a position, for which users may pass a Cursor by mistake."""
+UNIX_TIME_MIN, _UNIX_TIME_MAX = 1_200_000_000, 4_000_000_000
+"""The seconds of the years 2008 to 2096. Round numbers such as 10**9 and 2**32 are outside."""
+_NO_END = 2**31 - 1, 2**31
+"""Programs pass these numbers for a read without an end."""
 
 
 def check_int(value: object, what: str, *, least: int = 0, most: int | None = None) -> int:
@@ -29,6 +34,23 @@ def check_int(value: object, what: str, *, least: int = 0, most: int | None = No
 def check_optional_int(value: object, what: str, *, least: int = 0) -> int | None:
     """Check that a value is None or an int >= `least`."""
     return None if value is None else check_int(value, what, least=least)
+
+
+def check_not_unix_time(position: int, head: int) -> None:
+    """Refuse a position that looks like a Unix time in s, ms, us or ns, unless it fits the store.
+
+    A position may be up to twice the head, because a replica may lag.
+    """
+    if position <= 2 * head or position in _NO_END:
+        return
+    for scale in 1, 10**3, 10**6, 10**9:
+        if UNIX_TIME_MIN <= position // scale < _UNIX_TIME_MAX:
+            time = datetime.fromtimestamp(position // scale, UTC)
+            raise RequestError(
+                f"{position} looks like a Unix time, but a number is a position here, and the "
+                f"store's last position is {head}. Nothing was changed. Pass a position, or the "
+                f"time {time:%Y-%m-%dT%H:%M:%SZ} (in Python, as a datetime)."
+            )
 
 
 def check_uuid(value: object, what: str) -> UUID:

@@ -1,6 +1,5 @@
 """Validates the names of streams, types, tags and stores."""
 
-import logging
 import re
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
@@ -96,14 +95,6 @@ def _check_tag(name: str) -> str:
     return str.__str__(name)
 
 
-@lru_cache(maxsize=1)
-def _warn_of_mapping() -> None:
-    logging.getLogger("pyesdb").warning(
-        "tags is a mapping, so only its keys become tags, and its values are lost. Write "
-        'tags=["customer:42"] instead of tags={"customer": 42}. This is logged once.'
-    )
-
-
 def check_tags(tags: object) -> tuple[str, ...]:
     """Check tags, and return them in order without duplicates; raises InvalidEvent."""
     if isinstance(tags, (str, bytes)):
@@ -113,9 +104,12 @@ def check_tags(tags: object) -> tuple[str, ...]:
     if (
         type(tags) not in (list, tuple)
         and isinstance(tags, Mapping)
-        and any(cast("Mapping[str, object]", tags).values())
+        and any(value is not None for value in cast("Mapping[str, object]", tags).values())
     ):
-        _warn_of_mapping()
+        raise InvalidEvent(
+            "tags must be a list of strings, not a mapping, whose values would be lost. Write "
+            '["customer:42"] instead of {"customer": 42}, or pass list(tags) for only the keys.'
+        )
     try:
         unique = tuple(dict.fromkeys(cast("Iterable[Any]", tags)))
     except TypeError:

@@ -131,7 +131,8 @@ def _describe_existing_subscription(f: Fields) -> str:
     if f.get("exclusive"):
         return f"Subscription {f['name']!r} exists already: it was not changed; use another name."
     return f"Subscription {f['name']!r} exists with another selector or other settings" + advice(
-        ": exist_ok=True keeps it unchanged, update_subscription() changes its settings.",
+        ": exist_ok=True keeps its settings, update_subscription() changes them, and replaces= "
+        "continues it with another selector.",
         "update_subscription",
     )
 

@@ -87,7 +87,7 @@ def check_types(
     for done, id_ in enumerate(store_ids, 1):
         seen: set[_Key] = set()
         try:
-            store = db.store(id_, types=types)
+            store = db.store(id_).plain()  # a sample selects each name of a class by itself
             for event in _iter_sample(store) if is_sample else store.read_all():
                 count += 1
                 for key in _find_problems(event, resolved):

@@ -1,6 +1,5 @@
 """`ResolvedTypes`: the registered types of a handle. They never change."""
 
-import logging
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any
 from uuid import UUID
@@ -24,7 +23,6 @@ from pyesdb.model.selectors import ClassSelector, Selector, glob_to_regex
 from pyesdb.types.codecs import Codec, advise_on_missing_class, no_class_error, read_schema_version
 
 Tagger = Callable[[Any], Iterable[str]]
-logger = logging.getLogger("pyesdb")
 
 
 class ResolvedTypes:
@@ -49,7 +47,6 @@ class ResolvedTypes:
             self._by_class.setdefault(codec.cls, codec)
             self._names.setdefault(codec.cls, []).append(codec.name)
         self._renamed_classes = {cls: names for cls, names in self._names.items() if len(names) > 1}
-        """The classes with several names, until `select` has warned about them."""
         self._taggers: dict[type, list[Tagger]] = {}
         for cls, tagger in taggers:
             self._taggers.setdefault(cls, []).append(tagger)
@@ -132,18 +129,21 @@ class ResolvedTypes:
         return {name for cls in classes for name in self._names[cls]}.difference(names)
 
     def select(self, selector: Selector) -> Selector:
-        """Replace a selector's classes by their names. Warn once if it omits a class's name."""
+        """Replace a selector's classes by their names.
+
+        Raises InvalidSelector if it has only some names of a class, because it would miss events.
+        """
         if isinstance(selector, ClassSelector):
             selector = selector.resolve(self.names_of)
-        for cls, names in list(self._renamed_classes.items()):
+        for cls, names in self._renamed_classes.items():
             omitted_names = [name for name in names if not _is_named(selector, name)]
-            if 0 < len(omitted_names) < len(names) and self._renamed_classes.pop(cls, None):
-                logger.warning(
-                    "Event type %s is selected, but not %s, although they are names of one class. "
-                    "Events of the omitted names are skipped. Select the class %s instead.",
-                    ", ".join(repr(name) for name in names if name not in omitted_names),
-                    ", ".join(map(repr, omitted_names)),
-                    name_of(cls),
+            if 0 < len(omitted_names) < len(names):
+                selected = ", ".join(repr(name) for name in names if name not in omitted_names)
+                raise InvalidSelector(
+                    f"Event type {selected} is selected, but not "
+                    f"{', '.join(map(repr, omitted_names))}, although they are names of one class. "
+                    f"Select the class {name_of(cls)} for all its events. For only some names, use "
+                    "a handle without types, such as store.plain()."
                 )
         return selector
 

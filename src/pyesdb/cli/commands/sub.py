@@ -104,7 +104,7 @@ def sub() -> None:
     metavar="N|end|TIME",
     help="Only positions above N, new events, or events created after TIME.",
 )
-@click.option("--exist-ok", is_flag=True, help="No error if it exists; it stays unchanged.")
+@click.option("--exist-ok", is_flag=True, help="No error if only its settings differ; they stay.")
 @click.option(
     "--replaces", multiple=True, metavar="OLD", help="Continue this subscription, and remove it."
 )

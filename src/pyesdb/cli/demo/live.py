@@ -74,7 +74,9 @@ class ReportConsumers:
                     selector = select.event_type(*report.types)
                     if report is DELAYS and store_id == store_ids[0]:
                         selector |= select.event_type(flights.DIVERTED)
-                    with suppress(pyesdb.StoreNotFound, pyesdb.StoreFrozen):  # by the user
+                    with suppress(  # after a change by the user
+                        pyesdb.StoreNotFound, pyesdb.StoreFrozen, pyesdb.SubscriptionAlreadyExists
+                    ):
                         store = self._db.store(store_id)
                         store.save_subscription(report.name, selector, exist_ok=True)
                     work = partial(self._run, store_id, report)

@@ -186,7 +186,7 @@ async def _describe_skips(
         return describe_skip(plan, store.id, min(positions), is_recorded=True)
     if not predicts:
         return None
-    first = await find_first_skipped(plan, store, info.name, info.select, info.position)
+    first = await find_first_skipped(plan, store, info.select, info.position)
     return None if first is None else describe_skip(plan, store.id, first, is_recorded=False)
 
 
@@ -198,8 +198,6 @@ async def _read_first_parked(store: EitherStore, name: str) -> list[ParkedEvent]
 
 async def _lag_before_start(store: EitherStore, plan: ConsumerPlan) -> int:
     backend = await result_of(store_backend(store))
-    if plan.after == "end":
-        return 0
     head, start = (await result_of(backend.ask(q.Progress()))).position, 0
     if isinstance(plan.after, datetime):
         [start] = await result_of(backend.ask(PositionsAt((to_us(plan.after),))))

@@ -93,7 +93,7 @@ async def read_skips(plan: ConsumerPlan, store: EitherStore, name: str) -> list[
             skips.append(Skip(info.name, record, first if first <= row.cursor else None))
         # The change may still be to come, or be a later release's, which knows more names.
         elif set(info.select.clauses) != set(row.select.clauses) == set(plan.select.clauses):
-            first = await find_first_skipped(plan, store, name, info.select, row.cursor)
+            first = await find_first_skipped(plan, store, info.select, row.cursor)
             skips.append(Skip(info.name, record, first))
     return skips
 
@@ -125,13 +125,13 @@ async def list_records(store: EitherStore, name: str) -> list[SubscriptionInfo]:
 
 
 async def find_first_skipped(
-    plan: ConsumerPlan, store: EitherStore, name: str, previous: Selector, cursor: int
+    plan: ConsumerPlan, store: EitherStore, previous: Selector, cursor: int
 ) -> int | None:
     """Return the first position up to `cursor` that `previous` has missed because of a new name."""
     selector = _select_renamed(plan, store, previous)
     if selector is None:
         return None
-    after, read = await _find_start(plan, store, name), store.plain().read_all
+    after, read = await _find_start(plan, store), store.plain().read_all
     while page := await result_of(
         read(
             select=selector, after=after, before=cursor + 1, limit=_PAGE_EVENTS, hidden=plan.hidden
@@ -176,13 +176,9 @@ def _select_renamed(plan: ConsumerPlan, store: EitherStore, previous: Selector) 
     return selector if selector.clauses else None
 
 
-async def _find_start(plan: ConsumerPlan, store: EitherStore, name: str) -> int:
+async def _find_start(plan: ConsumerPlan, store: EitherStore) -> int:
     """Return the position after which the subscription has started."""
-    after, backend = plan.after, await result_of(store_backend(store))
-    if not isinstance(after, datetime) and after != "end":
+    if not isinstance(plan.after, datetime):
         return 0
-    if after == "end":
-        start_us = await result_of(backend.ask(q.SubscriptionCreated(name)))
-    else:
-        start_us = to_us(after)
-    return (await result_of(backend.ask(PositionsAt((start_us,)))))[0]
+    backend = await result_of(store_backend(store))
+    return (await result_of(backend.ask(PositionsAt((to_us(plan.after),)))))[0]

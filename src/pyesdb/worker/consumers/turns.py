@@ -84,8 +84,6 @@ class ConsumerTurns:
         self._suspects = CrashSuspects()
         self._handled_at: dict[str, float] = {}
         """When each consumer has last succeeded in any store (monotonic)."""
-        self._warned_of_result: set[str] = set()
-        """The consumers whose handler has returned a datetime or timedelta instead of `Defer`."""
         self._warned_of_past: set[str] = set()
         """The consumers whose handler keeps deferring an event to a past time."""
         self._stopped = False
@@ -380,7 +378,7 @@ class ConsumerTurns:
                 result = await self.caller.call(turn.job, handler, plan.timeout_s)
                 if isinstance(result, Overdue):
                     fail_current_span(result.error)
-                return result
+                return Defer(result) if isinstance(result, (datetime, timedelta)) else result
         finally:
             duration_s = time.monotonic() - start
             # a call begins within the first quarter of its lease
@@ -405,14 +403,6 @@ class ConsumerTurns:
                 f"The handler of consumer {name!r} returned a list with Defer. Return one Defer "
                 "for all events, or remove batch= to defer each event separately."
             )
-        if isinstance(result, (timedelta, datetime)) and name not in self._warned_of_result:
-            self._warned_of_result.add(name)
-            logger.warning(
-                "The handler of consumer %r returned a %s, which acknowledges the event. To get "
-                "the event again later, return Defer(until).",
-                name,
-                type(result).__name__,
-            )
 
     def _count_failure(self, job: ConsumerJob, events: Events, error: Exception) -> Failure:
         if self._until_idle:
@@ -434,7 +424,7 @@ def _return_events(source: Source, events: Events) -> None:
 
 def _contains_defer(result: object) -> bool:
     items = cast("Sequence[object]", result) if isinstance(result, (list, tuple)) else ()
-    return any(isinstance(item, Defer) for item in items)
+    return any(isinstance(item, (Defer, datetime, timedelta)) for item in items)
 
 
 def _defer_if_early(plan: ConsumerPlan, event: DeliveredEvent) -> Defer | None:

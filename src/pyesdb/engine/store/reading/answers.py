@@ -25,6 +25,7 @@ from pyesdb.engine.store.reading.progress import head, last_applied, state
 from pyesdb.engine.store.reading.read import (
     Source,
     build,
+    check_end,
     first_page,
     first_page_of_load,
     next_page,
@@ -86,7 +87,7 @@ def resolve_as_of(reader: Reader, as_of: int | datetime | None) -> int | None:
     """Resolve `as_of`, a position or a `created` timestamp, to the last position it includes."""
     if isinstance(as_of, datetime):
         return position_at(reader, to_us(as_of, "as_of"))
-    return as_of
+    return check_end(reader, as_of)
 
 
 def list_streams(

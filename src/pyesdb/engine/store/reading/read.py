@@ -28,6 +28,7 @@ from pyesdb.engine.store.reading.columns import JoinedPage, NoColumnsError, join
 from pyesdb.engine.store.reading.plan import SelectorPlan
 from pyesdb.engine.store.reading.progress import read_last_state
 from pyesdb.model.calls import queries as q
+from pyesdb.model.checks import UNIX_TIME_MIN, check_not_unix_time
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.error_text import advice
 from pyesdb.model.errors import (
@@ -358,8 +359,15 @@ class Read:
 def find_end_position(reader: Reader, query: q.ReadStream | q.ReadAll) -> int | None:
     """Return the last position for a point-in-time read; None for any other read."""
     if query.until_time is None:
-        return query.until
+        return check_end(reader, query.until)
     return position_at(reader, query.until_time)
+
+
+def check_end(reader: Reader, position: int | None) -> int | None:
+    """Return the position at which a read ends. Raises RequestError for a Unix time."""
+    if position is not None and position >= UNIX_TIME_MIN:
+        check_not_unix_time(position, reader.all("head")[0][0])
+    return position
 
 
 def position_at(reader: Reader, moment: int) -> int:
@@ -546,6 +554,8 @@ class AllRead(Read):
         self._head = self.store_head = int(reader.all("head")[0][0])
         until = find_end_position(reader, self._query)
         if self._query.before is not None:
+            if self._query.after < UNIX_TIME_MIN:  # or else a follower or a poll has derived it
+                check_end(reader, self._query.before)
             self._head = min(self._head, max(0, self._query.before - 1))
         if until is not None:
             self._head = min(self._head, until)

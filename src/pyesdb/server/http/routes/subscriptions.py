@@ -12,6 +12,7 @@ from pyesdb.model import limits
 from pyesdb.model import subscriptions as model
 from pyesdb.model.calls import browsing as b
 from pyesdb.model.calls import queries as q
+from pyesdb.model.checks import check_not_unix_time
 from pyesdb.model.formats import encoding
 from pyesdb.model.subscriptions import REPLACES_MAX, SubscriptionInfo
 from pyesdb.model.views import view_of
@@ -192,6 +193,8 @@ async def _describe_started(request: Request, name: str) -> Subscription:
 
 async def _resolve_start(request: Request, after: object) -> object:
     """Convert a time to its position. The request's reads are linearizable."""
+    if type(after) is int and after > FAR:
+        check_not_unix_time(after, await request.ask(q.Head()))
     if not isinstance(after, str) or after == "end":
         return after
     try:

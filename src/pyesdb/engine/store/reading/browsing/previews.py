@@ -12,7 +12,7 @@ from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.browsing.bounds import Deadline, check_limit
 from pyesdb.engine.store.reading.plan import SelectorPlan
 from pyesdb.engine.store.reading.progress import head
-from pyesdb.engine.store.reading.read import missing_stream_error, position_at
+from pyesdb.engine.store.reading.read import check_end, missing_stream_error, position_at
 from pyesdb.model.calls import browsing as b
 from pyesdb.model.checks import check_int, check_optional_int
 from pyesdb.model.durations import to_datetime
@@ -74,6 +74,8 @@ def read_previews(
     selector = Selector((EVERYTHING,)) if query.select is None else check_selector(query.select)
     low, before = check_int(query.after, "after"), check_optional_int(query.before, "before")
     with reader.transaction():
+        check_end(reader, low)
+        check_end(reader, before)
         last = head(reader) if query.until_time is None else position_at(reader, query.until_time)
         high = last + 1 if before is None else min(before, last + 1)
         if query.stream is not None:
