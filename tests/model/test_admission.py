@@ -59,6 +59,8 @@ def samples() -> list[c.Command]:
         c.with_digest(c.UpdateSubscription, ID, "sub", {"max_retries": 5}),
         c.with_digest(c.WidenSubscription, ID, "sub", TAGGED.clauses),
         msgspec.structs.replace(append(c.stream_append("s", ANY, [FULL])), context=[b'{"a":1}']),
+        c.with_digest(c.QueueSkipped, ID, 1, (1, 2), True),
+        c.with_digest(c.RetireSubscription, ID, "sub"),
         c.with_digest(c.RemoveSubscription, ID, "sub"),
         c.with_digest(c.ResetSubscription, ID, "sub", 2),
         c.with_digest(c.Claim, ID, 1, 0, ID, 0, 3, (1, 2), 10, True, (1,), nacks),

@@ -20,10 +20,11 @@ from pyesdb import NewEvent, select
 from pyesdb.projections import HandlerFailed, Projection, ProjectionSuperseded
 from pyesdb.testing import frozen_clock
 from pyesdb.worker import SomeStoresFailed, StoreLag
-from pyesdb.worker.consumers.deploys import format_selector
+from pyesdb.worker.consumers.deploys import format_selector, is_superseded
 from tests.support.cli.command_tree import ANSWERS
 from tests.support.waiting import equals
 from tests.support.worker.harness import Harness, counted, result_of
+from tests.support.worker.renaming import refuse_version_7
 
 Command = Callable[..., Any]
 
@@ -334,6 +335,44 @@ def test_a_consumer_is_not_removed_while_another_worker_declares_it(rig: Harness
             result_of(rig.worker().remove_consumer("billing"))
         rig.until(removes_elsewhere)
     assert result_of(rig.worker().remove_consumer("billing")) == ["t-a"]
+
+
+def test_an_old_worker_cannot_create_a_removed_consumer_again(rig: Harness) -> None:
+    def declare(name: str, **options: Any) -> Any:
+        worker = rig.worker()
+        worker.consumer(name, select.everything, **options)(rig.note)
+        return worker
+
+    fill(rig, a="E")
+    store, first, second = rig.db.store("t-a"), declare("mails"), declare("post", replaces="mails")
+    for worker in first, second:
+        result_of(worker.run_until_idle())
+    result_of(rig.worker().remove_consumer("post"))
+    third = declare("letters", replaces="post")
+    for name, worker in {"mails": first, "post": second, "letters": third}.items():
+        with pytest.raises(pyesdb.SubscriptionAlreadyExists, match="was removed") as caught:
+            result_of(worker.run_until_idle())
+        assert is_superseded(caught.value)
+        assert "was removed" in result_of(worker.behind(name))[0].error
+    assert (store.subscriptions(), rig.handled) == ([], [("t-a", 1)])
+
+    store.save_subscription("post", select.everything, after="end")
+    assert result_of(second.behind("post")) == []
+    store.append("s", NewEvent("E"))
+    result_of(second.run_until_idle())
+    store.remove_subscription("post")  # leaves no mark
+    result_of(declare("post").run_until_idle())
+    assert [position for _, position in rig.handled] == [1, 2, 1, 2]
+
+
+def test_a_cluster_that_is_not_upgraded_removes_a_consumer_without_a_mark(
+    local: Harness, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    refuse_version_7(monkeypatch)
+    fill(local, a="E")
+    consuming(local, "mails").run_until_idle()
+    assert local.worker().remove_consumer("mails") == ["t-a"]
+    assert (local.db.store("t-a").subscriptions(), "left no mark" in caplog.text) == ([], True)
 
 
 def test_a_consumer_is_not_removed_until_its_leases_end(local: Harness) -> None:

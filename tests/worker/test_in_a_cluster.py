@@ -195,16 +195,17 @@ def test_a_worker_continues_when_its_node_is_killed(cluster: Cluster, tmp_path: 
                 rig.until(partial(is_handled, count))
 
 
-def test_skipped_events_are_recorded_and_accepted_through_different_nodes(served: Served) -> None:
+def test_skipped_events_are_queued_through_different_nodes(served: Served) -> None:
     def release(node: int, *names: str) -> Worker:
         types = pyesdb.EventTypes()
         for name in names:
             types.add(issued, name=name)
         worker = Worker(served.url(node), types=types, prefix="t-")
-        worker.consumer("mails", issued)(lambda *_: None)
+        worker.consumer("mails", issued)(lambda _, event: handled.append(event.position))
         return worker
 
     issued = make_dataclass("Issued", [])
+    handled: list[int] = []
     with pyesdb.open(served.url(1), timeout=60) as db:
         rig, store = Harness(db, None, Path(), is_async=False), store_elsewhere(served, db)
         old, new = release(1, "Old"), release(0, "New", "Old")
@@ -213,12 +214,9 @@ def test_skipped_events_are_recorded_and_accepted_through_different_nodes(served
         store.append("s", [NewEvent("New"), NewEvent("Old")])
         old.run_until_idle()
         with rig.running(new):
-            rig.until(lambda: new.status().losses)
-            served.nodes.catch_up()
-            other = release(2, "New", "Old")
-            assert ["position 2." in (e.error or "") for e in other.behind("mails")] == [True]
-            assert other.accept_loss("mails") == [store.id]
-            rig.until(lambda: not new.status().losses)
+            rig.until(lambda: equals(handled, [1, 3, 2]))
+        served.nodes.catch_up()
+        assert release(2, "New", "Old").behind("mails") == []
 
 
 def test_a_node_without_a_replica_fetches_the_summary_from_its_peers(served: Served) -> None:

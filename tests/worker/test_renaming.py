@@ -67,16 +67,15 @@ def test_a_running_worker_stops_when_the_next_release_adds_an_event_name(rig: Ha
         ),
     ],
 )
-def test_adding_an_event_name_keeps_the_position_and_reports_a_skipped_event(
-    local: Harness, caplog: pytest.LogCaptureFixture, before: Any, after: Any
+def test_adding_an_event_name_keeps_the_position_and_delivers_a_skipped_event(
+    local: Harness, before: Any, after: Any
 ) -> None:
     store, (new, handled) = local.db.create_store("t-1"), release(local, after, "New", "Old")
     store.append("s", [NewEvent("Old"), NewEvent("New"), NewEvent("Old")])
     release(local, before, "Old")[0].run_until_idle()
     store.append("s", NewEvent("New"))
     new.run_until_idle()
-    assert handled == [4]
-    assert ["first is at position 2" in record.getMessage() for record in caplog.records] == [True]
+    assert handled == [2, 4]
 
 
 @pytest.mark.parametrize(
@@ -120,8 +119,8 @@ def test_a_release_does_not_consume_a_subscription_that_was_just_widened(
     assert (by_old, by_new) == ([], [1, 2])
 
 
-def test_an_event_that_is_skipped_just_before_the_widening_is_reported(
-    local: Harness, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+def test_an_event_that_is_skipped_just_before_the_widening_is_delivered(
+    local: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store, (old, by_old) = local.db.create_store("t-1"), release(local, Issued, "Old")
     old.run_until_idle()
@@ -135,8 +134,7 @@ def test_an_event_that_is_skipped_just_before_the_widening_is_reported(
     monkeypatch.setattr(deploys, "widen_subscription", skip_first)
     new, by_new = release(local, Issued, "New", "Old")
     new.run_until_idle()
-    assert (by_old, by_new) == ([2], [])
-    assert "first is at position 1" in caplog.text
+    assert (by_old, by_new) == ([2], [1])
 
 
 def ledger(rig: Harness, *types: Any) -> Any:

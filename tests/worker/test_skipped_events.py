@@ -1,59 +1,37 @@
-"""A consumer has passed events under a new name of their class: the loss "skipped"."""
+"""Below machine version 7, events that were passed under a new name are the loss "skipped"."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
 
 import pytest
 
 import pyesdb
-from pyesdb import EventTypes, NewEvent, select
+from pyesdb import select
 from pyesdb.cli.output import show
 from pyesdb.testing import frozen_clock
 from pyesdb.worker import SomeStoresFailed
 from pyesdb.worker.consumers import deploys, polling, skips
 from tests.support.waiting import equals
 from tests.support.worker.harness import Harness, result_of
+from tests.support.worker.renaming import (
+    Issued,
+    Paid,
+    append,
+    names,
+    refuse_version_7,
+    release,
+    skip,
+)
 
 Command = Callable[..., Any]
 
 
-@dataclass
-class Issued:
-    pass
-
-
-@dataclass
-class Paid:
-    pass
-
-
-def release(
-    rig: Harness, *names: str, selected: Any = Issued, name: str = "mails", **options: Any
-) -> Any:
-    """A worker that knows these names of `Issued`."""
-    types = EventTypes()
-    for type_name in names:
-        types.add(Issued, name=type_name)
-    types.add(Paid)
-    worker = rig.worker(types=types)
-    worker.consumer(name, selected, **options)(rig.note)
-    return worker
-
-
-def append(store: Any, types: str, stream: str = "s") -> None:
-    store.append(stream, [NewEvent(name) for name in types.split()])
-
-
-def skip(rig: Harness, *store_ids: str) -> Any:
-    """Let the old release pass position 2 of new stores, and return the new release."""
-    for store_id in store_ids:
-        append(rig.db.create_store(store_id), "Old New Old")
-    result_of(release(rig, "Old").run_until_idle())
-    return release(rig, "New", "Old")
+@pytest.fixture(autouse=True)
+def _refuse_queueing(monkeypatch: pytest.MonkeyPatch) -> None:
+    refuse_version_7(monkeypatch)
 
 
 def losses(worker: Any, name: str = "mails") -> dict[str, int]:
@@ -65,19 +43,12 @@ def losses(worker: Any, name: str = "mails") -> dict[str, int]:
     }
 
 
-def names(store: Any) -> list[str]:
-    return [info.name for info in store.subscriptions()]
-
-
 def job_loss(worker: Any) -> str | None:
     return next((loss.kind for loss in worker.status().losses), None)
 
 
-def test_the_loss_is_predicted_and_lasts_until_it_is_accepted(rig: Harness) -> None:
+def test_the_loss_lasts_until_it_is_accepted(rig: Harness) -> None:
     new, store = skip(rig, "t-1"), rig.db.store("t-1")
-    assert losses(new) == {"t-1": 2}
-    with pytest.raises(pyesdb.ConflictError, match="Deploy this release first"):
-        result_of(new.accept_loss("mails", store_id="t-1"))
     result_of(new.run_until_idle())
     append(store, "New")
     with rig.running(new):
@@ -119,7 +90,7 @@ def test_a_reset_between_the_check_and_the_poll_ends_the_loss(
     new.run_until_idle()
 
     async def reset_afterwards(*arguments: Any) -> bool:
-        monkeypatch.undo()
+        monkeypatch.setattr(polling, "settle_skips", skips.settle_skips)
         has_loss = await skips.settle_skips(*arguments)
         store.reset_subscription("mails", after=1)
         return has_loss
@@ -137,7 +108,7 @@ def test_a_reset_after_a_reconnection_ends_the_loss(
     new.run_until_idle()
 
     async def reset_afterwards(poller: polling.Poller, job: Any, *, is_due: bool) -> float:
-        monkeypatch.undo()
+        monkeypatch.setattr(polling.Poller, "poll", poll)
         wait_s = await poll(poller, job, is_due=is_due)
         assert job.consumer is not None
         job.row = None  # as after a complete report of the feed
@@ -167,7 +138,6 @@ def test_a_crash_during_the_widening_neither_hides_nor_invents_a_loss(
         with pytest.raises(OSError, match="crash"):
             new.run_until_idle()
     append(store, "New")
-    assert losses(new) == expected
     new.run_until_idle()
     assert (losses(new), names(store) == ["mails"]) == (expected, not expected)
 
@@ -180,7 +150,7 @@ def test_a_worker_that_is_late_for_the_widening_invents_no_loss(
     read_row = skips._read_row
 
     async def let_another_go_first(*arguments: Any) -> Any:
-        monkeypatch.undo()
+        monkeypatch.setattr(skips, "_read_row", read_row)
         row = await read_row(*arguments)
         append(store, "New")
         release(local, "New", "Old").run_until_idle()
@@ -200,7 +170,7 @@ def test_an_earlier_release_leaves_a_later_releases_record_alone(
     newest, settle = release(local, "Newest", "New", "Old"), polling.settle_skips
 
     async def widen_first(plan: Any, handle: Any) -> bool:
-        monkeypatch.undo()
+        monkeypatch.setattr(polling, "settle_skips", settle)
         later = local.db.store("t-1", types=newest.types)
         await deploys.ensure_subscription(newest.plans["mails"], later)
         middle.accept_loss("mails")
@@ -209,6 +179,7 @@ def test_an_earlier_release_leaves_a_later_releases_record_alone(
     monkeypatch.setattr(polling, "settle_skips", widen_first)
     with pytest.raises((pyesdb.SubscriptionRemoved, pyesdb.SubscriptionAlreadyExists)):
         middle.run_until_idle()
+    newest.run_until_idle()
     assert losses(newest) == {"t-1": 4}
 
 
@@ -226,8 +197,8 @@ def test_a_refused_widening_leaves_no_record(
 
 
 @pytest.mark.not_on("siblings", reason="it stops the clock of process 0 only")
-@pytest.mark.parametrize("after", [datetime(2100, 1, 1, 0, 0, 30, tzinfo=UTC)])
-def test_events_before_the_start_are_not_skipped(rig: Harness, after: Any) -> None:
+def test_events_before_the_start_are_not_skipped(rig: Harness) -> None:
+    after = datetime(2100, 1, 1, 0, 0, 30, tzinfo=UTC)
     old, new = release(rig, "Old", after=after), release(rig, "New", "Old", after=after)
     with frozen_clock(datetime(2100, 1, 1, tzinfo=UTC)) as clock:
         for store_id in "t-1", "t-2":
@@ -237,7 +208,6 @@ def test_events_before_the_start_are_not_skipped(rig: Harness, after: Any) -> No
         clock.move(seconds=60)
         append(rig.db.store("t-2"), "New Old")
         result_of(old.run_until_idle())
-        assert losses(new) == {"t-2": 3}
         result_of(new.run_until_idle())
         assert losses(new) == {"t-2": 3}
 
@@ -253,7 +223,9 @@ def test_events_that_were_delivered_or_not_wanted_are_not_skipped(
     append(store, "New Old")
     store.delete_stream("deleted")
     release(local, "Old", **options).run_until_idle()
-    assert losses(release(local, "New", "Old", **options)) == {"t-1": first}
+    new = release(local, "New", "Old", **options)
+    new.run_until_idle()
+    assert losses(new) == {"t-1": first}
 
 
 @pytest.mark.parametrize("selected", [(Issued, Paid), select.event_type("New", "Old", "Paid")])
@@ -261,7 +233,6 @@ def test_a_replacement_loses_a_new_name_but_not_a_new_class(local: Harness, sele
     append(local.db.create_store("t-2"), "Paid Old")
     skip(local, "t-1")
     new = release(local, "New", "Old", selected=selected, name="mails-2", replaces="mails")
-    assert losses(new, "mails-2") == {"t-1": 2}
     new.run_until_idle()
     third = release(local, "New", "Old", name="mails-3", replaces=["mails", "mails-2"])
     assert losses(new, "mails-2") == losses(third, "mails-3") == {"t-1": 2}

@@ -449,6 +449,11 @@ def widen_subscription(name: str, select: Selector) -> c.WidenSubscription:
     return c.with_digest(c.WidenSubscription, uuid7_bytes(), name, select.clauses)
 
 
+def retire_subscription(name: str) -> c.RetireSubscription:
+    """Build the command that removes a subscription, and keeps workers from creating it again."""
+    return c.with_digest(c.RetireSubscription, uuid7_bytes(), name)
+
+
 def remove_subscription(name: object) -> c.RemoveSubscription:
     """Build the command that removes a subscription."""
     return c.with_digest(c.RemoveSubscription, uuid7_bytes(), check_subscription(name))

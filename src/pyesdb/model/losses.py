@@ -15,7 +15,8 @@ LossKind = Literal["checkpoints", "history", "table", "scavenged", "skipped"]
 - "table": a table that the handlers had written was dropped, or the rebuild of another projection
   has removed its rows. The projection continues.
 - "scavenged": a scavenge removed events before the projection had read them. It continues.
-- "skipped": a consumer has passed events under a name that it selects only now. It continues.
+- "skipped": a consumer has passed events under a name that it selects only now, and the store had
+  no machine version 7 to queue them. The consumer continues.
 """
 
 REBUILDABLE: frozenset[LossKind] = frozenset({"checkpoints", "history", "table"})

@@ -14,6 +14,8 @@ from pyesdb.model.errors import LimitExceeded, NewerFormat
 from pyesdb.model.versions import decode_expected, version_of
 
 Fields = Mapping[str, Any]
+REMOVED = "$removed"
+"""The `replaced_by` of a consumer that was removed without a successor."""
 
 _LIMITS = {
     "max_event_bytes": (
@@ -113,6 +115,12 @@ def _describe_request_error(f: Fields) -> str:
 
 
 def _describe_existing_subscription(f: Fields) -> str:
+    if f.get("replaced_by") == REMOVED:
+        return (
+            f"The consumer of subscription {f['name']!r} was removed, and would repeat its effects "
+            "if it started again. Nothing was changed. Use a new name without `replaces`, or "
+            "create the subscription with `pyesdb sub create --after`."
+        )
     if "replaced_by" in f:
         return (
             f"Subscription {f['name']!r} was replaced by {f['replaced_by']!r}. Nothing was "

@@ -26,6 +26,7 @@ from tests.support.server.http import http_client
 from tests.support.server.tools import serving
 from tests.support.waiting import equals
 from tests.support.worker.harness import Harness, probe
+from tests.support.worker.renaming import refuse_version_7
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser
@@ -143,6 +144,7 @@ def check_pages(browser: Browser, shop: Shop, name: str, command: str) -> None:
 def test_a_loss_shows_everywhere_until_its_remedy_has_run(
     browser: Browser, shop: Shop, kind: LossKind, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    refuse_version_7(monkeypatch)  # or the worker would queue the skipped events
     worker, name = shop.cause(kind), "receipts" if kind == "skipped" else "counts"
     remedy = f"--rebuild {name} --outdated" if kind in REBUILDABLE else f"--accept-loss {name}"
     options = remedy if kind in REBUILDABLE else f"{remedy} --store t-1"

@@ -301,6 +301,12 @@ COMMANDS = [
         select.event_type("Rare", "Rarer").clauses,
         prepare=Shop.subscribe,
     ),
+    command(c.RetireSubscription, "other", prepare=Shop.subscribe),
+    call(
+        c.QueueSkipped,
+        lambda s: s.submit(c.QueueSkipped, s.holder[0], (s.position - 1,), False),
+        prepare=Shop.claim_order,
+    ),
     command(c.ResetSubscription, "other", c.AT_END, prepare=Shop.subscribe),
     call(c.Claim, lambda s: s.claim(s.position), prepare=Shop.place_order),
     call(c.Claim, Shop.claim_again, "of a deadline", prepare=Shop.miss_deadline),

@@ -26,6 +26,8 @@ from tests.support.versions.fixtures import (
     Sources,
     Start,
 )
+from tests.support.worker import renaming
+from tests.support.worker.harness import Harness
 
 pytestmark = [pytest.mark.slow, pytest.mark.smoke]
 
@@ -338,6 +340,20 @@ def test_workers_of_both_releases_continue_each_others_work(
         assert len(hall.read_all().to_list()) == 2 * len(bookings)
     with closing(sqlite3.connect(model)) as connection:
         assert [row[0] for row in connection.execute("SELECT * FROM confirmed")] == bookings
+
+
+def test_a_renaming_and_a_removal_work_on_a_released_server(
+    server: Server, caplog: pytest.LogCaptureFixture
+) -> None:
+    """The server lacks the commands, so the events become a loss, and the removal has no mark."""
+    server.start(LATEST)
+    with pyesdb.open(server.url(), timeout=60) as db:
+        rig = Harness(db, server.url(), Path(), is_async=False)
+        new = renaming.skip(rig, "t-1")
+        new.run_until_idle()
+        assert [entry.loss for entry in new.behind("mails")] == ["skipped"]
+        assert rig.worker().remove_consumer("mails") == ["t-1"]
+        assert (db.store("t-1").subscriptions(), "left no mark" in caplog.text) == ([], True)
 
 
 LATER = datetime(2400, 1, 1, tzinfo=UTC)

@@ -83,6 +83,18 @@ class Deliveries:
         statement = "streams_behind" if self.rules.parks_streams else "streams_queued"
         return {row[0] for row in self.tx.find(statement, sorted(streams), self.subscription.id)}
 
+    def queue_passed(self, positions: set[int]) -> None:
+        """Queue events that the cursor has passed, unless they have a row or were scavenged."""
+        id_ = self.subscription.id
+        owed = {row[0] for row in self.tx.find("owed_at", sorted(positions), id_)}
+        streams: dict[int, int] = dict(self.tx.find("event_streams", sorted(positions - owed)))
+        rows: list[SqlValue] = []
+        for position, stream in sorted(streams.items()):
+            rows += (id_, position, stream, self.requeued_state, NO_CONSUMER, 0, 0, "")
+        if rows:
+            self.tx.insert("add_deliveries", _COLUMNS, rows)
+        self.set_heads(streams.values())
+
     # -- settling and releasing
 
     def settle(self, consumer: bytes, acks: tuple[int, ...], nacks: tuple[c.Nack, ...]) -> int:

@@ -7,14 +7,19 @@ from typing import Any
 import msgspec
 
 from pyesdb.engine.machine import subscriptions, tidy
+from pyesdb.engine.machine.deliveries import Deliveries
 from pyesdb.engine.machine.refusals import refuse
 from pyesdb.engine.machine.subscriptions import (
     DUE,
+    NO_SUCCESSOR,
+    RETIRED,
+    START,
     WAITING,
     Kept,
     Subscription,
     decode_clauses,
     find_by_name,
+    find_by_number,
 )
 from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model import commands as c
@@ -25,6 +30,8 @@ from pyesdb.model.selectors import find_added_types
 from pyesdb.model.subscriptions import Rules
 
 _encode = msgspec.msgpack.Encoder().encode
+_QUEUED = "skipped events queued "
+"""The prefix of the `meta` keys for a subscription's number at its last complete `QueueSkipped`."""
 
 
 def _parse_rules(settings: dict[str, object]) -> Rules | Refused:
@@ -48,8 +55,21 @@ def save(tx: Tx, command: c.SaveSubscription) -> Done | Refused:
         return previous
     outcome = _replace(previous, command, rules) if previous else _create(tx, command, rules)
     if isinstance(outcome, Done):
+        _drop_keys(tx, RETIRED + command.name)
         subscriptions.retire(tx, command.replaces or (), outcome.value)
     return outcome
+
+
+def _drop_keys(tx: Tx, *keys: str) -> None:
+    for key in keys:
+        if key in tx.meta:
+            tx.drop_meta(key)
+
+
+def _record_start(tx: Tx, row_id: int, after: int) -> None:
+    key = f"{START}{row_id}"
+    if tx.meta["machine"] >= c.DEPLOYS_SINCE and after != tx.meta.get(key, 0):
+        tx.set_meta(key, after)
 
 
 def _replace(subscription: Subscription, command: c.SaveSubscription, rules: Rules) -> Done:
@@ -81,6 +101,7 @@ def _create(tx: Tx, command: c.SaveSubscription, rules: Rules) -> Done | Refused
     tx.run("index_deliveries")  # an older file does not have these indexes
     tx.set_meta("last_subscription", number)
     tx.run("add_subscription", *row, after, tx.now)
+    _record_start(tx, number, after)
     return Done(number)
 
 
@@ -121,6 +142,25 @@ def widen(tx: Tx, command: c.WidenSubscription) -> Done | Refused:
     return Done(subscription.cursor if added else 0)
 
 
+def queue_skipped(tx: Tx, command: c.QueueSkipped) -> Done | Refused:
+    """Queue passed events, except those from before the subscription's start."""
+    subscription = find_by_number(tx, command.subscription)
+    if isinstance(subscription, Refused):
+        return subscription
+    if command.subscription != subscription.rules.number(subscription.id):  # outdated selector
+        return refuse("subscription_removed")
+    key = f"{_QUEUED}{subscription.id}"
+    if tx.meta.get(key) == command.subscription:
+        return Done()
+    start = tx.meta.get(f"{START}{subscription.id}", 0)
+    positions = {p for p in command.positions if start < p <= subscription.cursor}
+    tx.flush()
+    Deliveries(subscription).queue_passed(positions)
+    if command.is_last:
+        tx.set_meta(key, command.subscription)
+    return Done()
+
+
 def _set_rules(subscription: Subscription, rules: Rules, **fields: object) -> None:
     """Store new settings, and apply them to the existing deliveries."""
     tx, previous = subscription.tx, subscription.rules
@@ -133,13 +173,18 @@ def _set_rules(subscription: Subscription, rules: Rules, **fields: object) -> No
         tidy.start_reordering(tx, subscription.id, None)
 
 
-def remove(tx: Tx, command: c.RemoveSubscription) -> Done | Refused:
-    """Delete a subscription."""
+def remove(tx: Tx, command: c.RemoveSubscription | c.RetireSubscription) -> Done | Refused:
+    """Delete a subscription, and retire its names or make them available again."""
     subscription = find_by_name(tx, command.name)
     if isinstance(subscription, Refused):
         return subscription
     tx.run("drop_subscription", subscription.id)
-    subscriptions.release_names(tx, subscription.id)
+    previous_names = subscriptions.list_previous_names(tx, subscription.id)
+    if isinstance(command, c.RetireSubscription):
+        subscriptions.retire(tx, [command.name, *previous_names], NO_SUCCESSOR)
+    else:
+        _drop_keys(tx, *[RETIRED + name for name in previous_names])
+    _drop_keys(tx, f"{START}{subscription.id}", f"{_QUEUED}{subscription.id}")
     tidy.drop_deliveries(tx, subscription.id)
     return Done(subscription.id)
 
@@ -152,6 +197,7 @@ def reset(tx: Tx, command: c.ResetSubscription) -> Done | Refused:
     after = tx.state.position if command.after == c.AT_END else command.after
     tidy.drop_deliveries(tx, subscription.id)
     tx.run("set_cursor", after, subscription.id)
+    _record_start(tx, subscription.id, after)
     subscription.save_rules(
         msgspec.structs.replace(subscription.rules, epoch=subscription.rules.epoch + 1)
     )

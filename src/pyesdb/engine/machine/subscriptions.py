@@ -17,6 +17,7 @@ from pyesdb.engine.machine.transaction import Tx
 from pyesdb.engine.sqlite.statements import Row
 from pyesdb.model.calls.outcomes import Refused
 from pyesdb.model.commands import SaveSubscription
+from pyesdb.model.refusals import REMOVED
 from pyesdb.model.selectors import Clause
 from pyesdb.model.subscriptions import GENERATION, Kept
 
@@ -31,8 +32,13 @@ decode_rules = msgspec.msgpack.Decoder(Kept).decode
 _encode = msgspec.msgpack.Encoder().encode
 RETIRED = "retired subscription "
 """The prefix of the `meta` keys that map a retired name to the id of its successor, so that an
-earlier deploy does not create the name again. Invariants: the successor exists, and no
-subscription has a retired name."""
+earlier deploy does not create the name again. Invariants: the successor exists or is
+`NO_SUCCESSOR`, and no subscription has a retired name."""
+NO_SUCCESSOR = 0
+"""The successor of a removed consumer's names (version 7)."""
+START = "subscription start "
+"""The prefix of the `meta` keys for the position at which a subscription was created or last reset
+(version 7). The events up to there were left out on purpose."""
 _CONFLICT = "subscription_already_exists"
 
 
@@ -129,22 +135,23 @@ def find_previous(tx: Tx, command: SaveSubscription) -> Subscription | Refused |
     """Check the names of a command, and return the subscription to be continued, if any."""
     if successor := _find_successor(tx, command.name):
         return refuse(_CONFLICT, name=command.name, replaced_by=successor)
-    if not command.replaces:
-        return None
-    names = dict.fromkeys((command.name, *command.replaces))
-    for name in command.replaces:
+    names = dict.fromkeys((command.name, *(command.replaces or ())))
+    for name in command.replaces or ():
         successor = _find_successor(tx, name)
         if successor and successor not in names:  # a second successor would repeat all events
             return refuse(_CONFLICT, name=name, continued_by=successor)
     existing = [name for name in names if tx.all("subscription", name)]
+    removed = [name for name in names if tx.meta.get(RETIRED + name) == NO_SUCCESSOR]
+    if removed and command.exist_ok and not existing:  # workers always pass `exist_ok`
+        return refuse(_CONFLICT, name=removed[0], replaced_by=REMOVED)
     if len(existing) > 1:
         return refuse(_CONFLICT, name=existing[0], beside=existing[1])
     return find_by_name(tx, existing[0]) if existing and existing[0] != command.name else None
 
 
 def _find_successor(tx: Tx, name: str) -> str | None:
-    row_id = tx.meta.get(RETIRED + name)
-    return None if row_id is None else tx.all("subscription_name", row_id)[0][0]
+    row_id = tx.meta.get(RETIRED + name, NO_SUCCESSOR)
+    return None if row_id == NO_SUCCESSOR else tx.all("subscription_name", row_id)[0][0]
 
 
 def retire(tx: Tx, names: Iterable[str], row_id: int) -> None:
@@ -153,8 +160,7 @@ def retire(tx: Tx, names: Iterable[str], row_id: int) -> None:
         tx.set_meta(RETIRED + name, row_id)
 
 
-def release_names(tx: Tx, row_id: int) -> None:
-    """Make the previous names of a removed subscription available again."""
-    for key in sorted(tx.meta):
-        if key.startswith(RETIRED) and tx.meta[key] == row_id:
-            tx.drop_meta(key)
+def list_previous_names(tx: Tx, row_id: int) -> list[str]:
+    """Return the names that a subscription has replaced."""
+    keys = [key for key in tx.meta if key.startswith(RETIRED) and tx.meta[key] == row_id]
+    return [key.removeprefix(RETIRED) for key in sorted(keys)]

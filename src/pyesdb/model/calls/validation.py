@@ -36,7 +36,7 @@ _INT_MAX = (1 << 63) - 1
 """The largest number that SQLite stores."""
 
 
-def admit(command: c.Command) -> None:  # noqa: C901, PLR0912 (one closed match)
+def admit(command: c.Command) -> None:  # noqa: C901, PLR0912, PLR0915 (one closed match)
     """Validate a client's command. Raises RequestError or a subclass.
 
     Raises AccessDenied for a command that only the node itself may propose.
@@ -69,7 +69,10 @@ def admit(command: c.Command) -> None:  # noqa: C901, PLR0912 (one closed match)
         case c.WidenSubscription():
             check_label(command.name, "The name of a subscription")
             _check_clauses(command.clauses, payload=True)
-        case c.RemoveSubscription():
+        case c.QueueSkipped():
+            _check_int(command.subscription, "subscription")
+            _check_positions(command.positions)
+        case c.RemoveSubscription() | c.RetireSubscription():
             check_label(command.name, "The name of a subscription")
         case c.ResetSubscription():
             check_label(command.name, "The name of a subscription")

@@ -117,9 +117,9 @@ def notify_consumers(groups: ConsumerGroups, commands: Iterable[c.Command]) -> N
                 groups.on_change(command.subscription + GENERATION)  # it may have been replaced
             case c.SaveSubscription() if command.replaces:
                 groups.notify_all()
-            case c.ResetSubscription() | c.RemoveSubscription():
+            case c.ResetSubscription() | c.RemoveSubscription() | c.RetireSubscription():
                 groups.reset()
-            case c.UpdateSubscription() | c.WidenSubscription() | c.Unpark():
+            case c.UpdateSubscription() | c.WidenSubscription() | c.Unpark() | c.QueueSkipped():
                 groups.notify_all()
             case _:
                 pass

@@ -12,7 +12,7 @@ from pyesdb.runtime.telemetry.log import Summary
 from pyesdb.runtime.telemetry.log import worker_logger as logger
 from pyesdb.worker.all_stores.lag import LagMeter, find_plan, list_states
 from pyesdb.worker.all_stores.walk import OnProgress, StoreWalk, combine_errors
-from pyesdb.worker.consumers.skips import read_skips
+from pyesdb.worker.consumers.skips import read_losses
 from pyesdb.worker.declaration import ConsumerPlan, Declaration
 
 
@@ -74,12 +74,6 @@ def _check_store_ids(chosen: str | Sequence[str]) -> list[str]:
 
 
 async def _accept_skips(plan: ConsumerPlan, store: EitherStore) -> None:
-    names = plan.name, *plan.replaces
-    skips = [skip for name in names for skip in await read_skips(plan, store, name) if skip.first]
-    if not skips:
-        raise ConflictError(
-            f"The loss of store {store.id!r} cannot be accepted yet, because the previous release "
-            f"of consumer {plan.name!r} may skip further events. Deploy this release first."
-        )
-    for skip in skips:
-        await result_of(store.remove_subscription(skip.name, missing_ok=True))
+    for name in plan.name, *plan.replaces:
+        for record in await read_losses(store, name):
+            await result_of(store.remove_subscription(record, missing_ok=True))

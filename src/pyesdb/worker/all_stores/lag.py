@@ -15,13 +15,13 @@ from pyesdb.model.checks import check_progress
 from pyesdb.model.durations import to_us
 from pyesdb.model.errors import HistoryChanged, RequestError, SubscriptionAlreadyExists
 from pyesdb.model.losses import REBUILDABLE
-from pyesdb.model.subscriptions import ParkedEvent, SubscriptionInfo
+from pyesdb.model.subscriptions import ParkedEvent
 from pyesdb.projections import ProjectionStatus
 from pyesdb.projections.checkpoints.failures import describe_error
 from pyesdb.runtime.concurrency.blocking import result_of
 from pyesdb.worker.all_stores.walk import OnProgress, StoreWalk
 from pyesdb.worker.consumers.deploys import find_subscription, inspect_subscription
-from pyesdb.worker.consumers.skips import describe_skip, find_first_skipped, read_skips
+from pyesdb.worker.consumers.skips import describe_skip, read_losses
 from pyesdb.worker.declaration import ConsumerPlan, Declaration, Plan, ProjectionPlan
 from pyesdb.worker.status import StoreLag
 from pyesdb.worker.summaries import fetch_summaries, find_as_declared, to_head_summary
@@ -162,7 +162,8 @@ async def _measure_consumer(
         info = await inspect_subscription(plan, store)
     except SubscriptionAlreadyExists as refusal:
         error, info = describe_error(refusal), await find_subscription(store, plan.name)
-    skipped = info and await _describe_skips(store, plan, info, predicts=not (error or is_frozen))
+    losses = {} if info is None else await read_losses(store, info.name)
+    skipped = describe_skip(plan, store.id, min(losses.values())) if losses else None
     if is_frozen:
         return StoreLag(store.id, plan.name, 0, error=skipped, loss="skipped") if skipped else None
     lag = await _lag_before_start(store, plan) if info is None else info.lag + info.in_flight
@@ -176,18 +177,6 @@ async def _measure_consumer(
         text = f"{skipped} {error}" if error else skipped
         return StoreLag(store.id, plan.name, lag, error=text, loss="skipped")
     return StoreLag(store.id, plan.name, lag, error=error) if lag or error else None
-
-
-async def _describe_skips(
-    store: EitherStore, plan: ConsumerPlan, info: SubscriptionInfo, *, predicts: bool
-) -> str | None:
-    """Describe the recorded loss, or else the loss that a worker of this release would record."""
-    if positions := [skip.first for skip in await read_skips(plan, store, info.name) if skip.first]:
-        return describe_skip(plan, store.id, min(positions), is_recorded=True)
-    if not predicts:
-        return None
-    first = await find_first_skipped(plan, store, info.select, info.position)
-    return None if first is None else describe_skip(plan, store.id, first, is_recorded=False)
 
 
 async def _read_first_parked(store: EitherStore, name: str) -> list[ParkedEvent]:

@@ -9,6 +9,7 @@ from pyesdb.api.typed import Types
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import SubscriptionAlreadyExists, SubscriptionNotFound
 from pyesdb.model.formats.encoding import key_to_scalar
+from pyesdb.model.refusals import REMOVED, text_of
 from pyesdb.model.selectors import ClassSelector, Clause, Selector, find_added_types
 from pyesdb.model.subscriptions import SubscriptionInfo, check_settings
 from pyesdb.projections import ProjectionSuperseded
@@ -57,18 +58,25 @@ async def inspect_subscription(plan: ConsumerPlan, store: EitherStore) -> Subscr
     Raises SubscriptionAlreadyExists wherever `ensure_subscription` would raise it.
     """
     names, infos = (plan.name, *plan.replaces), list[SubscriptionInfo]()
+    removed_names: list[str] = []
     for name in names:
         try:
             infos.append(await result_of(store.subscription_info(name)))
         except SubscriptionNotFound as error:
             successor = error.replaced_by
-            if successor is not None and (name == plan.name or successor not in names):
+            if successor == REMOVED:
+                removed_names.append(name)
+            elif successor is not None and (name == plan.name or successor not in names):
                 raise SubscriptionAlreadyExists(
                     f"Subscription {name!r} of store {store.id!r} was replaced by {successor!r}, "
                     f"so consumer {plan.name!r} cannot run. If this is the latest release, give "
                     f"the consumer a new name, and pass replaces={successor!r}.",
                     replaced_by=successor,
                 ) from None
+    if removed_names and not infos:
+        fields = {"name": removed_names[0], "replaced_by": REMOVED}
+        text = text_of(SubscriptionAlreadyExists.code, fields)
+        raise SubscriptionAlreadyExists(text, replaced_by=REMOVED)
     if len(infos) > 1:
         raise SubscriptionAlreadyExists(
             f"Store {store.id!r} has the subscriptions {infos[0].name!r} and {infos[1].name!r}, "

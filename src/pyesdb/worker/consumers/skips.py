@@ -1,7 +1,9 @@
-"""Records the events that a consumer has passed under a name that it selects only now.
+"""Queues the events that a consumer has passed under a name that it selects only now.
 
 A record is a subscription of its own, which starts past every position, so it has no lag and
 holds no scavenge. It has the consumer's previous selector, and a `_Record` as custom metadata.
+It lasts until the events are queued. Without machine version 7 they cannot be, so the record stays
+as the loss "skipped". So do the records of 0.6.0, which do not say where the skipped events end.
 
 Invariants:
 - A worker stores a record before it changes a selector.
@@ -9,18 +11,19 @@ Invariants:
 """
 
 from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager, suppress
+from contextlib import aclosing, asynccontextmanager, suppress
 from datetime import datetime
-from typing import NamedTuple, TypedDict, cast
+from typing import TypedDict
 
 from msgspec.structs import replace
 
 from pyesdb.api import requests
 from pyesdb.api.for_workers import EitherStore, store_backend, store_types
+from pyesdb.model import commands as c
 from pyesdb.model.calls import queries as q
 from pyesdb.model.calls.browsing import PositionsAt
 from pyesdb.model.durations import to_us
-from pyesdb.model.errors import ConflictError, SubscriptionNotFound
+from pyesdb.model.errors import ConflictError, NewerFormat, SubscriptionNotFound
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.selectors import Selector, selects
 from pyesdb.model.subscriptions import GENERATION, SubscriptionInfo
@@ -40,15 +43,7 @@ class _Record(TypedDict):
     subscription: int
     """Its row id, which survives a replacement, and is never reused."""
     first: int | None
-    """The first skipped position. None until a worker has seen the changed selector."""
-
-
-class Skip(NamedTuple):
-    """A record, and its first event that is still skipped, if there is one."""
-
-    name: str
-    record: _Record
-    first: int | None
+    """The first skipped position. None unless the record is a loss."""
 
 
 def is_skip_record(name: str) -> bool:
@@ -81,34 +76,75 @@ async def recording_skips(
         raise
 
 
-async def read_skips(plan: ConsumerPlan, store: EitherStore, name: str) -> list[Skip]:
-    """Evaluate the records of the subscription `name`, which the consumer has or will replace."""
-    row = await _read_row(store, name)  # first: while a record is not settled, the cursor stays
+async def read_losses(store: EitherStore, name: str) -> dict[str, int]:
+    """Return the first skipped position of each record that is a loss of subscription `name`."""
+    row = await _read_row(store, name)
     if row is None or row.number < GENERATION:
-        return []
-    skips: list[Skip] = []
-    for info in await list_records(store, name):
-        record = cast("_Record", info.custom)
-        if (first := record["first"]) is not None:  # a reset may have moved the cursor before it
-            skips.append(Skip(info.name, record, first if first <= row.cursor else None))
-        # The change may still be to come, or be a later release's, which knows more names.
-        elif set(info.select.clauses) != set(row.select.clauses) == set(plan.select.clauses):
-            first = await find_first_skipped(plan, store, info.select, row.cursor)
-            skips.append(Skip(info.name, record, first))
-    return skips
+        return {}
+    firsts = {info.name: info.custom["first"] for info in await list_records(store, name)}
+    # a reset may have moved the cursor before the event
+    return {record: first for record, first in firsts.items() if first and first <= row.cursor}
 
 
 async def settle_skips(plan: ConsumerPlan, store: EitherStore) -> bool:
-    """Complete the new records, and remove those without a loss. Return whether a loss remains."""
-    skips = await read_skips(plan, store, plan.name)
-    for name, record, first in skips:
+    """Queue the new records' events, and remove all but the losses. Return whether one remains."""
+    row = await _read_row(store, plan.name)  # first: while a record is open, the cursor stays
+    if row is None:
+        return False
+    open_records: list[SubscriptionInfo] = []
+    has_loss = False
+    for info in await list_records(store, plan.name):
+        first = info.custom["first"]
         if first is None:
-            await result_of(store.remove_subscription(name, missing_ok=True))
-        elif record["first"] is None:
-            with suppress(SubscriptionNotFound):  # the loss was just accepted
-                await result_of(store.update_subscription(name, custom={**record, "first": first}))
-                logger.warning("%s", describe_skip(plan, store.id, first, is_recorded=True))
-    return any(skip.first for skip in skips)
+            # The change may still be to come, or be a later release's, which knows more names.
+            if set(info.select.clauses) != set(row.select.clauses) == set(plan.select.clauses):
+                open_records.append(info)
+        elif first <= row.cursor:
+            has_loss = True
+        else:
+            await result_of(store.remove_subscription(info.name, missing_ok=True))
+    is_queued = bool(open_records) and await _queue_events(plan, store, row, open_records)
+    for info in open_records:
+        if not is_queued and await _record_loss(plan, store, row, info):
+            has_loss = True
+        else:
+            await result_of(store.remove_subscription(info.name, missing_ok=True))
+    return has_loss
+
+
+async def _queue_events(
+    plan: ConsumerPlan, store: EitherStore, row: q.SubscriptionRow, records: list[SubscriptionInfo]
+) -> bool:
+    """Queue the records' events. Return False if the server or the cluster is not upgraded."""
+    backend = await result_of(store_backend(store))
+
+    async def submit(positions: tuple[int, ...], *, is_last: bool) -> None:
+        command = c.with_digest(c.QueueSkipped, uuid7_bytes(), row.number, positions, is_last)
+        await result_of(backend.submit(command))
+
+    try:
+        for record in records:
+            async for positions in _find_skipped(plan, store, record.select, row.cursor):
+                await submit(positions, is_last=False)
+        await submit((), is_last=True)
+    except NewerFormat:
+        return False
+    return True
+
+
+async def _record_loss(
+    plan: ConsumerPlan, store: EitherStore, row: q.SubscriptionRow, record: SubscriptionInfo
+) -> bool:
+    """Store a record's first skipped position. Return False if it has none."""
+    async with aclosing(_find_skipped(plan, store, record.select, row.cursor)) as pages:
+        positions = await anext(pages, None)
+    if positions is None:
+        return False
+    with suppress(SubscriptionNotFound):  # the loss was just accepted
+        custom = {**record.custom, "first": positions[0]}
+        await result_of(store.update_subscription(record.name, custom=custom))
+        logger.warning("%s", describe_skip(plan, store.id, positions[0]))
+    return True
 
 
 async def list_records(store: EitherStore, name: str) -> list[SubscriptionInfo]:
@@ -124,32 +160,30 @@ async def list_records(store: EitherStore, name: str) -> list[SubscriptionInfo]:
     ]
 
 
-async def find_first_skipped(
+async def _find_skipped(
     plan: ConsumerPlan, store: EitherStore, previous: Selector, cursor: int
-) -> int | None:
-    """Return the first position up to `cursor` that `previous` has missed because of a new name."""
+) -> AsyncGenerator[tuple[int, ...]]:
+    """Yield the positions up to `cursor` that `previous` has missed because of a new name."""
     selector = _select_renamed(plan, store, previous)
     if selector is None:
-        return None
+        return
     after, read = await _find_start(plan, store), store.plain().read_all
     while page := await result_of(
         read(
             select=selector, after=after, before=cursor + 1, limit=_PAGE_EVENTS, hidden=plan.hidden
         ).to_list()
     ):
-        for event in page:
-            if not selects(previous, event.stream, event.type, event.tags, event.data):
-                return event.position
+        skipped = [e for e in page if not selects(previous, e.stream, e.type, e.tags, e.data)]
+        if skipped:
+            yield tuple(event.position for event in skipped)
         after = page[-1].position
-    return None
 
 
-def describe_skip(plan: ConsumerPlan, store_id: str, first: int, *, is_recorded: bool) -> str:
+def describe_skip(plan: ConsumerPlan, store_id: str, first: int) -> str:
     """Say what a consumer has lost, and what to do."""
     return (
         f"Consumer {plan.name!r} of store {store_id!r} has skipped events whose class has a new "
-        f"name. The first is at position {first}. "
-        f"{'' if is_recorded else 'Deploy this release first. '}To deliver them, reset the "
+        f"name. The first is at position {first}. To deliver them, reset the "
         f"subscription to after={first - 1}, which also repeats all later events, and drops the "
         "parked and deferred ones. Otherwise handle them yourself, and accept the loss."
     )

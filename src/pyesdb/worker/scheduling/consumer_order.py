@@ -21,7 +21,7 @@ def get_consumer_order() -> Order | None:
 @contextmanager
 def use_consumer_order(order: Order) -> Generator[None]:
     """Within the block, `run_until_idle` runs one consumer at a time, in this order."""
-    global _order  # noqa: PLW0603
+    global _order
     previous = _order
     _order = order
     try:

@@ -13,6 +13,7 @@ from pyesdb.model.durations import to_datetime
 from pyesdb.model.error_text import advice
 from pyesdb.model.errors import SubscriptionNotFound
 from pyesdb.model.formats.encoding import decode_json
+from pyesdb.model.refusals import REMOVED
 from pyesdb.model.selectors import Selector
 from pyesdb.model.subscriptions import (
     RETRIES_COUNTED,
@@ -32,8 +33,8 @@ def subscription_row(reader: Reader, name: str) -> q.SubscriptionRow:
             + advice(": check the name or create it with save_subscription().", "save_subscription")
         )
         if (number := dict(reader.all("meta")).get(RETIRED + name)) is not None:
-            for (successor,) in reader.all("subscription_name", number):
-                error.replaced_by = successor
+            rows = reader.all("subscription_name", number)
+            error.replaced_by = rows[0][0] if rows else REMOVED
         raise error
     number, clauses, settings, cursor = rows[0]
     select = Selector(decode_clauses(clauses))
