@@ -123,9 +123,12 @@ class WebSocket(OpenWebSocket):
         for tick in count(1):
             await asyncio.sleep(TICK_S)
             if self.has_received:
-                self.has_received, silent, urgent, bytes_ahead = False, 0, 0, None
+                self.has_received = False
+                silent = urgent = 0
+                bytes_ahead = None
             else:
-                silent, urgent = silent + 1, urgent + 1 if is_urgent() else 0
+                silent += 1
+                urgent = urgent + 1 if is_urgent() else 0
             if urgent == PING_TICKS or tick % KEEPALIVE_TICKS == 0:
                 bytes_ahead = unanswered_bytes() if bytes_ahead is None else bytes_ahead
                 self.ping()

@@ -1,7 +1,7 @@
 """Digests of an application's source: its modules, and everything that they import.
 
 Imports come from the source text, so a digest does not depend on what a process has loaded. They
-include those inside functions, and those of constants, which no object could reveal.
+include imports inside functions, and imported constants, which do not name their module.
 
 Invariant: a loaded module's file is read only once, because a deploy may replace the file under a
 running program.
