@@ -233,6 +233,19 @@ def test_the_last_events_are_recognized_with_and_without_the_mark(lab: Lab, vers
     assert is_duplicate(pay(lab))
 
 
+@pytest.mark.parametrize("version", [6, 7])
+@pytest.mark.parametrize("many", [False, True])
+def test_only_the_version_decides_whether_a_marked_event_is_recognized(
+    lab: Lab, version: int, *, many: bool
+) -> None:
+    """A node of 0.6.0 knows no marks, and `many` avoids the fast path."""
+    lab.do(c.RaiseMachine, version)
+    event_id = derive_raw_id(EFFECT, "account", 0)
+    lab.append("account", [event(id=int.from_bytes(with_mark(event_id)))])
+    outcome = lab.append("account", [event(id=int.from_bytes(event_id))], many=many)
+    assert is_duplicate(outcome) is (version == 7)
+
+
 @pytest.mark.parametrize("kind", [c.Claim, c.ClaimNew])
 def test_no_event_is_marked_while_an_old_consumer_may_run(new: Lab, kind: Any) -> None:
     subscribe(new)

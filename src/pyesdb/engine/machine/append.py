@@ -6,6 +6,7 @@ those appends, with the same results as `append`. A test compares the two.
 
 from collections.abc import Sequence
 from hashlib import blake2b
+from operator import eq
 from struct import Struct as Layout
 from typing import NamedTuple
 
@@ -23,6 +24,7 @@ from pyesdb.engine.machine.refusals import (
 from pyesdb.engine.machine.state import (
     ACTIVE,
     DELETED,
+    EFFECTS_SINCE,
     ERASING_PAST_DEFERRED_SINCE,
     KEPT_CREATED,
     REDACTED_AT,
@@ -107,7 +109,7 @@ def append_one(tx: Tx, command: AppendEvents, records: RecordMap) -> tuple[Appen
         return None
     kind, event_id, time, content_type, data, metadata, tags = part.events[0]
     type_ = tx.types.get(kind)
-    if type_ is None or event_id == stream.last_id:
+    if type_ is None or is_stored_id(stream.last_id, event_id):
         return None
     if command.condition is not None and find_matching_position(tx, command.condition) is not None:
         return None
@@ -402,7 +404,8 @@ def _find_duplicate(
     rows = tx.all("stored_ids", stream.id, start, start + count - 1)
     stored_ids = [id_ for _, id_, _ in rows]
     sent_ids = [event[_ID] for event in part.events]
-    if len(rows) != count or not all(map(is_stored_id, stored_ids, sent_ids)):
+    is_same_id = is_stored_id if tx.meta["machine"] >= EFFECTS_SINCE else eq
+    if len(rows) != count or not all(map(is_same_id, stored_ids, sent_ids)):
         return None
     contents = tx.all("stored_content", stream.id, start, start + count - 1)
     pairs = list(zip(part.events, [_Content(*columns) for _, *columns in contents], strict=True))
