@@ -39,6 +39,8 @@ def describe(db: pyesdb.Database, store_id: str) -> Any:
     content["config"] = config.description, config.max_events
     if store_id == "aged":
         content["records"] = look.records_of_format_6(db)
+    if store_id == "lasting":
+        content["records"] = look.records_of_format_7(db)
     return json.loads(json.dumps(content))
 
 
@@ -103,6 +105,15 @@ def _write_history(site: Site) -> dict[str, Any]:
     record("aged")
     aged.scavenge()
     record("aged")
+    lasting = db.create_store("lasting")
+    record()
+    make.add_effects(lasting)
+    record("lasting")
+    site.clock.move(minutes=20)
+    make.keep_effects(db, lasting)
+    record("lasting")
+    make.stop_marks(db, lasting)
+    record("lasting")
     times = {"now": site.clock.now.isoformat(), "gap": gap.isoformat()}
     return {**times, "states": states, "tokens": look.tokens(db)}
 

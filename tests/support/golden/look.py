@@ -12,6 +12,7 @@ from msgspec.structs import replace
 import pyesdb
 from pyesdb import StreamState, operations, select
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.machine.effects import MARKS_FROM
 from pyesdb.engine.machine.removed_types import find_last_removed
 from pyesdb.engine.node.backups.events import read_state
 from pyesdb.engine.store.reader import Reader
@@ -26,6 +27,8 @@ UNRELEASED: list[int] = [7]
 STREAMS = ("order-1", "order-2", "order-3", "gone", "never-again", "log", "$events", "never")
 FEED = (900).to_bytes(16)
 """The consumer that holds events of the subscription `fed`."""
+EFFECTS = {name: pyesdb.to_command_id(name) for name in ("kept", "split", "erased", "unmarked")}
+"""The effect ids of the store `lasting`."""
 
 
 def event(found: pyesdb.RecordedEvent) -> list[Any]:
@@ -153,6 +156,22 @@ def records_of_format_6(db: pyesdb.Database) -> dict[str, Any]:
     return node_of(db).runtime("aged").peek(read)
 
 
+def records_of_format_7(db: pyesdb.Database) -> dict[str, Any]:
+    """What format 7 records in the store `lasting`. The public surface does not show it."""
+
+    def read(reader: Reader) -> dict[str, Any]:
+        rows = reader.find("effects", [effect.bytes for effect in EFFECTS.values()])
+        return {
+            "effects": sorted([id_.hex(), outcome.hex()] for id_, outcome in rows),
+            "beginning": reader.all("kept_beginning", "begun"),
+            "marks from": dict(reader.all("meta")).get(MARKS_FROM),
+        }
+
+    events = db.store("lasting").read("paid")
+    effect_ids = [str(event.effect_id("mail")) for event in events]
+    return {**node_of(db).runtime("lasting").peek(read), "effect ids": effect_ids}
+
+
 def _has_info(store: pyesdb.Store, name: str) -> bool:
     try:
         store.stream_info(name)
@@ -181,6 +200,7 @@ def look(base: Path) -> dict[str, Any]:
             "recoveries": {name: recoveries(db.store(name)) for name in stores},
             "backups": backups(db),
             "records": records_of_format_6(db) if "aged" in stores else None,
+            "effects": records_of_format_7(db) if "lasting" in stores else None,
             "tokens": tokens(db),
             "incarnations": {name: i.incarnation for name, i in db.list_stores().items()},
             "config": [config.description, list(config.tags), config.max_append_events,
@@ -192,7 +212,11 @@ def look(base: Path) -> dict[str, Any]:
 def continued(base: Path) -> dict[str, Any]:
     """The chain before and behind an entry that is the same for ever, applied to each store."""
     found: dict[str, Any] = {}
-    builders = {"recovered": entry_of_version_5, "aged": entry_of_version_6}
+    builders = {
+        "recovered": entry_of_version_5,
+        "aged": entry_of_version_6,
+        "lasting": entry_of_version_7,
+    }
     for path in sorted((base / "stores").glob("*/store.db")):
         applier = Applier(path, "os")
         seq, clock = applier.begin()
@@ -261,3 +285,18 @@ def entry_of_version_6(seq: int, clock: int) -> c.Entry:
         c.with_digest(c.Scavenge, next(ids), 0, 100),
     ]
     return c.Entry(seq + 1, now, [replace(each, expires=now) for each in commands])
+
+
+def entry_of_version_7(seq: int, clock: int) -> c.Entry:
+    """The rules that version 7 has added: effects come again, and a decision meets a deletion."""
+    ids = ((8000 + index).to_bytes(16) for index in range(2))
+    record = ("Paid", (780).to_bytes(16), None, None, b"{}", b"", ())
+    part = c.stream_append("paid", ANY, [record])
+    delete = c.with_digest(c.DeleteStream, next(ids), "begun", ANY)
+    decision = c.append_events(next(ids), [c.stream_append("begun", 2, [record])])
+    commands: list[c.Command] = [
+        *(c.append_events(effect.bytes, [part]) for effect in EFFECTS.values()),
+        delete,
+        replace(decision, loaded_part=0),
+    ]
+    return c.Entry(seq + 1, clock + 1, [replace(each, expires=clock + 1) for each in commands])

@@ -26,17 +26,27 @@ from pyesdb import Append, NewEvent, operations, select
 from pyesdb.api import appending, requests
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.machine import transaction
+from pyesdb.engine.machine.deduplication import PRUNE_EVERY
 from pyesdb.engine.machine.indexes import FEW
 from pyesdb.engine.node import directory
 from pyesdb.engine.node.catalog import actor
 from pyesdb.engine.shipping import lineage
 from pyesdb.engine.sqlite import files
-from pyesdb.model.commands import ClaimNew, EventKeys, event_key, with_digest, with_keys
+from pyesdb.model.commands import Barrier, ClaimNew, EventKeys, event_key, with_digest, with_keys
 from pyesdb.model.ids import uuid7_bytes
+from pyesdb.model.raw_ids import has_mark, with_mark
 from pyesdb.model.subscriptions import GENERATION
 from pyesdb.runtime.telemetry.clock import set_source
 from tests.support.golden.files import write_archive
-from tests.support.golden.look import FEED, HERE, continued, look, records_of_format_6
+from tests.support.golden.look import (
+    EFFECTS,
+    FEED,
+    HERE,
+    continued,
+    look,
+    records_of_format_6,
+    records_of_format_7,
+)
 
 SECOND = 1_000_000_000
 START = int(datetime(2026, 1, 1, tzinfo=UTC).timestamp()) * SECOND
@@ -265,6 +275,42 @@ def expire(db: pyesdb.Database, store: pyesdb.Store) -> None:
     assert all(records.values()), records
 
 
+def add_effects(store: pyesdb.Store) -> None:
+    """What format 7 has added: marked events, and the beginning of a deleted stream."""
+    paid = NewEvent("Paid")
+    store.append("paid", paid, command_id=EFFECTS["kept"])
+    store.append_many(
+        [Append("paid", [paid]), Append("erased", [paid])], command_id=EFFECTS["split"]
+    )
+    store.append("erased", paid, command_id=EFFECTS["erased"])
+    store.append("begun", numbered(600, "A"))
+    store.delete_stream("begun")
+    store.append("begun", numbered(601, "B", "C"))
+    store.truncate_stream("begun", before_version=2)
+
+
+def keep_effects(db: pyesdb.Database, store: pyesdb.Store) -> None:
+    """Prune the records of the effects, which must be older than `dedup_window` by then."""
+    for number in range(PRUNE_EVERY):
+        store._submit(with_digest(Barrier, (10_000 + number).to_bytes(16)))
+    assert len(records_of_format_7(db)["effects"]) == 3
+    store.delete_stream("erased")
+    store.scavenge()
+    assert len(records_of_format_7(db)["effects"]) == 2
+
+
+def stop_marks(db: pyesdb.Database, store: pyesdb.Store) -> None:
+    """Claim as a consumer of 0.6.0 does, and then as a newer one."""
+    store.save_subscription("old", select.stream("never"))
+    store._submit(with_digest(ClaimNew, uuid7_bytes(), 1, 0, FEED, 10, True, ()))
+    store.append("paid", NewEvent("Paid"), command_id=EFFECTS["unmarked"])
+    store._submit(with_digest(ClaimNew, uuid7_bytes(), 1, 0, with_mark(FEED), 10, True, ()))
+    store.remove_subscription("old")
+    assert [has_mark(event.id.bytes) for event in store.read("paid")] == [True, True, False]
+    records = records_of_format_7(db)
+    assert all(records.values()), records
+
+
 def restore_from_source(db: pyesdb.Database) -> None:
     """Restore another database in two attempts, which gives `db` a lineage and a window."""
 
@@ -331,6 +377,11 @@ def main() -> None:
             fill_aged(aged)
             skip_snapshot(aged)
             expire(db, aged)
+            lasting = db.create_store("lasting")
+            add_effects(lasting)
+            keep_effects(db, lasting)
+            stop_marks(db, lasting)
+            fill(lasting)
             add_tokens(db)
             db.create_store("removed").append("s", numbered(1, "A"))
             db.remove_store("removed")
