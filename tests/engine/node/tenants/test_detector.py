@@ -197,7 +197,8 @@ import sys, threading
 from contextlib import nullcontext
 from pyesdb.platform.inotify import DirectoryWatcher
 
-thread = threading.Thread(target=lambda: print(DirectoryWatcher(nullcontext).add("key", sys.argv[1])))
+watcher = DirectoryWatcher(nullcontext)
+thread = threading.Thread(target=lambda: print(watcher.add("key", sys.argv[1])))
 thread.start()
 thread.join()
 """
