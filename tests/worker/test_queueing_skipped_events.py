@@ -142,3 +142,72 @@ def test_a_recorded_loss_stays_after_the_upgrade(
     new.run_until_idle()
     assert [entry.loss for entry in new.behind("mails")] == ["skipped"]
     assert (new.accept_loss("mails"), positions(local)) == (["t-1"], [1, 3])
+
+
+@pytest.mark.parametrize("options", [{}, {"name": "mails-3", "replaces": ["mails", "mails-2"]}])
+def test_a_name_that_returns_after_a_rollback_repeats_no_event(
+    local: Harness, options: dict[str, Any]
+) -> None:
+    store, rollback = local.db.create_store("t-1"), {"name": "mails-2", "replaces": "mails"}
+    append(store, "New Old")
+    release(local, "New", "Old").run_until_idle()
+    append(store, "New Old")
+    release(local, "Old", **rollback).run_until_idle()
+    release(local, "New", "Old", **rollback | options).run_until_idle()
+    assert positions(local) == [1, 2, 4, 3]
+
+
+def test_a_reset_after_a_rollback_owes_all_events_again(local: Harness) -> None:
+    store, rollback = local.db.create_store("t-1"), {"name": "mails-2", "replaces": "mails"}
+    append(store, "New Old")
+    release(local, "New", "Old").run_until_idle()
+    release(local, "Old", **rollback).run_until_idle()
+    store.reset_subscription("mails-2", after=0)
+    for type_names in ["Old"], ["New", "Old"]:
+        release(local, *type_names, **rollback).run_until_idle()
+    assert positions(local) == [1, 2, 2, 1]
+
+
+def test_a_copy_from_before_a_rollback_gets_its_skipped_events(local: Harness) -> None:
+    source, rollback = local.db.create_store("t-1"), {"name": "mails-2", "replaces": "mails"}
+    append(source, "New Old Old Old")
+    release(local, "New", "Old").run_until_idle()
+    release(local, "Old", **rollback).run_until_idle()
+    local.db.copy_store("t-1", "t-2", as_of=1, frozen=False)
+    append(local.db.store("t-2"), "New Old")
+    for type_names in ["Old"], ["New", "Old"]:
+        release(local, *type_names, **rollback).run_until_idle()
+    assert local.handled[4:] == [("t-2", 3), ("t-2", 2)]
+
+
+def test_a_replacement_that_drops_a_class_gets_the_new_name_of_another(local: Harness) -> None:
+    append(local.db.create_store("t-1"), "Paid New Old")
+    release(local, "Old", selected=(Issued, Paid)).run_until_idle()
+    release(local, "New", "Old", name="mails-2", replaces="mails").run_until_idle()
+    assert positions(local) == [1, 3, 2]
+
+
+def test_a_consumer_of_one_name_continues_with_the_class(local: Harness) -> None:
+    store, deploy = local.db.create_store("t-1"), datetime(2100, 1, 1, 0, 0, 30, tzinfo=UTC)
+    with frozen_clock(datetime(2100, 1, 1, tzinfo=UTC)) as clock:
+        append(store, "New Old")
+        release(local, "Old", selected=select.event_type("Old")).run_until_idle()
+        append(store, "Old")
+        clock.move(seconds=60)
+        append(store, "New")
+        release(local, "New", "Old", after=deploy).run_until_idle()
+    assert positions(local) == [2, 3, 4]
+
+
+def test_a_new_worker_continues_a_subscription_that_an_old_one_has_just_created(
+    local: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    append(local.db.create_store("t-1"), "Old New")
+
+    async def let_the_old_worker_go_first(*_: object) -> None:
+        monkeypatch.undo()
+        release(local, "Old").run_until_idle()
+
+    monkeypatch.setattr(deploys, "find_subscription", let_the_old_worker_go_first)
+    release(local, "New", "Old").run_until_idle()
+    assert positions(local) == [1, 2]

@@ -60,6 +60,17 @@ def test_a_returned_time_defers_the_event(local: Harness, until: Any, batch: int
     assert store.subscription_info("notes").deferred == 2
 
 
+def test_a_batch_handler_may_return_the_times_of_its_effects(local: Harness) -> None:
+    def send(_: object, events: Any) -> Any:
+        return [event.created for event in events]
+
+    store, worker = local.db.create_store("t-1"), local.worker()
+    store.append("s", [NewEvent("E"), NewEvent("E")])
+    worker.consumer("notes", select.everything, batch=10)(send)
+    worker.run_until_idle()
+    assert (worker.behind("notes"), store.subscription_info("notes").deferred) == ([], 0)
+
+
 @pytest.mark.parametrize("after", ["end", 5, 1_798_000_000])
 def test_a_consumer_starts_only_at_the_beginning_or_at_a_time(local: Harness, after: Any) -> None:
     with pytest.raises(pyesdb.RequestError, match="pass a fixed time"):

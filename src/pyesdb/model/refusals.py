@@ -118,8 +118,9 @@ def _describe_existing_subscription(f: Fields) -> str:
     if f.get("replaced_by") == REMOVED:
         return (
             f"The consumer of subscription {f['name']!r} was removed, and would repeat its effects "
-            "if it started again. Nothing was changed. Use a new name without `replaces`, or "
-            "create the subscription with `pyesdb sub create --after`."
+            "if it started again. Nothing was changed. Use a new name with a time as `after` and "
+            "without `replaces`, or create the subscription with the consumer's selector and "
+            "`pyesdb sub create --after`."
         )
     if "replaced_by" in f:
         return (

@@ -142,8 +142,8 @@ class ResolvedTypes:
                 raise InvalidSelector(
                     f"Event type {selected} is selected, but not "
                     f"{', '.join(map(repr, omitted_names))}, although they are names of one class. "
-                    f"Select the class {name_of(cls)} for all its events. For only some names, use "
-                    "a handle without types, such as store.plain()."
+                    f"Select the class {name_of(cls)} for all its events. For only some names, "
+                    "test event.type, or use a handle without types, such as store.plain()."
                 )
         return selector
 

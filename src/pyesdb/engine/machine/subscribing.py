@@ -11,6 +11,7 @@ from pyesdb.engine.machine.deliveries import Deliveries
 from pyesdb.engine.machine.refusals import refuse
 from pyesdb.engine.machine.subscriptions import (
     DUE,
+    NARROWED,
     NO_SUCCESSOR,
     RETIRED,
     START,
@@ -26,7 +27,7 @@ from pyesdb.model import commands as c
 from pyesdb.model.calls.outcomes import Done, Refused
 from pyesdb.model.error_text import UPGRADE
 from pyesdb.model.errors import NewerFormat
-from pyesdb.model.selectors import find_added_types
+from pyesdb.model.selectors import Clause, find_added_types
 from pyesdb.model.subscriptions import Rules
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -67,17 +68,34 @@ def _drop_keys(tx: Tx, *keys: str) -> None:
 
 
 def _record_start(tx: Tx, row_id: int, after: int) -> None:
+    _drop_keys(tx, f"{NARROWED}{row_id}")
     key = f"{START}{row_id}"
     if tx.meta["machine"] >= c.DEPLOYS_SINCE and after != tx.meta.get(key, 0):
         tx.set_meta(key, after)
 
 
+def _set_selector(subscription: Subscription, name: str, clauses: tuple[Clause, ...]) -> None:
+    """Store a name and a selector. Keep `QueueSkipped` from repeating events of dropped types."""
+    tx, key = subscription.tx, f"{NARROWED}{subscription.id}"
+    tx.run("replace_subscription", name, _encode(clauses), subscription.id)
+    if key in tx.meta:
+        _record_start(tx, subscription.id, tx.meta[key])
+    previous_clauses = decode_clauses(subscription.clauses)
+    if tx.meta["machine"] >= c.DEPLOYS_SINCE and _drops_types(previous_clauses, clauses):
+        tx.set_meta(key, subscription.cursor)
+
+
+def _drops_types(old: tuple[Clause, ...], new: tuple[Clause, ...]) -> bool:
+    """Whether a clause that `new` lacks can select a type that `new` does not name."""
+    names = {name for clause in new for name in clause.types or ()}
+    changed_clauses = set(old) - set(new)
+    return any(one.types is None or not names.issuperset(one.types) for one in changed_clauses)
+
+
 def _replace(subscription: Subscription, command: c.SaveSubscription, rules: Rules) -> Done:
     """Change a subscription's name and selector, keeping its cursor and deliveries."""
     previous = subscription.rules
-    subscription.tx.run(
-        "replace_subscription", command.name, _encode(command.clauses), subscription.id
-    )
+    _set_selector(subscription, command.name, command.clauses)
     generation = (previous.generation or 0) + 1
     _set_rules(subscription, rules, custom=command.custom or previous.custom, generation=generation)
     return Done(subscription.id)
@@ -136,7 +154,7 @@ def widen(tx: Tx, command: c.WidenSubscription) -> Done | Refused:
     if added is None:
         return refuse("subscription_already_exists", name=command.name)
     if added:
-        tx.run("replace_subscription", command.name, _encode(command.clauses), subscription.id)
+        _set_selector(subscription, command.name, command.clauses)
         generation = (subscription.rules.generation or 0) + 1
         subscription.save_rules(msgspec.structs.replace(subscription.rules, generation=generation))
     return Done(subscription.cursor if added else 0)
@@ -184,7 +202,7 @@ def remove(tx: Tx, command: c.RemoveSubscription | c.RetireSubscription) -> Done
         subscriptions.retire(tx, [command.name, *previous_names], NO_SUCCESSOR)
     else:
         _drop_keys(tx, *[RETIRED + name for name in previous_names])
-    _drop_keys(tx, f"{START}{subscription.id}", f"{_QUEUED}{subscription.id}")
+    _drop_keys(tx, *[f"{prefix}{subscription.id}" for prefix in (START, NARROWED, _QUEUED)])
     tidy.drop_deliveries(tx, subscription.id)
     return Done(subscription.id)
 

@@ -32,24 +32,39 @@ async def ensure_subscription(plan: ConsumerPlan, store: EitherStore) -> None:
     It reads the subscription first, so that a restart causes no writes.
     """
     info = await find_subscription(store, plan.name)
-    replaced = [old for name in plan.replaces if (old := await find_subscription(store, name))]
+    replaced = await _find_replaced(plan, store)
     if info is None or replaced:
-        after = plan.after  # can be in the future only if a subscription is replaced
         async with recording_skips(plan, store, replaced[0]) if replaced else nullcontext():
-            call = store.save_subscription(
-                plan.name,
-                plan.select,
-                after=min(after, to_datetime(now_us())) if isinstance(after, datetime) else after,
-                replaces=plan.replaces,
-                exist_ok=True,
-                **plan.settings,
-            )
-            info = await result_of(call)
+            info = await _save_subscription(plan, store)
     if _compare_selectors(plan, store, info):
         async with recording_skips(plan, store, info):
             await widen_subscription(plan, store)
     if not check_settings(plan.settings).items() <= check_settings(info.settings).items():
         await result_of(store.update_subscription(plan.name, **plan.settings))
+
+
+async def _save_subscription(plan: ConsumerPlan, store: EitherStore) -> SubscriptionInfo:
+    """Save the subscription. If another release was first, return it with that selector."""
+    after = plan.after  # can be in the future only if a subscription is replaced
+    try:
+        call = store.save_subscription(
+            plan.name,
+            plan.select,
+            after=min(after, to_datetime(now_us())) if isinstance(after, datetime) else after,
+            replaces=plan.replaces,
+            exist_ok=True,
+            **plan.settings,
+        )
+        return await result_of(call)
+    except SubscriptionAlreadyExists:
+        info = await find_subscription(store, plan.name)
+        if info is None or await _find_replaced(plan, store):
+            raise
+        return info
+
+
+async def _find_replaced(plan: ConsumerPlan, store: EitherStore) -> list[SubscriptionInfo]:
+    return [info for name in plan.replaces if (info := await find_subscription(store, name))]
 
 
 async def inspect_subscription(plan: ConsumerPlan, store: EitherStore) -> SubscriptionInfo | None:

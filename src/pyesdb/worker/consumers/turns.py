@@ -423,8 +423,9 @@ def _return_events(source: Source, events: Events) -> None:
 
 
 def _contains_defer(result: object) -> bool:
+    """A datetime in a list does not count, because it is more likely the time of an effect."""
     items = cast("Sequence[object]", result) if isinstance(result, (list, tuple)) else ()
-    return any(isinstance(item, (Defer, datetime, timedelta)) for item in items)
+    return any(isinstance(item, (Defer, timedelta)) for item in items)
 
 
 def _defer_if_early(plan: ConsumerPlan, event: DeliveredEvent) -> Defer | None:

@@ -39,7 +39,7 @@ from pyesdb.engine.machine.stored_appends import (
     read_append_around,
     to_record,
 )
-from pyesdb.engine.machine.subscriptions import START
+from pyesdb.engine.machine.subscriptions import NARROWED, START
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.backup import compact
 from pyesdb.engine.sqlite.cipher import Keys, read_check
@@ -129,8 +129,9 @@ def _truncate_subscriptions(tx: Tx, position: int) -> None:
     tx.run("cut_overdue")
     for subscription, *_ in tx.all("subscriptions"):
         drop_deferred_count(tx, subscription)
-        if tx.meta.get(f"{START}{subscription}", 0) > position:
-            tx.set_meta(f"{START}{subscription}", position)
+        for key in f"{START}{subscription}", f"{NARROWED}{subscription}":
+            if tx.meta.get(key, 0) > position:
+                tx.set_meta(key, position)
 
 
 def _hash_split_append(tx: Tx, position: int) -> tuple[int, bytes | None]:
