@@ -60,6 +60,17 @@ def test_a_returned_time_defers_the_event(local: Harness, until: Any, batch: int
     assert store.subscription_info("notes").deferred == 2
 
 
+@pytest.mark.parametrize("zone", [UTC, None])
+def test_a_handler_may_return_the_time_of_its_effect(local: Harness, zone: Any) -> None:
+    store, worker = local.db.create_store("t-1"), local.worker()
+    times = [datetime(2020, 1, 1, tzinfo=zone)]
+    worker.consumer("notes", select.everything)(lambda *_: times.pop())
+    store.append("s", NewEvent("E"))
+    worker.run_until_idle()
+    info = store.subscription_info("notes")
+    assert (times, info.deferred, info.lag) == ([], 0, 0)
+
+
 def test_a_batch_handler_may_return_the_times_of_its_effects(local: Harness) -> None:
     def send(_: object, events: Any) -> Any:
         return [event.created for event in events]
