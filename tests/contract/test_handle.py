@@ -813,8 +813,9 @@ def test_a_state_of_a_union_type_can_be_snapshotted(own_store: Any) -> None:
 
 
 def test_a_snapshot_that_fails_does_not_fail_the_command(
-    own_store: Any, caplog: pytest.LogCaptureFixture
+    own_store: Any, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("pyesdb.api.snapshotting._reported", set())
     decider: Decider[Any] = Decider(initial=dict, evolve=lambda state, event: {1: object()})
     with caplog.at_level(logging.WARNING, "pyesdb"):
         handled = own_store.handle(decider, "s", lambda state: sold(0), snapshot_every=1)

@@ -109,7 +109,7 @@ def test_a_deletion_of_another_expected_stream_is_a_conflict(
     own_store.append("voucher", pyesdb.NewEvent("Issued"))
 
     def redeem(_: int) -> list[object]:
-        voucher = own_store.state(counter, "voucher")
+        voucher = rival.state(counter, "voucher")
         if not voucher.state:
             return []
         rival.delete_stream("voucher")

@@ -145,7 +145,7 @@ def test_every_fixture_has_a_docstring(tmp_path: Path) -> None:
         assert f"pyesdb_{name} -- " in said or f"pyesdb_{name} [" in said
     fixtures = re.split(r"^(?=\w)", said, flags=re.MULTILINE)
     ours = [text for text in fixtures if re.match(r"pyesdb_.*pyesdb_pytest\.py", text)]
-    assert len(ours) == 6
+    assert len(ours) == 7
     assert not [text for text in ours if "no docstring" in text]
 
 

@@ -12,6 +12,8 @@ _LIBRARY = (
     "wire",
 )  # fmt: skip
 """The packages that `import pyesdb` loads."""
+_WEBHOOKS = "pyesdb.operations.webhook"
+"""Only `sub push` uses the modules with this prefix, and their HTTP client is slow to import."""
 
 
 def preload(*packages: str) -> None:
@@ -23,7 +25,8 @@ def preload(*packages: str) -> None:
         name = f"pyesdb.{package}"
         path: list[str] = getattr(_import(name), "__path__", [])
         for module in walk_packages(path, f"{name}."):
-            _import(module.name)
+            if not module.name.startswith(_WEBHOOKS):
+                _import(module.name)
 
 
 def _import(name: str) -> object:

@@ -240,7 +240,7 @@ WHOLE = CopyState("shop", 3, 4, "00", marks={4: b"whole"})
 MISFIT = replace(WHOLE, problem="other entries", marks={4: b"other"}, cause=CopyState.MISFIT)
 FAR_AHEAD = replace(WHOLE, entry=900, marks={900: b"whole"})
 OUTVOTE_A = Remedy.KEEP_MAJORITY.format(node="node a", store="shop")
-DAMAGED = CopyState("shop", 3, 0, "", "store.db is damaged: restore a backup", cause="corrupt")
+DAMAGED = CopyState("shop", 3, 0, "", "store.db is damaged", cause="corrupt")
 
 
 @pytest.mark.parametrize(

@@ -187,8 +187,10 @@ def test_all_replicas_agree_on_deferred_events(tmp_path: Path, seed: int) -> Non
     clock = Clock(random)
     sim = SharedLog(seed, clock, FAULTS["usual"])
     members = [Member(sim, tmp_path / f"{n}.db") for n in range(3)]
-    members[0].propose(c.with_digest(c.RaiseMachine, b"raise", 3), clock.now)
-    members[0].propose(c.with_digest(c.SaveSubscription, b"save", "sub", (), 0, {}), clock.now)
+    members[0].propose(c.with_digest(c.RaiseMachine, b"raise".ljust(16), 3), clock.now)
+    members[0].propose(
+        c.with_digest(c.SaveSubscription, b"save".ljust(16), "sub", (), 0, {}), clock.now
+    )
     sim.settle()
     states: set[int] = set()
     for number in range(1, 400):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import os
 import sys
-from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 
@@ -15,7 +14,6 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.engine.node import full_disk
 from pyesdb.engine.sqlite import files, wal_tail
-from pyesdb.engine.sqlite.compacting import Compactor
 from pyesdb.engine.store.offline import commit
 from pyesdb.model.commands import Seal, catalog_command
 from tests.support.crash.damaged_wal import damage_log, killed, left_with_a_flipped_page
@@ -158,16 +156,16 @@ def test_a_read_only_handle_reads_the_whole_wal_of_a_killed_process(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("how", [Compactor.truncate_wal_tail, Compactor.empty_wal])
+@pytest.mark.parametrize("empties", [False, True])
 def test_freeing_space_never_truncates_a_wal_with_commits_after_a_damaged_page(
-    data_dir: Path, how: Callable[[Compactor], bool]
+    data_dir: Path, empties: bool
 ) -> None:
     """A full disk: the logs of other stores are shortened, also of those that nobody has used."""
     log = Path(f"{left_with_a_flipped_page(data_dir, 'fsync')}-wal")
     before = log.read_bytes()
     with pyesdb.open(data_dir) as db:
         node = db._backend.node
-        assert full_disk._shorten_wal(node, node.runtime("x"), how) is False
+        assert full_disk._shorten_wal(node, node.runtime("x"), empties=empties) is False
         assert log.read_bytes() == before
 
 

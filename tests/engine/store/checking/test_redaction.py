@@ -18,7 +18,7 @@ from tests.support.machine.lab import Lab, event, value
 
 pytestmark = pytest.mark.slow
 MASK: dict[str, Any] = {"data": {"name": "***"}, "reason": "ticket 7"}
-NAMES = Decider(initial=str, evolve=lambda state, named: state + named.json()["name"])
+NAMES = Decider(initial=str, evolve=lambda state, named: state + named.json()["name"], version=1)
 
 
 @pytest.fixture
@@ -69,7 +69,7 @@ def test_the_state_of_a_stream_with_max_count_survives_a_redaction(
     store = database.create_store("capped", allow_redaction=True, max_count=max_count)
     named = {"name": MARKER}
     store.append("other", NewEvent("Named", named))
-    counter = Decider[int](initial=int, evolve=lambda count, _: count + 1)
+    counter = Decider[int](initial=int, evolve=lambda count, _: count + 1, version=1)
     for count in range(1, 8):
         handled = store.handle(counter, "a", lambda _: NewEvent("Named", named), snapshot_every=1)
         assert handled.state == count

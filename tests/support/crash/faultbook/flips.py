@@ -171,7 +171,7 @@ def catalog(scene: Scene) -> None:
             scene.close()
 
 
-MARKER = [f"{error}: names pyesdb.json" for error in ("Corrupt", "NewerFormat", "StoreFailed")]
+MARKER = [f"{error}: names pyesdb.json" for error in ("Corrupt", "StoreFailed")]
 
 
 @entry("A bit flips in the marker (pyesdb.json)", *MARKER, then=BACK)
@@ -179,7 +179,7 @@ def marker(scene: Scene) -> None:
     right = asked(scene)
     scene.close()
     path = scene.data / "pyesdb.json"
-    digit = path.read_bytes().index(b":") + 1  # of the format, which can become older or newer
+    digit = path.read_bytes().index(b":") + 1  # of the format, which can become another format
     flips: list[tuple[int, int | None]] = [
         (place, None) for place in range(0, path.stat().st_size, 2)
     ]
