@@ -31,8 +31,8 @@ def _has_version(id_: bytes, version: int) -> bool:
 def is_lasting_id(command_id: bytes) -> bool:
     """Whether a store keeps this command id as long as its events (`engine.machine.effects`).
 
-    That holds for every UUID of version 8, unless it begins with a zero time, as the ids that
-    HTTP derives from idempotency keys and those of the catalog's commands do.
+    That holds for every UUID of version 8, unless it begins with a zero time. The catalog's
+    commands have such ids, and HTTP derives such ids from idempotency keys.
     """
     return _has_version(command_id, 8) and not command_id.startswith(_NO_TIME)
 

@@ -76,7 +76,8 @@ def _record_start(tx: Tx, row_id: int, after: int) -> None:
 
 def _set_selector(subscription: Subscription, name: str, clauses: tuple[Clause, ...]) -> None:
     """Store a name and a selector. Keep `QueueSkipped` from repeating events of dropped types."""
-    tx, key = subscription.tx, f"{NARROWED}{subscription.id}"
+    tx = subscription.tx
+    key = f"{NARROWED}{subscription.id}"
     tx.run("replace_subscription", name, _encode(clauses), subscription.id)
     if key in tx.meta:
         _record_start(tx, subscription.id, tx.meta[key])
