@@ -422,13 +422,17 @@ def test_a_call_that_stops_waiting_for_its_turn_keeps_no_lock(db: Any) -> None:
 
 
 def holders(path: Path) -> int:
-    """How many bytes of a lock file are locked, as another process sees it."""
-    pid = os.getpid()
-    place = f"{os.major(path.stat().st_dev):02x}:{os.minor(path.stat().st_dev):02x}"
-    wanted = f"{place}:{path.stat().st_ino}"
-    rows = [line.split() for line in Path("/proc/locks").read_text().splitlines()]
-    # a row that the kernel moves while the file is read may be there twice
-    return len({tuple(row[6:8]) for row in rows if row[4:6] == [str(pid), wanted]})
+    """How many ranges of a lock file this process has locked, as the kernel sees it.
+
+    /proc/locks would repeat or omit a row if another process changed a lock during the read.
+    """
+    ranges = set()
+    for descriptor in os.listdir("/proc/self/fd"):
+        with suppress(FileNotFoundError):  # another thread has closed it
+            if os.readlink(f"/proc/self/fd/{descriptor}") == str(path.resolve()):
+                lines = Path(f"/proc/self/fdinfo/{descriptor}").read_text().splitlines()
+                ranges |= {tuple(line.split()[-2:]) for line in lines if line.startswith("lock:")}
+    return len(ranges)
 
 
 @pytest.mark.slow
