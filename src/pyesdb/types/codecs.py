@@ -102,9 +102,10 @@ class Codec:
             stored_version = self._read_version(event, metadata)
             if stored_version < self.version:
                 return self._upcast(event, stored_version)
+        decode = self._decode  # Python calls a local faster than an attribute that is no method
+        mirror = self._mirror
         try:
-            body = self._decode(event.data)
-            mirror = self._mirror
+            body = decode(event.data)
             if mirror is not None:
                 try:
                     mirror(event.data)
