@@ -25,9 +25,16 @@ def test_commands_warn_of_events_that_a_filter_nearly_matches(shell: Shell) -> N
     shell("append", "a", "Named", "-", stdin='{"id":7,"name":"A"}\n{"id":"7","name":"A"}\n')
     shell("store", "update", "default", "--allow-redaction", "true")
     redact = "redact", "--set", "name=***", "--reason", "7"
-    for line in ("read", "--all"), ("export", "-"), ("store", "copy", "default", "b"), redact:
+    for line in (
+        ("read", "--all"),
+        ("export", "-"),
+        ("store", "copy", "default", "b"),
+        (*redact, "--dry-run"),
+    ):
         assert """write 'id="7"'""" in shell(*line, "--payload", "id=7").err
-    answer = shell(*redact, "--payload", 'id="7"', "--json")
-    assert answer.documents[0]["events"] == 1
-    assert answer.documents[0]["warnings"] == [answer.error["message"]]
+    assert "Nothing was changed" in shell(*redact, "--payload", "id=7", code=2).err
+    assert "--missing-ok" in shell(*redact, "1", "--set", "nmae=0", code=2).err
+    shell("append", "b", "Named", """{"name":"Ada","to":"Ada"}""")
+    assert "--elsewhere-ok" in shell(*redact, "3", code=2).err
+    shell(*redact, "3", "--set", "nmae=0", "--missing-ok", "--elsewhere-ok")
     assert shell(*redact, "--stream", "a").err == ""

@@ -39,7 +39,7 @@ def test_a_redaction_changes_only_the_given_values(shop: Any) -> None:
     fill_and_scavenge(shop)
     before = list(shop.read_all())
 
-    result = shop.redact(ADA, metadata={"by": None, "typo": 0}, **MASK)
+    result = shop.redact(ADA, metadata={"by": None, "typo": 0}, missing_ok=True, **MASK)
 
     assert (result.events, result.selected) == (2, 2)
     assert result.paths == {"data.customer.email": 2, "metadata.by": 1, "metadata.typo": 0}
@@ -81,7 +81,6 @@ def test_wrong_arguments_change_nothing(db: Any, shop: Any) -> None:
     shop.append("a", invoice())
     before = list(shop.read_all())
     assert shop.redact(select.stream("b"), **MASK).selected == 0
-    assert shop.redact(ADA, data={"customer.mail": "", "total.x": 0}, reason="r").events == 0
     for target in "a", None, 0, [True], ["1"], range(1, 10**12):
         with pytest.raises(pyesdb.RequestError):
             shop.redact(target, **MASK)
@@ -117,7 +116,7 @@ def test_redaction_must_be_enabled_for_the_store(store: Any) -> None:
 
 def test_the_whole_data_of_one_event_can_be_replaced(shop: Any) -> None:
     shop.append("a", NewEvent("Scanned", b"\xff secret", content_type="image/png"))
-    assert shop.redact(1, **MASK).events == 0
+    assert shop.redact(1, missing_ok=True, **MASK).events == 0
     assert shop.redact(1, whole_data=b"", reason="r").events == 1
     (event,) = shop.read("a")
     assert (event.data, event.content_type, event.redacted) == (b"", "image/png", ("data",))
@@ -159,29 +158,62 @@ def test_a_redaction_never_drops_a_snapshot_that_cannot_be_rebuilt_from_events(
     assert (result.events, result.snapshots_kept, shop.list_snapshots()) == (71, 1, [snapshot])
 
 
-def test_the_result_warns_of_events_and_paths_that_nearly_match(shop: Any) -> None:
+def test_a_near_miss_is_refused_and_a_dry_run_reports_it(shop: Any) -> None:
     shop.append("a", [NewEvent("Issued", {"id": id_, "email": MARKER}) for id_ in (7, "7")])
-    result = shop.redact(select.payload({"id": 7}), data={"email": "", "$.id": 0}, reason="7")
+    number = select.payload({"id": 7})
+    result = shop.redact(number, data={"email": "", "$.id": 0}, dry_run=True)
     skipped, absent = result.warnings
     assert (result.events, 'id="7"' in skipped, "Write it as id." in absent) == (1, True, True)
+    with pytest.raises(pyesdb.RequestError, match=r'Nothing was changed.*id="7"'):
+        shop.redact(number, data={"email": ""}, reason="7", missing_ok=True, elsewhere_ok=True)
+    assert not any(event.redacted for event in shop.read("a"))
+    both = number | select.payload({"id": "7"})
+    assert shop.redact(both, data={"email": ""}, reason="7").events == 2
 
 
-@pytest.mark.parametrize("dry_run", [False, True])
+def test_a_path_that_no_selected_event_has_is_refused(shop: Any) -> None:
+    shop.append("a", invoice())
+    values = {"data": {"customer.Email": "", "total": 0}, "reason": "7"}
+    with pytest.raises(pyesdb.RequestError, match=r"Write it as customer\.email.*missing_ok"):
+        shop.redact(ADA, **values)
+    assert not shop.read("a").first().redacted
+    assert shop.redact(ADA, missing_ok=True, **values).events == 1
+
+
+@pytest.mark.parametrize("new", [{"customer.email": "***"}, {"customer": None}])
 @pytest.mark.parametrize(
-    "new", [{"data": {"customer.email": "***"}}, {"data": {"customer": None}}, {"whole_data": {}}]
+    ("stream", "fields", "options", "place"),
+    [
+        ("a", {}, {"tags": ["paid", "who:ada@x.org"]}, "a tag"),
+        ("user_ada@x.org", {}, {}, "the stream name"),
+        ("a", {"note": "Write to <ada@x.org>"}, {}, "another part of the data"),
+        ("a", {"seen": {"ada@x.org": 1}}, {}, "another part of the data"),
+        ("a", {}, {"metadata": {"by": "ada@x.org"}}, "the metadata"),
+    ],
 )
-def test_the_result_warns_if_a_redacted_value_remains_in_a_tag_or_stream_name(
-    shop: Any, new: dict[str, Any], dry_run: bool
+def test_a_value_that_would_stay_elsewhere_in_its_event_is_refused(
+    shop: Any, new: Any, stream: str, fields: Any, options: Any, place: str
 ) -> None:
-    shop.append("a", invoice("ada", tags=["email", "in:canada"]))
-    shop.append("a", invoice("Ada@x.org", tags=["paid", "who:ada@x.org"]))
-    shop.append("user_ada@x.org", invoice("ada@x.org"))
-    none, [tag], [stream] = (
-        shop.redact(position, reason="7", dry_run=dry_run, **new).warnings for position in (1, 2, 3)
+    shop.append(
+        stream, NewEvent("Issued", {"customer": {"email": "Ada@x.org"}} | fields, **options)
     )
-    assert (none, "in a tag" in tag, "in the stream name" in stream) == ((), True, True)
-    assert "events: 1, the first at position 2" in tag
-    assert "ada" not in (tag + stream).lower()
+    with pytest.raises(pyesdb.RequestError, match=f"stays in {place}.*elsewhere_ok") as refusal:
+        shop.redact(1, data=new, reason="7")
+    assert not shop.read(stream).first().redacted
+    [warning] = shop.redact(1, data=new, reason="7", elsewhere_ok=True).warnings
+    assert "events: 1, the first at position 1" in warning
+    assert "x.org" not in warning + str(refusal.value)
+
+
+def test_ordinary_redactions_are_not_refused(shop: Any) -> None:
+    customer = {"name": "Ada", "age": 36, "vip": True, "contact": "email", "email": "a@x.org"}
+    data = {"customer": customer, "country": "Canada", "items": 36, "paid": True}
+    shop.append("a", [NewEvent("Issued", data, tags=["in:canada"]), NewEvent("Paid")])
+    values = {f"customer.{key}": "***" for key in ("name", "age", "vip", "contact")}
+    for new in values, values, {"customer.name": ""}, {"customer": None}:
+        shop.redact(select.stream("a"), data=new, reason="7")
+    assert shop.redact(select.stream("a"), data=values, reason="7").events == 0
+    assert shop.redact(select.payload({"buyer.id": 7}), data=values, reason="7").selected == 0
 
 
 @dataclass

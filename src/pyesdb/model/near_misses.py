@@ -1,7 +1,7 @@
 """Finds the events and values that a filter or a redaction was probably meant to match.
 
-Matching stays literal, because subscriptions and indexes depend on it. So this module only builds
-warnings. A path or name that occurs literally in an event is never treated as another notation.
+Matching stays literal, because subscriptions and indexes depend on it. So this module only explains
+the misses. A path or name that occurs literally in an event is never treated as another notation.
 """
 
 import json
@@ -25,7 +25,7 @@ from pyesdb.model.formats.encoding import (
 )
 from pyesdb.model.formats.json_paths import find_values
 from pyesdb.model.patterns import compile_lazily
-from pyesdb.model.redaction import DATA
+from pyesdb.model.redaction import DATA, is_replaced
 from pyesdb.model.selectors import EVERYTHING, Clause, Selector, glob_to_regex
 from pyesdb.model.wording import plural
 
@@ -95,7 +95,7 @@ class AbsentPaths:
         for path, suggestion in list(self._suggestions.items()):
             part, _, inner = path.partition(".")
             text = event.data if part == DATA else raw_metadata(event)
-            if find_values(text, [inner]):
+            if find_values(text, [inner]) or is_replaced(raw_metadata(event), path):
                 del self._suggestions[path]
             elif not suggestion and (similar := _find_similar(_decode(text), inner)):
                 self._suggestions[path] = similar[0][0]
@@ -115,10 +115,11 @@ def explain_misses(
 
     Pass any known matches as `selected`, which may save a search.
     """
-    return _Comparison(selector, search, selected).warnings()[:_WARNINGS_MAX]
+    misses, absent_paths = Comparison(selector, search, selected).explain()
+    return [*misses, *absent_paths][:_WARNINGS_MAX]
 
 
-class _Comparison:
+class Comparison:
     """Searches with a wider selector, and explains each event that only the wider one matches."""
 
     def __init__(
@@ -139,7 +140,8 @@ class _Comparison:
             if not self._absent_paths:
                 break
 
-    def warnings(self) -> list[str]:
+    def explain(self) -> tuple[list[str], list[str]]:
+        """Describe the skipped events, and the filter's other paths that match no value."""
         clauses = self._selector.clauses
         wider = [wide for clause in clauses for wide in self._widen(clause) if wide != clause]
         positions: dict[str, set[int]] = defaultdict(set)
@@ -150,13 +152,14 @@ class _Comparison:
             if "" not in causes and (cause := next(filter(None, causes), None)):
                 positions[cause].add(event.position)
                 explained.update(path for path, _ in clauses[causes.index(cause)].payload)
-        warnings = [_describe(cause, sorted(missed)) for cause, missed in positions.items()]
-        return warnings + [
+        misses = [_describe(cause, sorted(missed)) for cause, missed in positions.items()]
+        absent_paths = [
             f"The filter's path {path:.200} matches no value in the events that it examined. "
             "Check its spelling. A path has dots between its keys, and no wildcards or arrays."
             for path in sorted(self._absent_paths - explained)
             if self._has_events
         ]
+        return misses[:_WARNINGS_MAX], absent_paths[:_WARNINGS_MAX]
 
     def _search_all(self, clauses: list[Clause]) -> Iterator[RecordedEvent]:
         remaining = iter(dict.fromkeys(clauses))

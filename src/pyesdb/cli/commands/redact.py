@@ -55,6 +55,8 @@ class Redacted(Document):
 )
 @click.option("--reason", default="", help="For the audit. Only --dry-run may omit it.")
 @click.option("--keep-snapshots", is_flag=True, help="Keep snapshots that cannot be rebuilt.")
+@click.option("--missing-ok", is_flag=True, help="Allow a path that no selected event has.")
+@click.option("--elsewhere-ok", is_flag=True, help="Allow an old value to stay in its event.")
 @click.option("--dry-run", is_flag=True, help="Show what would change.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @common_options
@@ -67,6 +69,8 @@ def redact(
     whole_data: BinaryIO | None,
     reason: str,
     keep_snapshots: bool,
+    missing_ok: bool,
+    elsewhere_ok: bool,
     dry_run: bool,
     yes: bool,
 ) -> None:
@@ -95,6 +99,8 @@ def redact(
             whole_data=whole_data and whole_data.read(),
             reason=reason,
             keep_snapshots=keep_snapshots,
+            missing_ok=missing_ok,
+            elsewhere_ok=elsewhere_ok,
         )
         printed_warnings: Sequence[str] = ()
         if not dry_run and show.will_prompt(yes=yes) and (preview := run(dry_run=True)).events:

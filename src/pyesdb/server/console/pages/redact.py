@@ -33,6 +33,8 @@ async def redact(visit: Visit) -> ActionForm:
                 whole_data=form.text("whole_data").strip().encode() or None,
                 reason=form.required("reason"),
                 keep_snapshots=bool(form.text("keep_snapshots")),
+                missing_ok=bool(form.text("missing_ok")),
+                elsewhere_ok=bool(form.text("elsewhere_ok")),
                 on_progress=report,
             )
             preview = await run(dry_run=True)
@@ -59,6 +61,8 @@ async def redact(visit: Visit) -> ActionForm:
         ),
         Field("reason", "Reason", required=True, hint="The audit keeps it, so name no person."),
         Field("keep_snapshots", "Keep snapshots that cannot be rebuilt", kind="checkbox"),
+        Field("missing_ok", "Allow a path that no event has (missing_ok)", kind="checkbox"),
+        Field("elsewhere_ok", "Allow a value to stay elsewhere (elsewhere_ok)", kind="checkbox"),
     ]  # fmt: skip
     about = "This replaces values by their paths, and cannot be undone. You see a preview first."
     if not (await visit.store.info()).config.allow_redaction:
