@@ -40,6 +40,8 @@ def test_one_trace_leads_from_the_request_to_the_read_model(
     is_async = isinstance(db, Driven)
     worker: Any = AsyncWorker(db._target, prefix="shop") if is_async else Worker(db, prefix="shop")
     projection: Any = AsyncProjection("orders") if is_async else Projection("orders")
+    projection.setup(lambda tx: tx.execute("CREATE TABLE IF NOT EXISTS confirmed (n)"))
+    projection.owns("confirmed", store=None)
 
     @worker.consumer("confirmations", select.event_type("Ordered"), timeout=20)
     def confirm(store: Any, event: Any) -> Any:
@@ -48,7 +50,7 @@ def test_one_trace_leads_from_the_request_to_the_read_model(
     @projection.on("Confirmed")
     def insert(tx: Any, event: Any) -> None:
         with traces.span("INSERT"):
-            tx.execute("CREATE TABLE confirmed AS SELECT 1")
+            tx.execute("INSERT INTO confirmed VALUES (1)")
 
     worker.projection(projection, into=str(tmp_path / "read.db"))
     worker = Driven(db._runner, worker) if is_async else worker

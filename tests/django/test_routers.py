@@ -28,10 +28,13 @@ from pyesdb.worker import Worker
 logging.basicConfig()
 call_command("migrate")
 payments = Projection("payments")
-payments.reset(lambda tx, store_id: Order.objects.filter(store=store_id).update(paid=0))
-Order.objects.create(id="order", store="tenant-a", total=100)
+payments.owns(Order, store="store")
 store = database().create_store("tenant-a")
-store.append("order", [NewEvent("Paid") for _ in range(10)])
+store.append("order", [NewEvent("Placed"), *(NewEvent("Paid") for _ in range(10))])
+
+@payments.on("Placed")
+def placed(tx, event):
+    Order.objects.create(id="order", store=event.store, total=100)
 
 @payments.on("Paid")
 def paid(tx, event):

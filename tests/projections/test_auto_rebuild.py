@@ -14,13 +14,10 @@ from pyesdb.projections import (
     ProjectionSuperseded,
     RebuildRefused,
 )
-from pyesdb.projections.drivers.postgres import PostgresModel
 from pyesdb.projections.transactions.checks import CheckpointChecks
 from pyesdb.worker import AsyncWorker, Worker
 from pyesdb.worker.scheduling.rebuild_shares import Rebuild
 from tests.support.projections.incidents import (
-    CLEAR_INCIDENTS,
-    CLEAR_NOTES,
     DEFERRED,
     add_users_note,
     count_notes,
@@ -28,7 +25,7 @@ from tests.support.projections.incidents import (
     declare,
     project,
 )
-from tests.support.projections.kits import TABLE, Kit
+from tests.support.projections.kits import Kit
 from tests.support.projections.turns import SHARED, Workers, on
 
 DATABASES = on("sqlite", "psycopg")
@@ -72,7 +69,7 @@ def test_without_the_option_a_gap_names_it(lite: Kit) -> None:
     create_tables(lite)
     project(lite, "Logged Noted", declare(lite, "p"))
     with pytest.raises(ProjectionGap, match="auto_rebuild=True"):
-        work(lite, declare(lite, "p", "Logged Noted", version=1))
+        work(lite, declare(lite, "p", "Logged Noted", version=1, auto_rebuild=False))
     assert work(lite, declare(lite, "p", "Logged Noted", version=1, auto_rebuild=True)) == []
     assert count_notes(lite) == 1
 
@@ -91,19 +88,6 @@ def test_a_store_asks_for_its_rebuild_and_is_urgent_if_it_has_new_events(workers
     assert workers.kit.rows(built) == [(0,), (0,)]
     new.finish(new.change("b"))
     assert workers.kit.rows(built) == [(0,), (2,)]
-
-
-@DATABASES
-def test_reset_may_replace_a_table_on_which_setup_fails(workers: Workers) -> None:
-    build_old_rows(kit := workers.kit)
-    new = automatic(kit)
-    setup = (
-        TABLE.replace("c BIGINT", "c BIGINT, d INT"),
-        "CREATE INDEX IF NOT EXISTS d ON totals (d)",
-    )
-    new.setup(lambda tx: [tx.execute(statement) for statement in setup])
-    new.reset(lambda tx, _: tx.execute("DROP TABLE totals"))
-    assert (work(kit, new), kit.totals()) == ([], REBUILT)
 
 
 def test_a_failed_rebuild_leaves_the_rows_to_the_old_release(lite: Kit) -> None:
@@ -154,23 +138,13 @@ def test_a_scavenged_store_keeps_its_totals_and_continues(workers: Workers) -> N
     assert work(kit, automatic(kit)) == []
 
 
-@pytest.mark.parametrize(
-    ("table", "reset"),
-    [
-        ("VIRTUAL TABLE incidents USING fts5 (id, store)", CLEAR_INCIDENTS),
-        ("TABLE incidents (id, store UNIQUE)", "REPLACE INTO incidents VALUES (NULL, :store)"),
-    ],
-    ids=["virtual", "replace"],
-)
 @pytest.mark.parametrize("name", ["p", "renamed"])
-def test_a_scavenged_store_keeps_rows_whose_removal_fires_no_trigger(
-    lite: Kit, table: str, reset: str, name: str
-) -> None:
-    lite.change(f"CREATE {table}")
+def test_a_scavenged_store_keeps_the_rows_of_a_virtual_table(lite: Kit, name: str) -> None:
+    lite.change("CREATE VIRTUAL TABLE incidents USING fts5 (id, store)")
     project(lite, "Logged", declare(lite, "p"))
     lite.store.delete_stream("i")
     lite.store.scavenge()
-    new = declare(lite, name, reset=reset, version=1, auto_rebuild=True)
+    new = declare(lite, name, version=1, auto_rebuild=True)
     with pytest.raises(RebuildRefused) if name == "renamed" else nullcontext():
         work(lite, new)
     assert lite.rows("SELECT id FROM incidents") == [("i",)]
@@ -226,15 +200,14 @@ def test_rows_of_events_that_the_store_lacks_are_kept(lite: Kit) -> None:
 
 
 @WITH_KEYS
-@pytest.mark.parametrize("way", ["named", "cascade", "other", "shared"])
-def test_reset_may_change_only_the_projections_own_tables(workers: Workers, way: str) -> None:
+@pytest.mark.parametrize("way", ["users", "other projection"])
+def test_a_cascade_into_other_rows_prevents_the_rebuild(workers: Workers, way: str) -> None:
     create_tables(kit := workers.kit)
-    types = "Logged Noted" if way == "shared" else "Logged"
-    others = [declare(kit, "notes", "Noted")] if way in ("other", "shared") else []
-    project(kit, "Logged Noted", declare(kit, "p", types), *others)
+    others = [] if way == "users" else [declare(kit, "notes", "Noted")]
+    project(kit, "Logged Noted", declare(kit, "p"), *others)
     add_users_note(kit)
-    count, reset = count_notes(kit), f"{CLEAR_NOTES};" * (way == "named") + CLEAR_INCIDENTS
-    [entry] = work(kit, declare(kit, "p", types, reset, version=1, auto_rebuild=True), *others)
+    count = count_notes(kit)
+    [entry] = work(kit, declare(kit, "p", version=1, auto_rebuild=True), *others)
     assert entry.outdated
     assert entry.error.startswith("RebuildRefused")
     assert ("table notes" in entry.error, count_notes(kit)) == (True, count)
@@ -251,87 +224,20 @@ def test_users_rows_with_a_deferred_key_survive(workers: Workers, name: str) -> 
     assert count_notes(kit) == 1
 
 
-def test_the_option_needs_a_reset_for_one_store(lite: Kit) -> None:
-    projection = automatic(lite)
-    projection.reset(lambda _tx: None)
-    with pytest.raises(pyesdb.RequestError, match="takes the store's id"):
-        work(lite, projection)
+def test_the_option_must_be_a_bool() -> None:
     options: Any = {"auto_rebuild": "no"}
     with pytest.raises(pyesdb.RequestError, match="True or False"):
         Projection("p", **options)
 
 
 @on(*SHARED)
-@pytest.mark.parametrize("reset", ["DELETE FROM incidents", CLEAR_INCIDENTS], ids=["all", "own"])
-def test_reset_may_not_delete_the_rows_of_other_stores(workers: Workers, reset: str) -> None:
+def test_each_store_of_a_shared_table_keeps_its_rows(workers: Workers) -> None:
     create_tables(kit := workers.kit)
     project(kit, "Logged", declare(kit, "p"))
     other = kit.call(kit.db.create_store, "s2")
     project(kit, "Logged", declare(kit, "p"), store=other, stream="j")
-    behind = work(kit, declare(kit, "p", reset=reset, version=1, auto_rebuild=True))
+    assert work(kit, declare(kit, "p", version=1, auto_rebuild=True)) == []
     assert kit.rows("SELECT id FROM incidents ORDER BY id") == [("i",), ("j",)]
-    refusals = ["empties table incidents" in entry.error for entry in behind]
-    assert refusals == ([] if reset == CLEAR_INCIDENTS else [True, True])
-
-
-def test_a_new_store_does_not_delete_the_rows_of_other_stores(lite: Kit) -> None:
-    create_tables(lite)
-    projection = declare(lite, "p", reset="DELETE FROM incidents", auto_rebuild=True)
-    project(lite, "Logged")
-    assert work(lite, projection) == []
-    project(lite, "Logged", store=lite.db.create_store("s2"), stream="j")
-    with pytest.raises(RebuildRefused, match="for any store"):
-        work(lite, projection)
-    assert lite.rows("SELECT id FROM incidents") == [("i",)]
-
-
-@on(*SHARED)
-def test_reset_may_fail_for_a_store_that_does_not_exist(workers: Workers) -> None:
-    create_tables(kit := workers.kit)
-    project(kit, "Logged", declare(kit, "p"))
-    other = kit.call(kit.db.create_store, "s2")
-    project(kit, "Logged", declare(kit, "p"), store=other, stream="j")
-    kit.change("CREATE TABLE resets (store TEXT CHECK (store IN ('s', 's2')))")
-    reset = f"INSERT INTO resets VALUES (:store);{CLEAR_INCIDENTS}"
-    assert work(kit, declare(kit, "p", reset=reset, version=1, auto_rebuild=True)) == []
-    assert kit.rows("SELECT store FROM resets ORDER BY store") == [("s",), ("s2",)]
-
-
-@DATABASES
-@pytest.mark.parametrize("way", ["renamed", "by-hand"])
-def test_no_other_rebuild_deletes_the_rows_of_other_stores(workers: Workers, way: str) -> None:
-    create_tables(kit := workers.kit)
-    project(kit, "Logged", declare(kit, "p"))
-    project(kit, "Logged", declare(kit, "p"), store=kit.db.create_store("s2"), stream="j")
-    name = "renamed" if way == "renamed" else "p"
-    new = declare(kit, name, reset="DELETE FROM incidents", auto_rebuild=True)
-    with pytest.raises(RebuildRefused, match="for any store"):
-        work(kit, new) if way == "renamed" else kit.rebuild(new)
-    assert kit.rows("SELECT id FROM incidents ORDER BY id") == [("i",), ("j",)]
-
-
-def test_reset_may_empty_a_table_that_only_its_store_fills(lite: Kit) -> None:
-    create_tables(lite)
-    project(lite, "Noted", declare(lite, "notes", "Noted"), store=lite.db.create_store("other"))
-    project(lite, "Logged", declare(lite, "p"))
-    new = declare(lite, "p", reset="DELETE FROM incidents", version=1, auto_rebuild=True)
-    assert work(lite, new) == []
-
-
-@on("psycopg")
-def test_a_rebuild_locks_no_table_of_another_store(workers: Workers) -> None:
-    """Two rebuilds would deadlock when each truncates its own table."""
-    kit, locked = workers.kit, list[Any]()
-    old, new = Projection("p"), Projection("p", version=1, auto_rebuild=True)
-    old.on("Logged")(lambda tx, event: tx.execute(f"INSERT INTO of_{event.store} VALUES (1)"))
-    query = """SELECT DISTINCT relname FROM pg_locks JOIN pg_class ON oid = relation
-        WHERE pid = pg_backend_pid() AND starts_with(relname, 'of_')"""
-    new.on("Logged")(lambda tx, _: locked.extend(tx.execute(query)))
-    new.reset(lambda tx, store_id: tx.execute(f"TRUNCATE of_{store_id}"))
-    for store in kit.store, kit.db.create_store("other"):
-        kit.change(f"CREATE TABLE of_{store.id} (n INT)")
-        project(kit, "Logged", old, store=store)
-    assert (work(kit, new), locked) == ([], [("of_s",)])
 
 
 # -- rows without a checkpoint
@@ -352,39 +258,3 @@ def test_only_a_store_with_loaded_rows_leaves_the_shared_turn(workers: Workers) 
     assert (type(loaded.model), loaded.wait_s, new.position) == (Rebuild, 0, 1)
     turns.finish(turns.change("a"))
     assert kit.totals() == {"a": (7, 1), "b": (1, 1)}
-
-
-@DATABASES
-def test_without_the_option_existing_rows_give_one_warning(
-    workers: Workers, caplog: pytest.LogCaptureFixture
-) -> None:
-    kit = workers.kit
-    kit.change("CREATE TABLE users AS SELECT 1 AS id")
-    build_old_rows(kit)
-    kit.db.copy_store("s", "s2")
-    work(kit, kit.projection(version=1))
-    assert "auto_rebuild" not in caplog.text
-    kit.change("ANALYZE totals")
-    turns = workers.new(kit.projection("renamed"))
-    turns.finish(turns.change("s"), turns.change("s2"))
-    assert caplog.text.count("finds rows in table totals") == 1
-
-
-@on("psycopg")
-def test_the_rows_of_a_concurrent_first_batch_give_no_warning(
-    workers: Workers, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    kit, slow, quick = workers.kit, workers.new(), workers.new()
-    slow.start("ab")
-    overtaking, fetch_all = [quick.append("b", 1)], PostgresModel.fetch_all
-
-    async def overtake(model: PostgresModel, statement: str, **values: object) -> Any:
-        if "pg_stat_get_live_tuples" in statement and overtaking:
-            quick.finish(overtaking.pop())
-            kit.change("ANALYZE totals")
-        return await fetch_all(model, statement, **values)
-
-    monkeypatch.setattr(PostgresModel, "fetch_all", overtake)
-    slow.finish(slow.append("a", 7))
-    assert kit.totals() == {"a": (7, 1), "b": (1, 1)}
-    assert "finds rows" not in caplog.text

@@ -117,7 +117,7 @@ def test_a_projection_without_a_handler_is_refused(lite: Kit) -> None:
     assert not lite.file.exists()
 
 
-def test_a_rebuild_needs_a_reset_hook(lite: Kit) -> None:
+def test_a_rebuild_needs_owns_or_a_reset_hook(lite: Kit) -> None:
     made = Projection("p")
     made.on("A")(nothing)
     with pytest.raises(pyesdb.RequestError, match="reset"):
@@ -282,7 +282,9 @@ def test_a_hook_that_ends_the_transaction_is_refused(lite: Kit) -> None:
     made = lite.projection()
     lite.append("a", 1)
     made.catch_up(lite.store, lite.target)
-    made.reset(lambda tx: tx.execute("DELETE FROM totals").connection.commit())
+    made = Projection("totals")
+    made.on("Counted")(nothing)
+    made.reset(lambda tx, _store_id: tx.commit())
     with pytest.raises((pyesdb.RequestError, sqlite3.DatabaseError)):
         made.rebuild(lite.store, lite.target)
     assert lite.totals() == {"a": (1, 1)}
@@ -459,6 +461,7 @@ def test_a_cancelled_task_loses_and_doubles_nothing(lite: Kit, moment: str) -> N
         async with await pyesdb.open_async(lite.folder / "data") as db:
             made = AsyncProjection("totals")
             made.setup(lambda tx: tx.execute(TABLE))
+            made.owns("totals", store="store")
 
             def counted(tx: sqlite3.Connection, event: Any) -> None:
                 if moment != "waiting":

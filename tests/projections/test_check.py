@@ -197,7 +197,7 @@ def test_a_store_that_was_never_projected_is_not_ok(lite: Kit) -> None:
 
 def test_a_check_needs_owns(lite: Kit) -> None:
     with pytest.raises(pyesdb.RequestError, match="`owns`"):
-        check(lite, lite.projection())
+        check(lite, declare(lite))
 
 
 def test_rows_of_another_history_are_not_compared(lite: Kit) -> None:

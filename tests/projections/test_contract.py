@@ -349,8 +349,3 @@ def test_several_stores_may_feed_one_read_model(kit: Kit) -> None:
     kit.change("UPDATE totals SET n = -1")
     kit.rebuild(counting)
     assert kit.totals() == {"a": (3, 2), "b": (-1, 1)}
-    blunt = kit.projection()
-    blunt.reset(kit.hook("DELETE FROM totals"))
-    with pytest.raises(pyesdb.RequestError, match="Several stores"):
-        kit.rebuild(blunt)
-    assert kit.totals() == {"a": (3, 2), "b": (-1, 1)}

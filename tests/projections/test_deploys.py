@@ -201,20 +201,19 @@ def test_an_invalid_version_is_refused(version: Any) -> None:
         Projection("p", version=version)
 
 
-def test_a_rebuild_changes_tables_and_indexes(kit: Kit) -> None:
+def test_a_failed_setup_leaves_the_rows_and_a_rebuild_adds_tables_and_indexes(kit: Kit) -> None:
     kit.append("a", 1, 2)
     kit.catch_up(kit.projection())
     new = kit.projection(version=1)
-    new.reset(script(kit, "DROP TABLE totals"))
-    tables = "CREATE TABLE notes (note TEXT)", TABLE.replace("c BIGINT", "c BIGINT, day TEXT")
+    tables = "CREATE TABLE IF NOT EXISTS notes (note TEXT)", TABLE
     new.setup(script(kit, *tables, WRONG))
     with pytest.raises(Exception, match="nowhere"):
         kit.rebuild(new)
     kit.catch_up(kit.projection())
     assert kit.totals() == {"a": (3, 2)}
-    new.setup(script(kit, *tables, "CREATE INDEX by_day ON totals (day)"))
-    kit.rebuild(new)
-    assert kit.rows("SELECT n, day FROM totals") == [(3, None)]
+    new.setup(script(kit, *tables, "CREATE INDEX IF NOT EXISTS by_n ON totals (n)"))
+    assert kit.rebuild(new).built == 1
+    assert (kit.totals(), kit.rows("SELECT note FROM notes")) == ({"a": (3, 2)}, [])
 
 
 def test_a_first_rebuild_raises_the_error_of_its_setup(lite: Kit) -> None:
@@ -233,12 +232,7 @@ def test_forget_deletes_the_rows_and_the_checkpoint_of_one_store(kit: Kit) -> No
         kit.catch_up(projection)
     kit.call(kit.db.remove_store, "gone")
     assert kit.call(projection.stores, kit.target) == ["gone", "kept"]
-    careless = kit.projection()
-    careless.reset(kit.hook("DELETE FROM totals"))
-    with pytest.raises(pyesdb.RequestError, match="stores feed"):
-        kit.call(careless.forget, "gone", kit.target)
     assert [kit.call(projection.forget, "gone", kit.target) for _ in range(2)] == [True, False]
-    assert kit.call(careless.forget, "gone", kit.target) is False
     assert kit.totals() == {"kept": (1, 1)}
     assert kit.call(projection.stores, kit.target) == ["kept"]
 

@@ -118,7 +118,6 @@ def test_among_many_stores_a_new_one_leaves_the_schema_alone(
 
 def test_a_failed_rebuild_leaves_the_store_refused(workers: Workers) -> None:
     kit, broken = workers.kit, workers.calling(lambda *_: 1 / 0)
-    broken.reset(kit.projection().reset_hook()[0])
     fill(workers, "a")
     kit.change(DROP_CHECKPOINTS)
     with pytest.raises(HandlerFailed):
@@ -179,6 +178,7 @@ def test_unusual_names_stay_text(workers: Workers) -> None:
     kit, table = workers.kit, '"It\'s ""[Odd]"" ü"'
     projection = type(kit.projection())("100% :odd ' \\ {x} ü")
     projection.setup(kit.hook(f"CREATE TABLE IF NOT EXISTS {table} (n INT)"))
+    projection.owns(table, store=None)
     projection.on("Counted")(kit.handler(f"INSERT INTO {table} VALUES (1)", lambda _: {}))
     fill(workers, "a", projection)
     kit.change(DROP_CHECKPOINTS)
@@ -246,6 +246,7 @@ def test_a_new_table_and_a_retired_table_are_no_loss_until_that_one_returns(
     kit, renamed = workers.kit, Projection("totals")
     fill(workers, "a")
     renamed.setup(lambda tx: tx.execute("CREATE TABLE IF NOT EXISTS sums (n)"))
+    renamed.owns("sums", store=None)
     renamed.on("Counted")(lambda tx, _: tx.execute("INSERT INTO sums VALUES (1)"))
     kit.change("DROP TABLE totals")
     kit.catch_up(renamed)
@@ -255,22 +256,12 @@ def test_a_new_table_and_a_retired_table_are_no_loss_until_that_one_returns(
     assert status(kit, "a", renamed).loss == "table"
 
 
-def test_a_reset_that_replaces_the_tables_is_no_loss(lite: Kit) -> None:
-    lite.append("a", 1)
-    lite.catch_up(lite.projection())
-    renamed = Projection("totals")
-    renamed.setup(lambda tx: tx.execute("CREATE TABLE IF NOT EXISTS sums (n)"))
-    renamed.reset(lambda tx: tx.execute("DROP TABLE totals"))
-    renamed.on("Counted")(lambda tx, _: tx.execute("INSERT INTO sums VALUES (1)"))
-    lite.rebuild(renamed)
-    assert lite.status(renamed).error is None
-
-
 @on("psycopg")
 def test_the_marker_lists_a_partitioned_table_and_no_temporary_one(workers: Workers) -> None:
     kit, projection = workers.kit, Projection("p")
     kit.change("CREATE TABLE sums (n INT) PARTITION BY LIST (n)")
     kit.change("CREATE TABLE sums_1 PARTITION OF sums FOR VALUES IN (1)")
+    projection.owns("sums", store=None)
 
     @projection.on("Counted")
     def add(tx: Any, _event: Any) -> None:
@@ -288,18 +279,6 @@ def test_a_copy_of_a_store_is_new_after_dropped_checkpoints(workers: Workers) ->
     assert is_refused(workers, "a")
     workers.kit.db.copy_store("a", "copy")
     assert not is_refused(workers, "copy")
-
-
-def test_a_reset_for_one_store_never_runs_for_another_one(workers: Workers) -> None:
-    kit, projection = workers.kit, workers.kit.projection()
-    projection.reset(kit.hook("DELETE FROM totals"))
-    fill(workers, "ab")
-    kit.change(DROP_CHECKPOINTS)
-    assert not projection.forget("unknown", kit.target)
-    rebuild(kit, "a", projection)
-    with pytest.raises(pyesdb.RequestError, match="Several stores"):
-        rebuild(kit, "b", projection)
-    assert kit.totals() == {"a": (1, 1)}
 
 
 def test_a_table_that_forget_drops_is_no_loss_of_the_other_stores(workers: Workers) -> None:

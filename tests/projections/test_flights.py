@@ -24,6 +24,7 @@ from pyesdb.projections import Projection
 Delays = dict[str, tuple[int, int]]
 
 delays = Projection("delays", batch=2000)
+delays.owns("delays", store="airline")
 
 
 @delays.setup
@@ -33,11 +34,6 @@ def table(tx: sqlite3.Connection) -> None:
         "(airline TEXT, destination TEXT, arrivals INTEGER, minutes INTEGER, "
         "PRIMARY KEY (airline, destination)) WITHOUT ROWID"
     )
-
-
-@delays.reset
-def clear(tx: sqlite3.Connection, store: str) -> None:
-    tx.execute("DELETE FROM delays WHERE airline = ?", (store,))
 
 
 @delays.on("FlightArrived")

@@ -25,6 +25,7 @@ if sys.argv[1] == "untold":              # by C code, as uWSGI does
     fork = ctypes.PyDLL(None).fork
     sys.setswitchinterval(1000)          # Python itself hangs in a child whose threads wait for it
 counts = Projection("counts")
+counts.owns("seen", store=None)
 stay, inside = threading.Event(), threading.Event()
 
 @counts.setup
@@ -136,6 +137,7 @@ from pyesdb.projections import Projection
 warnings.simplefilter("ignore")
 how, target = sys.argv[1:]
 counts = Projection("counts")
+counts.owns("seen", store=None)
 
 @counts.setup
 def table(tx):

@@ -85,7 +85,6 @@ def test_the_limit_ends_with_the_batch_and_keeps_a_lower_one(
 def test_rebuilds_projectors_and_own_connections_have_no_idle_limit(workers: Workers) -> None:
     kit, limits = workers.kit, list[str]()
     projection = record_limits(workers, limits)
-    projection.reset(kit.projection().reset_hook()[0])
     kit.append("s", 1)
     kit.catch_up(projection)
     kit.rebuild(projection)
@@ -107,7 +106,6 @@ def test_each_transaction_and_lock_of_a_projector_has_keepalives(workers: Worker
     kit.catch_up(kit.projection())
     projection = workers.calling(record)
     projection.setup(record)
-    projection.reset(kit.projection().reset_hook()[0])
     kit.append("s", 1)
     kit.catch_up(projection)
     kit.rebuild(projection)

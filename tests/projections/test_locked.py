@@ -257,6 +257,7 @@ def test_a_task_cancelled_while_it_waits_for_a_reader_keeps_nothing(
         url = f"sqlite+aiosqlite:///{lite.file}"
         engine = create_async_engine(url, connect_args={"timeout": 0})
         made = AsyncProjection("totals")
+        made.owns("totals", store="store")
 
         def values(event: Any) -> dict[str, Any]:
             return {"stream": event.stream, "store": event.store, "n": event.json()["n"]}

@@ -161,8 +161,9 @@ def test_a_file_replaced_under_a_run_is_noticed(
 
 @pytest.mark.parametrize("hook", ["setup", "reset"])
 def test_the_error_for_executescript_in_a_hook_names_the_alternative(lite: Kit, hook: str) -> None:
-    made = lite.projection()
-    getattr(made, hook)(lambda tx: tx.executescript(f"{TABLE}; CREATE TABLE b (x);"))
+    made = Projection("totals")
+    made.on("Other")(print)
+    getattr(made, hook)(lambda tx, *_: tx.executescript(f"{TABLE}; CREATE TABLE b (x);"))
     lite.append("a", 1)
     with pytest.raises(pyesdb.RequestError, match=r"executescript\(\) does: pass each statement"):
         (made.catch_up if hook == "setup" else made.rebuild)(lite.store, lite.target)

@@ -63,19 +63,6 @@ def test_a_quoted_name_is_not_split(name: str, parts: Any) -> None:
     assert to_table_name(name) == parts
 
 
-def test_a_projection_has_either_owns_or_reset() -> None:
-    with_reset = Projection("a")
-    with_reset.reset(lambda tx: None)
-    with pytest.raises(pyesdb.RequestError, match="either"):
-        with_reset.owns("orders", store="shop")
-    with pytest.raises(pyesdb.RequestError, match="either"):
-        with_reset.also_writes("audit")
-    with_owns = Projection("b")
-    with_owns.owns("orders", store="shop")
-    with pytest.raises(pyesdb.RequestError, match="either"):
-        with_owns.reset(lambda tx: None)
-
-
 @DATABASES
 @pytest.mark.parametrize(
     ("table", "arguments", "problem"),

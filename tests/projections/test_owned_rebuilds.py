@@ -280,7 +280,7 @@ def with_note(kit: Kit, on_delete: str) -> Any:
 @pytest.mark.parametrize("on_delete", ["CASCADE", "SET NULL", "RESTRICT", "NO ACTION"])
 def test_a_key_that_cannot_keep_its_rows_refuses_the_rebuild(kit: Kit, on_delete: str) -> None:
     projection = with_note(kit, on_delete)
-    assert_refused(kit, projection, "table notes.*DEFERRABLE", "notes", allow_cascade=True)
+    assert_refused(kit, projection, "table notes.*DEFERRABLE", "notes")
     assert projection.rebuild(kit.db.store("s2"), kit.target).lag == 0
 
 

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import threading
-from typing import Any
 
 import pytest
 
 from pyesdb.projections.one_store.rebuild import RebuildCall
-from tests.support.projections.kits import Kit
+from tests.support.projections.kits import WRONG, Kit
 from tests.support.waiting import reaches
 
 
@@ -31,10 +30,11 @@ def test_a_rebuild_works_while_another_projector_runs(kit: Kit) -> None:
 def test_a_failed_rebuild_leaves_the_worker_running(kit: Kit) -> None:
     counting = kit.projection()
     broken = kit.projection()
-    broken.reset(kit.hook("DELETE FROM nowhere WHERE store = :store", "store"))
+    broken.on("Broken")(kit.handler(WRONG, lambda _: {}))
+    kit.append("a", 0, type="Broken")
     kit.append("a", 1)
     with kit.running(counting.projector(kit.store, kit.target)) as future:
-        kit.until(lambda: reaches(kit.status(counting).position, 1), future)
+        kit.until(lambda: reaches(kit.status(counting).position, 2), future)
         with pytest.raises(Exception, match="nowhere"):
             kit.call(broken.rebuild, kit.store, kit.other)
         kit.append("a", 2)
@@ -47,16 +47,14 @@ def test_events_may_arrive_during_a_rebuild(lite: Kit) -> None:
     counting, rebuilding = lite.projection(), lite.projection()
     begun, appended = threading.Event(), threading.Event()
 
-    def reset(tx: Any, store: str) -> None:
-        tx.execute("DELETE FROM totals")
+    def hold(*_: object) -> None:
         begun.set()
         assert appended.wait(60)
 
-    rebuilding.reset(reset)
     lite.append("a", *range(50))
     with lite.running(counting.projector(lite.store, lite.target)) as future:
         lite.until(lambda: reaches(lite.status(counting).position, 50), future)
-        done = lite.pool.submit(rebuilding.rebuild, lite.store, lite.target)
+        done = lite.pool.submit(rebuilding.rebuild, lite.store, lite.target, on_progress=hold)
         assert begun.wait(60)
         lite.append("a", *range(50))
         appended.set()
@@ -69,17 +67,15 @@ def test_a_stopped_worker_ends_while_a_rebuild_continues(lite: Kit) -> None:
     begun, stopped = threading.Event(), threading.Event()
     rebuilding = lite.projection()
 
-    def reset(tx: Any, store: str) -> None:
-        tx.execute("DELETE FROM totals")
+    def hold(*_: object) -> None:
         begun.set()
         assert stopped.wait(60)
 
-    rebuilding.reset(reset)
     lite.append("a", 1)
     projector = lite.projection().projector(lite.store, lite.target)
     with lite.running(projector) as future:
         lite.until(lambda: reaches(lite.totals_or_none(), {"a": (1, 1)}), future)
-        done = lite.pool.submit(rebuilding.rebuild, lite.store, lite.target)
+        done = lite.pool.submit(rebuilding.rebuild, lite.store, lite.target, on_progress=hold)
         assert begun.wait(60)
         lite.append("a", 2)
         projector.stop()

@@ -1,4 +1,4 @@
-"""`rebuild(atomic=False)` commits `reset`, and any projector can do the rest."""
+"""`rebuild(atomic=False)` commits the deletion, and any projector can do the rest."""
 
 from typing import Any
 
@@ -90,14 +90,14 @@ def test_events_that_were_scavenged_before_are_no_loss(
 
 
 @on("alchemy-sqlite", "psycopg")
-def test_the_marker_decides_whose_rows_a_cascade_reaches(workers: Workers) -> None:
+def test_a_cascade_into_users_rows_is_refused(workers: Workers) -> None:
     create_tables(kit := workers.kit)
-    project(kit, "Logged", incidents := declare(kit, "incidents", "Logged Noted"))
+    project(kit, "Logged", incidents := declare(kit, "incidents"))
     add_users_note(kit)
     with pytest.raises(RebuildRefused):
         kit.rebuild(incidents, atomic=False)
     assert (count_notes(kit), kit.checkpoint()) == (1, [1])
-    project(kit, "Noted", incidents)
+    kit.change("DELETE FROM notes")
     assert kit.rebuild(incidents, atomic=False).lag == 0
 
 

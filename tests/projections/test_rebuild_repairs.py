@@ -1,4 +1,4 @@
-"""A rebuild after an erasure, with a forgotten table, in a conflict, and beside `wait_for`."""
+"""A rebuild after an erasure, in a conflict, and beside `wait_for`."""
 
 from typing import Any
 
@@ -6,22 +6,15 @@ import pytest
 
 import pyesdb
 from pyesdb.projections.transactions.setups import SetupTrace
-from tests.support.projections import incidents
 from tests.support.projections.kits import Kit
 from tests.support.projections.owning import (
-    DATABASES,
     ORDERS,
-    PLACE,
     create,
-    declare,
     declare_orders,
     on,
     place,
     work,
 )
-
-Logs = pytest.LogCaptureFixture
-CLEAR = "DELETE FROM orders WHERE shop = :store"
 
 
 def erase(kit: Kit, stream: str) -> None:
@@ -49,47 +42,6 @@ def test_only_a_scavenge_after_the_last_build_prevents_an_automatic_one(
     [entry] = work(lite, declare_orders(lite, version=3, auto_rebuild=True))
     assert "totals could fall" in entry.error
     assert lite.rows("SELECT n FROM orders ORDER BY 1") == [(1,), (3,)]
-
-
-@on("sqlite-connection", "alchemy-sqlite", "psycopg")
-@pytest.mark.parametrize("reset", ["forgets", "deletes", "finds nothing", "cascades"])
-def test_a_table_that_reset_forgets_gives_one_warning(kit: Kit, reset: str, caplog: Logs) -> None:
-    key = "REFERENCES orders ON DELETE CASCADE" * (reset == "cascades")
-    if key and kit.kind == "alchemy-sqlite":
-        incidents.create_tables(kit)  # this enables the foreign keys
-    create(kit, ORDERS, f"CREATE TABLE lines (id TEXT {key}, shop TEXT)")
-    projection = declare(kit, PLACE, "INSERT INTO lines VALUES (:id, :shop)")
-    tables = ["lines", "orders"] if reset in ("deletes", "finds nothing") else ["orders"]
-    projection.reset(
-        lambda tx, id_: [kit.run_sql(tx, CLEAR.replace("orders", t), store=id_) for t in tables]
-    )
-    place(kit, projection)
-    if reset == "finds nothing":
-        kit.change("DELETE FROM lines")
-    for store_id in "s", "s2":
-        projection.rebuild(kit.db.store(store_id), kit.target)
-    warnings = [
-        text for text in caplog.messages if "table lines again" in text and "`owns`" in text
-    ]
-    assert caplog.messages == warnings
-    assert len(warnings) == (reset == "forgets")
-
-
-@DATABASES
-def test_without_the_marker_a_cascade_into_erased_rows_only_warns(
-    kit: Kit, caplog: pytest.LogCaptureFixture
-) -> None:
-    """The replay does not write the table, although its rows were the projection's own."""
-    create(kit, ORDERS, "CREATE TABLE lines (id TEXT REFERENCES orders ON DELETE CASCADE)")
-    projection = declare(kit, PLACE, "INSERT INTO lines VALUES (:id)")
-    projection.reset(lambda tx, id_: kit.run_sql(tx, CLEAR, store=id_))
-    place(kit, projection, store_ids="s")
-    kit.change("DROP VIEW pyesdb_tables")
-    kit.store.delete_stream("order")
-    kit.store.scavenge()
-    kit.rebuild(projection)
-    assert kit.rows("SELECT * FROM lines") == []
-    assert "table lines, probably through a foreign key" in caplog.text
 
 
 @on("psycopg-connection")
@@ -141,17 +93,6 @@ def test_wait_for_names_a_rebuild_that_is_due_or_unfinished(lite: Kit) -> None:
     with pytest.raises(pyesdb.Ended):
         lite.rebuild(new, atomic=False, on_progress=lambda *_: new.stop())
     assert "must reach position 4" in explain_delay(lite, new)
-
-
-def test_a_build_over_existing_rows_may_have_the_scavenged_events(lite: Kit) -> None:
-    create(lite, ORDERS)
-    lite.append("bob", 1, type="Placed")
-    place(lite, declare_orders(lite), store_ids="s")
-    erase(lite, "bob")
-    renamed = declare(lite, PLACE.replace("INSERT", "REPLACE"), name="renamed")
-    lite.catch_up(renamed)
-    [entry] = work(lite, declare_orders(lite, name="renamed", version=1, auto_rebuild=True))
-    assert "totals could fall" in entry.error
 
 
 @pytest.mark.parametrize(

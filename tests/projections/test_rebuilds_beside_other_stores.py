@@ -145,11 +145,12 @@ def test_run_until_idle_rebuilds_all_stores(
 def test_a_failing_rebuild_stays_one_failure(workers: Workers) -> None:
     kit = workers.kit
     build(kit, {"t-a": 1})
+    kit.db.store("t-a").append("s", NewEvent("Broken"))
     attempts = list[int]()
     projection = declare(kit)
 
-    @projection.reset
-    def fail(_tx: Any, _store_id: str) -> None:
+    @projection.on("Broken")
+    def fail(_tx: Any, _event: Any) -> None:
         attempts.append(sum(failure.count for failure in worker.status().failures))
         raise ValueError
 

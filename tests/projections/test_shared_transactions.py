@@ -393,7 +393,6 @@ def test_a_running_rebuild_stalls_only_its_store(workers: Workers) -> None:
     worker.finish(worker.append("a", 1), worker.append("b", 1))
     inside, leave = threading.Event(), threading.Event()
     rebuilt = workers.calling(lambda *_: inside.set() or leave.wait(LONGEST_S))
-    rebuilt.reset(kit.projection().reset_hook()[0])
     rebuild = kit.pool.submit(rebuilt.rebuild, kit.db.store("a"), kit.target)
     try:
         assert inside.wait(LONGEST_S)

@@ -212,6 +212,7 @@ def test_other_files_may_be_attached(database: pyesdb.Database, tmp_path: Path) 
     target.execute("ATTACH ? AS more", (str(tmp_path / "more.db"),))
     target.execute("CREATE TABLE more.seen (n INTEGER)")
     counting = Projection("counting")
+    counting.also_writes("more.seen")
 
     @counting.on("OrderPlaced")
     def count(tx: sqlite3.Connection, event: Any) -> None:

@@ -8,7 +8,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.projections import MigrationRequired, Projection, migration_sql
+from pyesdb.projections import MigrationRequired, migration_sql
 from pyesdb.projections.read_models.interface import POSTGRES
 from pyesdb.projections.transactions import setups
 from tests.support.projections.kits import Kit
@@ -67,9 +67,8 @@ def test_forget_migrates_the_table(kit: Kit) -> None:
 @on("sqlite", "psycopg")
 def test_a_check_asks_for_the_migration(workers: Workers) -> None:
     kit = workers.kit
-    before, projection = fall_behind(kit), Projection("totals")
-    projection.owns("totals", store="store")
-    projection.on("Counted")(kit.projection().handler("Counted"))
+    before = fall_behind(kit)
+    projection = kit.projection()
     with pytest.raises(MigrationRequired, match="Run projection 'totals' once"):
         projection.check(kit.store, kit.target)
     assert kit.rows(CHECKPOINTS) == before

@@ -275,19 +275,15 @@ def test_the_outdated_option_rebuilds_the_stores_that_status_lists(
     assert worker.behind("counts") == []
 
 
-@pytest.mark.parametrize("option", ["--no-atomic", "--allow-cascade"])
-def test_the_command_passes_a_rebuilds_options_on(
-    local: Harness, command: Command, option: str
-) -> None:
+def test_the_command_passes_a_rebuilds_option_on(local: Harness, command: Command) -> None:
     fill(local, a="E")
     worker = release(local, 1)
     with patch.object(
         Projection, "rebuild", autospec=True, side_effect=Projection.rebuild
     ) as rebuild:
-        assert command(worker, "--rebuild", "counts", option).code == 0
-    expected = {"atomic": option != "--no-atomic", "allow_cascade": option == "--allow-cascade"}
-    assert rebuild.call_args.kwargs == expected
-    assert "needs --rebuild" in command(worker, option).err
+        assert command(worker, "--rebuild", "counts", "--no-atomic").code == 0
+    assert rebuild.call_args.kwargs["atomic"] is False
+    assert "needs --rebuild" in command(worker, "--no-atomic").err
 
 
 def test_an_older_release_does_not_rebuild_outdated_stores(

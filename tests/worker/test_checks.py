@@ -342,7 +342,9 @@ def test_a_check_of_no_store_does_not_pass(
 def test_a_projection_without_owns_is_refused_once(local: Harness, command: Command) -> None:
     projected(local)
     worker = local.worker()
-    worker.projection(local.projection(), into=local.into("all"))
+    projection = Projection("counts")
+    projection.on("E")(lambda *_: None)
+    worker.projection(projection, into=local.into("all"))
     answer = command(worker, *ALL)
     [line] = answer.err.splitlines()
     assert (answer.code, "owns" in line) == (2, True)

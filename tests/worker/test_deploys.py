@@ -38,9 +38,11 @@ def test_a_worker_with_a_lower_version_fails_until_it_rebuilds(
 
 
 def test_a_store_created_after_a_rebuild_needs_its_own_rebuild(local: Harness) -> None:
-    old, new, twice = local.worker(), local.worker(), Projection("counts", version=2)
-    twice.reset(lambda tx: tx.execute("UPDATE counts SET n = 0"))
-    twice.on("E")(lambda tx, _: tx.execute("UPDATE counts SET n = n + 2"))
+    old, new = local.worker(), local.worker()
+    twice = Projection("counts", version=2, auto_rebuild=False)
+    twice.owns("counts", store="store")
+    add = "INSERT INTO counts VALUES (?, 2, 0) ON CONFLICT DO UPDATE SET n = n + 2"
+    twice.on("E")(lambda tx, event: tx.execute(add, [event.store]))
     old.projection(local.projection(version=1), into=local.into)
     new.projection(twice, into=local.into)
     new.rebuild("counts")

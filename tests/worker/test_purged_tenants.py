@@ -12,7 +12,7 @@ import pytest
 import pyesdb
 from pyesdb.cli.output import show
 from pyesdb.engine.node.catalog.catalog import Catalog
-from pyesdb.projections import Projection, RebuildRefused
+from pyesdb.projections import Projection
 from pyesdb.projections.checkpoints.checkpoint import History
 from pyesdb.projections.checkpoints.fates import StoreAudit
 from pyesdb.worker import SomeStoresFailed
@@ -22,7 +22,6 @@ from tests.support.summaries import is_quiet
 from tests.support.waiting import until
 from tests.support.worker.harness import Harness, result_of
 from tests.support.worker.tenants import (
-    TABLE,
     declare_customers,
     execute,
     join,
@@ -138,7 +137,7 @@ def test_an_equal_incarnation_of_another_database_is_unknown(local: Harness) -> 
     assert audit.find_fate(History(info.incarnation, "2020-01-01T00:00:00+00:00")) == "unknown"
 
 
-@pytest.mark.parametrize("way", ["reset", "manual", "function", "superseded"])
+@pytest.mark.parametrize("way", ["manual", "function", "superseded"])
 def test_only_a_current_release_with_owns_and_auto_rebuild_deletes(
     local: Harness, way: str
 ) -> None:
@@ -336,7 +335,7 @@ def test_a_confirm_that_returns_false_cancels(rig: Harness, is_async: bool) -> N
 def test_forget_takes_the_erased_stores(rig: Harness, has_function: bool) -> None:
     ways = "purged", "expired", "trash", "frozen", "moved"
     into = (lambda _: rig.into("all")) if has_function else None
-    worker = start(rig, "t-stays", *(f"t-{way}" for way in ways), way="reset", into=into)
+    worker = start(rig, "t-stays", *(f"t-{way}" for way in ways), way="manual", into=into)
     for way in ways:
         leave(rig, f"t-{way}", way)
     assert list(list_fates(worker)) == ["t-expired", "t-moved", "t-purged", "t-trash"]
@@ -401,20 +400,3 @@ def test_a_refused_forget_fails_the_command(local: Harness, command: Command) ->
     local.db.remove_store("t-a", purge=True)
     result = command(worker, "--forget", "customers", "--yes")
     assert (result.code != 0, "table notes" in result.err) == (True, True)
-
-
-def test_forget_refuses_a_reset_that_empties_the_shared_table(local: Harness) -> None:
-    projection: Any = Projection("customers")
-    projection.setup(lambda tx: tx.execute(TABLE))
-    projection.reset(lambda tx, _store_id: tx.execute("DELETE FROM customers"))
-    insert = "INSERT INTO customers VALUES (?, ?)"
-    projection.on("Joined")(lambda tx, event: tx.execute(insert, (event.store, event.stream)))
-    worker = local.worker()
-    worker.projection(projection, into=local.into("all"))
-    for store_id in "t-gone", "t-stays":
-        join(local, store_id, "ada")
-    work(worker)
-    local.db.remove_store("t-gone", purge=True)
-    with pytest.raises(RebuildRefused, match="other stores"):
-        worker.forget("customers", store_id="t-gone")
-    assert list_customers(local, "t-stays") == ["ada"]

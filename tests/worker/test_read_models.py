@@ -45,6 +45,7 @@ def test_two_workers_fill_one_postgresql_table(
     from psycopg_pool import ConnectionPool
 
     url, seen = postgres.url(postgres.schema()), Projection("seen")
+    seen.owns("seen", store="store")
 
     @seen.setup
     def table(tx: Any) -> None:

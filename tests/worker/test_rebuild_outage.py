@@ -25,7 +25,7 @@ def test_an_outage_is_reported_in_one_line(
     engine = sqlalchemy.create_engine("postgresql+psycopg" + address)
     projection = Projection("counts")
     projection.on("Counted")(unreachable)
-    projection.reset(unreachable)
+    projection.owns("counts", store="store")
     with pyesdb.open(":memory:") as db:
         db.create_store("shop")
         worker = Worker(db, prefix="shop")

@@ -138,9 +138,9 @@ def test_an_event_that_is_skipped_just_before_the_widening_is_delivered(
 
 
 def ledger(rig: Harness, *types: Any) -> Any:
-    projection = (AsyncProjection if rig.is_async else Projection)("ledger")
+    projection = (AsyncProjection if rig.is_async else Projection)("ledger", auto_rebuild=False)
     projection.setup(lambda tx: tx.execute("CREATE TABLE IF NOT EXISTS ledger (class TEXT)"))
-    projection.reset(lambda tx: tx.execute("DELETE FROM ledger"))
+    projection.owns("ledger", store=None)
     insert = "INSERT INTO ledger VALUES (?)"
     projection.on(*types)(lambda tx, event: tx.execute(insert, (type(event.body).__name__,)))
     return projection
@@ -170,8 +170,8 @@ def test_a_projection_reports_a_skipped_name_without_a_higher_version(
     def worker_with(*names: str) -> Any:
         worker, projection = local.worker(types=named(*names)), ledger(local, Issued)
         if by == "selector":
-            projection = Projection("ledger", select.event_type(Issued))
-            projection.reset(lambda _: None)
+            projection = Projection("ledger", select.event_type(Issued), auto_rebuild=False)
+            projection.reset(lambda *_: None)
             projection.on()(lambda *_: None)
         worker.projection(projection, into=local.into)
         return worker

@@ -51,9 +51,8 @@ def test_a_starting_worker_follows_several_replacements(rig: Harness) -> None:
     assert list_customers(rig, "t-a") == ["ada"]
 
 
-@pytest.mark.parametrize("way", ["reset", "manual"])
-def test_other_projections_wait_for_an_operator(local: Harness, way: str) -> None:
-    worker, backup = start(local, way)
+def test_without_auto_rebuild_a_store_waits_for_an_operator(local: Harness) -> None:
+    worker, backup = start(local, "manual")
     local.db.restore_backup(backup, replace=True)
     assert_waits(local, worker)
 
@@ -141,12 +140,11 @@ def test_wait_for_waits_for_the_rebuild_after_a_set_back(rig: Harness) -> None:
         assert list_customers(rig, "t-a") == ["ada", "cy"]
 
 
-@pytest.mark.parametrize("way", ["reset", "manual"])
-def test_wait_for_raises_if_no_worker_rebuilds(local: Harness, way: str) -> None:
-    _, backup = start(local, way)
+def test_wait_for_raises_if_no_worker_rebuilds(local: Harness) -> None:
+    _, backup = start(local, "manual")
     local.db.restore_backup(backup, replace=True)
     with pytest.raises(pyesdb.HistoryChanged, match="rebuild"):
-        wait_for(local, 1, 0, way)
+        wait_for(local, 1, 0, "manual")
 
 
 def test_wait_for_names_the_remedy_after_a_plain_restore(local: Harness) -> None:

@@ -233,11 +233,11 @@ def test_a_locked_row_delays_neither_other_deletions_nor_the_stop(
     assert model.find_rows("t-locked") == []
 
 
-def test_forget_calls_a_reset_hook_in_postgresql(local: Harness, model: ReadModel) -> None:
-    visits: Any = Projection("visits")
+def test_forget_deletes_the_rows_in_postgresql(local: Harness, model: ReadModel) -> None:
+    visits: Any = Projection("visits", auto_rebuild=False)
     insert = "INSERT INTO visits VALUES (%s, %s, 1)"
     visits.on("Joined")(lambda tx, event: tx.execute(insert, (event.store, event.stream)))
-    visits.reset(lambda tx, id_: tx.execute("DELETE FROM visits WHERE shop = %s", [id_]))
+    visits.owns("visits", store="shop")
     worker = local.worker()
     worker.projection(visits, into=model.url)
     for store_id in "t-gone", "t-stays":

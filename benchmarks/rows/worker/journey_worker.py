@@ -21,6 +21,10 @@ if os.environ.get(ledger.KEEP_S):
 
 worker = Worker(prefix="tenant-")
 orders = Projection("orders")
+if _POSTGRES:
+    orders.also_writes("orders")  # as in the peer's table, no column names the tenant
+else:
+    orders.owns("orders", store=None)
 
 
 @worker.consumer("mails", select.event_type(*TYPES))

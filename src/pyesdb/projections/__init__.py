@@ -3,6 +3,7 @@
     from pyesdb.projections import Projection
 
     delays = Projection("delays")
+    delays.owns("delays", store="airline")
 
     @delays.setup
     def table(tx):

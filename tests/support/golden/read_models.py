@@ -43,9 +43,13 @@ def declare(writer: str, version: int = 0, *, fails: bool = False) -> Projection
     def create_table(tx: Any) -> None:
         tx.cursor().execute(TABLE)
 
-    @tally.reset
     def clear(tx: Any, store_id: str) -> None:
         tx.cursor().execute(f"DELETE FROM tally WHERE store = '{store_id}'")
+
+    if hasattr(tally, "owns"):
+        tally.owns("tally", store="store", generated=["writer"])
+    else:  # an earlier release writes its golden files
+        tally.reset(clear)
 
     @tally.on("Counted")
     def insert(tx: Any, event: pyesdb.RecordedEvent) -> None:

@@ -48,7 +48,7 @@ def projection(kind: str, hold: int = 0) -> Any:
         report()
 
     made.setup(lambda tx: run_sql(tx, TABLE))
-    made.reset(lambda tx: run_sql(tx, "DELETE FROM totals"))
+    made.owns("totals", store="store")
     made.on("Counted")(counted_async if kind.startswith("async") else counted)
     return made
 

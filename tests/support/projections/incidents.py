@@ -7,13 +7,9 @@ from pyesdb import NewEvent
 from tests.support.projections.kits import Kit
 
 DEFERRED = "NO ACTION DEFERRABLE INITIALLY DEFERRED"
-CLEAR_INCIDENTS = "DELETE FROM incidents WHERE store = :store"
-CLEAR_NOTES = "DELETE FROM notes WHERE store = :store"
 _HANDLERS = {
     "Logged": "INSERT INTO incidents VALUES (:id, :store)",
     "Noted": "INSERT INTO notes VALUES (:id, :id, :store)",
-    "Linked": "UPDATE notes SET incident_id = :id WHERE store = :store",
-    "Removed": "DELETE FROM incidents WHERE id = :id AND store = :store",
 }
 
 
@@ -34,24 +30,16 @@ def create_tables(kit: Kit, on_delete: str = "CASCADE") -> None:
         event.listen(getattr(engine, "sync_engine", engine), "connect", enable)
 
 
-def declare(
-    kit: Kit, name: str, types: str = "Logged", reset: str = CLEAR_INCIDENTS, **options: Any
-) -> Any:
-    """`types` are separated by spaces, and the statements of `reset` by semicolons."""
+def declare(kit: Kit, name: str, types: str = "Logged", **options: Any) -> Any:
+    """`types` are separated by spaces. The projection owns the tables into which they insert."""
     projection = type(kit.projection())(name, **options)
     for kind in types.split():
         handler = kit.handler(_HANDLERS[kind], lambda e: {"id": e.stream, "store": e.store})
         projection.on(kind)(handler)
-
-    def clear(tx: Any, store_id: str) -> None:
-        for statement in reset.split(";"):
-            kit.run_sql(tx, statement, store=store_id)
-
-    async def clear_async(tx: Any, store_id: str) -> None:
-        for statement in reset.split(";"):
-            await kit.run_sql(tx, statement, store=store_id)
-
-    projection.reset(clear_async if kit.waits else clear)
+    if "Logged" in types:
+        projection.owns("incidents", store="store")
+    if "Noted" in types:
+        projection.owns("notes", store="store")
     return projection
 
 

@@ -26,7 +26,6 @@ UPSERT = (
     "INSERT INTO totals (stream, store, n, c) VALUES (:stream, :store, :n, 1) "
     "ON CONFLICT (stream) DO UPDATE SET n = totals.n + excluded.n, c = totals.c + 1"
 )
-CLEAR = "DELETE FROM totals WHERE store = :store"
 WRONG = "SELECT x FROM nowhere"
 CONNECTION_LOST = r"terminat|closed|lost|another operation \(2\)"
 """The drivers' words. The last are asyncpg's, between the server's last message and its close."""
@@ -226,7 +225,7 @@ class Kit:
         kind = AsyncProjection if self.is_async else Projection
         made: Any = kind(name, select, batch=batch, version=version)
         made.setup(self.hook(TABLE))
-        made.reset(self.hook(CLEAR, "store"))
+        made.owns("totals", store="store")
         made.on("Counted")(
             self.handler(
                 UPSERT, lambda e: {"stream": e.stream, "store": e.store, "n": e.json()["n"]}

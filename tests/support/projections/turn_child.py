@@ -42,6 +42,7 @@ def main(target: str, action: str) -> None:
     warnings.simplefilter("ignore", DeprecationWarning)  # forking with threads
     model_turn.BLOCKED_S = 600  # on a busy machine, waiting for a child must not look like a lock
     seen = Projection("seen")
+    seen.owns("seen", store="store")
     seen.setup(lambda tx: tx.execute("CREATE TABLE IF NOT EXISTS seen (store TEXT, position INT)"))
 
     @seen.on("E")

@@ -135,6 +135,7 @@ class Workers:
         usual = self.kit.projection(**options)
         projection = type(usual)(usual.name, **options)
         projection.setup(usual.setup_hook)
+        projection.owns("totals", store="store")
 
         @projection.on("Counted")
         def count(tx: Any, event: Any) -> Any:

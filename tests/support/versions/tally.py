@@ -26,10 +26,7 @@ class Tally:
     def worker(self) -> Worker:
         mark, tally = self._mark, Projection("tally")
         tally.setup(lambda tx: tx.execute(TABLE))
-
-        @tally.reset
-        def clear(tx: Any, store_id: str) -> None:
-            tx.execute(f"DELETE FROM tally WHERE store = {mark}", (store_id,))
+        tally.owns("tally", store="store", generated=["worker"])
 
         @tally.on("Counted")
         def insert(tx: Any, event: pyesdb.RecordedEvent) -> None:

@@ -25,14 +25,11 @@ def result_of(call: Any) -> Any:
 def counting(kind: type[Any] = Projection, version: int = 0) -> Any:
     """A projection that counts and sums the positions of each store. A repeated event shows."""
     counts = kind("counts", version=version)
+    counts.owns("counts", store="store")
 
     @counts.setup
     def table(tx: Any) -> None:
         tx.execute("CREATE TABLE IF NOT EXISTS counts (store TEXT PRIMARY KEY, n INT, sum INT)")
-
-    @counts.reset
-    def empty(tx: Any, store_id: str) -> None:
-        tx.execute("DELETE FROM counts WHERE store = ?", (store_id,))
 
     @counts.on("E")
     def count(tx: Any, event: Any) -> None:

@@ -9,6 +9,7 @@ from pyesdb.projections import Projection
 from pyesdb.worker import Worker
 
 invoices = Projection("invoices", version=3)
+invoices.owns("invoices", store="store")
 
 
 @invoices.setup

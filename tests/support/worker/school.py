@@ -56,6 +56,7 @@ def add_note(db: pyesdb.Database, user: str, student: str, text: str, if_match: 
 
 
 roster = Projection("roster")
+roster.owns("roster", store=None)
 
 
 @roster.setup

@@ -17,13 +17,10 @@ def execute(rig: Harness, statement: str, *values: object) -> list[Any]:
 
 
 def declare_customers(rig: Harness, way: str = "owns", version: int = 0) -> Any:
-    """`way` is "owns", "reset", or "manual" for `owns` without `auto_rebuild`."""
+    """`way` is "owns", or "manual" for `owns` without `auto_rebuild`."""
     kind = AsyncProjection if rig.is_async else Projection
     projection: Any = kind("customers", version=version, auto_rebuild=way != "manual")
-    if way == "reset":
-        projection.reset(lambda tx, id_: tx.execute("DELETE FROM customers WHERE shop = ?", [id_]))
-    else:
-        projection.owns("customers", store="shop")
+    projection.owns("customers", store="shop")
     projection.setup(lambda tx: tx.execute(TABLE))
     insert = "INSERT INTO customers VALUES (?, ?)"
     projection.on("Joined")(lambda tx, event: tx.execute(insert, (event.store, event.stream)))

@@ -312,7 +312,7 @@ def confirm(store, event):
 
 confirmed = Projection('confirmed', version=1)
 confirmed.setup(lambda tx: tx.execute('CREATE TABLE IF NOT EXISTS confirmed (booking TEXT)'))
-confirmed.reset(lambda tx: tx.execute('DELETE FROM confirmed'))
+confirmed.owns('confirmed', store=None)
 confirmed.on('Confirmed')(lambda tx, e: tx.execute('INSERT INTO confirmed VALUES (?)', (e.stream,)))
 worker.projection(confirmed, into=MODEL)
 """

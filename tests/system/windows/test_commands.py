@@ -39,6 +39,7 @@ from pyesdb.projections import Projection
 from pyesdb.worker import Worker
 
 worker, orders = Worker("shops"), Projection("orders")
+orders.owns("orders", store=None)
 
 @worker.consumer("confirmations", select.event_type("Placed"))
 def confirm(store, event):

@@ -25,6 +25,7 @@ ACK_TIMEOUT_S = 4.0
 READ_MODEL = "read-model.db"
 
 totals = Projection("totals")
+totals.owns("total", store=None)
 
 
 @totals.setup

@@ -198,7 +198,7 @@ def projections(store):
     seen = sqlalchemy.Table("seen", metadata, sqlalchemy.Column("position", sqlalchemy.Integer))
     projection = Projection("seen")
     projection.setup(metadata.create_all)
-    projection.reset(lambda tx: tx.execute(seen.delete()))
+    projection.owns(seen, store=None)
     projection.on("Good")(lambda tx, event: tx.execute(seen.insert(), {"position": event.position}))
     projection.on("Bad")(lambda tx, event: 1 / 0)
     engine = sqlalchemy.create_engine("sqlite:///seen.db")

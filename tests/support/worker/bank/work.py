@@ -3,7 +3,6 @@
 import os
 from typing import Any
 
-from sqlalchemy import delete
 from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
@@ -31,7 +30,8 @@ def add_booking(cents: int, event: Any) -> int:
 
 
 sessions = async_sessionmaker(create_async_engine(os.environ["BANK_READ_MODEL"]))
-accounts = AsyncProjection("accounts", version=min(RELEASE, 2))
+accounts = AsyncProjection("accounts", version=min(RELEASE, 2), auto_rebuild=False)
+accounts.owns(Account, store="store")
 
 
 @accounts.on(*HANDLED)
@@ -42,11 +42,6 @@ async def book(session: AsyncSession, event: TypedEvent[Any]) -> None:
     account.cents = add_booking(account.cents, event.body)
     if RELEASE >= 2:
         account.bookings = (account.bookings or 0) + 1
-
-
-@accounts.reset
-async def clear(session: AsyncSession, store_id: str) -> None:
-    await session.execute(delete(Account).where(Account.store == store_id))
 
 
 worker = AsyncWorker(prefix="bank-", types=types)

@@ -47,9 +47,11 @@ class Application:
 
     def projections(self, kind: type[Any] = Projection) -> list[tuple[Any, Callable[[str], Path]]]:
         types = ("A", "B")[: self._release]
+        ledger = kind("ledger", version=self._release, auto_rebuild=False)
+        own = kind("own", auto_rebuild=False)
         return [
-            (self._projection(kind("ledger", version=self._release), types), self.ledger_path),
-            (self._projection(kind("own"), ("A", "B")), self.own_path),
+            (self._projection(ledger, types), self.ledger_path),
+            (self._projection(own, ("A", "B")), self.own_path),
         ]
 
     def worker(self, *, is_async: bool = False) -> Any:
@@ -85,13 +87,11 @@ class Application:
         return plan
 
     def _projection(self, projection: Any, types: tuple[str, ...]) -> Any:
+        projection.owns("rows", store="store")
+
         @projection.setup
         def create(tx: Any) -> None:
             tx.execute("CREATE TABLE IF NOT EXISTS rows (store, position, secret, version)")
-
-        @projection.reset
-        def empty(tx: Any, store_id: str) -> None:
-            tx.execute("DELETE FROM rows WHERE store = ?", (store_id,))
 
         @projection.on(*types)
         def add(tx: Any, event: Any) -> None:

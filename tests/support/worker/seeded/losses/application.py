@@ -50,7 +50,9 @@ class Application:
     def worker(self, names: tuple[str, ...] = PROJECTIONS, *, is_async: bool = False) -> Any:
         worker: Any = (AsyncWorker if is_async else Worker)(prefix=PREFIX)
         for name in names:
-            projection = (AsyncProjection if is_async else Projection)(name)
+            projection = (AsyncProjection if is_async else Projection)(name, auto_rebuild=False)
+            for table in TABLES:
+                projection.owns(table, store="store")
             is_awaited = is_async and name == "central"
             (self._add_async_hooks if is_awaited else self._add_hooks)(projection)
             worker.projection(projection, into=self._into(name))
@@ -72,10 +74,6 @@ class Application:
         def create(tx: Any) -> None:
             run(tx, _to_create())
 
-        @projection.reset
-        def empty(tx: Any, store_id: str) -> None:
-            run(tx, _to_empty(store_id))
-
         @projection.on("A")
         def add(tx: Any, event: Any) -> None:
             run(tx, _to_add(event))
@@ -89,10 +87,6 @@ class Application:
         @projection.setup
         async def create(tx: Any) -> None:
             await run(tx, _to_create())
-
-        @projection.reset
-        async def empty(tx: Any, store_id: str) -> None:
-            await run(tx, _to_empty(store_id))
 
         @projection.on("A")
         async def add(tx: Any, event: Any) -> None:
@@ -114,10 +108,6 @@ def _to_create() -> Statements:
         ("CREATE TABLE IF NOT EXISTS entries (store TEXT, number BIGINT)", ()),
         ("CREATE TABLE IF NOT EXISTS totals (store TEXT PRIMARY KEY, total BIGINT)", ()),
     ]
-
-
-def _to_empty(store_id: str) -> Statements:
-    return [(f"DELETE FROM {table} WHERE store = ?", (store_id,)) for table in TABLES]
 
 
 def _to_add(event: Any) -> Statements:
