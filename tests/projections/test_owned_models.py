@@ -134,7 +134,8 @@ def app(kit: Kit) -> Iterator[Any]:
     with override_settings(INSTALLED_APPS=["tests.support.projections"]):
         with kit.target.schema_editor() as editor:
             for model in vars(django_models()).values():
-                editor.create_model(model)
+                if model is not django_models().Remark:
+                    editor.create_model(model)
         yield django_models()
 
 
@@ -170,7 +171,13 @@ def test_inherited_and_many_to_many_tables_follow_their_keys(kit: Kit, app: Any)
 
 @DJANGO
 def test_a_key_that_only_django_knows_is_respected(kit: Kit, app: Any) -> None:
-    place(kit, projection := declare_models(app), store_ids=SHOPS)
+    with kit.target.schema_editor() as editor:
+        editor.create_model(app.Remark)
+    with pytest.raises(pyesdb.RequestError, match=r"projections_remark.*generated key.*`reset`"):
+        place(kit, declare_models(app), store_ids=SHOPS)
+    projection = declare_models(app)
+    projection.also_writes(app.Remark)
+    place(kit, projection, store_ids=SHOPS)
     kit.change("INSERT INTO projections_remark (ticket_id) VALUES (1)")
     with pytest.raises(RebuildRefused, match=r"projections_remark.*generated key"):
         projection.rebuild(kit.db.store(FIRST), kit.target)

@@ -187,6 +187,7 @@ def test_a_large_table_is_searched_only_after_a_suspicion(
     kit: Kit, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(postgres_strays, "SCAN_PAGES", -100)
+    monkeypatch.setattr(postgres_strays, "SCAN_STORES", 0)
     create(kit, ORDERS)
     place(kit, declare_orders(kit))
     assert_refused(kit, declare_orders(kit, OTHER_STORES["insert"]), "store's value")
@@ -310,6 +311,7 @@ def test_no_row_may_refer_to_a_generated_key(kit: Kit) -> None:
     create(kit, "CREATE TABLE orders (id SERIAL PRIMARY KEY, shop TEXT)", notes)
     projection = declare(kit, "INSERT INTO orders (shop) VALUES (:shop)")
     projection.owns("orders", store="shop", generated=["id"])
+    projection.also_writes("notes")  # otherwise the first batch is refused
     place(kit, projection, store_ids="s")
     kit.rebuild(projection)
     kit.change("INSERT INTO notes SELECT min(id) FROM orders")

@@ -8,17 +8,21 @@ from functools import lru_cache
 
 from pyesdb.projections.read_models.interface import Write
 
+_NAME = r"""(?:"[^"]*")+|`[^`]*`|\[[^]]*]|\w+"""
 _WRITE = re.compile(
     r"""\b(?:(INTO)|(?<!DO )UPDATE(?:\s+OR\s+\w+)?|DELETE\s+FROM)\s+(?:"?main"?\.)?"""
-    r"""((?:"[^"]*")+|`[^`]*`|\[[^]]*]|\w+)""",
+    rf"(?:({_NAME})\.)?({_NAME})",
     re.IGNORECASE,
 )
 
 
 @lru_cache(maxsize=256)
 def find_written(statement: str) -> tuple[Write, ...]:
-    """Return the names without their quotes. Other names may be included."""
-    return tuple((_unquote(name), bool(into)) for into, name in _WRITE.findall(statement))
+    """Return the names without quotes, and with any schema but main. Others may be included."""
+    return tuple(
+        (".".join(_unquote(part) for part in parts if part), bool(into))
+        for into, *parts in _WRITE.findall(statement)
+    )
 
 
 def _unquote(name: str) -> str:

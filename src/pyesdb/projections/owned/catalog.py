@@ -1,5 +1,6 @@
 """Reads the columns and keys of tables from the database's catalog."""
 
+import re
 from collections.abc import Sequence
 from itertools import groupby
 from typing import Literal
@@ -11,6 +12,7 @@ from pyesdb.projections.read_models.interface import SQLITE, ReadModel
 from pyesdb.projections.read_models.marker import HOME
 
 Kind = Literal["string", "integer", "float", "uuid", "other"]
+Obstacle = Literal["row security", "unlogged", "children", "outside", "content"]
 
 
 class Column(msgspec.Struct, frozen=True):
@@ -31,6 +33,7 @@ class Relation(msgspec.Struct, frozen=True):
     listed: str
     """As the marker and the row counters spell it. A partition has its parent's name."""
     is_readable: bool = True
+    """Whether this role can read all its rows."""
 
 
 class ForeignKey(msgspec.Struct, frozen=True):
@@ -44,6 +47,7 @@ class ForeignKey(msgspec.Struct, frozen=True):
     """Whether the database deletes or changes a child together with its parent."""
     is_immediate: bool = False
     """Whether a parent with children can certainly not be deleted."""
+    is_enforced: bool = False
 
     def join(self, child_row: str, parent_row: str) -> str:
         """Return the condition under which one row refers to the other."""
@@ -62,7 +66,11 @@ class TableInfo(msgspec.Struct):
     """From and to this table."""
     is_home: bool = True
     """Whether it is in the checkpoints' schema."""
-    hides_rows: bool = False
+    obstacle: Obstacle | None = None
+    """Why no projection can own this table; see `refusals`."""
+    indexes: list[tuple[str | None, ...]] = []
+    """The columns of each index that covers all rows. None stands for an expression."""
+    deferred_triggers: list[str] = []
     is_virtual: bool = False
     is_partitioned: bool = False
     collations: dict[str, str] = {}
@@ -85,7 +93,7 @@ def _relation(oid: str) -> str:
         'listed', CASE WHEN rn.oid = home THEN '' ELSE quote_ident(rn.nspname) || '.' END
             || quote_ident(r.relname),
         'is_readable', has_schema_privilege(tn.oid, 'USAGE')
-            AND has_table_privilege(t.oid, 'SELECT'))
+            AND has_table_privilege(t.oid, 'SELECT') AND NOT row_security_active(t.oid))
     FROM pg_class t, pg_namespace tn, pg_class r, pg_namespace rn
     WHERE t.oid = {oid} AND tn.oid = t.relnamespace
     AND r.oid = coalesce(pg_partition_root({oid}), {oid}) AND rn.oid = r.relnamespace)"""
@@ -109,10 +117,20 @@ _KEY_COLUMNS = "(SELECT array_agg(indkey[i]) FROM generate_series(0, indnkeyatts
 _UNIQUE_KEYS = f"""(SELECT json_agg({_column_names(_KEY_COLUMNS, "indrelid")}
     ORDER BY indisprimary DESC, indexrelid)
 FROM pg_index WHERE indrelid = c.oid AND indisunique AND indpred IS NULL AND indexprs IS NULL)"""
+_INDEXES = f"""(SELECT json_agg({_column_names(_KEY_COLUMNS, "indrelid")})
+FROM pg_index WHERE indrelid = c.oid AND indisvalid AND indpred IS NULL)"""
+_DEFERRED_TRIGGERS = """(SELECT json_agg(conname) FROM pg_constraint
+WHERE conrelid = c.oid AND contype = 't' AND condeferrable)"""
+_OBSTACLE = """CASE WHEN row_security_active(c.oid) THEN 'row security'
+WHEN c.relkind = 'f' THEN 'outside' WHEN c.relpersistence = 'u' THEN 'unlogged'
+WHEN c.relkind = 'r' THEN (SELECT 'children' FROM pg_inherits WHERE inhparent = c.oid LIMIT 1)
+ELSE (SELECT CASE relkind WHEN 'f' THEN 'outside' ELSE 'unlogged' END FROM pg_class
+    WHERE (relkind = 'f' OR relpersistence = 'u') AND pg_partition_root(oid) = c.oid LIMIT 1) END"""
+"""pg_partition_tree would lock all partitions."""
 _FOREIGN_KEYS = f"""(SELECT json_agg(json_build_object(
     'child', {_relation("conrelid")}, 'columns', {_column_names("conkey", "conrelid")},
     'parent', {_relation("confrelid")}, 'targets', {_column_names("confkey", "confrelid")},
-    'cascades', confdeltype NOT IN ('a', 'r'),
+    'cascades', confdeltype NOT IN ('a', 'r'), 'is_enforced', true,
     'is_immediate', confdeltype = 'r' OR (confdeltype = 'a' AND NOT condeferred)) ORDER BY oid)
 FROM pg_constraint WHERE contype = 'f' AND conparentid = 0 AND oid = ANY(ARRAY(
     SELECT objid FROM pg_depend WHERE refclassid = CAST('pg_class' AS regclass)
@@ -122,20 +140,22 @@ _POSTGRES = f"""
 SELECT place, CAST(json_build_object('relation', {_relation("c.oid")},
     'columns', coalesce({_COLUMNS}, '[]'), 'unique_keys', coalesce({_UNIQUE_KEYS}, '[]'),
     'foreign_keys', coalesce({_FOREIGN_KEYS}, '[]'), 'is_home', c.relnamespace = home,
-    'hides_rows', row_security_active(c.oid), 'is_partitioned', c.relkind = 'p') AS text)
+    'indexes', coalesce({_INDEXES}, '[]'),
+    'deferred_triggers', coalesce({_DEFERRED_TRIGGERS}, '[]'),
+    'obstacle', {_OBSTACLE}, 'is_partitioned', c.relkind = 'p') AS text)
 FROM (SELECT {HOME} AS home OFFSET 0) AS checkpoints,
     unnest(string_to_array(:names, chr(10))) WITH ORDINALITY AS names (name, place),
     LATERAL (SELECT * FROM pg_class WHERE oid = to_regclass(name) OFFSET 0) AS c
-WHERE c.relkind IN ('r', 'p')"""
+WHERE c.relkind IN ('r', 'p', 'f')"""
 _decode = msgspec.json.Decoder(TableInfo).decode
 
-_SQLITE_TABLE = """SELECT name, rootpage = 0 FROM sqlite_master
+_SQLITE_TABLE = """SELECT name, rootpage = 0, sql FROM sqlite_master
 WHERE type = 'table' AND name = :name COLLATE NOCASE"""
 _SQLITE_COLUMNS = """SELECT name, upper(type), pk FROM pragma_table_xinfo(:name, 'main')
 WHERE hidden <> 1 ORDER BY cid"""
-_SQLITE_UNIQUE_KEYS = """SELECT l.name, i.name, i.coll
+_SQLITE_INDEXES = """SELECT l.name, l."unique", i.name, i.coll
 FROM pragma_index_list(:name, 'main') l, pragma_index_xinfo(l.name, 'main') i
-WHERE i.key AND l."unique" AND NOT l.partial ORDER BY l.seq DESC, i.seqno"""
+WHERE i.key AND NOT l.partial ORDER BY l.seq DESC, i.seqno"""
 _SQLITE_FOREIGN_KEYS = """
 SELECT t.name, k.id, p.name, on_delete, (SELECT foreign_keys FROM pragma_foreign_keys), k."from",
     (SELECT name FROM pragma_table_xinfo(p.name, 'main')
@@ -143,6 +163,8 @@ SELECT t.name, k.id, p.name, on_delete, (SELECT foreign_keys FROM pragma_foreign
 FROM sqlite_master t CROSS JOIN pragma_foreign_key_list(t.name, 'main') k CROSS JOIN sqlite_master p
 WHERE t.type = 'table' AND t.rootpage > 0 AND p.type = 'table' AND p.name = k."table" COLLATE NOCASE
 AND (t.name = :name OR k."table" = :name COLLATE NOCASE) ORDER BY 1, 2, k.seq"""
+_SQLITE_ATTACHED = "SELECT lower(name) FROM pragma_database_list WHERE seq > 1"
+_EXTERNAL_CONTENT = re.compile(r"\bfts[45]\b.*[(,]\s*content\s*=", re.IGNORECASE | re.DOTALL)
 
 
 class Catalog:
@@ -176,22 +198,35 @@ class Catalog:
 
     async def _read_sqlite_table(self, name: TableName) -> TableInfo | None:
         model = self._model
-        row = await model.fetch(_SQLITE_TABLE, name=name.table)
-        if row is None or (name.schema or "main").lower() != "main":
+        if (name.schema or "main").lower() != "main":
+            for listed in await find_attached(model, {str(name).lower()}):
+                return TableInfo(
+                    Relation(name, name.quoted, listed), [], [], [], obstacle="outside"
+                )
             return None
-        table, is_virtual = row
+        row = await model.fetch(_SQLITE_TABLE, name=name.table)
+        if row is None:
+            return None
+        table, is_virtual, definition = row
         rows = await model.fetch_all(_SQLITE_COLUMNS, name=table)
         columns = [Column(column, _to_sqlite_kind(declared)) for column, declared, _ in rows]
         places = sorted((place, column) for column, _, place in rows if place)
         keys = [tuple(column for _, column in places)]
-        indexes = await model.fetch_all(_SQLITE_UNIQUE_KEYS, name=table)
-        for _, group in groupby(indexes, lambda row: row[0]):
-            keys.append(tuple(column for _, column, _ in group))
+        indexes: list[tuple[str | None, ...]] = []
+        parts = await model.fetch_all(_SQLITE_INDEXES, name=table)
+        for (_, is_unique), group in groupby(parts, lambda row: row[:2]):
+            index = tuple(column for _, _, column, _ in group)
+            indexes.append(index)
+            if is_unique:
+                keys.append(index)
         unique_keys = [key for key in dict.fromkeys(keys) if key and all(key)]  # no expressions
         foreign_keys = await self._read_sqlite_keys(table)
         relation = _to_sqlite_relation(table)
         info = TableInfo(relation, columns, unique_keys, foreign_keys, is_virtual=bool(is_virtual))
-        info.collations = {column: collation for _, column, collation in indexes}
+        info.collations = {column: order for _, is_unique, column, order in parts if is_unique}
+        info.indexes = indexes
+        if is_virtual and _EXTERNAL_CONTENT.search(definition):
+            info.obstacle = "content"
         return info
 
     async def _read_sqlite_keys(self, table: str) -> list[ForeignKey]:
@@ -202,8 +237,24 @@ class Catalog:
             if all(targets):  # SQLite accepts a key that refers to no column
                 cascades = bool(is_enforced) and action not in ("NO ACTION", "RESTRICT")
                 ends = _to_sqlite_relation(child), columns, _to_sqlite_relation(parent), targets
-                keys.append(ForeignKey(*ends, cascades))
+                keys.append(ForeignKey(*ends, cascades, is_enforced=bool(is_enforced)))
         return keys
+
+
+async def find_attached(model: ReadModel, names: set[str]) -> set[str]:
+    """Return the tables of SQLite's attached files that have these names, as `schema.table`.
+
+    A name without a schema matches too, so leave out the tables of the main file.
+    """
+    tables: set[str] = set()
+    if model.dialect is not SQLITE or not names:
+        return tables
+    for (schema,) in await model.fetch_all(_SQLITE_ATTACHED):
+        query = f"SELECT lower(name) FROM {quote(schema)}.sqlite_master WHERE type = 'table'"
+        for (table,) in await model.fetch_all(query):
+            if names & {table, f"{schema}.{table}"}:
+                tables.add(f"{schema}.{table}")
+    return tables
 
 
 def _to_sqlite_relation(table: str) -> Relation:

@@ -19,9 +19,19 @@ from pyesdb.projections.read_models.interface import SQLITE, Row
 EXAMPLES = 5
 TOLERANCE = 1e-12
 """A sum of floats depends on where the batches have ended. Below 1, this is absolute."""
+REAL_TOLERANCE = 1e-4
+"""For PostgreSQL's `real`, which has only six digits."""
+COLUMNS_MAX = 550
+"""The query needs three columns for each compared one, and PostgreSQL allows 1,664."""
 _STORED = 0
 _REPLAYED = 1
 _MAY_COPY = "SELECT has_database_privilege(current_database(), 'TEMPORARY')"
+_READ_FORMATS = """SELECT CAST(json_object_agg(name, current_setting(name)) AS text) FROM unnest(
+    ARRAY['TimeZone', 'DateStyle', 'IntervalStyle', 'extra_float_digits', 'bytea_output',
+    'lc_monetary']) AS name"""
+"""These settings decide the text of a value, and a handler may change them."""
+_SET_FORMATS = """SELECT set_config(key, value, true)
+FROM json_each_text(CAST(CAST(:formats AS text) AS json))"""
 
 
 class TableDifferences(NamedTuple):
@@ -62,11 +72,17 @@ class Comparison:
             for column in table.info.columns
             if column not in self._key and column.name not in table.generated
         ]
+        self._formats = ""
 
     # -- copying
 
     async def copy_stored(self) -> int:
         """Copy the store's rows as they are. Returns their number."""
+        if len(self._key + self._others) > COLUMNS_MAX:
+            raise self._table.declaration.error(
+                f"Table {self._table.listed} is too wide for a check, which compares at most "
+                f"{COLUMNS_MAX} columns. To leave some out, list them in generated=."
+            )
         if self._is_sqlite:  # without types, so that no value is converted
             names = "".join(f", c{index}" for index in range(len(self._key + self._others)))
             await self._model.execute(f"CREATE TEMP TABLE {self._copy} (side{names})")
@@ -75,6 +91,7 @@ class Comparison:
                 raise pyesdb.RequestError(
                     "A check needs temporary tables. Run GRANT TEMPORARY ON DATABASE for this role."
                 )
+            [self._formats] = await self._model.fetch(_READ_FORMATS)
             query = self._select_rows(_STORED)
             await self._model.execute(f"CREATE TEMP TABLE {self._copy} AS {query} WITH NO DATA")
         return await self._copy_rows(_STORED)
@@ -131,6 +148,8 @@ class Comparison:
 
     async def compare(self) -> TableDifferences:
         """Copy the replayed rows, and find the differences."""
+        if self._formats:
+            await self._model.fetch_all(_SET_FORMATS, formats=self._formats)
         await self._copy_rows(_REPLAYED)
         rows = await self._model.fetch_all(self._build_query())
         if not rows:
@@ -173,7 +192,8 @@ class Comparison:
             return f"({old} IS NOT {new} AND CASE WHEN {are_floats} THEN NOT {is_near} ELSE 1 END)"
         if column.kind != "float":
             return f"({old} IS DISTINCT FROM {new})"
-        is_near = f"abs({old} - {new}) <= {TOLERANCE} * greatest(1, least(abs({old}), abs({new})))"
+        tolerance = REAL_TOLERANCE if column.type == "real" else TOLERANCE
+        is_near = f"abs({old} - {new}) <= {tolerance} * greatest(1, least(abs({old}), abs({new})))"
         return f"({old} IS DISTINCT FROM {new} AND ({is_near}) IS NOT TRUE)"
 
     def _to_example(self, row: Row) -> RowDifference:

@@ -78,6 +78,17 @@ def list_generated_columns(source: Any) -> list[str]:
     return columns
 
 
+def is_filtering_proxy(source: Any) -> bool:
+    """Whether this is a proxy of Django whose manager adds a filter to its concrete model's."""
+    if not (is_django_model(source) and source._meta.proxy):
+        return False
+    with suppress(Exception):  # a manager that needs a current tenant, for example, also filters
+        own = source._meta.default_manager.all().query.where
+        if not own or own == source._meta.concrete_model._meta.default_manager.all().query.where:
+            return False
+    return True
+
+
 def iter_unchecked_keys(source: Any) -> Iterator[UncheckedKey]:
     """Yield Django's keys from and to a model. With `db_constraint=False`, only Django has them."""
     if not is_django_model(source):
@@ -113,7 +124,10 @@ def translate_schema(source: Any, name: TableName, tx: Any) -> TableName:
     connection = _get_alchemy_connection(tx)
     if connection is None or get_alchemy_table(source) is None:
         return name
-    schemas: Any = connection.get_execution_options().get("schema_translate_map") or {}
+    options = dict(connection.get_execution_options())
+    if has_class(tx, "sqlalchemy", "Session", "AsyncSession"):  # it has options since 2.1
+        options.update(getattr(getattr(tx, "sync_session", tx), "execution_options", {}))
+    schemas: Any = options.get("schema_translate_map") or {}
     return TableName(schemas.get(name.schema, name.schema), name.table)
 
 

@@ -5,21 +5,31 @@ scan of the rows' transaction ids confirms it. The counters alone would refuse c
 because they include the changes that a savepoint has undone.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from pyesdb.projections.checkpoints.checkpoint import Checkpoint
 from pyesdb.projections.checkpoints.checkpoint_sets import join_lines
 from pyesdb.projections.checkpoints.table import TABLE
 from pyesdb.projections.owned.rows import OwnedRows
 from pyesdb.projections.owned.tables import OwnedTable
+from pyesdb.projections.read_models.interface import Row
 
 SCAN_PAGES = 256
 """An updated table is scanned without a suspicion if it has at most this many pages, and one more
 for each of the store's rows. So the scan never costs much more than the replay."""
-_IS_SMALL = """SELECT coalesce(
-    (SELECT sum(pg_relation_size(relid)) FROM pg_partition_tree(t)), pg_relation_size(t)
-) <= CAST(:pages AS bigint) * CAST(current_setting('block_size') AS bigint)
-FROM to_regclass(:table) AS t"""
+SCAN_STORES = 20
+"""A larger table is scanned for the first stores whose rebuild updates it in this process. A
+handler that omits the store's id shows there. Otherwise a deploy would be quadratic."""
+_IS_SMALL = """SELECT sum(pg_relation_size(to_regclass(name)))
+    <= CAST(:pages AS bigint) * CAST(current_setting('block_size') AS bigint)
+FROM unnest(string_to_array(:tables, chr(10))) AS name"""
+_WRITTEN_PARTITIONS = """SELECT CAST(CAST(c.oid AS regclass) AS text),
+    has_schema_privilege(relnamespace, 'USAGE') AND has_table_privilege(c.oid, 'SELECT')
+    AND NOT row_security_active(c.oid)
+FROM pg_locks JOIN pg_class c ON c.oid = relation
+WHERE pid = pg_backend_pid() AND mode = 'RowExclusiveLock' AND relkind = 'r'
+AND to_regclass(:table) IN (SELECT relid FROM pg_partition_ancestors(c.oid))"""
+"""A query of the parent would lock the partitions of all stores."""
 _NEWEST_AGE = f"""UPDATE {TABLE} SET owner = owner WHERE name = :name AND store = :store
 RETURNING age(xmin)"""
 """In a new savepoint, this returns the age of the transaction's newest id, which is negative."""
@@ -38,8 +48,9 @@ AND NOT EXISTS (SELECT 1 FROM ONLY {{table}} AS t WHERE t.ctid = touched.place))
 class PostgresStrays:
     """Call `start` after the store's rows were deleted, and `finish` after the replay."""
 
-    def __init__(self, rows: OwnedRows, checkpoint: Checkpoint) -> None:
+    def __init__(self, rows: OwnedRows, checkpoint: Checkpoint, *, is_check: bool = False) -> None:
         self._rows = rows
+        self._is_check = is_check
         self._model = rows.model
         self._key = {"name": checkpoint.name, "store": checkpoint.store_id}
         self._tables = [table for table in rows.tables if table.column is not None]
@@ -75,13 +86,32 @@ class PostgresStrays:
                 # undone inserts can outnumber the removed rows
                 may_have_removed |= is_updated or table.listed in deleted
             is_suspect = growth[table] != count or (is_updated and not count)
-            must_scan = is_suspect or (is_updated and await self._is_small(table, count))
-            if must_scan and await self._has_written(table):
+            if (is_suspect or is_updated) and await self._scan(table, count, is_suspect=is_suspect):
                 return table
         return await self._find_removal() if may_have_removed else None
 
-    async def _is_small(self, table: OwnedTable, count: int) -> bool:
-        return (await self._model.fetch(_IS_SMALL, table=table.sql, pages=SCAN_PAGES + count))[0]
+    async def _scan(self, table: OwnedTable, count: int, *, is_suspect: bool) -> bool:
+        """Whether the table has a stray row. False if a scan is not worth its cost."""
+        parts: Sequence[Row] = [(table.sql, True)]
+        if table.info.is_partitioned:
+            parts = await self._model.fetch_all(_WRITTEN_PARTITIONS, table=table.sql)
+        names = [name for name, _ in parts]
+        scanned = table.declaration.scanned_stores
+        is_sample = len(scanned) < SCAN_STORES
+        if not (is_suspect or self._is_check or is_sample or await self._is_small(names, count)):
+            return False
+        if not all(is_readable for _, is_readable in parts):  # the role has only the parent's grant
+            names = [table.sql]
+        for name in names:
+            if await self._has_written(table, name):
+                return True
+        if is_sample and not self._is_check:
+            scanned.add(self._key["store"])
+        return False
+
+    async def _is_small(self, names: Sequence[str], count: int) -> bool:
+        pages = SCAN_PAGES + count
+        return (await self._model.fetch(_IS_SMALL, tables=join_lines(names), pages=pages))[0]
 
     async def _read_newest_age(self) -> int | None:
         if self._newest_age is None:
@@ -90,10 +120,10 @@ class PostgresStrays:
             await self._model.end_savepoint(undo=False)
         return self._newest_age
 
-    async def _has_written(self, table: OwnedTable) -> bool:
+    async def _has_written(self, table: OwnedTable, source: str) -> bool:
         """Whether this transaction has inserted or updated a row that is not the store's."""
         condition = f"{_IS_OURS.format(age='age(t.xmin)')} AND NOT {table.test_row('t')}"
-        query = f"SELECT EXISTS (SELECT 1 FROM {table.sql} AS t WHERE {condition})"
+        query = f"SELECT EXISTS (SELECT 1 FROM {source} AS t WHERE {condition})"
         newest = await self._read_newest_age()
         return (await self._model.fetch(query, newest=newest, **self._rows.values))[0]
 

@@ -1,4 +1,8 @@
-"""In SQLite: finds the rows that a replay has changed, but that are not its store's."""
+"""In SQLite: finds the rows that a replay has changed, but that are not its store's.
+
+It also notices the keys that SQLite has assigned. It uses deleted rowids again, so a reference to
+one would silently name another row.
+"""
 
 from collections.abc import Sequence
 
@@ -7,7 +11,8 @@ from pyesdb.projections.owned.tables import OwnedTable
 from pyesdb.projections.ownership import quote
 
 _CREATE_STATE = """CREATE TEMP TABLE IF NOT EXISTS pyesdb_owned (
-    number INTEGER PRIMARY KEY, value, has_strays DEFAULT 0, has_conflict DEFAULT 0)"""
+    number INTEGER PRIMARY KEY, value, has_strays DEFAULT 0, has_conflict DEFAULT 0,
+    lacks_key DEFAULT 0, has_assigned_key DEFAULT 0)"""
 """A trigger cannot have parameters, so it reads the store's value here."""
 _CREATE_SUSPECTS = "CREATE TEMP TABLE IF NOT EXISTS pyesdb_suspects (number, value)"
 """The deciding column of each row that was not the store's when it was written. A later statement
@@ -20,8 +25,10 @@ class SqliteStrays:
     def __init__(self, rows: OwnedRows) -> None:
         self._rows = rows
         self._model = rows.model
-        self._tables = [t for t in rows.tables if t.column is not None and not t.info.is_virtual]
+        self._tables = [t for t in rows.tables if not t.info.is_virtual]
         self._triggers: list[str] = []
+        self.with_assigned_keys: list[OwnedTable] = []
+        """After `finish`: the referenced tables in which SQLite has assigned a primary key."""
 
     async def start(self) -> None:
         """Call this before the replay."""
@@ -31,7 +38,10 @@ class SqliteStrays:
         for table in self._tables:
             insert = "INSERT INTO pyesdb_owned (number, value) VALUES (:number, :value)"
             await model.execute(insert, number=table.number, value=table.value)
-            for time, condition, action in _list_triggers(table):
+            triggers = _list_triggers(table) if table.column is not None else []
+            if any(reference.parent is table for reference in self._rows.references):
+                triggers += _list_key_triggers(table)
+            for time, condition, action in triggers:
                 name = f"pyesdb_stray_{len(self._triggers)}"
                 self._triggers.append(name)
                 await model.execute(
@@ -42,7 +52,9 @@ class SqliteStrays:
     async def finish(self) -> OwnedTable | None:
         """Return a table with stray rows. After an error, the rollback removes the triggers."""
         model = self._model
-        strays = [table for table in self._tables if await self._has_strays(table)]
+        strays = [table for table in self._tables if table.column and await self._has_strays(table)]
+        assigned = await model.fetch_all("SELECT number FROM pyesdb_owned WHERE has_assigned_key")
+        self.with_assigned_keys = [table for table in self._tables if (table.number,) in assigned]
         for name in self._triggers:
             await model.execute(f"DROP TRIGGER temp.{name}")
         await model.execute("DELETE FROM pyesdb_owned")
@@ -80,6 +92,17 @@ def _list_triggers(table: OwnedTable) -> list[tuple[str, str, str]]:
         triggers.append(("BEFORE INSERT", "1", record))
         triggers.append(("AFTER INSERT", f"(SELECT has_conflict FROM pyesdb_owned {own})", report))
     return triggers
+
+
+def _list_key_triggers(table: OwnedTable) -> list[tuple[str, str, str]]:
+    """Before an insert, a rowid that SQLite will choose is -1."""
+    if not table.info.unique_keys:
+        return []
+    own = f"WHERE number = {table.number}"
+    lacks_key = f"NEW.{quote(table.info.unique_keys[0][0])} IS -1"
+    record = f"UPDATE pyesdb_owned SET lacks_key = {lacks_key} {own}"
+    report = f"UPDATE pyesdb_owned SET has_assigned_key = 1 {own} AND lacks_key"
+    return [("BEFORE INSERT", "1", record), ("AFTER INSERT", f"NOT {lacks_key}", report)]
 
 
 def _find_conflict(table: OwnedTable, key: Sequence[str], value: str) -> str:
