@@ -67,8 +67,8 @@ def imported(folder: Path, package: str = "") -> set[str]:
     ("program", "words", "modules_max", "unwanted"),
     [
         (COMMAND, ["--help"], 100, ("apsw", "pyesdb.engine", "pyesdb.cli.commands")),
-        (COMMAND, ["append", "--data", "data", "s", "E"], 250, ("pyesdb.cli.commands.read",)),
-        (SCRIPT, [], 230, ("click", "pyesdb.cli")),
+        (COMMAND, ["append", "--data", "data", "s", "E"], 252, ("pyesdb.cli.commands.read",)),
+        (SCRIPT, [], 232, ("click", "pyesdb.cli")),
     ],
     ids=["help", "append", "script"],
 )

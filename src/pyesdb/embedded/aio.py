@@ -19,7 +19,7 @@ from pyesdb.engine.store.reading.read import Read
 from pyesdb.model.calls.administration import Job, Request
 from pyesdb.model.calls.outcomes import Outcome
 from pyesdb.model.calls.queries import Page, Query, ReadAll, ReadStream, Sql
-from pyesdb.model.commands import AppendEvents, Command
+from pyesdb.model.commands import AppendEvents, Command, is_erasure
 from pyesdb.model.errors import DiskFull
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.states import StreamVersion
@@ -83,9 +83,12 @@ class AsyncEmbeddedStore(LocalStore):
         self, command: Command, limit_s: float, loop: asyncio.AbstractEventLoop
     ) -> Outcome:
         try:
-            return await self.runtime.submit_async(command, limit_s, loop)
+            outcome = await self.runtime.submit_async(command, limit_s, loop)
         except DiskFull:
             return await self._database.run_in_pool(lambda: self._store.submit(command, limit_s))
+        if is_erasure(command):
+            await self._database.run_in_pool(self._store.audit_tombstone)
+        return outcome
 
     def ask(self, query: Query[T], timeout_s: float | None = None) -> Awaitable[T]:
         """Run a query."""

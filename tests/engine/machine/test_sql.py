@@ -20,7 +20,7 @@ PARTS = ("and_", "pick_", "join_")
 """Statements that are pieces of a larger one (store.reading.plan); planned through it, below."""
 
 ONLY_3 = (
-    r"\b(recent(_tag|_records)?|event_key|removed_type|effect"
+    r"\b(recent(_tag|_records)?|event_key|removed_type|effect|erasure|erased_streams|deletions"
     r"|stream_(revision|revival|hiding|due|beginning))\b"
 )
 """Columns, tables and views that format 1 does not have."""

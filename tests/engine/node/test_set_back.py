@@ -12,7 +12,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.embedded.database import node_of
-from pyesdb.engine.node import reconcile, redaction
+from pyesdb.engine.node import erasure_audit, reconcile, redaction
 from pyesdb.engine.node.catalog import catalog
 from pyesdb.engine.node.lifecycle import stores
 from tests.support.clock import Clock
@@ -90,7 +90,7 @@ def test_a_redaction_just_after_the_swap_fails(
             swap_and_stop()
         return catalog.append_to_catalog(system, stream, version, kind, data)
 
-    monkeypatch.setattr(redaction, "append_to_catalog", swap_before_the_start)
+    monkeypatch.setattr(erasure_audit, "append_to_catalog", swap_before_the_start)
     with pyesdb.open(data_dir) as db, pytest.raises(pyesdb.StoreRemoved):
         db.store("shop").redact(1, data={"name": "***"}, reason="ticket 7")
 

@@ -95,6 +95,8 @@ NODE = (
     c.Expire,
     c.Scavenge,
     c.Forget,
+    c.ErasePerson,
+    c.EraseDeleted,
     c.Redact,
     c.RedactEvents,
     c.RecoverStream,

@@ -20,6 +20,7 @@ from pyesdb.model import commands as c
 from pyesdb.model.calls import administration as a
 from pyesdb.model.calls import browsing as b
 from pyesdb.model.calls import queries as q
+from pyesdb.model.erasures import describe_person
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.versions import ANY
 from pyesdb.runtime.telemetry.clock import now_us
@@ -276,6 +277,12 @@ COMMANDS = [
     ),
     command(c.Expire, 0, 0, 10),
     command(c.Scavenge, 0, 1, prepare=Shop.delete_order),
+    call(
+        c.ErasePerson,
+        lambda s: s.submit(c.ErasePerson, (s.name,), describe_person(s.position, (), ())),
+        prepare=Shop.place_order,
+    ),
+    command(c.EraseDeleted, (1,)),
     command(c.Forget, (1,), (1,), (1,), ()),
     call(
         c.Redact,

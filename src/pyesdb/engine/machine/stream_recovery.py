@@ -7,6 +7,7 @@ that a scavenge has erased, or events that retention or an earlier deletion or t
 hidden.
 """
 
+from pyesdb.engine.machine.erasures import last_erased_version
 from pyesdb.engine.machine.expiry import find_first_created_since, schedule_expiry
 from pyesdb.engine.machine.hiding import Hiding, find_last_hiding
 from pyesdb.engine.machine.refusals import not_found, refuse, stream_tombstoned
@@ -28,6 +29,8 @@ def recover(tx: Tx, command: RecoverStream) -> Done | Refused:
     if hiding is None:
         return _refuse_recovery("unrecorded")
     tx.flush()
+    if hiding.first <= last_erased_version(tx, stream.id) and stream.state != ACTIVE:
+        return _refuse_recovery("scavenged")  # a restore would erase the events again
     first_intact = _find_first_intact(tx, stream, hiding.first)
     first = _find_first_retained(tx, stream, first_intact, min(command.now, tx.now))
     if reason := _find_obstacle(stream, hiding, first_intact, first):

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from msgspec import UNSET, UnsetType
+
 from pyesdb.engine.machine.forgetting import CLEAN, FORGOTTEN, mentions_deleted_stream, quotes_text
-from pyesdb.engine.machine.scavenge import NeededEvents
+from pyesdb.engine.machine.scavenge import NeededEvents, list_streams_to_sweep
 from pyesdb.engine.machine.state import State
 from pyesdb.engine.machine.stored_appends import to_record
 from pyesdb.engine.store.reader import Reader
@@ -19,6 +21,7 @@ from pyesdb.model.limits import POSITION_MAX
 
 _NAMES = 1000
 _RECORDS = 2000
+_DELETIONS = 200
 _STREAMS = 1000
 """`find_blocking_subscriptions` samples at most this many streams: most have the same blockers."""
 Key = tuple[bytes, bytes]
@@ -58,6 +61,11 @@ def plan_text_erasure(
     keys = tuple((id_, digest) for id_, digest, _, outcome in rows if has_text(outcome))
     command = with_digest(Forget, uuid7_bytes(), (), (), (), keys) if keys else None
     return command, rows[-1][:2] if len(rows) == _RECORDS else None
+
+
+def list_unerased_deletions(reader: Reader, after: int) -> tuple[int, ...]:
+    """Return the ids of the next streams whose deleted events have no record of an erasure."""
+    return tuple(row[0] for row in reader.all("unerased_deletions", after, _DELETIONS))
 
 
 def cleaned_count(reader: Reader) -> int:
@@ -107,17 +115,22 @@ def needs_rewrite(reader: Reader, state: State) -> bool:
     return is_needed
 
 
-def last_hidden_position(reader: Reader) -> int:
+def last_hidden_position(reader: Reader, streams: tuple[str, ...] | UnsetType = UNSET) -> int:
     """Return the position of the newest hidden event that is still in the file, or 0."""
-    return reader.all("last_hidden")[0][0]
+    if streams is UNSET:
+        return reader.all("last_hidden")[0][0]
+    ids = [row[0] for row in list_streams_to_sweep(reader.all, streams, 0, len(streams))]
+    return max((row[0] for id_ in ids for row in reader.all("last_hidden_of", id_)), default=0)
 
 
-def find_blocking_subscriptions(reader: Reader) -> tuple[str, ...]:
+def find_blocking_subscriptions(
+    reader: Reader, streams: tuple[str, ...] | UnsetType = UNSET
+) -> tuple[str, ...]:
     """Return the subscriptions that keep a scavenge from removing hidden events."""
     names: dict[str, None] = {}
     with reader.transaction():
         needed = NeededEvents(reader.all)
-        for id_, name in reader.all("streams_to_sweep", 0, _STREAMS):
+        for id_, name in list_streams_to_sweep(reader.all, streams, 0, _STREAMS):
             for row in reader.all("events_to_sweep", id_, 0, 1):
                 names.update(dict.fromkeys(needed.find_subscribers(name, row[1], to_record(row))))
     return tuple(sorted(names))

@@ -1,0 +1,33 @@
+"""Audits erasures, so that a restore knows of them even if their records were lost with a file."""
+
+from pyesdb.engine.machine.erasures import read_last_time
+from pyesdb.engine.node.catalog.catalog import append_to_catalog
+from pyesdb.engine.node.context import Context
+from pyesdb.engine.store.runtime import StoreRuntime
+from pyesdb.model.console_records import ACTION_PREFIX
+from pyesdb.model.erasures import ERASURES_SINCE
+from pyesdb.model.errors import PyesdbError
+from pyesdb.model.versions import ANY
+from pyesdb.runtime.telemetry.log import store_logger as logger
+
+PERSON_ERASED = "PersonErased"
+STREAMS_ERASED = "StreamsErased"
+RECORDED = "recorded"
+"""The field with the time of the store's newest record. An erasure before format 7 lacks it."""
+
+
+def audit_erasure(node: Context, runtime: StoreRuntime, kind: str, **fields: object) -> None:
+    """Audit an erasure, after its last record. The fields must contain no name and no value."""
+    data = {"incarnation": runtime.incarnation, **fields}
+    if runtime.applier.next_machine_version >= ERASURES_SINCE:
+        data[RECORDED] = runtime.peek(lambda reader: read_last_time(reader.all))
+    append_to_catalog(node.system, ACTION_PREFIX + runtime.store_id, ANY, kind, data)
+
+
+def audit_tombstone(node: Context, runtime: StoreRuntime) -> None:
+    """Audit a committed tombstone. It raises no error, because a repetition would be refused."""
+    try:
+        if runtime.applier.next_machine_version >= ERASURES_SINCE:
+            audit_erasure(node, runtime, STREAMS_ERASED, streams=1)
+    except PyesdbError as error:
+        logger.warning("The audit may lack a tombstone in store %s: %s", runtime.store_id, error)
