@@ -34,9 +34,7 @@ OLD, REBUILT = {"s": (99, 2)}, {"s": (3, 2)}
 
 
 def automatic(kit: Kit, name: str = "totals", version: int = 2) -> Any:
-    projection = kit.projection(name, version=version, batch=1)
-    projection.auto_rebuild = True
-    return projection
+    return kit.projection(name, version=version, batch=1, auto_rebuild=True)
 
 
 def build_old_rows(kit: Kit) -> None:

@@ -251,7 +251,9 @@ def test_projections_with_different_names_have_separate_checkpoints(kit: Kit) ->
     counting = kit.projection("one")
     with kit.running(counting.projector(kit.store, kit.target)) as future:
         kit.until(lambda: reaches(kit.status(counting).position, 1), future)
-        assert kit.call(kit.projection("two").catch_up, kit.store, kit.other).position == 1
+        assert (
+            kit.call(kit.projection("two", owns=False).catch_up, kit.store, kit.other).position == 1
+        )
     assert kit.totals() == {"a": (2, 2)}
     assert kit.checkpoint() == [1, 1]
 

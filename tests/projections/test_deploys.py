@@ -19,8 +19,8 @@ from tests.support.waiting import reaches
 
 
 def wider(kit: Kit, event_type: str = "Added", **options: Any) -> Any:
-    """The kit's projection with a handler for one more type."""
-    projection = kit.projection(**options)
+    """The kit's projection with a handler for one more type, and without `auto_rebuild`."""
+    projection = kit.projection(auto_rebuild=False, **options)
     handler = kit.handler(UPSERT, lambda e: {"stream": e.stream, "store": e.store, **e.json()})
     projection.on(event_type)(handler)
     return projection
@@ -50,7 +50,7 @@ def test_a_lower_version_is_refused_until_it_rebuilds(kit: Kit) -> None:
     old, new = kit.projection(version=1), wider(kit, version=2)
     kit.append("a", 1)
     kit.catch_up(old)
-    kit.catch_up(new)
+    kit.rebuild(new)
     kit.append("a", 10, type="Added")
     unversioned = kit.projection()
     unversioned.setup(kit.hook(WRONG))  # it must not run
@@ -156,7 +156,8 @@ def test_the_gap_error_suggests_a_version_only_if_the_projection_has_none(
     [select.stream("a"), select.tags("x"), select.pattern(stream="a*"), select.payload({"n": 1})],
 )
 def test_a_narrower_selector_leaves_a_gap_only_if_it_skips_an_event(lite: Kit, narrow: Any) -> None:
-    old, new = lite.projection(select=narrow), lite.projection(select=select.everything)
+    old = lite.projection(select=narrow)
+    new = lite.projection(select=select.everything, auto_rebuild=False)
     lite.catch_up(new)
     lite.store.append("a", NewEvent("Counted", {"n": 1}, tags=["x"]))
     lite.append("b", 2, type="Other")
@@ -172,11 +173,11 @@ def test_a_gap_is_found_regardless_of_the_order_of_a_selectors_alternatives(lite
     lite.catch_up(lite.projection(select=a | b))
     lite.append("a", 1)
     lite.catch_up(lite.projection(select=b))
-    assert gap_of(lite, lite.projection(select=b | a)) == 1
+    assert gap_of(lite, lite.projection(select=b | a, auto_rebuild=False)) == 1
 
 
 def test_a_gap_is_found_after_a_third_release_has_run(lite: Kit) -> None:
-    widest = lite.projection()
+    widest = lite.projection(auto_rebuild=False)
     widest.on()(lambda *_: None)
     lite.catch_up(wider(lite))
     lite.append("a", 1, type="Added")

@@ -161,7 +161,7 @@ def test_rows_that_remain_after_the_last_store_is_forgotten_are_no_loss(workers:
 def test_projections_with_the_same_statement_each_list_its_table(workers: Workers) -> None:
     """SQLite does not authorize a cached statement again."""
     kit, first = workers.kit, workers.new()
-    second = workers.new(kit.projection("other"))
+    second = workers.new(kit.projection("other", owns=False))
     second.turns.models = first.turns.models
     # A new checkpoint and a first batch write the marker, which empties the cache of statements.
     first.start("a")
@@ -170,7 +170,7 @@ def test_projections_with_the_same_statement_each_list_its_table(workers: Worker
         first.finish(first.append("a", 1))
     second.finish(second.change("a"))
     kit.change(DROP_CHECKPOINTS)
-    assert status(kit, "a", kit.projection("other")).loss == "checkpoints"
+    assert status(kit, "a", kit.projection("other", owns=False)).loss == "checkpoints"
 
 
 @KINDS
@@ -236,18 +236,18 @@ def test_the_setup_of_another_projection_may_create_the_table(workers: Workers) 
     kit = workers.kit
     fill(workers, "a")
     kit.change("DROP TABLE totals")
-    kit.catch_up(kit.projection("other"))
+    kit.catch_up(kit.projection("other", owns=False))
     assert status(kit, "a").loss == "table"
 
 
 def test_a_new_table_and_a_retired_table_are_no_loss_until_that_one_returns(
     workers: Workers,
 ) -> None:
-    kit, renamed = workers.kit, Projection("totals")
+    kit, renamed = workers.kit, Projection("totals", auto_rebuild=False)
     fill(workers, "a")
-    renamed.setup(lambda tx: tx.execute("CREATE TABLE IF NOT EXISTS sums (n)"))
-    renamed.owns("sums", store=None)
-    renamed.on("Counted")(lambda tx, _: tx.execute("INSERT INTO sums VALUES (1)"))
+    renamed.setup(lambda tx: tx.execute("CREATE TABLE IF NOT EXISTS sums (n, store)"))
+    renamed.owns("sums", store="store")
+    renamed.on("Counted")(lambda tx, e: tx.execute("INSERT INTO sums VALUES (1, ?)", [e.store]))
     kit.change("DROP TABLE totals")
     kit.catch_up(renamed)
     assert status(kit, "a", renamed).error is None
@@ -283,7 +283,7 @@ def test_a_copy_of_a_store_is_new_after_dropped_checkpoints(workers: Workers) ->
 
 def test_a_table_that_forget_drops_is_no_loss_of_the_other_stores(workers: Workers) -> None:
     projection = Projection("totals")
-    projection.reset(lambda tx, store_id: tx.execute(f"DROP TABLE of_{store_id}"))
+    projection.reset(lambda tx, store_id: tx.execute(f"DROP TABLE IF EXISTS of_{store_id}"))
 
     @projection.on("Counted")
     def add(tx: Any, event: Any) -> None:

@@ -234,7 +234,8 @@ def test_projections_share_one_connection_but_not_its_row_factory(
         inside.set()
         assert leave.wait(LONGEST_S)
 
-    first, second = workers.new(workers.calling(note)), workers.new(workers.calling(note))
+    first = workers.new(workers.calling(note))
+    second = workers.new(workers.calling(note, owns=False))
     second.plan = type(first.plan)("second", second.plan.projection, first.plan.into, 0)
     second.plan.projection.name, second.turns = "second", first.turns
     first.start("a")

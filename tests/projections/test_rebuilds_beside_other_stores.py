@@ -28,8 +28,7 @@ WRITING = "DELETE FROM totals WHERE false"
 
 
 def declare(kit: Kit, *statements: str, version: int = 2) -> Any:
-    projection = kit.projection(version=version)
-    projection.auto_rebuild = True
+    projection = kit.projection(version=version, auto_rebuild=True)
     projection.setup(kit.hook("; ".join([TABLE, *statements])))
     return projection
 

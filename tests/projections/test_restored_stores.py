@@ -109,7 +109,7 @@ def test_the_last_handled_event_counts_only_for_its_own_checkpoint(workers: Work
 
 
 def test_a_release_that_returns_checks_the_events_past_the_shared_history(lite: Kit) -> None:
-    wider = lite.projection()
+    wider = lite.projection(auto_rebuild=False)
     wider.on("Added")(wider.handler("Counted"))
     back_up(lite)
     lite.append("a", 1, 1, type="Other")
@@ -129,7 +129,7 @@ def test_a_gap_check_of_a_restored_store_continues_in_the_next_turn(workers: Wor
     kit.catch_up(kit.projection(select=pyesdb.select.stream("a")))
     back_up(kit)
     restore(kit)
-    worker = workers.new(kit.projection(version=1))
+    worker = workers.new(kit.projection(version=1, auto_rebuild=False))
     [first] = worker.run(worker.change("s"), turn_s=0)
     assert (first.error, first.wait_s) == (None, 0)
     assert isinstance(worker.run(worker.change("s"))[0].error, ProjectionGap)

@@ -27,7 +27,7 @@ from tests.support.waiting import reaches, until
 
 def wider(kit: Kit, version: int = 0) -> Any:
     """The next release, which also counts the events of type `Added`."""
-    projection = kit.projection(version=version)
+    projection = kit.projection(version=version, auto_rebuild=False)
     projection.on("Added")(projection.handler("Counted"))
     return projection
 

@@ -16,7 +16,7 @@ from tests.support.projections.turns import SHARED, Workers, on
 
 
 def wider(kit: Kit, version: int) -> Any:
-    projection = kit.projection(version=version)
+    projection = kit.projection(version=version, auto_rebuild=False)
     projection.on("Added")(projection.handler("Counted"))
     return projection
 
@@ -29,7 +29,7 @@ def wait_for(kit: Kit, projection: Any, position: int, timeout: float = 0) -> No
 
 
 def test_only_a_rebuild_increases_the_built_version(kit: Kit) -> None:
-    old, new = kit.projection(version=1), kit.projection(version=2)
+    old, new = kit.projection(version=1), kit.projection(version=2, auto_rebuild=False)
     assert kit.status(old).built is None
     kit.append("a", 1)
     assert kit.catch_up(old).built == 1
@@ -46,7 +46,7 @@ def test_a_worker_sets_the_built_version_only_for_new_stores(workers: Workers) -
     drop_columns(kit, "built")
     assert kit.status(kit.projection()).built is None
     workers.new(kit.projection(version=1)).start("b")
-    new = workers.new(kit.projection(version=2))
+    new = workers.new(kit.projection(version=2, auto_rebuild=False))
     new.start("c")
     new.finish(*[new.append(store_id, 1) for store_id in "abc"])
     rows = kit.rows("SELECT version, built FROM pyesdb_checkpoint ORDER BY store")
@@ -54,7 +54,7 @@ def test_a_worker_sets_the_built_version_only_for_new_stores(workers: Workers) -
 
 
 def test_a_stored_built_version_above_the_version_is_unknown(lite: Kit) -> None:
-    new = lite.projection(version=2)
+    new = lite.projection(version=2, auto_rebuild=False)
     lite.catch_up(new)
     lite.change("UPDATE pyesdb_checkpoint SET version = 1")
     assert (lite.catch_up(new).built, lite.status(new).built) == (None, None)

@@ -210,16 +210,15 @@ def test_a_store_that_is_attached_can_be_read_and_not_written(
 def test_other_files_may_be_attached(database: pyesdb.Database, tmp_path: Path) -> None:
     target = sqlite3.connect(tmp_path / "totals.db")
     target.execute("ATTACH ? AS more", (str(tmp_path / "more.db"),))
-    target.execute("CREATE TABLE more.seen (n INTEGER)")
+    target.execute("CREATE TABLE more.rates AS SELECT 2 AS rate")
+    target.execute("CREATE TABLE seen (n INTEGER)")
     counting = Projection("counting")
-    counting.also_writes("more.seen")
-
-    @counting.on("OrderPlaced")
-    def count(tx: sqlite3.Connection, event: Any) -> None:
-        tx.execute("INSERT INTO more.seen VALUES (?)", (event.version,))
-
+    counting.owns("seen", store=None)
+    counting.on("OrderPlaced")(
+        lambda tx, _: tx.execute("INSERT INTO seen SELECT * FROM more.rates")
+    )
     assert counting.catch_up(database.store(), target).position == 20
-    assert target.execute("SELECT count(*) FROM more.seen").fetchone() == (20,)
+    assert target.execute("SELECT sum(n) FROM seen").fetchone() == (40,)
     target.close()
 
 

@@ -90,8 +90,7 @@ def test_a_worker_migrates_the_table_for_its_own_rebuild(workers: Workers) -> No
     kit = workers.kit
     fall_behind(kit)
     kit.change("UPDATE totals SET n = 100")
-    projection = kit.projection(version=1)
-    projection.auto_rebuild = True
+    projection = kit.projection(version=1, auto_rebuild=True)
     worker = workers.new(projection)
     worker.finish(worker.change("s"))
     assert (kit.status(projection).built, kit.totals()) == (1, {"a": (3, 2)})

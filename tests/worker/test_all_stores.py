@@ -31,7 +31,8 @@ Command = Callable[..., Any]
 
 def release(rig: Harness, version: int, *, into: Any = None, **handlers: Any) -> Any:
     """A worker whose projection `counts` has this version, and further handlers by event type."""
-    worker, projection = rig.worker(), rig.projection(version)
+    worker = rig.worker()
+    projection = rig.projection(version, auto_rebuild=False)
     for event_type, handler in handlers.items():
         projection.on(event_type)(handler)
     worker.projection(projection, into=into or rig.into("all"))

@@ -37,9 +37,9 @@ def test_a_worker_with_a_lower_version_fails_until_it_rebuilds(
     assert caplog.text.count("version 2 has run") == 1
 
 
-def test_a_store_created_after_a_rebuild_needs_its_own_rebuild(local: Harness) -> None:
+def test_a_store_created_after_a_rebuild_gets_its_own_rebuild(local: Harness) -> None:
     old, new = local.worker(), local.worker()
-    twice = Projection("counts", version=2, auto_rebuild=False)
+    twice = Projection("counts", version=2, auto_rebuild=True)
     twice.owns("counts", store="store")
     add = "INSERT INTO counts VALUES (?, 2, 0) ON CONFLICT DO UPDATE SET n = n + 2"
     twice.on("E")(lambda tx, event: tx.execute(add, [event.store]))
@@ -48,9 +48,8 @@ def test_a_store_created_after_a_rebuild_needs_its_own_rebuild(local: Harness) -
     new.rebuild("counts")
     local.db.create_store("t-late").append("s", NewEvent("E"))
     old.run_until_idle()
-    new.run_until_idle()
     assert local.count("t-late") == 1
-    new.rebuild("counts", store_id="t-late")
+    new.run_until_idle()
     assert local.count("t-late") == 2
 
 

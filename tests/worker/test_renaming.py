@@ -137,8 +137,8 @@ def test_an_event_that_is_skipped_just_before_the_widening_is_delivered(
     assert (by_old, by_new) == ([2], [1])
 
 
-def ledger(rig: Harness, *types: Any) -> Any:
-    projection = (AsyncProjection if rig.is_async else Projection)("ledger", auto_rebuild=False)
+def ledger(rig: Harness, *types: Any, **options: Any) -> Any:
+    projection = (AsyncProjection if rig.is_async else Projection)("ledger", **options)
     projection.setup(lambda tx: tx.execute("CREATE TABLE IF NOT EXISTS ledger (class TEXT)"))
     projection.owns("ledger", store=None)
     insert = "INSERT INTO ledger VALUES (?)"
@@ -168,7 +168,8 @@ def test_a_projection_reports_a_skipped_name_without_a_higher_version(
     local: Harness, by: str
 ) -> None:
     def worker_with(*names: str) -> Any:
-        worker, projection = local.worker(types=named(*names)), ledger(local, Issued)
+        worker = local.worker(types=named(*names))
+        projection = ledger(local, Issued, auto_rebuild=False)
         if by == "selector":
             projection = Projection("ledger", select.event_type(Issued), auto_rebuild=False)
             projection.reset(lambda *_: None)

@@ -164,8 +164,7 @@ def test_a_changed_declaration_reaches_idle_stores(local: Harness) -> None:
 
 def test_a_new_version_rebuilds_idle_stores(local: Harness) -> None:
     catch_up(local, declare(local))
-    worker, counts = local.worker(), local.projection(version=1)
-    counts.auto_rebuild = True
+    worker, counts = local.worker(), local.projection(version=1, auto_rebuild=True)
     worker.projection(counts, into=local.into)
     assert [entry.outdated for entry in worker.behind("counts")] == [True] * 3
     run_until_quiet(local, worker)

@@ -199,17 +199,8 @@ class Kit:
 
         return waiting if self.waits else plain
 
-    def hook(self, statement: str, *names: str) -> Any:
-        """A setup or reset hook that runs one statement."""
-        if names:
-
-            def plain_store(tx: Any, store: str) -> None:
-                self.run_sql(tx, statement, store=store)
-
-            async def waiting_store(tx: Any, store: str) -> None:
-                await self.run_sql(tx, statement, store=store)
-
-            return waiting_store if self.waits else plain_store
+    def hook(self, statement: str) -> Any:
+        """A setup hook that runs one statement."""
 
         def plain(tx: Any) -> None:
             self.run_sql(tx, statement)
@@ -219,13 +210,15 @@ class Kit:
 
         return waiting if self.waits else plain
 
-    def projection(
-        self, name: str = "totals", *, batch: int = 500, select: Any = None, version: int = 0
-    ) -> Any:
+    def projection(self, name: str = "totals", *, owns: bool = True, **options: Any) -> Any:
+        """Without `owns`, it only writes to the table, which another projection may own."""
         kind = AsyncProjection if self.is_async else Projection
-        made: Any = kind(name, select, batch=batch, version=version)
+        made: Any = kind(name, **options)
         made.setup(self.hook(TABLE))
-        made.owns("totals", store="store")
+        if owns:
+            made.owns("totals", store="store")
+        else:
+            made.also_writes("totals")
         made.on("Counted")(
             self.handler(
                 UPSERT, lambda e: {"stream": e.stream, "store": e.store, "n": e.json()["n"]}

@@ -130,12 +130,14 @@ class Workers:
         self._stack.callback(turns.close)
         return turns
 
-    def calling(self, action: Callable[[Any, Any], object], **options: Any) -> Any:
+    def calling(
+        self, action: Callable[[Any, Any], object], *, owns: bool = True, **options: Any
+    ) -> Any:
         """The kit's projection, whose handler calls `action(tx, event)` first."""
-        usual = self.kit.projection(**options)
+        usual = self.kit.projection(owns=owns, **options)
         projection = type(usual)(usual.name, **options)
         projection.setup(usual.setup_hook)
-        projection.owns("totals", store="store")
+        projection.ownership = usual.ownership
 
         @projection.on("Counted")
         def count(tx: Any, event: Any) -> Any:

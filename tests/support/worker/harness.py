@@ -22,9 +22,9 @@ def result_of(call: Any) -> Any:
     return asyncio.run(call) if inspect.iscoroutine(call) else call
 
 
-def counting(kind: type[Any] = Projection, version: int = 0) -> Any:
+def counting(kind: type[Any] = Projection, version: int = 0, **options: Any) -> Any:
     """A projection that counts and sums the positions of each store. A repeated event shows."""
-    counts = kind("counts", version=version)
+    counts = kind("counts", version=version, **options)
     counts.owns("counts", store="store")
 
     @counts.setup
@@ -79,8 +79,8 @@ class Harness:
         kind = AsyncWorker if self.is_async else Worker
         return kind(self.target, **{"prefix": "t-", "concurrency": 3, **options})
 
-    def projection(self, version: int = 0) -> Any:
-        return counting(AsyncProjection if self.is_async else Projection, version)
+    def projection(self, version: int = 0, **options: Any) -> Any:
+        return counting(AsyncProjection if self.is_async else Projection, version, **options)
 
     def into(self, store_id: str) -> Path:
         return self.folder / f"{store_id}.db"
