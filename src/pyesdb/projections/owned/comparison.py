@@ -158,7 +158,10 @@ class Comparison:
         return TableDifferences(missing, extra, changed, [self._to_example(r[3:]) for r in rows])
 
     def _build_query(self) -> str:
-        """Pair the rows by their key. Rows with the same key are numbered, and paired in order."""
+        """Pair the rows by their key. Rows with the same key are numbered, and paired in order.
+
+        The tests form a list, because SQLite limits the depth of a chain of ORs.
+        """
         names = [f"c{index}" for index in range(len(self._key + self._others))]
         key = names[: len(self._key)]
         others = names[len(self._key) :]
@@ -182,7 +185,7 @@ class Comparison:
             sum(CASE WHEN is_stored AND is_replayed THEN 1 ELSE 0 END) OVER (), *
             {"".join(f", {test}" for test in tests)}
         FROM ({pairs}) AS pairs
-        WHERE {" OR ".join(["NOT (is_stored AND is_replayed)", *tests])}
+        WHERE true IN ({", ".join(["NOT (is_stored AND is_replayed)", *tests])})
         ORDER BY {order} LIMIT {EXAMPLES}"""
 
     def _test_difference(self, column: Column, old: str, new: str) -> str:
