@@ -14,6 +14,7 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.worker.declaration import ProjectionPlan
 from tests.support.worker.harness import Harness, counted, result_of
+from tests.support.worker.reported import release_projections
 
 Command = Callable[..., Any]
 
@@ -37,6 +38,7 @@ def scavenge_unread(rig: Harness, store_id: str) -> None:
     store.append("gone", NewEvent("E"))
     store.append("s", NewEvent("E"))
     store.delete_stream("gone")
+    release_projections(rig.local_db, "counts")
     assert store.scavenge().events == 1
 
 

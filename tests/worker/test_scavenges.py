@@ -51,16 +51,14 @@ def test_a_projection_gets_the_events_that_were_hidden_while_it_was_blocked(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("reason", ["reader", "failure"])
-def test_a_reader_or_a_failing_projection_does_not_delay_an_erasure(
-    local: Harness, monkeypatch: pytest.MonkeyPatch, reason: str
+def test_a_reader_does_not_delay_an_erasure(
+    local: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The reader's projection is blocked, and the writer's projection fails."""
-    rights = frozenset({"read"} if reason == "reader" else {"read", "write"})
+    """The reader's projection is blocked."""
+    rights = frozenset({"read"})
     store, projection = local.db.create_store("t-1"), local.projection()
-    projection.on("Broken")(lambda *_: 1 / 0)
     monkeypatch.setattr("pyesdb.worker.projections.runner.STALLED_S", 3600.0)
-    monkeypatch.setattr(projection_holds, "WAIT_S", 0.0 if reason == "reader" else 3600.0)
+    monkeypatch.setattr(projection_holds, "WAIT_S", 0.0)
     with serving(local.db, authenticate=lambda _: Identity("w", ("t-*",), rights)) as server:
         worker = Worker(server.url())
         worker.projection(projection, into=local.into)
@@ -68,8 +66,8 @@ def test_a_reader_or_a_failing_projection_does_not_delay_an_erasure(
             store.append("stays", NewEvent("E"))
             local.until(lambda: local.count("t-1"))
             with closing(sqlite3.connect(local.into("t-1"), timeout=30)) as other:
-                other.execute("BEGIN IMMEDIATE" if reason == "reader" else "SELECT 1")
-                store.append("s", NewEvent("Broken"))
+                other.execute("BEGIN IMMEDIATE")
+                store.append("s", NewEvent("E"))
                 store.delete_stream("s")
                 result = store.scavenge()
     assert (result.events, result.held_by_projections, result.erased) == (1, (), True)

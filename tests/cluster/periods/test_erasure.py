@@ -134,7 +134,7 @@ def test_a_scavenged_stream_is_in_no_file(db: pyesdb.Database, running: Running)
 
 
 @pytest.mark.long
-def test_a_worker_on_another_node_holds_a_scavenge_until_that_node_is_down(
+def test_a_worker_on_another_node_holds_a_scavenge_also_while_that_node_is_down(
     db: pyesdb.Database, running: Running, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("pyesdb.worker.projections.runner.STALLED_S", 3600.0)
@@ -157,9 +157,12 @@ def test_a_worker_on_another_node_holds_a_scavenge_until_that_node_is_down(
                 events = through_b.store("held").read_all(consistency="linearizable")
                 assert [event.stream for event in events] == ["unseen"]
             running.kill("c")
-            done = store.scavenge()
+            unseen = store.scavenge()
             running.start("c")
-    assert (done.events, done.held_by_projections, done.kept_by_cluster) == (1, (), True)
+    assert (unseen.events, unseen.held_by_projections) == (0, ("counts",))
+    Worker(running.cluster.url("b"), prefix="held").remove_projection("counts")
+    done = store.scavenge()
+    assert (done.events, done.held_by_projections) == (1, ())
     wait_until_healthy(running.url)
 
 

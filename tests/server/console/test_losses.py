@@ -27,6 +27,7 @@ from tests.support.server.tools import serving
 from tests.support.waiting import equals
 from tests.support.worker.harness import Harness, probe
 from tests.support.worker.renaming import refuse_version_7
+from tests.support.worker.reported import release_projections
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser
@@ -79,6 +80,7 @@ class Shop(Harness):
                 store.append("forgotten", NewEvent("E"))
                 store.delete_stream("forgotten")
                 store.append("s", NewEvent("E"))
+                release_projections(self.db, "counts")
                 store.scavenge()
             case "skipped":
                 store.append("s", [NewEvent(name, {}) for name in ("Received", "Paid")])

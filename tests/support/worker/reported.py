@@ -3,16 +3,26 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any
 
 import pyesdb
+from pyesdb.api.for_workers import get_watched_backend
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.watching.feed import Feed, Rights
 from pyesdb.model.calls import worker_reports as w
+from pyesdb.model.calls.administration import RemoveProjection
 from pyesdb.model.calls.feeds import FeedRequest
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
+
+
+def release_projections(db: pyesdb.Database, *names: str) -> None:
+    """Let a scavenge pass these projections, until a worker records them again."""
+    for name in names:
+        with suppress(pyesdb.NotFound):
+            get_watched_backend(db).administer(RemoveProjection(name, "", (), is_declared=False))
 
 
 class ReportedWorker:

@@ -356,6 +356,24 @@ def test_a_renaming_and_a_removal_work_on_a_released_server(
         assert (db.store("t-1").subscriptions(), "left no mark" in caplog.text) == ([], True)
 
 
+def test_a_released_server_scavenges_past_a_stopped_projection(
+    server: Server, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    server.start(LATEST)
+    with pyesdb.open(server.url(), timeout=60) as db:
+        rig, store = Harness(db, server.url(), tmp_path, is_async=False), db.create_store("t-1")
+        worker = rig.worker()
+        worker.projection(rig.projection(), into=rig.into)
+        store.append("s", pyesdb.NewEvent("E"))
+        worker.run_until_idle()
+        store.append("s", pyesdb.NewEvent("E"))
+        store.delete_stream("s")
+        assert (rig.count("t-1"), store.scavenge().events) == (1, 2)
+        assert "could not record" not in caplog.text
+        with pytest.raises(pyesdb.NewerFormat):
+            rig.worker().remove_projection("counts")
+
+
 LATER = datetime(2400, 1, 1, tzinfo=UTC)
 
 

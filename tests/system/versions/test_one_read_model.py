@@ -20,6 +20,7 @@ from tests.support.projections.fixtures import postgres  # noqa: F401  (a fixtur
 from tests.support.versions.fixtures import LATEST, Process, Raised, Sources, Start
 from tests.support.waiting import until
 from tests.support.worker.processes import to_url
+from tests.support.worker.reported import release_projections
 from tests.support.worker.seeded.sites import ServerSite
 
 pytestmark = pytest.mark.slow
@@ -47,6 +48,7 @@ class Deployment:
         store = self.db.store(store_id)
         store.append("other", NewEvent("Ignored"))  # a scavenge keeps the store's last event
         store.delete_stream(stream)
+        release_projections(self.db, "tally")
         assert store.scavenge().events == 1
 
     def restore(self, store_id: str, backup: Path) -> None:

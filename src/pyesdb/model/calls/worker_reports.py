@@ -115,6 +115,15 @@ class WorkerReport(msgspec.Struct, frozen=True, array_like=True):
     """The stores that the worker no longer serves."""
 
 
+class ProjectionCheckpoints(msgspec.Struct, frozen=True):
+    """A projection in `RecordProjections`."""
+
+    name: _Label
+    replaces: Annotated[tuple[_Label, ...], _PER_PLAN]
+    checkpoints: dict[_Number, _Number]
+    """By the incarnation of each store."""
+
+
 class WorkerRecord(msgspec.Struct, frozen=True):
     """A node's record of a worker."""
 

@@ -52,6 +52,9 @@ def administer(
     if isinstance(request, m.DescribeWorkers):
         view = shared.workers(identity, request.store_ids)
         return view.answer(request, shared.sampler.get_heads)
+    if isinstance(request, a.RecordProjections | a.RemoveProjection):
+        writable = identity.stores if "write" in identity.rights else ()
+        request = msgspec.structs.replace(request, writable=writable)
     if "admin" in identity.rights and not isinstance(request, a.ChangedStores):
         return shared.administer(request, on_progress, listing.allow_all)
     node = shared.database.node

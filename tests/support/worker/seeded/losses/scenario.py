@@ -27,6 +27,7 @@ from pyesdb.worker import StoreLag
 from tests.support.waiting import equals
 from tests.support.worker.harness import probe
 from tests.support.worker.processes import WorkerProcess, wait_for
+from tests.support.worker.reported import release_projections
 from tests.support.worker.seeded.losses import read_models
 from tests.support.worker.seeded.losses.application import PROJECTIONS, TABLES, Application
 from tests.support.worker.seeded.losses.expected import Event, Expected
@@ -433,6 +434,7 @@ class LossScenario:
         self._write([unharmed_id], stream := f"gone-{next(self._numbers)}")
         self._settle()
         with self._circumstances("stopped"):
+            release_projections(self._server.db, *PROJECTIONS)
             self._write([unharmed_id])
             self._scavenge(unharmed_id, stream)
             for store_id in harmed_ids:

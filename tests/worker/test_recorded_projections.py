@@ -1,0 +1,208 @@
+"""A projection that is stopped, failing or out of sight holds a scavenge back by its record."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent
+from pyesdb.embedded.database import node_of
+from pyesdb.engine.node import projection_holds, projection_records, scavenging
+from pyesdb.engine.node.node import Node
+from pyesdb.projections import HandlerFailed
+from pyesdb.server.access.rights import Identity
+from pyesdb.worker import Worker
+from tests.support.cli.fixtures import run_here
+from tests.support.server.tools import serving
+from tests.support.worker.harness import Harness, result_of
+
+
+@pytest.fixture(autouse=True)
+def no_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(projection_holds, "WAIT_S", 0.0)
+
+
+def hide_event(store: pyesdb.Store, event_type: str = "E") -> None:
+    store.append("s", NewEvent(event_type))
+    store.delete_stream("s")
+
+
+def scavenge(store: pyesdb.Store) -> tuple[int, tuple[str, ...]]:
+    result = store.scavenge()
+    return result.events, result.held_by_projections
+
+
+def create_worker(rig: Harness, **options: Any) -> Any:
+    worker = rig.worker(**options)
+    worker.projection(rig.projection(), into=rig.into)
+    return worker
+
+
+def list_records(db: pyesdb.Database) -> projection_records.Records:
+    return projection_records.read_records(node_of(db))[0]
+
+
+@pytest.mark.parametrize("call", ["run", "run_until_idle"])
+def test_a_stopped_projection_holds_only_the_events_that_it_has_not_read(
+    rig: Harness, monkeypatch: pytest.MonkeyPatch, call: str
+) -> None:
+    monkeypatch.setattr(projection_holds, "WAIT_S", 3600.0)  # a stopped worker causes no wait
+    worker, store = create_worker(rig), rig.db.create_store("t-1")
+    hide_event(store)
+    if call == "run":
+        with rig.running(worker):
+            rig.until(lambda: rig.count("t-1"))
+    else:
+        result_of(worker.run_until_idle())
+    hide_event(store)
+    hide_event(new := rig.db.create_store("t-2"))
+    hide_event(unselected := rig.db.create_store("other"))
+    assert scavenge(store) == (1, ("counts",))
+    assert scavenge(new) == (0, ("counts",))
+    assert scavenge(unselected) == (1, ())
+    assert "pyesdb work --remove-projection" in new.scavenge().warnings[0]
+    result_of(create_worker(rig).run_until_idle())
+    assert (rig.count("t-1"), rig.count("t-2")) == (2, 1)
+    assert scavenge(store) == scavenge(new) == (1, ())
+
+
+def test_a_failing_projection_holds_only_the_store_in_which_it_fails(local: Harness) -> None:
+    worker, projection = local.worker(), local.projection()
+    projection.on("Broken")(lambda *_: 1 / 0)
+    worker.projection(projection, into=local.into)
+    hide_event(healthy := local.db.create_store("t-1"))
+    hide_event(broken := local.db.create_store("t-2"), "Broken")
+    with local.running(worker):
+        local.until(lambda: worker.status().failures and list_records(local.db))
+        local.until(lambda: healthy.scavenge().erased)
+        records = node_of(local.db).feeds.workers.describe
+        local.until(lambda: any(s.has_problem for s in records(None).workers[0].stores))
+        assert scavenge(broken) == (0, ("counts",))
+    with pytest.raises(HandlerFailed):
+        worker.run_until_idle()
+    assert scavenge(broken) == (0, ("counts",))
+
+
+@pytest.mark.slow
+def test_a_worker_in_another_process_of_a_directory_releases_its_events(
+    local: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(projection_holds, "list_holds", lambda *_: [])
+    monkeypatch.setattr(projection_holds, "WAIT_S", 3600.0)
+    store = local.db.create_store("t-1")
+    with local.running(create_worker(local)):
+        local.until(lambda: list_records(local.db))
+        for count in 1, 2:
+            hide_event(store)
+            assert (scavenge(store), local.count("t-1")) == ((1, ()), count)
+
+
+def test_no_projection_holds_the_erasure_of_named_streams(
+    local: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(projection_holds, "list_holds", lambda *_: [("running", 0)])
+    create_worker(local).run_until_idle()
+    hide_event(local.db.create_store("t-1"))
+    node = node_of(local.db)
+    result = scavenging.scavenge(
+        node, node.runtime("t-1"), 60, None, lambda: None, rewrite=True, streams=("s",)
+    )
+    assert (result.events, result.erased) == (1, True)
+
+
+def test_a_removed_projection_holds_nothing(rig: Harness) -> None:
+    worker, store = create_worker(rig), rig.db.create_store("t-1")
+    with rig.running(worker):
+        rig.until(lambda: list_records(rig.local_db) and worker.status().ready)
+        with pytest.raises(pyesdb.ConflictError, match="declares projection 'counts'"):
+            result_of(rig.worker().remove_projection("counts"))
+    hide_event(store)
+    with pytest.raises(pyesdb.RequestError, match="still has projection 'counts'"):
+        result_of(worker.remove_projection("counts"))
+    for name, prefix in ("count", "t-"), ("counts", "other"):
+        with pytest.raises(pyesdb.NotFound, match="Nothing was removed"):
+            result_of(rig.worker(prefix=prefix).remove_projection(name))
+    assert scavenge(store) == (0, ("counts",))
+    result_of(rig.worker().remove_projection("counts"))
+    assert scavenge(store) == (1, ())
+
+
+def test_a_removal_releases_the_stores_of_an_earlier_prefix(local: Harness) -> None:
+    create_worker(local).run_until_idle()
+    worker = create_worker(local, prefix="t-eu")
+    worker.run_until_idle()
+    hide_event(served := local.db.create_store("t-eu1"))
+    hide_event(released := local.db.create_store("t-us1"))
+    assert scavenge(released) == (0, ("counts",))
+    worker.remove_projection("counts")
+    assert (scavenge(served), scavenge(released)) == ((0, ("counts",)), (1, ()))
+
+
+def test_the_command_removes_a_projection(local: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+    create_worker(local).run_until_idle()
+    hide_event(store := local.db.create_store("t-1"))
+    monkeypatch.setattr("pyesdb.cli.commands.work._import_worker", lambda _: local.worker())
+    command = "work", "app:worker", "--remove-projection", "counts"
+    assert scavenge(store) == (0, ("counts",))
+    assert (run_here(*command, "--yes").code, scavenge(store)) == (0, (1, ()))
+    assert run_here(*command, "--yes").code != 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("rights", [{"read"}, {"read", "write"}])
+def test_a_token_holds_and_releases_only_the_stores_that_it_may_write_to(
+    local: Harness, rights: Any
+) -> None:
+    create_worker(local, tags=["eu"]).run_until_idle()
+    identity = Identity("tenant", ("t-1",), frozenset(rights))
+    stores = [local.db.create_store("t-1"), local.db.create_store("t-2")]
+    with serving(local.db, authenticate=lambda _: identity) as server:
+        worker = Worker(server.url(), prefix="t-")
+        worker.projection(local.projection(), into=local.into)
+        worker.run_until_idle()
+        for store in stores:
+            hide_event(store)
+        assert [store.scavenge().erased for store in stores] == ["write" not in rights, True]
+        with suppress(pyesdb.NotFound):
+            Worker(server.url(), prefix="t-").remove_projection("counts")
+    assert [record.tags for record in list_records(local.db)] == [{"eu"}]
+
+
+def test_a_record_adds_no_event_and_drops_purged_stores(data_dir: Path, tmp_path: Path) -> None:
+    with pyesdb.open(data_dir, durability="os") as db:
+        worker = create_worker(Harness(db, data_dir, tmp_path, is_async=False))
+        for store_id in "t-1", "t-2":
+            hide_event(db.create_store(store_id))
+        events = list(db.audit())
+        worker.run_until_idle()
+        recorded = projection_records.read_records(node_of(db))
+        worker.run_until_idle()
+        assert projection_records.read_records(node_of(db)) == recorded
+        assert len(list(db.audit())) == len(events)
+        db.remove_store("t-2", purge=True)
+        worker.run_until_idle()
+    with pyesdb.open(data_dir, durability="os") as db:
+        [record] = list_records(db)
+        assert record.checkpoints == {db.store("t-1").info().incarnation: 1}
+        assert pyesdb.operations.verify_catalog(db).ok
+
+
+@pytest.mark.slow
+def test_a_running_worker_is_recorded_once_the_cluster_is_upgraded(
+    local: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    attempts: list[object] = []
+    with monkeypatch.context() as patch:
+        patch.setattr(Node, "machine", lambda _: attempts.append(None) or 6)
+        create_worker(local).run_until_idle()
+        hide_event(store := local.db.create_store("t-1"))
+        assert scavenge(store) == (1, ())
+        attempts.clear()
+        with local.running(create_worker(local)):
+            local.until(lambda: attempts)
+            patch.undo()
+            local.until(lambda: list_records(local.db))
