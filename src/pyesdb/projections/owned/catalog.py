@@ -69,7 +69,7 @@ class TableInfo(msgspec.Struct):
     obstacle: Obstacle | None = None
     """Why no projection can own this table; see `refusals`."""
     indexes: list[tuple[str | None, ...]] = []
-    """The columns of each index that covers all rows. None stands for an expression."""
+    """The columns of each index that omits at most NULLs. None stands for an expression."""
     deferred_triggers: list[str] = []
     is_virtual: bool = False
     is_partitioned: bool = False
@@ -118,9 +118,10 @@ _UNIQUE_KEYS = f"""(SELECT json_agg({_column_names(_KEY_COLUMNS, "indrelid")}
     ORDER BY indisprimary DESC, indexrelid)
 FROM pg_index WHERE indrelid = c.oid AND indisunique AND indpred IS NULL AND indexprs IS NULL)"""
 _INDEXES = f"""(SELECT json_agg({_column_names(_KEY_COLUMNS, "indrelid")})
-FROM pg_index WHERE indrelid = c.oid AND indisvalid AND indpred IS NULL)"""
+FROM pg_index WHERE indrelid = c.oid AND indisvalid
+AND (indpred IS NULL OR right(pg_get_expr(indpred, indrelid), 12) = 'IS NOT NULL)'))"""
 _DEFERRED_TRIGGERS = """(SELECT json_agg(conname) FROM pg_constraint
-WHERE conrelid = c.oid AND contype = 't' AND condeferrable)"""
+WHERE conrelid = c.oid AND contype = 't' AND condeferred)"""
 _OBSTACLE = """CASE WHEN row_security_active(c.oid) THEN 'row security'
 WHEN c.relkind = 'f' THEN 'outside' WHEN c.relpersistence = 'u' THEN 'unlogged'
 WHEN c.relkind = 'r' THEN (SELECT 'children' FROM pg_inherits WHERE inhparent = c.oid LIMIT 1)
@@ -153,9 +154,10 @@ _SQLITE_TABLE = """SELECT name, rootpage = 0, sql FROM sqlite_master
 WHERE type = 'table' AND name = :name COLLATE NOCASE"""
 _SQLITE_COLUMNS = """SELECT name, upper(type), pk FROM pragma_table_xinfo(:name, 'main')
 WHERE hidden <> 1 ORDER BY cid"""
-_SQLITE_INDEXES = """SELECT l.name, l."unique", i.name, i.coll
+_SQLITE_INDEXES = """SELECT l.name, l."unique" AND NOT l.partial, i.name, i.coll
 FROM pragma_index_list(:name, 'main') l, pragma_index_xinfo(l.name, 'main') i
-WHERE i.key AND NOT l.partial ORDER BY l.seq DESC, i.seqno"""
+WHERE i.key AND (NOT l.partial OR (SELECT upper(sql) GLOB '*IS NOT NULL*' FROM sqlite_master
+    WHERE name = l.name)) ORDER BY l.seq DESC, i.seqno"""
 _SQLITE_FOREIGN_KEYS = """
 SELECT t.name, k.id, p.name, on_delete, (SELECT foreign_keys FROM pragma_foreign_keys), k."from",
     (SELECT name FROM pragma_table_xinfo(p.name, 'main')
