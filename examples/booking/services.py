@@ -8,6 +8,11 @@ def send_mail(address: str, text: str) -> None:
     print(f"mail to {address}: {text}", flush=True)
 
 
+def charge(hall: str, month: str, idempotency_key: UUID) -> None:
+    """Collect a hall's monthly fee."""
+    print(f"fee of {hall} for {month}, key {idempotency_key}", flush=True)
+
+
 def refund(payment: str, idempotency_key: UUID) -> None:
     """Return a payment. A provider ignores a second request with the same key."""
     print(f"refund of {payment}, key {idempotency_key}", flush=True)

@@ -10,7 +10,7 @@ from booking.halls import change_course, find_customer
 from booking.places import free_places, read_model
 from booking.sales import SALES_URL, sales
 from pyesdb import DeliveredEvent, Store, TypedEvent, select
-from pyesdb.worker import Worker
+from pyesdb.worker import Tick, Worker
 
 TIME_TO_PAY = timedelta(seconds=float(os.environ.get("BOOKING_SECONDS_TO_PAY", "900")))
 MAILS = {
@@ -48,3 +48,9 @@ def send_mail(hall: Store, event: DeliveredEvent) -> None:
     """Inform the customer, unless the customer has been erased."""
     if customer := find_customer(hall, event.body.customer):
         services.send_mail(customer.email, MAILS[event.type].format(course=event.body.course))
+
+
+@worker.schedule("fees", "0 3 1 * *", tz="Europe/Zurich", timeout=20)
+def collect_fee(hall: Store, tick: Tick) -> None:
+    """Charge each hall on the first of the month."""
+    services.charge(hall.id, f"{tick.due:%Y-%m}", idempotency_key=tick.effect_id("fee"))

@@ -114,6 +114,15 @@ def test_erasing_a_customer_keeps_the_payment_and_redacts_the_payer(bern: TestCl
     assert paid.redacted == ("data.payer",)
 
 
+@pytest.mark.usefixtures("bern")
+def test_a_hall_pays_its_fee_each_month(pyesdb_clock: FrozenClock, capsys: Output) -> None:
+    worker.run_until_idle()
+    pyesdb_clock.move(days=45)
+    worker.run_until_idle()
+    fees = [line.partition(",")[0] for line in capsys.readouterr().out.splitlines()]
+    assert fees == ["fee of hall-bern for 2030-01", "fee of hall-bern for 2030-02"]
+
+
 def test_opening_an_older_hall_updates_its_settings(bern: TestClient) -> None:
     store = app.state.db.create_store("hall-basel")
     bern.put("http://testserver/halls/basel").raise_for_status()

@@ -14,6 +14,7 @@ import pyesdb
 from pyesdb.engine.node.catalog.actor import attach_reason
 from pyesdb.model.calls.queries import LastChange
 from pyesdb.model.durations import seconds, to_datetime, to_us
+from pyesdb.model.names import SCHEDULE_PREFIX
 from pyesdb.runtime.telemetry.clock import now_us
 
 
@@ -80,16 +81,19 @@ def read_write_time(db: pyesdb.Database, info: pyesdb.StoreInfo) -> datetime:
     """Return when a store's last event was written, or its creation time if it never had one.
 
     If that event has been removed, the result is the time of the last truncation, deletion or
-    scavenge, which is never earlier than the event.
+    scavenge, which is never earlier than the event. The events of schedules do not count.
     """
     if info.store_id.startswith("$"):  # the catalog, whose events are the audit
         last_events = deque(db.audit(), maxlen=1)
         return last_events[0].created if last_events else info.created
     store = db.store(info.store_id)
     head = store.stats().position
-    last = store.read_all(backwards=True, limit=1, system=True).first()
-    if last is not None and last.position == head:
-        return max(last.created, info.created)  # an imported event may be older than its store
+    for event in store.read_all(before=head + 1, backwards=True, system=True):
+        if event.position != head:
+            break
+        if not event.stream.startswith(SCHEDULE_PREFIX):
+            return max(event.created, info.created)  # an imported event may be older than its store
+        head -= 1
     if not head:
         return info.created
     changed_us = store._ask(LastChange())  # pyright: ignore[reportPrivateUsage]

@@ -12,11 +12,13 @@ from random import random
 from pyesdb.api.backend import WatchedDatabase
 from pyesdb.model.calls import queries as q
 from pyesdb.model.calls.store_summaries import PAGE_STORES, StoreSummary
+from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import PyesdbError
 from pyesdb.runtime.telemetry.log import worker_logger as logger
 from pyesdb.worker.consumers.polling import Poller
 from pyesdb.worker.consumers.turns import WAIT_MAX_S
 from pyesdb.worker.jobs.state import ConsumerJob, Job, Tenant
+from pyesdb.worker.schedules import SchedulePlan
 from pyesdb.worker.scheduling.schedule import Schedule
 from pyesdb.worker.summaries import fetch_summaries, find_as_declared, to_head_summary
 
@@ -64,13 +66,21 @@ class StoreScan:
     def _skip_poll(self, job: ConsumerJob, summary: StoreSummary, now: float) -> bool:
         """Leave a job as a poll without events would. Return False if the job must poll."""
         subscription = find_as_declared(job.plan, summary)
-        if subscription is None or subscription.pending or not self._schedule.begin_turn(job, now):
+        if subscription is None or subscription.pending:
+            return False
+        is_schedule = isinstance(job.plan, SchedulePlan)
+        if is_schedule and subscription.due is None:  # a poll must append the next tick
+            return False
+        if not self._schedule.begin_turn(job, now):
             return False
         is_skipped, due = self._poller.resume_without_poll(job, subscription), job.due
         if subscription.due is not None:
             # With equal limits, all stores with a distant deadline would delay new events at once.
             limit_s = WAIT_MAX_S * (1 + random()) / 2
             due = min(due, now + min(limit_s, (subscription.due - summary.clock) / 1_000_000))
+            if is_schedule and is_skipped and subscription.due > summary.clock:
+                job.next_tick = to_datetime(subscription.due)
+                job.clock_check = due
         job.is_scanning = not is_skipped  # a deadline that has passed must not wait for the scan
         self._schedule.end_turn(job, now, due, blocked=not is_skipped)
         return is_skipped

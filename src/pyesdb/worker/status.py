@@ -68,6 +68,17 @@ class StoreLag:
 
 
 @dataclass(frozen=True)
+class ScheduleStatus:
+    """A schedule (`name`) in all stores that a worker serves."""
+
+    name: str
+    next_due: datetime | None
+    """The earliest tick that a store waits for. None if the worker knows of none yet."""
+    failing: int
+    """The number of stores for which `WorkerStatus.failures` lists the schedule."""
+
+
+@dataclass(frozen=True)
 class WorkerStatus:
     """The state of one worker process."""
 
@@ -87,6 +98,8 @@ class WorkerStatus:
     """The handlers that still run after their `timeout`, because they cannot be stopped."""
     losses: tuple[Loss, ...] = ()
     """The consumers and projections that lack events, until a rebuild or `Worker.accept_loss`."""
+    schedules: tuple[ScheduleStatus, ...] = ()
+    """The declared schedules."""
 
 
 @dataclass(frozen=True)

@@ -1,11 +1,12 @@
 """The pages of subscriptions, and what their actions do to parked events."""
 
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations, select
+from pyesdb.worker import Worker
 from tests.support.server.console import Browser, browser
 from tests.support.server.http import HttpServer
 from tests.support.waiting import until
@@ -161,6 +162,21 @@ def test_deferred_events_are_counted_and_a_reset_requires_typing_the_name(
     admin.submit(question, after="0", typed_name="mail")
     info = store.subscription_info("mail")
     assert (info.position, info.parked, info.deferred) == (0, 0, 0)
+
+
+def test_a_schedule_shows_its_next_time_and_its_failure(
+    admin: Browser, db: pyesdb.Database, store: pyesdb.Store
+) -> None:
+    worker = Worker(db, prefix=store.id)
+    worker.schedule("billing", "0 3 * * *", after=datetime(2200, 1, 1, tzinfo=UTC))(print)
+    worker.run_until_idle()
+    address = f"/stores/{store.id}/subscription?name=billing"
+    for page in address, f"/subscriptions?q={store.id}", f"/stores/{store.id}/subscriptions":
+        assert "next in " in admin.get(page).one("main").text
+    store.reset_subscription("billing", after=0)
+    with store.consume("billing") as consumer:
+        consumer.nack(next(consumer), "park", reason="The provider is down.")
+    assert "The provider is down." in admin.get(address).one("main").text
 
 
 def test_a_reader_has_no_controls_and_is_refused(

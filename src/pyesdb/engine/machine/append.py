@@ -29,6 +29,7 @@ from pyesdb.engine.machine.state import (
     KEPT_CREATED,
     REDACTED_AT,
     TOMBSTONED,
+    State,
     Stream,
 )
 from pyesdb.engine.machine.transaction import Tx
@@ -37,6 +38,7 @@ from pyesdb.model.commands import (
     TRACES_SINCE,
     TRACESTATE_SINCE,
     AppendEvents,
+    Command,
     Condition,
     StreamAppend,
     stream_append,
@@ -52,6 +54,7 @@ from pyesdb.model.formats.encoding import (
     payload_value,
 )
 from pyesdb.model.formats.traceparents import add_traceparent, get_traceparent, get_tracestate
+from pyesdb.model.names import SCHEDULE_PREFIX
 from pyesdb.model.raw_ids import is_lasting_id, is_stored_id
 from pyesdb.model.redaction import is_original, redacted_paths
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
@@ -255,6 +258,8 @@ def _read_stream_result(tx: Tx, stream: int, count: int, version: int) -> Result
 
 def _add_trace(tx: Tx, command: AppendEvents, trace: str) -> AppendEvents:
     """Add the traceparent to the events' metadata, unless the append would then exceed a limit."""
+    if is_tick(command):  # it must keep its size
+        return command
     parts = tuple(
         stream_append(
             part.stream, part.expected, [_with_trace(event, trace) for event in part.events]
@@ -480,8 +485,32 @@ def _check_condition(tx: Tx, condition: Condition) -> Refused | None:
     return refuse("condition_failed", position=position)
 
 
+def is_tick(command: Command) -> bool:
+    """Whether a command appends the event of a schedule."""
+    parts = command.appends if isinstance(command, AppendEvents) else ()
+    return any(part.stream.startswith(SCHEDULE_PREFIX) for part in parts)
+
+
 def _check_quotas(tx: Tx, command: AppendEvents) -> Refused | None:
-    settings, state = tx.settings, tx.state
+    """Check the quotas, which neither refuse nor count the events of schedules."""
+    if _check_totals(tx, command, tx.state) is None or is_tick(command):
+        return None
+    from pyesdb.model.ticks import TICK_BYTES
+
+    tx.flush()
+    names = [name for (name,) in tx.all("schedule_streams")]
+    tx.load_streams(names)
+    state = replace(tx.state)
+    for name in names:
+        count = _last_version(tx, name) + 1
+        state.events -= count
+        state.bytes -= count * TICK_BYTES
+        state.streams -= 1
+    return _check_totals(tx, command, state)
+
+
+def _check_totals(tx: Tx, command: AppendEvents, state: State) -> Refused | None:
+    settings = tx.settings
     if settings.max_events is not None:
         total = state.events + sum(len(part.events) for part in command.appends)
         if total > settings.max_events:
@@ -535,6 +564,8 @@ def _write_events(tx: Tx, part: StreamAppend, created: int) -> Result:
     stream.last = version
     stream.last_id = part.events[-1][_ID]
     max_count = tx.settings.max_count if stream.max_count is None else stream.max_count
+    if max_count is not None and part.stream.startswith(SCHEDULE_PREFIX):
+        max_count = None
     if max_count is not None or stream.state == DELETED:
         _record_revival(tx, stream, first_position)
         _update_visibility(tx, part.stream, stream, max_count)

@@ -22,7 +22,7 @@ from pyesdb.model.calls.feeds import DATA, METADATA, EventRow, NewClaim
 from pyesdb.model.calls.outcomes import Done, Refused
 from pyesdb.model.formats.encoding import decode_tags
 from pyesdb.model.names import EVENTS
-from pyesdb.model.selectors import EVERYTHING, Clause
+from pyesdb.model.selectors import EVERYTHING, Clause, find_schedule_stream
 from pyesdb.model.sql import SqlValue
 
 EVENTS_MAX, EVENT_BYTES_MAX = 512, 16 << 10
@@ -74,8 +74,11 @@ def claim_new(tx: Tx, command: c.ClaimNew, newest: NewestEvents) -> Done | Refus
         deliveries.settle(command.consumer, command.acks, ())
     if command.subscription != rules.number(id_) or has_pending_task(tx, id_):
         return Done()
+    clauses = decode_clauses(subscription.clauses)
+    if _has_new_tick(tx, clauses, after):  # `newest` omits it, so only a poll can deliver it
+        return Done()
     rows = newest.read(after)
-    selected = None if rows is None else _select_events(decode_clauses(subscription.clauses), rows)
+    selected = None if rows is None else _select_events(clauses, rows)
     if rows is None or selected is None or not _may_deliver(deliveries, command, selected):
         return Done()
     values: list[SqlValue] = []
@@ -88,6 +91,15 @@ def claim_new(tx: Tx, command: c.ClaimNew, newest: NewestEvents) -> Done | Refus
         tx.run("set_cursor", tx.state.position, id_)
     held = _list_held_positions(deliveries, command.consumer)
     return Done(NewClaim(after, held, [row[2] for row in selected], to_event_rows(rows)))
+
+
+def _has_new_tick(tx: Tx, clauses: tuple[Clause, ...], after: int) -> bool:
+    name = find_schedule_stream(clauses)
+    if name is None:
+        return False
+    tx.load_streams([name])
+    stream = tx.stream(name)
+    return stream is not None and stream.last_position > after
 
 
 def _list_held_positions(deliveries: Deliveries, consumer: bytes) -> list[int]:

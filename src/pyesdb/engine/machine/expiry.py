@@ -4,7 +4,8 @@ A full walk visits every stream. From `DUE_EXPIRY_SINCE` on, two records let a s
 streams that are due. Neither record depends on a clock or on the store's limit.
 
 Invariants:
-- A stream without its own limit has no visible event at or before the position `CURSOR`.
+- A stream without its own limit has no visible event at or before the position `CURSOR`. The
+  streams of schedules are an exception, because they never expire.
 - A stream with its own limit and a visible event has a row in `stream_due`. No visible event of the
   stream expires before that row's time.
 """
@@ -18,6 +19,7 @@ from pyesdb.engine.sqlite.statements import Meta
 from pyesdb.model.calls.outcomes import Done
 from pyesdb.model.commands import DUE_STREAMS, AppendEvents, Command, Expire
 from pyesdb.model.durations import LAST_US
+from pyesdb.model.names import SCHEDULE_PREFIX
 
 DUE_EXPIRY_SINCE = 6
 """The first machine version that keeps the two records."""
@@ -69,6 +71,7 @@ def _advance_cursor(tx: Tx, now: int, limit: int) -> bool:
 
 
 def _hide_expired(tx: Tx, names: list[str], now: int) -> None:
+    names = [name for name in names if not name.startswith(SCHEDULE_PREFIX)]
     tx.load_streams(names)
     for name in names:
         stream = tx.stream(name)

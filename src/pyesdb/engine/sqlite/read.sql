@@ -122,7 +122,7 @@ SELECT (SELECT coalesce(max_age, max_count) FROM stream WHERE name = ?),
 SELECT id, first FROM stream WHERE first > 0 AND id IN (?);
 
 -- name: last_touched
-SELECT coalesce(max(touched), 0) FROM stream;
+SELECT coalesce(max(touched), 0) FROM stream WHERE name NOT GLOB '$schedule:*';
 
 -- name: streams_matching
 SELECT id FROM stream WHERE name >= ? AND name < ? ORDER BY name LIMIT ?;
@@ -270,7 +270,8 @@ SELECT EXISTS (
         SELECT created FROM (SELECT created, version FROM by_stream e
             WHERE e.stream = stream.id AND version >= stream.first ORDER BY version LIMIT 1)))
     OR ?2 IS NOT NULL AND EXISTS (
-    SELECT 1 FROM stream WHERE max_age IS NULL AND state = 0 AND ?1 - ?2 > (
+    SELECT 1 FROM stream WHERE max_age IS NULL AND state = 0 AND name NOT GLOB '$schedule:*'
+    AND ?1 - ?2 > (
         SELECT created FROM (SELECT created, version FROM by_stream e
             WHERE e.stream = stream.id AND version >= stream.first ORDER BY version LIMIT 1)));
 

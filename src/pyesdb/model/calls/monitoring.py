@@ -187,6 +187,7 @@ class SubscriptionListRow(msgspec.Struct, frozen=True):
     parked_curve: Curve | None
     blocked: int = 0
     has_loss: bool = False
+    next_deferred: datetime | None = None
 
 
 class SubscriptionList(msgspec.Struct, frozen=True):

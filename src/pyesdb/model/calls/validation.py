@@ -18,6 +18,7 @@ from pyesdb.model.formats.encoding import check_content_type, decode_json
 from pyesdb.model.formats.traceparents import is_trace_context
 from pyesdb.model.names import (
     EVENTS,
+    SCHEDULE_PREFIX,
     check_label,
     check_retention_target,
     check_stream,
@@ -139,7 +140,7 @@ def _check_append(command: c.AppendEvents) -> None:
     if event_count > limits.APPEND_EVENTS_MAX:
         raise over_limit("max_append_events", limits.APPEND_EVENTS_MAX, event_count)
     for part in parts:
-        _check_part(part)
+        _check_part(command, part)
     if size > limits.APPEND_BYTES_MAX:
         raise over_limit("max_append_bytes", limits.APPEND_BYTES_MAX, size)
     if command.condition is not None:
@@ -186,9 +187,14 @@ def _check_first_versions(parts: tuple[c.StreamAppend, ...], begins: tuple[str, 
         _check_int(part.expected + 1, "first_version", most=limits.FIRST_VERSION_MAX)
 
 
-def _check_part(part: c.StreamAppend) -> None:
+def _check_part(command: c.AppendEvents, part: c.StreamAppend) -> None:
     _check_int(part.expected, "expected", least=EXISTS)
-    if part.stream != EVENTS:
+    if part.stream.startswith(SCHEDULE_PREFIX):
+        from pyesdb.model.ticks import check_tick
+
+        check_stream(part.stream)
+        check_tick(command, part)
+    elif part.stream != EVENTS:
         check_target(part.stream)
     elif part.expected != ANY:
         raise RequestError("Events without a stream accept only expected=ANY.")

@@ -290,6 +290,7 @@ class MonitoringQueries:
             figures.in_flight, figures.parked, figures.deferred, figures.consumers,
             sampled.last_reason, sampled.attention,
             curves[0], curves[1], curves[2], curves[3], sampled.blocked,
+            next_deferred=figures.next_deferred,
         )  # fmt: skip
 
 

@@ -19,10 +19,12 @@ from pyesdb.model.subscriptions import ParkedEvent
 from pyesdb.projections import ProjectionStatus
 from pyesdb.projections.checkpoints.failures import describe_error
 from pyesdb.runtime.concurrency.blocking import result_of
+from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.worker.all_stores.walk import OnProgress, StoreWalk
 from pyesdb.worker.consumers.deploys import find_subscription, inspect_subscription
 from pyesdb.worker.consumers.skips import describe_skip, read_losses
 from pyesdb.worker.declaration import ConsumerPlan, Declaration, Plan, ProjectionPlan
+from pyesdb.worker.schedules import SchedulePlan
 from pyesdb.worker.status import StoreLag
 from pyesdb.worker.summaries import fetch_summaries, find_as_declared, to_head_summary
 
@@ -149,7 +151,8 @@ async def measure(
         return to_store_lag(status, plan.projection.version, is_frozen=is_frozen)
     subscription = summary and find_as_declared(plan, summary)
     if subscription and not subscription.parked:
-        lag = 0 if is_frozen else subscription.pending
+        pending = subscription.pending or _count_late_tick(plan, subscription.due)
+        lag = 0 if is_frozen else pending
         return StoreLag(store.id, plan.name, lag) if lag else None
     return await _measure_consumer(store, plan, is_frozen=is_frozen)
 
@@ -167,6 +170,8 @@ async def _measure_consumer(
     if is_frozen:
         return StoreLag(store.id, plan.name, 0, error=skipped, loss="skipped") if skipped else None
     lag = await _lag_before_start(store, plan) if info is None else info.lag + info.in_flight
+    if info is not None and not lag and not info.parked:
+        lag = _count_late_tick(plan, info.next_deferred and to_us(info.next_deferred))
     if info is not None and info.position > FAR and error is None:
         progress = await result_of((await result_of(store_backend(store))).ask(q.Progress()))
         error = explain_far_start(store.id, info.position, progress.position, info.name)
@@ -179,6 +184,11 @@ async def _measure_consumer(
     return StoreLag(store.id, plan.name, lag, error=error) if lag or error else None
 
 
+def _count_late_tick(plan: ConsumerPlan, due: int | None) -> int:
+    """Return 1 if a schedule's next tick is missing or due. A deferred event has no lag itself."""
+    return int(isinstance(plan, SchedulePlan) and (due is None or due <= now_us()))
+
+
 async def _read_first_parked(store: EitherStore, name: str) -> list[ParkedEvent]:
     if isinstance(store, Store):
         return list(store.parked(name, limit=1))
@@ -186,6 +196,8 @@ async def _read_first_parked(store: EitherStore, name: str) -> list[ParkedEvent]
 
 
 async def _lag_before_start(store: EitherStore, plan: ConsumerPlan) -> int:
+    if isinstance(plan, SchedulePlan):
+        return 1  # a worker must append the first tick
     backend = await result_of(store_backend(store))
     head, start = (await result_of(backend.ask(q.Progress()))).position, 0
     if isinstance(plan.after, datetime):

@@ -24,9 +24,10 @@ from pyesdb.platform.mutexes import new_lock
 from pyesdb.projections.many_stores.store_progress import StoreProgress
 from pyesdb.worker.declaration import Plan, ProjectionPlan
 from pyesdb.worker.jobs.state import ActiveTurn, ConsumerJob, Job, ProjectionJob, Tenant
+from pyesdb.worker.schedules import SchedulePlan
 from pyesdb.worker.scheduling.queues import CONSUMERS, FairQueue, ThreadShares
 from pyesdb.worker.scheduling.rebuild_shares import Rebuild
-from pyesdb.worker.status import Loss, Turn, WorkerStatus
+from pyesdb.worker.status import Loss, ScheduleStatus, Turn, WorkerStatus
 
 TURN_S = 0.1
 """After this time, a turn ends with the current event or batch."""
@@ -439,7 +440,17 @@ class Schedule:
         )
         losses = [Loss(job.tenant.store_id, job.plan.name, k) for job in jobs if (k := job.loss)]
         busy_count = sum(not tenant.is_removed for tenant in busy)
-        return WorkerStatus(stores, busy_count, tuple(failures), turns, losses=tuple(losses))
+        names = [plan.name for plan in self._plans if isinstance(plan, SchedulePlan)]
+        schedules = tuple(_describe_schedule(name, jobs) for name in names)
+        return WorkerStatus(
+            stores, busy_count, tuple(failures), turns, losses=tuple(losses), schedules=schedules
+        )
+
+
+def _describe_schedule(name: str, all_jobs: list[Job]) -> ScheduleStatus:
+    jobs = [job for job in all_jobs if isinstance(job, ConsumerJob) and job.plan.name == name]
+    next_due = min([job.next_tick for job in jobs if job.next_tick], default=None)
+    return ScheduleStatus(name, next_due, sum(job.failure is not None for job in jobs))
 
 
 def _is_in_use(tenant: Tenant) -> bool:

@@ -18,6 +18,7 @@ from pyesdb.engine.store.reading.read import AllRead, OneConnection, Source, bui
 from pyesdb.model.calls import queries as q
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.limits import CLAIM_EVENTS_MAX
+from pyesdb.model.selectors import find_schedule_stream
 from pyesdb.model.subscriptions import GENERATION, Kept
 
 PIECES = 16
@@ -84,7 +85,8 @@ def poll(reader: Reader, source: Source, clock: LogClock, query: q.Poll) -> q.Po
 
 def _read_after(position: int, query: q.Poll) -> q.ReadAll:
     """Return the read for the next events. It ends where the rule for hidden events changes."""
-    read = q.ReadAll(after=position, select=query.select, hidden=query.hidden)
+    is_schedule = query.select is not None and bool(find_schedule_stream(query.select.clauses))
+    read = q.ReadAll(after=position, select=query.select, system=is_schedule, hidden=query.hidden)
     if query.shows_after is UNSET:
         return read
     if position < query.shows_after:

@@ -100,6 +100,7 @@ async def _to_rows(visit: Visit, states: list[b.SubscriptionState]) -> list[m.Su
             parked=info.parked,
             blocked=state.blocked,
             deferred=info.deferred,
+            next_deferred=info.next_deferred,
             consumers=info.consumers,
             last_reason=state.last_reason,
             attention=sample.attention if sample else [],

@@ -15,6 +15,7 @@ from pyesdb.engine.store.reading.subscriptions import describe, subscription_row
 from pyesdb.model.calls import browsing as b
 from pyesdb.model.checks import check_int
 from pyesdb.model.durations import to_datetime
+from pyesdb.model.selectors import find_schedule_stream
 from pyesdb.model.subscriptions import SubscriptionInfo
 
 WAITING_S = 0.005
@@ -61,7 +62,8 @@ def _find_next_selected(reader: Reader, info: SubscriptionInfo) -> int | None:
     last, deadline = head(reader), Deadline(WAITING_S)
     if info.position >= last:
         return None
-    steps = search(reader, info.select, info.position, last + 1, backwards=False, system=False)
+    system = bool(find_schedule_stream(info.select.clauses))
+    steps = search(reader, info.select, info.position, last + 1, backwards=False, system=system)
     for position, is_selected in steps:
         if is_selected or (position < last and deadline.has_passed):
             return position
