@@ -1,6 +1,6 @@
 """With `auto_rebuild`, a worker rebuilds the rows that it can rebuild without harm."""
 
-from contextlib import nullcontext
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -10,7 +10,6 @@ from pyesdb.projections import (
     CheckpointsLost,
     HandlerFailed,
     Projection,
-    ProjectionGap,
     ProjectionSuperseded,
     RebuildRefused,
 )
@@ -34,7 +33,8 @@ OLD, REBUILT = {"s": (99, 2)}, {"s": (3, 2)}
 
 
 def automatic(kit: Kit, name: str = "totals", version: int = 2) -> Any:
-    return kit.projection(name, version=version, batch=1, auto_rebuild=True)
+    replaces = None if name == "totals" else "totals"
+    return kit.projection(name, version=version, batch=1, replaces=replaces)
 
 
 def build_old_rows(kit: Kit) -> None:
@@ -63,13 +63,28 @@ def test_a_higher_version_is_rebuilt_once(workers: Workers) -> None:
     assert (work(kit, automatic(kit)), kit.totals()) == ([], OLD)
 
 
-def test_without_the_option_a_gap_names_it(lite: Kit) -> None:
+def test_without_the_option_an_outdated_store_stops(lite: Kit) -> None:
     create_tables(lite)
     project(lite, "Logged Noted", declare(lite, "p"))
-    with pytest.raises(ProjectionGap, match="auto_rebuild=True"):
-        work(lite, declare(lite, "p", "Logged Noted", version=1, auto_rebuild=False))
-    assert work(lite, declare(lite, "p", "Logged Noted", version=1, auto_rebuild=True)) == []
+    manual = declare(lite, "p", "Logged Noted", version=1, auto_rebuild=False)
+    project(lite, "Logged", stream="later")
+    for start in lambda: work(lite, manual), lambda: lite.catch_up(manual):
+        with pytest.raises(RebuildRefused, match=r"auto_rebuild=False.*--rebuild p"):
+            start()
+    assert (lite.status(manual).loss, lite.checkpoint()) == ("outdated", [2])
+    assert work(lite, declare(lite, "p", "Logged Noted", version=1)) == []
     assert count_notes(lite) == 1
+
+
+@on(*SHARED)
+def test_catch_up_and_run_rebuild_a_higher_version(workers: Workers) -> None:
+    build_old_rows(kit := workers.kit)
+    assert (kit.catch_up(automatic(kit)).built, kit.totals()) == (2, REBUILT)
+    kit.change("UPDATE totals SET n = 99")
+    with kit.running(automatic(kit, version=3).projector(kit.store, kit.target)) as future:
+        kit.until(lambda: kit.totals() == REBUILT, future)
+        kit.append("s", 1)
+        kit.until(lambda: kit.totals() == {"s": (4, 3)}, future)
 
 
 def test_a_store_asks_for_its_rebuild_and_is_urgent_if_it_has_new_events(workers: Workers) -> None:
@@ -123,17 +138,42 @@ def test_a_higher_version_that_came_first_is_kept(
 # -- what a worker leaves alone
 
 
-@DATABASES
-def test_a_scavenged_store_keeps_its_totals_and_continues(workers: Workers) -> None:
-    build_old_rows(kit := workers.kit)
+def scavenge_old_rows(kit: Kit) -> None:
+    build_old_rows(kit)
     kit.store.delete_stream("s")
     kit.store.scavenge()
     kit.append("t", 5)
-    [entry] = work(kit, automatic(kit))
-    assert (entry.outdated, entry.lag, "totals could fall" in entry.error) == (True, 0, True)
-    assert kit.totals() == OLD | {"t": (5, 1)}
-    kit.rebuild(automatic(kit))
-    assert work(kit, automatic(kit)) == []
+
+
+@DATABASES
+@pytest.mark.parametrize("name", ["totals", "renamed"])
+def test_a_scavenged_store_stops_until_its_totals_are_kept(workers: Workers, name: str) -> None:
+    scavenge_old_rows(kit := workers.kit)
+    new = automatic(kit, name)
+    for _ in range(2):
+        with pytest.raises(RebuildRefused, match=r"totals could fall\. To keep the rows"):
+            work(kit, new)
+    assert (kit.status(new).loss, kit.totals()) == ("outdated", OLD)
+    assert new.accept_loss("s", kit.target)
+    assert (work(kit, new), kit.totals()) == ([], OLD | {"t": (5, 1)})
+
+
+@DATABASES
+@pytest.mark.parametrize("atomic", [True, False])
+def test_a_rebuild_by_hand_lets_totals_fall_only_if_asked(workers: Workers, atomic: bool) -> None:
+    scavenge_old_rows(kit := workers.kit)
+    with pytest.raises(RebuildRefused, match="--rebuild totals --accept-loss"):
+        kit.rebuild(automatic(kit), atomic=atomic)
+    assert kit.totals() == OLD
+    kit.rebuild(automatic(kit), atomic=atomic, accept_loss=True)
+    assert (work(kit, automatic(kit)), kit.totals()) == ([], {"t": (5, 1)})
+
+
+def test_the_previous_code_continues_after_a_refusal(lite: Kit) -> None:
+    scavenge_old_rows(lite)
+    with pytest.raises(RebuildRefused):
+        work(lite, automatic(lite))
+    assert (work(lite, automatic(lite, version=1)), lite.totals()) == ([], OLD | {"t": (5, 1)})
 
 
 @pytest.mark.parametrize("name", ["p", "renamed"])
@@ -142,13 +182,13 @@ def test_a_scavenged_store_keeps_the_rows_of_a_virtual_table(lite: Kit, name: st
     project(lite, "Logged", declare(lite, "p"))
     lite.store.delete_stream("i")
     lite.store.scavenge()
-    new = declare(lite, name, version=1, auto_rebuild=True)
-    with pytest.raises(RebuildRefused) if name == "renamed" else nullcontext():
+    new = declare(lite, name, version=1, replaces=None if name == "p" else "p")
+    with pytest.raises(RebuildRefused):
         work(lite, new)
     assert lite.rows("SELECT id FROM incidents") == [("i",)]
     assert "totals could fall" in lite.status(new).error
     lite.change("UPDATE incidents SET store = 'other'")
-    assert work(lite, declare(lite, name, version=1, auto_rebuild=True)) == []
+    assert work(lite, new) == []
 
 
 @pytest.mark.parametrize("type_", ["Heartbeat", "Counted"])
@@ -160,9 +200,10 @@ def test_only_a_scavenged_type_that_is_selected_prevents_the_rebuild(
     lite.append("gone", 1, type=type_)
     lite.store.delete_stream("gone")
     lite.store.scavenge()
-    expected = (0, REBUILT) if type_ == "Heartbeat" else (1, OLD)
-    assert (len(work(lite, automatic(lite))), lite.totals()) == expected
-    lite.rebuild(automatic(lite))
+    with suppress(RebuildRefused):
+        work(lite, automatic(lite))
+    assert lite.totals() == (REBUILT if type_ == "Heartbeat" else OLD)
+    lite.rebuild(automatic(lite), accept_loss=True)
     assert ("was rebuilt without" in caplog.text) == (type_ == "Counted")
 
 
@@ -182,7 +223,7 @@ def test_a_scavenged_store_starts_only_if_it_has_no_rows(lite: Kit) -> None:
 def test_a_loss_is_left_to_the_operator(lite: Kit) -> None:
     build_old_rows(lite)
     lite.change("DROP TABLE totals")
-    assert [entry.loss for entry in work(lite, automatic(lite))] == ["table"]
+    assert [entry.loss for entry in work(lite, automatic(lite, version=1))] == ["table"]
     lite.rebuild(automatic(lite))
     lite.change("DROP TABLE pyesdb_checkpoint")
     with pytest.raises(CheckpointsLost):
@@ -205,10 +246,9 @@ def test_a_cascade_into_other_rows_prevents_the_rebuild(workers: Workers, way: s
     project(kit, "Logged Noted", declare(kit, "p"), *others)
     add_users_note(kit)
     count = count_notes(kit)
-    [entry] = work(kit, declare(kit, "p", version=1, auto_rebuild=True), *others)
-    assert entry.outdated
-    assert entry.error.startswith("RebuildRefused")
-    assert ("table notes" in entry.error, count_notes(kit)) == (True, count)
+    with pytest.raises(RebuildRefused, match="table notes"):
+        work(kit, new := declare(kit, "p", version=1), *others)
+    assert ("table notes" in kit.status(new).error, count_notes(kit)) == (True, count)
 
 
 @WITH_KEYS
@@ -218,7 +258,8 @@ def test_users_rows_with_a_deferred_key_survive(workers: Workers, name: str) -> 
     project(kit, "Logged", stream="earlier")
     project(kit, "Logged", declare(kit, "p"))
     add_users_note(kit)
-    assert work(kit, declare(kit, name, version=1, batch=1, auto_rebuild=True)) == []
+    replaces = None if name == "p" else "p"
+    assert work(kit, declare(kit, name, version=1, batch=1, replaces=replaces)) == []
     assert count_notes(kit) == 1
 
 

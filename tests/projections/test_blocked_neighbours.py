@@ -38,7 +38,6 @@ def holding(kit: Kit, statement: str) -> Generator[None]:
 
 
 @on(*SHARED)
-@pytest.mark.xfail(strict=True, reason="a missing table of `owns` does not repeat `setup` yet")
 def test_setup_runs_for_each_new_store_and_if_a_table_is_missing(workers: Workers) -> None:
     kit, calls = workers.kit, list[int]()
     worker = workers.new(counting_setups(kit, calls))

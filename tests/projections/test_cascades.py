@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from pyesdb.projections import RebuildRefused
-from pyesdb.projections.rebuilds import row_counters
+from pyesdb.projections.transactions import row_counters
 from tests.support.projections.fixtures import marked
 from tests.support.projections.incidents import (
     DEFERRED,

@@ -178,7 +178,7 @@ def test_the_result_says_if_removed_data_may_explain_it(lite: Kit, way: str) -> 
         lite.store.redact(pyesdb.select.stream("person"), data={"name": ""}, reason="test")
     lite.change("UPDATE orders SET n = 0")
     assert "Scavenged or redacted" in check(lite, projection).describe()
-    lite.rebuild(projection)
+    lite.rebuild(projection, accept_loss=True)
     result = check(lite, projection)
     assert (result.ok, result.lacks_events) == (True, way == "redact")
 

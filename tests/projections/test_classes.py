@@ -59,7 +59,7 @@ def test_an_event_class_is_resolved_with_the_types_of_the_store(
 def test_a_type_name_that_an_earlier_release_has_skipped_raises_projection_gap(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    first, second = Projection("p"), Projection("p", version=1, auto_rebuild=False)
+    first, second = Projection("p"), Projection("p", auto_rebuild=False)
     noting(first, Issued), noting(second, Issued)
     with pyesdb.open(":memory:") as db:
         db.store().append("s", EVENTS)

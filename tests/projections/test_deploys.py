@@ -10,7 +10,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
-from pyesdb.projections import Projection, ProjectionGap, ProjectionSuperseded
+from pyesdb.projections import Projection, ProjectionGap, ProjectionSuperseded, RebuildRefused
 from pyesdb.projections.checkpoints.selections import SELECTIONS_MAX, decode_uses
 from tests.support.projections.fixtures import kit_of
 from tests.support.projections.kits import TABLE, UPSERT, WRONG, Kit
@@ -46,6 +46,11 @@ def gap_of(kit: Kit, projection: Any) -> int:
     return caught.value.position
 
 
+def assert_outdated(kit: Kit, projection: Any) -> None:
+    with pytest.raises(RebuildRefused, match="are outdated"):
+        kit.catch_up(projection)
+
+
 def test_a_lower_version_is_refused_until_it_rebuilds(kit: Kit) -> None:
     old, new = kit.projection(version=1), wider(kit, version=2)
     kit.append("a", 1)
@@ -66,7 +71,7 @@ def test_a_lower_version_is_refused_until_it_rebuilds(kit: Kit) -> None:
 
     kit.rebuild(old)
     kit.append("a", 2)
-    assert gap_of(kit, new) == 2
+    assert_outdated(kit, new)
     kit.catch_up(old)
     assert kit.totals() == {"a": (3, 2)}
 
@@ -105,7 +110,8 @@ def test_a_handler_that_is_added_to_a_running_worker_hides_no_gap(workers: Worke
     kit.append("a", 10, type="Added")
     kit.append("a", 1)
     worker.finish(worker.change("s"))
-    assert gap_of(kit, wider(kit, version=1)) == 1
+    [(text,)] = kit.rows("SELECT selections FROM pyesdb_checkpoint WHERE store = 's'")
+    assert [use.selection.types for use in decode_uses(text)] == [{"Counted"}]
 
 
 def test_the_checkpoint_of_a_removed_store_hides_no_gap_in_a_new_store(kit: Kit) -> None:
@@ -135,20 +141,16 @@ def test_a_projection_with_a_wider_selector_reports_the_event_that_it_has_missed
 def test_only_a_higher_version_checks_the_events_before_its_first_run(lite: Kit) -> None:
     lite.append("a", 1, type="Added")
     lite.catch_up(lite.projection())
-    assert gap_of(lite, wider(lite, version=1)) == 1
+    assert_outdated(lite, wider(lite, version=1))
     assert lite.catch_up(wider(lite)).position == 1
 
 
-@pytest.mark.parametrize("version", [0, 1])
-def test_the_gap_error_suggests_a_version_only_if_the_projection_has_none(
-    lite: Kit, version: int
-) -> None:
+def test_the_gap_error_suggests_a_version(lite: Kit) -> None:
     lite.catch_up(wider(lite))
     lite.append("a", 1, type="Added")
     lite.catch_up(lite.projection())
-    with pytest.raises(ProjectionGap) as caught:
-        lite.catch_up(wider(lite, version=version))
-    assert ("version=" in str(caught.value)) == (version == 0)
+    with pytest.raises(ProjectionGap, match="version="):
+        lite.catch_up(wider(lite))
 
 
 @pytest.mark.parametrize(

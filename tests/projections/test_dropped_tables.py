@@ -283,6 +283,7 @@ def test_a_copy_of_a_store_is_new_after_dropped_checkpoints(workers: Workers) ->
 
 def test_a_table_that_forget_drops_is_no_loss_of_the_other_stores(workers: Workers) -> None:
     projection = Projection("totals")
+    projection.also_writes("of_*")
     projection.reset(lambda tx, store_id: tx.execute(f"DROP TABLE IF EXISTS of_{store_id}"))
 
     @projection.on("Counted")

@@ -347,9 +347,9 @@ def test_the_stamp_shows_a_failover_or_a_restore_of_postgresql(
 def test_a_checkpoint_that_has_gone_back_marks_its_read_model_as_changed(workers: Workers) -> None:
     worker = workers.new()
     worker.start("a")
-    worker.finish(worker.append("a", 1))
+    worker.finish(worker.append("a", 1, 1))
     worker.turns.changed.clear()
-    workers.kit.change("UPDATE pyesdb_checkpoint SET position = 0")
+    workers.kit.change("UPDATE pyesdb_checkpoint SET position = 1")
     worker.finish(worker.append("a", 1))
     assert worker.turns.changed
 

@@ -246,15 +246,19 @@ def test_a_whole_table_must_be_in_the_schema_of_the_checkpoints(kit: Kit) -> Non
 
 
 @DATABASES
-def test_a_handler_that_writes_an_undeclared_table_warns_once(kit: Kit, caplog: Logs) -> None:
+def test_a_batch_that_writes_an_undeclared_table_fails(kit: Kit) -> None:
     notes = "CREATE TABLE notes (id TEXT REFERENCES orders ON DELETE CASCADE)"
     create(kit, ORDERS, notes, "CREATE TABLE audit (n INTEGER)", "CREATE TABLE totals (n INTEGER)")
     more = [f"INSERT INTO {table} VALUES (:n)" for table in ("audit", "totals")]
     projection = declare_orders(kit, *more, "DELETE FROM orders WHERE id = :id")
     projection.also_writes("audit")
-    place(kit, projection)
-    [warning] = caplog.messages
-    assert "writes table totals, which it does not declare" in warning
+    place(kit)
+    for _ in range(2):
+        with pytest.raises(pyesdb.RequestError, match=r"writes table totals, .*`owns\('totals'"):
+            kit.catch_up(projection)
+    assert kit.rows("SELECT n FROM audit UNION ALL SELECT n FROM totals") == []
+    projection.also_writes("tot*")
+    assert kit.catch_up(projection).lag == 0
 
 
 def test_a_path_needs_the_value_of_the_table_in_which_it_ends(lite: Kit) -> None:

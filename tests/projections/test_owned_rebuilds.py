@@ -7,7 +7,7 @@ import pytest
 
 from pyesdb.projections import Projection, RebuildRefused
 from pyesdb.projections.owned import postgres_strays
-from pyesdb.projections.rebuilds import row_counters
+from pyesdb.projections.transactions import row_counters
 from tests.support.projections.incidents import DEFERRED
 from tests.support.projections.kits import Kit
 from tests.support.projections.owning import (
@@ -37,6 +37,14 @@ def assert_refused(kit: Kit, projection: Any, text: str, *tables: str, **options
     with pytest.raises(RebuildRefused, match=text):
         kit.rebuild(projection, **options)
     assert dump(kit, "orders", *tables) == before
+
+
+def place_and_retract(kit: Kit, statement: str, table: str) -> Any:
+    """Fill a second table, and return a release that no longer declares it."""
+    earlier = declare_orders(kit, statement)
+    earlier.also_writes(table)
+    place(kit, earlier)
+    return declare_orders(kit, statement)
 
 
 @LIBRARIES
@@ -74,7 +82,7 @@ def test_tables_that_refer_to_each_other_are_emptied(kit: Kit) -> None:
 def test_a_worker_rebuilds_for_a_higher_version_and_for_a_new_name(kit: Kit) -> None:
     create(kit, ORDERS)
     place(kit, declare_orders(kit, version=1))
-    for options in {"version": 2}, {"name": "renamed"}:
+    for options in {"version": 2}, {"name": "renamed", "replaces": "orders"}:
         kit.change("UPDATE orders SET n = 99")
         assert work(kit, declare_orders(kit, auto_rebuild=True, **options)) == []
         assert kit.rows("SELECT sum(n) FROM orders") == [(6,)]
@@ -85,8 +93,8 @@ def test_a_worker_keeps_the_rows_of_scavenged_events(lite: Kit) -> None:
     place(lite, declare_orders(lite), store_ids="s")
     lite.store.delete_stream("order")
     lite.store.scavenge()
-    [entry] = work(lite, declare_orders(lite, version=1, auto_rebuild=True))
-    assert "totals could fall" in entry.error
+    with pytest.raises(RebuildRefused, match="totals could fall"):
+        work(lite, declare_orders(lite, version=1))
     assert lite.rows("SELECT count(*) FROM orders") == [(2,)]
 
 
@@ -97,7 +105,7 @@ def test_a_worker_keeps_the_rows_of_scavenged_events(lite: Kit) -> None:
 @pytest.mark.parametrize("atomic", [True, False])
 def test_the_replay_may_write_only_declared_tables(kit: Kit, atomic: bool) -> None:
     create(kit, ORDERS, TOTALS)
-    place(kit, projection := declare_orders(kit, COUNT))
+    projection = place_and_retract(kit, COUNT, "totals")
     assert_refused(kit, projection, r"add `owns\('totals'.*DELETES", "totals", atomic=atomic)
     projection.owns("totals", store="shop")
     kit.rebuild(projection, atomic=atomic)
@@ -105,9 +113,9 @@ def test_the_replay_may_write_only_declared_tables(kit: Kit, atomic: bool) -> No
 
 
 @DATABASES
-def test_a_statement_that_changes_no_row_needs_no_declaration(kit: Kit) -> None:
+def test_a_replay_that_changes_no_row_of_a_table_is_not_refused(kit: Kit) -> None:
     create(kit, ORDERS, TOTALS)
-    place(kit, projection := declare_orders(kit, "UPDATE totals SET n = 1 WHERE shop = :shop"))
+    projection = place_and_retract(kit, "UPDATE totals SET n = 1 WHERE shop = :shop", "totals")
     assert kit.rebuild(projection).lag == 0
 
 
@@ -142,7 +150,7 @@ def test_the_deletion_may_write_only_declared_tables(
 @on("sqlite-connection", "alchemy-sqlite")
 def test_a_virtual_table_needs_a_declaration_too(kit: Kit) -> None:
     create(kit, ORDERS, "CREATE VIRTUAL TABLE search USING fts5 (shop, words)")
-    place(kit, projection := declare_orders(kit, "INSERT INTO search VALUES (:shop, :id)"))
+    projection = place_and_retract(kit, "INSERT INTO search VALUES (:shop, :id)", "search")
     assert_refused(kit, projection, "table search,", "search")
     projection.owns("search", store="shop")
     kit.rebuild(projection)
@@ -338,11 +346,13 @@ def test_a_cascade_may_not_reach_the_owned_row_of_another_store(kit: Kit) -> Non
 def test_another_projection_gets_a_loss_for_the_rows_that_only_it_writes(kit: Kit) -> None:
     create(kit, ORDERS, TOTALS)
     totals = declare(kit, COUNT, name="totals")
+    totals.also_writes("totals")
     place(kit, orders := declare_orders(kit), totals)
     kit.rebuild(orders)
     assert kit.status(totals).loss is None
     orders.owns("totals", store="shop")
-    kit.rebuild(orders)
+    assert_refused(kit, orders, "which projection 'totals' has written", "totals")
+    kit.rebuild(orders, accept_loss=True)
     assert kit.status(totals).loss == "table"
 
 
@@ -364,7 +374,7 @@ def test_forget_is_refused_while_rows_refer_to_the_store(kit: Kit, on_delete: st
 @DATABASES
 def test_forget_reports_its_counts_and_the_undeclared_tables(kit: Kit, caplog: Logs) -> None:
     create(kit, ORDERS, TOTALS)
-    place(kit, projection := declare_orders(kit, COUNT))
+    projection = place_and_retract(kit, COUNT, "totals")
     caplog.clear()
     with caplog.at_level(logging.INFO, "pyesdb"):
         assert projection.forget("s", kit.target)
@@ -388,7 +398,6 @@ def test_rows_that_the_handlers_only_update_are_not_deleted(kit: Kit) -> None:
     place(kit, store_ids="s")
     with pytest.raises(RebuildRefused, match="no handler has inserted"):
         work(kit, declare_counter(update, auto_rebuild=True))
-    kit.catch_up(declare_counter(update))
     assert_refused(kit, declare_counter(update), "no handler has inserted", "totals")
     kit.rebuild(declare_counter(COUNT))
     assert kit.rows("SELECT n FROM totals") == [(2,)]
@@ -414,14 +423,15 @@ def test_a_table_that_a_trigger_fills_again_is_emptied(kit: Kit) -> None:
     assert kit.rows("SELECT * FROM audit") == []
 
 
-def test_a_row_that_had_lost_its_parent_gives_a_warning(lite: Kit, caplog: Logs) -> None:
+def test_a_row_that_had_lost_its_parent_is_a_loss(lite: Kit, caplog: Logs) -> None:
     create(lite, ORDERS, LINES)
     projection = declare_orders(lite, "INSERT INTO lines VALUES (:id, 'item')")
     projection.owns("lines", store="order.shop")
     place(lite, projection)
     lite.change("DELETE FROM orders WHERE id = 's/1'")
-    for _ in range(2):
-        lite.rebuild(projection)
+    assert_refused(lite, projection, "had lost their parent", "lines")
+    lite.rebuild(projection, accept_loss=True)
+    lite.rebuild(projection)
     assert ["A second rebuild" in text for text in caplog.messages] == [True]
     assert check(lite, projection).ok
 

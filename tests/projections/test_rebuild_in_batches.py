@@ -85,7 +85,8 @@ def test_events_that_were_scavenged_before_are_no_loss(
     projection = with_wrong_total(lite)
     lite.store.delete_stream("gone")
     lite.store.scavenge()
-    assert (lite.rebuild(projection, atomic=False).loss, lite.totals()) == (None, {"a": (4, 4)})
+    status = lite.rebuild(projection, atomic=False, accept_loss=True)
+    assert (status.loss, lite.totals()) == (None, {"a": (4, 4)})
     assert "Totals that included these events have changed" in caplog.text
 
 

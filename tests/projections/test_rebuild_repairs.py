@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 import pyesdb
+from pyesdb.projections import RebuildRefused
 from pyesdb.projections.transactions.setups import SetupTrace
 from tests.support.projections.kits import Kit
 from tests.support.projections.owning import (
@@ -35,12 +36,12 @@ def test_only_a_scavenge_after_the_last_build_prevents_an_automatic_one(
     if build == "first":
         work(lite, declare_orders(lite, auto_rebuild=True))
     else:
-        lite.rebuild(declare_orders(lite), atomic=build == "atomic")
+        lite.rebuild(declare_orders(lite), atomic=build == "atomic", accept_loss=True)
     for version in 1, 2:
         assert work(lite, declare_orders(lite, version=version, auto_rebuild=True)) == []
     erase(lite, "ada")
-    [entry] = work(lite, declare_orders(lite, version=3, auto_rebuild=True))
-    assert "totals could fall" in entry.error
+    with pytest.raises(RebuildRefused, match="totals could fall"):
+        work(lite, declare_orders(lite, version=3))
     assert lite.rows("SELECT n FROM orders ORDER BY 1") == [(1,), (3,)]
 
 
@@ -89,7 +90,7 @@ def test_wait_for_names_a_rebuild_that_is_due_or_unfinished(lite: Kit) -> None:
     place(lite, declare_orders(lite), store_ids="s")
     place(lite, store_ids="s")
     new = declare_orders(lite, version=1, auto_rebuild=True, batch=1)
-    assert "a worker must rebuild them first" in explain_delay(lite, new)
+    assert "a worker must rebuild them" in explain_delay(lite, new)
     with pytest.raises(pyesdb.Ended):
         lite.rebuild(new, atomic=False, on_progress=lambda *_: new.stop())
     assert "must reach position 4" in explain_delay(lite, new)

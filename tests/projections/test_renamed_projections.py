@@ -1,4 +1,4 @@
-"""The first build under a new name stops the old name, which would count each event again."""
+"""A projection with `replaces` stops the old name, which would count each event again."""
 
 from typing import Any
 
@@ -6,7 +6,6 @@ import pytest
 
 import pyesdb
 from pyesdb.projections import RebuildRefused
-from pyesdb.worker import Worker
 from tests.support.projections.kits import Kit
 from tests.support.projections.owning import create, declare, on, place, work
 
@@ -15,8 +14,10 @@ TOTALS = "CREATE TABLE totals (shop TEXT PRIMARY KEY, n INTEGER)"
 COUNT = "INSERT INTO totals VALUES (:shop, 1) ON CONFLICT (shop) DO UPDATE SET n = totals.n + 1"
 
 
-def declare_totals(kit: Kit, name: str, version: int = 0) -> Any:
-    projection = declare(kit, COUNT, name=name, auto_rebuild=True, version=version)
+def declare_totals(kit: Kit, name: str, **options: Any) -> Any:
+    if name == "new":
+        options.setdefault("replaces", "old")
+    projection = declare(kit, COUNT, name=name, **options)
     projection.owns("totals", store="shop")
     return projection
 
@@ -30,15 +31,14 @@ def rename(kit: Kit) -> tuple[Any, Any]:
 
 
 @DATABASES
-def test_the_old_name_stops_with_a_loss_that_says_why(kit: Kit) -> None:
+def test_the_old_name_stops_with_an_error_that_says_why(kit: Kit) -> None:
     old, new = rename(kit)
     place(kit, new, store_ids="s")
-    with pytest.raises(pyesdb.ConflictError, match="'new' has replaced its rows in table totals"):
+    with pytest.raises(pyesdb.ConflictError, match="'new' replaces it"):
         work(kit, old)
     with pytest.raises(pyesdb.ConflictError, match="has stopped"):
         kit.catch_up(old)
-    status = kit.status(old)
-    assert (status.loss, "After a rename" in status.error) == ("table", True)
+    assert "replaces='new'" in kit.status(old).error
     assert kit.rows("SELECT n FROM totals") == [(4,)]
 
 
@@ -56,14 +56,27 @@ def test_a_running_projector_of_the_old_name_stops(kit: Kit) -> None:
         assert "has stopped" in str(future.exception())
 
 
-@pytest.mark.parametrize("remedy", ["accept_loss", "rebuild"])
-def test_an_operator_can_let_the_old_name_continue(lite: Kit, remedy: str) -> None:
-    old, _ = rename(lite)
-    worker = Worker(lite.db, prefix="s")
-    worker.projection(old, into=lite.target)
-    getattr(worker, remedy)("old")
-    place(lite, store_ids="s")
-    assert (work(lite, old), lite.rows("SELECT n FROM totals")) == ([], [(4,)])
+@DATABASES
+@pytest.mark.parametrize("way", ["worker", "catch_up", "rebuild"])
+def test_a_second_owner_is_refused(kit: Kit, way: str) -> None:
+    create(kit, TOTALS)
+    place(kit, old := declare_totals(kit, "old"), store_ids="s")
+    second = declare_totals(kit, "second")
+    with pytest.raises(RebuildRefused, match="pass replaces='old'"):
+        work(kit, second) if way == "worker" else getattr(kit, way)(second)
+    place(kit, old, store_ids="s")
+    assert (kit.status(old).error, kit.rows("SELECT n FROM totals")) == (None, [(4,)])
+
+
+def test_a_worker_cannot_have_both_names(lite: Kit) -> None:
+    with pytest.raises(pyesdb.RequestError, match="remove 'old' from the worker"):
+        work(lite, declare_totals(lite, "old"), declare_totals(lite, "new"))
+
+
+@pytest.mark.parametrize("replaces", ["new", "", 1, ["old", None], b"old"])
+def test_replaces_takes_other_names(lite: Kit, replaces: Any) -> None:
+    with pytest.raises(pyesdb.RequestError):
+        declare_totals(lite, "new", replaces=replaces)
 
 
 def test_forgetting_the_old_name_keeps_the_rows_of_the_new_one(lite: Kit) -> None:
@@ -85,14 +98,16 @@ def test_a_first_rebuild_by_hand_stops_the_old_name(lite: Kit) -> None:
     create(lite, TOTALS)
     place(lite, old := declare_totals(lite, "old"), store_ids="s")
     lite.rebuild(declare_totals(lite, "new"))
-    assert lite.status(old).loss == "table"
+    assert "has stopped" in lite.status(old).error
 
 
 def test_going_back_to_the_old_name_stops_the_new_one(lite: Kit) -> None:
     old, new = rename(lite)
-    lite.rebuild(old)
+    with pytest.raises(RebuildRefused, match="pass replaces='new'"):
+        lite.rebuild(old)
+    lite.rebuild(old := declare_totals(lite, "old", replaces="new"))
     place(lite, old, store_ids="s")
-    with pytest.raises(pyesdb.ConflictError, match="'old' has replaced its rows"):
+    with pytest.raises(pyesdb.ConflictError, match="'old' replaces it"):
         work(lite, new)
     assert lite.rows("SELECT n FROM totals") == [(4,)]
 
@@ -102,7 +117,7 @@ def test_the_old_name_does_not_take_a_new_store_from_the_new_name(lite: Kit) -> 
     create(lite, TOTALS)
     place(lite, old, store_ids="s")
     place(lite, new, store_ids="s2")
-    with pytest.raises(RebuildRefused, match="newer projection 'new'"):
+    with pytest.raises(RebuildRefused, match="which projection 'new' owns"):
         work(lite, old)
     assert (work(lite, new), lite.rows("SELECT n FROM totals")) == ([], [(2,), (2,)])
 
@@ -132,6 +147,6 @@ def test_the_old_name_cannot_commit_a_batch_during_the_first_build(kit: Kit) -> 
 def test_a_higher_version_under_the_old_name_goes_back(lite: Kit) -> None:
     _, new = rename(lite)
     place(lite, new, store_ids="s s0 s2")
-    assert work(lite, declare_totals(lite, "old", version=1)) == []
+    assert work(lite, declare_totals(lite, "old", version=1, replaces="new")) == []
     assert lite.rows("SELECT n FROM totals ORDER BY shop") == [(4,), (2,), (2,)]
-    assert lite.status(new).loss == "table"
+    assert "has stopped" in lite.status(new).error

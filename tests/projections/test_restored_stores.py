@@ -91,7 +91,7 @@ def test_a_checkpoint_that_has_handled_a_lost_event_needs_a_rebuild(
     kit.call(kit.store.delete_stream, "gone")
     kit.call(kit.store.scavenge)  # so that no id can be compared
     assert_refused(workers, how)
-    kit.rebuild(kit.projection())
+    kit.rebuild(kit.projection(), accept_loss=True)
     assert kit.totals() == {"a": (1, 1)}
 
 
@@ -124,12 +124,13 @@ def test_a_release_that_returns_checks_the_events_past_the_shared_history(lite: 
 
 def test_a_gap_check_of_a_restored_store_continues_in_the_next_turn(workers: Workers) -> None:
     kit = workers.kit
+    kit.catch_up(kit.projection())
     kit.append("a", 1)
     kit.append("b", 1)
     kit.catch_up(kit.projection(select=pyesdb.select.stream("a")))
     back_up(kit)
     restore(kit)
-    worker = workers.new(kit.projection(version=1, auto_rebuild=False))
+    worker = workers.new(kit.projection(auto_rebuild=False))
     [first] = worker.run(worker.change("s"), turn_s=0)
     assert (first.error, first.wait_s) == (None, 0)
     assert isinstance(worker.run(worker.change("s"))[0].error, ProjectionGap)

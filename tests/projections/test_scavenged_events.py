@@ -124,7 +124,7 @@ def test_a_scavenge_during_a_rebuild_is_a_loss_and_the_next_rebuild_ends_it(lite
 
     assert lite.rebuild(lite.projection(batch=1), on_progress=scavenge).loss == "scavenged"
     assert lite.status(lite.projection()).loss == "scavenged"
-    lite.rebuild(lite.projection())
+    lite.rebuild(lite.projection(), accept_loss=True)
     assert lite.status(lite.projection()).error is None
 
 

@@ -446,8 +446,8 @@ def test_a_worker_reports_an_event_that_another_release_has_skipped(workers: Wor
 
 
 def test_the_gap_check_covers_concurrent_work_of_the_other_release(workers: Workers) -> None:
-    old, new = workers.new(), workers.new(wider(workers.kit, version=1))
-    old.start("a")
+    old, new = workers.new(), workers.new(wider(workers.kit))
+    workers.new(wider(workers.kit)).start("a")
     old.finish(old.append("a", 1))
     change = new.change("a")
 

@@ -8,7 +8,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.projections import HandlerFailed, ProjectionGap
+from pyesdb.projections import HandlerFailed, ProjectionGap, RebuildRefused
 from pyesdb.worker import AsyncWorker, SomeStoresFailed, Worker
 from tests.support.projections.kits import LONGEST_S, WRONG, Kit
 from tests.support.projections.old_tables import drop_columns
@@ -33,7 +33,9 @@ def test_only_a_rebuild_increases_the_built_version(kit: Kit) -> None:
     assert kit.status(old).built is None
     kit.append("a", 1)
     assert kit.catch_up(old).built == 1
-    assert (kit.catch_up(new).built, kit.status(new).built) == (1, 1)
+    with pytest.raises(RebuildRefused):
+        kit.catch_up(new)
+    assert kit.status(new).built == 1
     assert (kit.rebuild(new).built, kit.status(new).built) == (2, 2)
     assert "ProjectionSuperseded" in kit.status(old).error
     assert kit.rebuild(old).built == 1
@@ -48,16 +50,18 @@ def test_a_worker_sets_the_built_version_only_for_new_stores(workers: Workers) -
     workers.new(kit.projection(version=1)).start("b")
     new = workers.new(kit.projection(version=2, auto_rebuild=False))
     new.start("c")
-    new.finish(*[new.append(store_id, 1) for store_id in "abc"])
+    new.run(*[new.append(store_id, 1) for store_id in "abc"])
     rows = kit.rows("SELECT version, built FROM pyesdb_checkpoint ORDER BY store")
-    assert rows == [(2, None), (2, 1), (2, 2)]
+    assert rows == [(1, None), (1, 1), (2, 2)]
 
 
 def test_a_stored_built_version_above_the_version_is_unknown(lite: Kit) -> None:
     new = lite.projection(version=2, auto_rebuild=False)
     lite.catch_up(new)
     lite.change("UPDATE pyesdb_checkpoint SET version = 1")
-    assert (lite.catch_up(new).built, lite.status(new).built) == (None, None)
+    assert lite.status(new).built is None
+    with pytest.raises(RebuildRefused, match="outdated"):
+        lite.catch_up(new)
 
 
 # -- skipped events
@@ -226,5 +230,5 @@ def test_a_rebuild_warns_only_of_scavenged_events(
     lite.rebuild(lite.projection())
     assert "scavenge" not in caplog.text
     lite.store.scavenge()
-    lite.rebuild(lite.projection())
+    lite.rebuild(lite.projection(), accept_loss=True)
     assert "was rebuilt without 3 of its" in caplog.text

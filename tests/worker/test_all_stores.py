@@ -17,7 +17,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
-from pyesdb.projections import HandlerFailed, Projection, ProjectionSuperseded
+from pyesdb.projections import HandlerFailed, Projection, ProjectionSuperseded, RebuildRefused
 from pyesdb.testing import frozen_clock
 from pyesdb.worker import SomeStoresFailed, StoreLag
 from pyesdb.worker.consumers.deploys import format_selector, is_superseded
@@ -291,8 +291,11 @@ def test_an_older_release_does_not_rebuild_outdated_stores(
     local: Harness, command: Command
 ) -> None:
     fill(local, a="E")
-    for version in 1, 3:
-        release(local, version).run_until_idle()
+    release(local, 1).run_until_idle()
+    with pytest.raises(RebuildRefused):
+        release(local, 3).run_until_idle()
+    fill(local, b="E")
+    release(local, 3).rebuild("counts", store_id="t-b")
     assert command(release(local, 1), "--rebuild", "counts", "--outdated").code == 4
     with pytest.raises(ProjectionSuperseded, match="Nothing was rebuilt"):
         release(local, 2).rebuild("counts", outdated=True)
@@ -495,6 +498,7 @@ def test_the_command_removes_a_consumer(local: Harness, command: Command) -> Non
         "--status --listen 1",
         "--outdated --accept-loss x",
         "--accept-loss x --rebuild x",
+        "--accept-loss",
     ],
 )
 def test_an_option_without_effect_is_refused(command: Command, options: str) -> None:

@@ -138,25 +138,16 @@ def test_an_equal_incarnation_of_another_database_is_unknown(local: Harness) -> 
 
 
 @pytest.mark.parametrize("way", ["manual", "function", "superseded"])
-def test_only_a_current_release_with_owns_and_auto_rebuild_deletes(
-    local: Harness, way: str
-) -> None:
-    called: list[str] = []
-
-    def into(store_id: str) -> Any:
-        called.append(store_id)
-        return local.into("all")
-
-    options: Any = {"function": {"into": into}, "superseded": {}}.get(way, {"way": way})
-    worker = start(local, "t-a", **options)
+def test_only_a_current_release_with_auto_rebuild_deletes(local: Harness, way: str) -> None:
+    choices: Any = {"function": {"into": lambda _: local.into("all")}, "manual": {"way": way}}
+    worker = start(local, "t-a", **choices.get(way, {}))
     local.db.remove_store("t-a")
     if way == "superseded":
         start(local, "t-new", version=1)
         local.db.freeze_store("t-new")
     local.db.erase_from_trash("t-a")
-    called.clear()
     work(worker)
-    assert (list_customers(local, "t-a"), called) == (["ada"], [])
+    assert list_customers(local, "t-a") == ([] if way == "function" else ["ada"])
 
 
 @pytest.mark.parametrize("has_function", [False, True])

@@ -86,7 +86,7 @@ def test_an_erasure_that_was_rebuilt_does_not_prevent_a_later_set_back(local: Ha
     worker, _ = start(local)
     local.db.store("t-a").delete_stream("ada")
     local.db.store("t-a").scavenge()
-    worker.rebuild("customers")
+    worker.rebuild("customers", accept_loss=True)
     local.db.backup_store("t-a", backup := local.folder / "scavenged.backup")
     join(local, "t-a", "cy")
     work(worker)

@@ -41,7 +41,7 @@ class MigrationRequired(pyesdb.RequestError):
 
 
 class RebuildRefused(pyesdb.ConflictError):
-    """A rebuild, a check or `forget` would change rows that are not its own. It was rolled back."""
+    """A rebuild, a check or `forget` would lose data, or change other rows. It was rolled back."""
 
     projection: str
     store: str

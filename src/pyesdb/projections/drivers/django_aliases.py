@@ -1,12 +1,13 @@
-"""Warns if a handler uses a Django database other than the checkpoint's, usually through a router.
+"""Limits a handler's use of a Django database other than the checkpoint's, as through a router.
 
-It is not refused, because a handler may rightly read reference data from another database.
+No rollback undoes a write there, and a read of a declared table misses what earlier events have
+written. A handler may read reference data.
 
 Only the connections that this thread already has get a wrapper, because a project may have an alias
-for each tenant. Any other connection is noticed when it connects.
+for each tenant. Any other connection gets it when it connects.
 """
 
-import logging
+import re
 import threading
 from collections.abc import Callable, Generator
 from contextlib import ExitStack, contextmanager
@@ -14,10 +15,13 @@ from functools import cache
 from importlib import import_module
 from typing import Any
 
-log = logging.getLogger(__name__)
+import pyesdb
 
-_warned: set[tuple[str, str]] = set()
-"""The alias of a read model and the other alias, for each warning of this process."""
+_WRITE = re.compile(
+    r"(?:^|[(;)]|\*/)\s*(?:INSERT\s|UPDATE\s|DELETE\s|TRUNCATE\s|(?:REPLACE|MERGE)\s+INTO\s)",
+    re.IGNORECASE | re.MULTILINE,
+)
+_READ = re.compile(r'\b(?:FROM|JOIN)\s+([\w."`]+)', re.IGNORECASE)
 
 
 class _ThreadState(threading.local):
@@ -33,21 +37,25 @@ class AliasWatch:
     def __init__(self, alias: str) -> None:
         self._alias = alias
         self._connections: Any = import_module("django.db").connections
-        self.is_in_call = False
-        """Whether a handler or a hook is running. Other callbacks may use any database."""
+        self._wrappers = ExitStack()
+        self.tables: set[str] | None = None
+        """The declared tables while handlers run. Hooks and callbacks may use any database."""
         _receive_new_connections()
 
     @contextmanager
-    def watching(self, own_connection: object) -> Generator[None]:
+    def watching(self) -> Generator[None]:
         """Observe this thread's other connections during a block."""
-        with ExitStack() as stack:
-            stack.callback(setattr, _thread, "watch", _thread.watch)
+        with self._wrappers:
+            self._wrappers.callback(setattr, _thread, "watch", _thread.watch)
             _thread.watch = self
-            self.is_in_call = False
             for connection in self._connections.all(initialized_only=True):
-                if connection is not own_connection:
-                    stack.enter_context(connection.execute_wrapper(self._on_statement))
+                self.wrap(connection)
             yield
+
+    def wrap(self, connection: Any) -> None:
+        """Observe a connection until the block ends, if it belongs to another database."""
+        if connection.alias != self._alias:
+            self._wrappers.enter_context(connection.execute_wrapper(self._on_statement))
 
     def _on_statement(
         self,
@@ -57,23 +65,28 @@ class AliasWatch:
         many: bool,  # noqa: FBT001  (Django passes it by position)
         context: dict[str, Any],
     ) -> object:
-        self.on_use(context["connection"].alias)
+        if self.tables is not None:
+            self._check(str(statement), context["connection"].alias, self.tables)
         return execute(statement, parameters, many, context)
 
-    def on_use(self, alias: str) -> None:
-        """Warn once if a handler or a hook is using this database."""
-        aliases = self._alias, alias
-        if not self.is_in_call or alias == self._alias or aliases in _warned:
-            return
-        _warned.add(aliases)
-        log.warning(
-            "A projection into the Django database %(own)r has used the database %(other)r, which "
-            "is outside its transaction. Reads from %(other)r miss what earlier events have "
-            "written. Writes to it are repeated after an error, and no rollback undoes them. Let "
-            "your router choose %(own)r inside a transaction, or project into "
-            "connections[%(other)r]. Ignore this if it only reads rows that no projection writes.",
-            {"own": self._alias, "other": alias},
-        )
+    def _check(self, statement: str, alias: str, tables: set[str]) -> None:
+        if _WRITE.search(statement):
+            raise pyesdb.RequestError(
+                f"A handler must not write to the Django database {alias!r}, because no rollback "
+                f"in {self._alias!r} would undo that. Move the write to a consumer, or to a "
+                f"projection into connections[{alias!r}]."
+            )
+        declared = {_unquote(name) for name in tables}
+        for name in declared.intersection(map(_unquote, _READ.findall(statement))):
+            raise pyesdb.RequestError(
+                f"A handler must not read its table {name} in the Django database {alias!r}, which "
+                f"lacks what earlier events have written. Let your router choose {self._alias!r} "
+                "inside a transaction."
+            )
+
+
+def _unquote(name: str) -> str:
+    return re.sub('["`]', "", name).lower()
 
 
 @cache
@@ -83,4 +96,4 @@ def _receive_new_connections() -> None:
 
 def _on_connection_created(connection: Any, **_: object) -> None:
     if _thread.watch is not None:
-        _thread.watch.on_use(connection.alias)
+        _thread.watch.wrap(connection)

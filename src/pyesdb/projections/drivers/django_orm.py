@@ -6,8 +6,8 @@ Django refuses a commit or a rollback. Inside the caller's own `atomic` block, i
 """
 
 import logging
-from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager, ExitStack, suppress
+from collections.abc import Callable, Generator, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from functools import partial
 from importlib import import_module
 from typing import Any
@@ -151,7 +151,7 @@ class DjangoModel(LibraryModel):
         self._transaction = stack = ExitStack()
         try:
             if not reading:
-                stack.enter_context(self._alias_watch.watching(self._connection))
+                stack.enter_context(self._alias_watch.watching())
             if self._has_joined:
                 stack.enter_context(self._transactions.atomic(self._alias))
                 return
@@ -199,14 +199,17 @@ class DjangoModel(LibraryModel):
                 with suppress(self._db.Error):  # Django closes a connection that it cannot use
                     _abort(block)
 
-    async def begin_call(self) -> None:
-        """See `ReadModel.begin_call`."""
-        self._alias_watch.is_in_call = True
-
-    async def end_call(self, *, has_failed: bool) -> None:
-        """See `ReadModel.end_call`."""
-        del has_failed
-        self._alias_watch.is_in_call = False
+    @contextmanager
+    def guard_handlers(self, tables: set[str], *, is_repeated: bool) -> Generator[None]:
+        """See `ReadModel.guard_handlers`. A rebuild must not send every mail again."""
+        count = len(self._connection.run_on_commit)  # Django has no call that cancels a callback
+        self._alias_watch.tables = tables
+        try:
+            yield
+        finally:
+            self._alias_watch.tables = None
+        if is_repeated:
+            del self._connection.run_on_commit[count:]
 
     async def begin_savepoint(self) -> None:
         """See `ReadModel.begin_savepoint`. Django's own also drops the `on_commit` callbacks."""

@@ -21,7 +21,7 @@ Only `StoreTurn` assigns a step. The code that runs a step calls the method for 
                      the store has the events                on_checked        3, 4 or DONE
     7 REBUILD        the schedule has not admitted it        postpone_rebuild  AWAITS_REBUILD
                      it has committed                        on_rebuilt        2
-                     it was refused, or no longer due        require_setup     1
+                     the rows may continue without it        require_setup     1
     any step         a lock is taken                         on_busy           BUSY
                      an error                                fail              FAILED
                      ... in 4 or 7, after a skipped `setup`  fail              1
@@ -135,6 +135,13 @@ class StoreTurn:
         """Whether the next transaction may have only one event."""
         return self.window.after < self.progress.single_until
 
+    async def count_removed(self) -> int | None:
+        """Return the number of scavenged events, if the store was restored."""
+        if not self.progress.history.continues:
+            return None
+        summary = self.change.summary
+        return summary.removed if summary else await self.origin.count_removed()
+
     async def check_head(self, checks: CheckpointChecks, position: int) -> None:
         """Raise HistoryChanged if the store lacks events up to a position."""
         head = await checks.find_head(self.origin, self.progress.history, position)
@@ -235,7 +242,7 @@ class StoreTurn:
         self.step = Step.LAGGING
 
     def on_outdated(self) -> None:
-        """Rebuild rows that a lower version has built, or whose store was set back."""
+        """Rebuild rows that are outdated, or whose store was set back."""
         self.progress.is_set_up = False
         self.progress.was_busy = False
         self.step = Step.REBUILD

@@ -49,11 +49,15 @@ async def accept_losses(
         if isinstance(plan, ConsumerPlan):
             await _accept_skips(plan, store)
         elif not await plan.accept_loss(store.id):
-            if (await plan.status(store)).loss is None:  # a rebuild has just ended the loss
+            loss = (await plan.status(store)).loss
+            if loss is None:  # a rebuild has just ended the loss
                 return
+            cause = "its setup has not run since its table was dropped"
+            if loss == "outdated":
+                cause = "its rebuild has not been refused"
             raise ConflictError(
-                f"The loss of store {store.id!r} cannot be accepted yet, because the setup of "
-                f"projection {name!r} has not run since its table was dropped. Start a worker."
+                f"The loss of store {store.id!r} cannot be accepted yet, because {cause}. Start a "
+                f"worker of projection {name!r}."
             )
         accepted.append(store.id)
         summary.add(store.id)

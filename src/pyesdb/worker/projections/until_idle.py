@@ -5,13 +5,15 @@ from dataclasses import replace
 from functools import partial
 
 from pyesdb.model.errors import RequestError
-from pyesdb.projections import HandlerFailed
+from pyesdb.projections import HandlerFailed, RebuildRefused
 from pyesdb.projections.drivers.django_orm import NEEDS_OWN_TRANSACTIONS, is_django_connection
 from pyesdb.projections.drivers.django_threads import list_atomic_aliases
 from pyesdb.projections.drivers.target import Target
 from pyesdb.worker.declaration import Plan, ProjectionPlan
 from pyesdb.worker.jobs.state import Job, ProjectionJob
 from pyesdb.worker.reports.metrics import RunCounters
+
+_Held = HandlerFailed | RebuildRefused
 
 
 def refuse_callers_transactions(plans: Iterable[Plan]) -> list[Plan]:
@@ -34,13 +36,13 @@ def refuse_callers_transactions(plans: Iterable[Plan]) -> list[Plan]:
 
 
 class HeldFailures:
-    """Holds back a handler's error, because another projection may yet write the row it needs."""
+    """Holds back errors that another projection may yet end, by writing or deleting a row."""
 
     def __init__(self, plans: Iterable[Plan], counters: RunCounters) -> None:
         self._names = [plan.name for plan in plans if isinstance(plan, ProjectionPlan)]
         self._counters = counters
-        self._errors: dict[Job, HandlerFailed] = {}
-        self._repeated: dict[ProjectionJob, HandlerFailed] = {}
+        self._errors: dict[Job, _Held] = {}
+        self._repeated: dict[ProjectionJob, _Held] = {}
         """The last error of each job that has begun another turn."""
         self._seen_batches: dict[Job, int] = {}
         """How many batches the other projections had committed when a job's last turn began."""
@@ -57,7 +59,7 @@ class HeldFailures:
 
     def hold(self, job: Job, error: Exception) -> bool:
         """Keep a turn's error. Returns False if no other projection could remove its cause."""
-        if len(self._names) > 1 and job in self._seen_batches and isinstance(error, HandlerFailed):
+        if len(self._names) > 1 and job in self._seen_batches and isinstance(error, _Held):
             self._errors[job] = error
         return job in self._errors
 
@@ -76,6 +78,6 @@ class HeldFailures:
     def check_after_timeout(self) -> None:
         """Like `check`. An error also counts if the run has ended before its event was repeated."""
         for job, error in self._repeated.items():
-            if (job.progress.checkpoint or 0) < error.position:
+            if isinstance(error, HandlerFailed) and (job.progress.checkpoint or 0) < error.position:
                 self._errors.setdefault(job, error)
         self.check()
