@@ -56,6 +56,7 @@ LINES: dict[str, list[str]] = {
     "store verify": ["store verify a", "store verify --all"],
     "store update": ["store update a --timeout 9 --set description=null"],
     "redact": ["redact 1 --set n=0 --reason 7 --store a"],
+    "erase-person": ["erase-person 7 --stream s --dry-run --store a"],
     "store scavenge": ["store scavenge a"],
     "store template save": ["store template save small --max-events 10"],
     "store template show": ["store template show small"],

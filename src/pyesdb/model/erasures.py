@@ -19,6 +19,8 @@ class PersonRule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
     type: str
     path: str
     replacements: dict[str, bytes]
+    version: int = 0
+    """The rule concerns only the events with this `schema_version`. 0: all events of the type."""
 
 
 class PersonRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):

@@ -2,12 +2,13 @@
 
 from collections.abc import Iterator
 
-from pyesdb.model.results import RecoveryResult, RedactionResult
+from pyesdb.model.results import PersonErased, RecoveryResult, RedactionResult
 from pyesdb.model.wording import plural, printable
 
 REWRITE_BYTES_PER_S = 50 << 20
 """A cautious speed for estimates. The benchmark `whole_store` has the measurement."""
 _PREVIEW_BYTES = 2000
+_PREVIEW_POSITIONS = 20
 
 
 def describe_rewrite(file_bytes: int) -> str:
@@ -42,6 +43,21 @@ def describe_redaction(result: RedactionResult, *, dry_run: bool) -> str:
     if result.events and not dry_run:
         text += " A scavenge with a rewrite erases the old bytes."
     return text
+
+
+def describe_erasure(result: PersonErased, *, dry_run: bool) -> list[str]:
+    """Describe what a person's erasure has changed or would change. The first line is a summary."""
+    removed = plural(result.removed, "event")
+    redacted = plural(result.redacted, "event")
+    lines = [f"The person is erased: removed {removed}, and redacted {redacted}."]
+    if dry_run:
+        lines = [f"This would remove {removed}, and redact {redacted}."]
+    lines += [f"Stream {name}: {plural(count, 'event')}" for name, count in result.streams.items()]
+    if dry_run and result.positions:
+        rest = " and more" if result.redacted > _PREVIEW_POSITIONS else ""
+        shown = " ".join(map(str, result.positions[:_PREVIEW_POSITIONS]))
+        lines.append(f"Positions to redact: {shown}{rest}")
+    return lines
 
 
 def format_preview(result: RedactionResult) -> Iterator[str]:

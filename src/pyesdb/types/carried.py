@@ -13,7 +13,9 @@ from functools import lru_cache, partial
 from pyesdb.model.errors import RequestError
 from pyesdb.model.event_classes import name_of
 from pyesdb.model.events import RecordedEvent
+from pyesdb.model.redaction import PersonalFields
 from pyesdb.types.codecs import Codec, NoCodec
+from pyesdb.types.personal import assign_to_versions
 from pyesdb.types.registry import EventTypes, restored
 from pyesdb.types.resolved import ResolvedTypes
 from pyesdb.types.upcasting import (
@@ -124,6 +126,8 @@ class _Resolver:
             for names in self._names.values()
             for entry in names
         }
+        declarations = self._types._personal  # pyright: ignore[reportPrivateUsage]
+        personal: list[PersonalFields] = []
         codecs: list[Codec] = []
         for name, ((cls, version), *_) in self._classes.items():
             if name in untyped:
@@ -131,7 +135,8 @@ class _Resolver:
             ignore = [field for owner, field in ignored if owner is cls]
             try:
                 codecs.append(Codec(name, cls, version, chains[name], ignore, refusals[name]))
-            except NoCodec as error:
+                personal += assign_to_versions(name, cls, chains[name], declarations)
+            except (NoCodec, RequestError) as error:
                 self._problems.append(f"event type {name!r}: {error}")
         writers = self._build_writers()
         if self._problems:
@@ -143,7 +148,8 @@ class _Resolver:
         source = (classes, upcasters)
         if untyped or ignored:
             source = (classes, upcasters, (), (), untyped, ignored)
-        return ResolvedTypes(codecs, partial(_pickle_types, source), taggers, writers, untyped)
+        carried = partial(_pickle_types, source)
+        return ResolvedTypes(codecs, carried, taggers, writers, untyped, personal)
 
     def _build_writers(self) -> dict[type, Codec]:
         """Return the codecs of the write-only classes."""

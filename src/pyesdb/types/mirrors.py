@@ -45,7 +45,7 @@ def build_mirrors(cls: type, ignore: Collection[str]) -> Sequence[Callable[[byte
 
     The list is empty if neither the class nor a class inside it has a default.
     """
-    info = _inspect(cls)
+    info = inspect_hint(cls)
     builders = _Builder((), is_strict=False), _Builder(ignore, is_strict=True)
     mirrors = [msgspec.json.Decoder(builder.mirror(info)).decode for builder in builders]
     return mirrors if builders[0].may_default else []
@@ -54,7 +54,7 @@ def build_mirrors(cls: type, ignore: Collection[str]) -> Sequence[Callable[[byte
 @lru_cache(maxsize=4096)
 def get_layout(cls: type) -> Layout | None:
     """Return None for a class without fields."""
-    return _to_layout(_inspect(cls))
+    return to_layout(inspect_hint(cls))
 
 
 class _Builder:
@@ -83,7 +83,7 @@ class _Builder:
             case mi.UnionType():
                 return _unite([self.mirror(member) for member in info.types])
             case _:
-                layout = _to_layout(info)
+                layout = to_layout(info)
         if layout is None:
             return Raw
         if info.cls not in self._structs:
@@ -141,16 +141,16 @@ def is_root_model(cls: object) -> bool:
     return getattr(cls, "__pydantic_root_model__", False)
 
 
-def _inspect(hint: Any) -> mi.Type | None:
+def inspect_hint(hint: Any) -> mi.Type | None:
     """Describe an annotation, or return None. pydantic has more unions and containers."""
     origin: Any = get_origin(hint)
     arguments = get_args(hint)
     if origin is Annotated:
-        return _inspect(arguments[0])
+        return inspect_hint(arguments[0])
     if len(split_union(hint)) > 1:
-        return mi.UnionType(cast("Any", tuple(map(_inspect, arguments))))
+        return mi.UnionType(cast("Any", tuple(map(inspect_hint, arguments))))
     if arguments and _is_container(origin):
-        item: Any = _inspect(arguments[-1])
+        item: Any = inspect_hint(arguments[-1])
         return mi.DictType(mi.AnyType(), item) if hasattr(origin, "keys") else mi.ListType(item)
     try:
         return mi.type_info(hint)
@@ -165,7 +165,8 @@ def _is_container(cls: Any) -> bool:
     return issubclass(cls, Iterable) and not issubclass(cls, tuple)
 
 
-def _to_layout(info: Any) -> Layout | None:
+def to_layout(info: Any) -> Layout | None:
+    """Return None for a type without fields."""
     if isinstance(info, mi.CustomType) and is_model(info.cls):
         return _to_model_layout(info.cls)
     if not isinstance(info, (mi.StructType, mi.DataclassType, mi.TypedDictType, mi.NamedTupleType)):
@@ -188,7 +189,7 @@ def _to_model_layout(cls: Any) -> Layout:
         keys = [name, *(alias for alias in aliases if isinstance(alias, str))]
         if cls.model_config.get("serialize_by_alias"):
             keys.reverse()
-        info = _inspect(field.annotation)
+        info = inspect_hint(field.annotation)
         values = info.values if isinstance(info, mi.LiteralType) else ()
         if tag is None and len(values) == 1 and isinstance(values[0], str):
             tag_field, tag = keys[0], values[0]

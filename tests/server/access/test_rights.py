@@ -61,7 +61,7 @@ ON_ITS_STORE = {
     "manage": {
         "CreateStore", "UpdateStore", "RemoveStore", "RecoverStore", "EraseFromTrash", "SetFrozen",
         "FinishErasure", "BackUpStore", "CompareBackup", "WriteBackup", "CopyStore", "Scavenge",
-        "Redaction", "RecoverStream",
+        "Redaction", "RecoverStream", "ErasePerson",
         "ExpireFromTrash",
         "ListBackupWindows", "RestoreToTime", "RestoreToTimeFrozen", "PlanRestoreToTime",
         "CopyStoreFrozen",

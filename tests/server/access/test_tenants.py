@@ -98,6 +98,7 @@ STORE: dict[str, Callable[[Any], Any]] = {
     "recover_stream": lambda store: store.recover_stream("order-1"),
     "set_stream_metadata": lambda store: store.set_stream_metadata("order-1", max_count=1),
     "redact": lambda store: store.redact(1, data={"name": ""}, dry_run=True),
+    "erase_person": lambda store: store.erase_person("1", streams=["order-1"], dry_run=True),
     "scavenge": lambda store: store.scavenge(),
     "record_snapshot": lambda store: store.record_snapshot("a", "order-1", 0, {}),
     "read_snapshot": lambda store: store.read_snapshot("a", "order-1"),
@@ -273,6 +274,7 @@ RIGHTS: dict[str, tuple[set[str], dict[str, Callable[[Any], Any]]]] = {
             name: STORE[name]
             for name in (
                 "set_stream_metadata",
+                "erase_person",
                 "redact",
                 "scavenge",
                 "tombstone_stream",

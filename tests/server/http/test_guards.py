@@ -29,7 +29,7 @@ pytestmark = pytest.mark.slow
 __all__ = ["api", "shop"]
 KEY = {"Idempotency-Key": "key"}
 OF_ONE_APPEND = re.compile(r'"duplicate":\w+,"token":"[^"]+"')
-IN_MEMORY = "claim_events", "scavenge_store", "redact_events"
+IN_MEMORY = "claim_events", "scavenge_store", "redact_events", "erase_person"
 
 
 @contextmanager

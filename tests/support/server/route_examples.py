@@ -85,6 +85,9 @@ class Tour:
             "recover_stream": {"params": stream},
             "delete_stream": {"params": stream},
             "scavenge_store": {},
+            "erase_person": {
+                "json": {"person": "7", "streams": [*stream.values()], "reason": "tour"}
+            },
             "rotate_token": {"params": name},
             "delete_token": {"params": name},
             "get_cluster": {},

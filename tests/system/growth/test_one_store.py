@@ -282,6 +282,13 @@ COMMANDS = [
         lambda s: s.submit(c.ErasePerson, (s.name,), describe_person(s.position, (), ())),
         prepare=Shop.place_order,
     ),
+    Row(
+        "erase_person",
+        lambda s: s.store.erase_person("7", streams=[s.name], reason="asked"),
+        prepare=Shop.delete_order,
+        covers=(a.ErasePerson,),
+        grows="It searches all streams and tags for unused names, and rewrites the file.",
+    ),
     command(c.EraseDeleted, (1,)),
     command(c.Forget, (1,), (1,), (1,), ()),
     call(

@@ -10,6 +10,7 @@ from pyesdb.model.errors import PyesdbError
 from pyesdb.model.versions import ANY
 from pyesdb.runtime.telemetry.log import store_logger as logger
 
+PERSON_ERASURE_STARTED = "PersonErasureStarted"
 PERSON_ERASED = "PersonErased"
 STREAMS_ERASED = "StreamsErased"
 RECORDED = "recorded"

@@ -115,3 +115,11 @@ SELECT count(*) FROM (SELECT 1 FROM delivery INDEXED BY delivery_behind
         SELECT stream FROM delivery INDEXED BY delivery_parked
         WHERE subscription = ?1 AND state = 2 LIMIT ?2)
     LIMIT ?2);
+
+-- name: positions_with_text
+SELECT position FROM event WHERE type = (SELECT id FROM type WHERE name = ?1)
+    AND position > ?2 AND position <= ?3 AND instr(data, ?4);
+
+-- name: only_states
+SELECT n.stream, n.source, n.version, n.data FROM snapshot n CROSS JOIN stream s ON s.name = n.stream
+WHERE s.first > 0;

@@ -115,12 +115,14 @@ def needs_rewrite(reader: Reader, state: State) -> bool:
     return is_needed
 
 
-def last_hidden_position(reader: Reader, streams: tuple[str, ...] | UnsetType = UNSET) -> int:
+def last_hidden_position(reader: Reader) -> int:
     """Return the position of the newest hidden event that is still in the file, or 0."""
-    if streams is UNSET:
-        return reader.all("last_hidden")[0][0]
-    ids = [row[0] for row in list_streams_to_sweep(reader.all, streams, 0, len(streams))]
-    return max((row[0] for id_ in ids for row in reader.all("last_hidden_of", id_)), default=0)
+    return reader.all("last_hidden")[0][0]
+
+
+def has_hidden_events(reader: Reader, streams: tuple[str, ...]) -> bool:
+    """Whether the file has a hidden event of one of these streams."""
+    return bool(list_streams_to_sweep(reader.all, streams, 0, 1))
 
 
 def find_blocking_subscriptions(

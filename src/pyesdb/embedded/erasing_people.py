@@ -1,0 +1,235 @@
+"""Erases a person: their streams, their fields in other events, and the old bytes.
+
+Invariants:
+- A refusal precedes the first change. After any other error, a repetition finishes the job.
+- The job returns only if no file of the store has the data, and the bucket has the records.
+- Other hidden events stay recoverable.
+"""
+
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from functools import partial
+
+from msgspec.structs import replace
+
+from pyesdb.engine.machine.erasures import has_person_record
+from pyesdb.engine.node.erasure_audit import PERSON_ERASED, PERSON_ERASURE_STARTED, audit_erasure
+from pyesdb.engine.node.finding_people import ErasurePlan
+from pyesdb.engine.node.node import Node
+from pyesdb.engine.node.redaction import require_redactable
+from pyesdb.engine.node.scavenging import scavenge
+from pyesdb.engine.shipping import awaiting, control
+from pyesdb.engine.store import leftovers
+from pyesdb.engine.store.reader import Reader
+from pyesdb.engine.store.reading.progress import last_applied
+from pyesdb.engine.store.runtime import StoreRuntime
+from pyesdb.model import commands as c
+from pyesdb.model.calls.administration import ErasePerson
+from pyesdb.model.erasures import ERASURES_SINCE, PersonRule, describe_person
+from pyesdb.model.error_text import named
+from pyesdb.model.errors import InvalidConfig, RequestError, StoreRemoved, Unavailable
+from pyesdb.model.ids import uuid7_bytes
+from pyesdb.model.refusals import not_upgraded_error
+from pyesdb.model.results import PersonErased
+from pyesdb.runtime.telemetry.log import log_done
+from pyesdb.runtime.telemetry.log import store_logger as logger
+
+CONSUMERS_WAIT_S = 5.0
+"""How long the job waits for the consumers that still need the person's events."""
+_POLL_S = 0.1
+_POSITIONS_MAX = 100
+
+
+def erase_person(
+    node: Node, runtime: StoreRuntime, job: ErasePerson, on_step: Callable[[int, int], None]
+) -> PersonErased:
+    """Run the job. `on_step` gets the progress, and may raise an error to abort."""
+    job.check()
+    began = time.monotonic()
+    node.system.catch_up(runtime.config.timeout)
+    runtime.catch_up(runtime.config.timeout)  # a lagging replica would miss acknowledged events
+    plan = ErasurePlan(runtime, job)
+    total = 2 * plan.end  # the search is the first half
+    plan.search(lambda position: on_step(position, total))
+    _check_allowed(node, runtime, job, plan)
+    result = _describe(node, runtime, plan)
+    if job.dry_run:
+        return result
+    check_cancelled = partial(on_step, plan.end, total)
+    with ExitStack() as stack:
+        awaiting.ensure_shipper(node, stack)  # or the scavenge would leave a gap in the backup
+        redacted = _write_records(node, runtime, job, plan, check_cancelled)
+        entry = runtime.ask(last_applied)
+        wait_for_bucket = partial(
+            _wait_for_bucket, node, runtime.incarnation, entry, stack, check_cancelled
+        )
+        if node.replication is None:
+            wait_for_bucket()  # before the scavenge deletes the journal
+        removed = _erase_bytes(node, runtime, job.streams, check_cancelled)
+        if node.replication is not None:
+            wait_for_bucket()  # the scavenge has made the store's home node ship
+    _check_nothing_new(node, runtime, job, plan.end)
+    fields = {"store": runtime.store_id, "events": redacted + removed}
+    log_done(logger, began, "Erased a person from store %s", runtime.store_id, **fields)
+    on_step(total, total)
+    return replace(result, redacted=redacted, removed=removed)
+
+
+def _check_allowed(node: Node, runtime: StoreRuntime, job: ErasePerson, plan: ErasurePlan) -> None:
+    if (version := runtime.applier.next_machine_version) < ERASURES_SINCE:
+        raise not_upgraded_error(ERASURES_SINCE, version)
+    config = require_redactable(node, runtime, needs_setting=False)
+    if _has_changes(plan) and config.origin("allow_redaction") != "default":
+        require_redactable(node, runtime)
+    if not runtime.ask(lambda reader: has_person_record(reader.all, job.person)):
+        if not (plan.redactions or runtime.ask(partial(_has_any_stream, job.streams))):
+            raise RequestError(
+                f"Store {runtime.store_id!r} has no event and no stream of this person, and has "
+                "never erased them. Nothing was changed. Check the store, the id and the streams."
+            )
+        names = {name for _, name in runtime.ask(lambda reader: reader.all("type_names"))}
+        unknown = {entry.type for entry in job.fields if not entry.version} - names
+        if unknown and not job.missing_ok:  # a class's type may be unused, but this may be a typo
+            raise RequestError(
+                f"Store {runtime.store_id!r} has no event of the type {min(unknown)!r}. Nothing "
+                "was changed. Check its spelling, or pass "
+                + named("allow_missing", "missing_ok")
+                + "."
+            )
+    if node.replication is None and control.bucket_url(node) and control.may_be_copy(node):
+        raise InvalidConfig(
+            "The bucket must get the erasure, but this directory may be a copy of the one that is "
+            "backed up. Nothing was changed. In the original, first run `pyesdb backup ship URL "
+            "--once`. In a copy, run `pyesdb backup stop`."
+        )
+
+
+def _has_changes(plan: ErasurePlan) -> bool:
+    return any(redaction.positions for redaction in plan.redactions)
+
+
+def _has_any_stream(streams: tuple[str, ...], reader: Reader) -> bool:
+    """A scavenged stream counts, because only a record keeps a restore from bringing it back."""
+    return any(
+        reader.all("stream_at", name) or reader.query_erased("stream_at", name) for name in streams
+    )
+
+
+def _describe(node: Node, runtime: StoreRuntime, plan: ErasurePlan) -> PersonErased:
+    store_id = runtime.store_id
+    copies: list[str] = []
+    if node.catalog.trash(store_id):
+        copies.append(
+            f"A removed store {store_id} keeps old bytes until it leaves the trash. To erase them "
+            f"now, run `pyesdb store erase {store_id}`."
+        )
+    if node.catalog.shipping.may_have_backup(runtime.incarnation):
+        copies.append(
+            "The bucket keeps old bytes until they age out. To erase them now, and with them all "
+            f"earlier times, run `pyesdb backup erase {store_id}`."
+        )
+    positions = [at for each in plan.redactions for at in each.positions[:_POSITIONS_MAX]]
+    return PersonErased(
+        redacted=sum(len(redaction.positions) for redaction in plan.redactions),
+        removed=sum(plan.streams.values()),
+        streams=plan.streams,
+        positions=tuple(sorted(positions)),
+        copies=tuple(copies),
+    )
+
+
+def _write_records(
+    node: Node,
+    runtime: StoreRuntime,
+    job: ErasePerson,
+    plan: ErasurePlan,
+    check_cancelled: Callable[[], None],
+) -> int:
+    """Delete the streams and redact the events. Return the number of redacted events."""
+    rules = [
+        PersonRule(entry.type, entry.person, entry.replacements, entry.version)
+        for entry in job.fields
+        if entry.replacements
+    ]
+    record = describe_person(job.person, job.streams, rules)
+    command = c.with_digest(c.ErasePerson, uuid7_bytes(), job.streams, record)
+    audit = partial(audit_erasure, node, runtime, streams=len(job.streams), reason=job.reason)
+    audit(PERSON_ERASURE_STARTED)  # so that a crash cannot leave an unaudited change
+    runtime.submit(command, runtime.config.timeout)
+    count = sum(redaction.run(lambda _: check_cancelled())[0] for redaction in plan.redactions)
+    audit(PERSON_ERASED, events=count)
+    return count
+
+
+def _wait_for_bucket(
+    node: Node, incarnation: int, entry: int, stack: ExitStack, check_cancelled: Callable[[], None]
+) -> None:
+    if not awaiting.wait_for_entry(node, incarnation, entry, stack, check_cancelled):
+        raise _incomplete("The bucket does not have it yet. Check `pyesdb backup status`.")
+
+
+def _erase_bytes(
+    node: Node, runtime: StoreRuntime, streams: tuple[str, ...], check_cancelled: Callable[[], None]
+) -> int:
+    """Scavenge the streams and rewrite the file. Return the number of removed events."""
+    deadline = time.monotonic() + CONSUMERS_WAIT_S
+    find_blockers = partial(leftovers.find_blocking_subscriptions, streams=streams)
+    timeout_s = runtime.config.timeout
+    count = 0
+    while True:
+        while time.monotonic() < deadline and runtime.ask(find_blockers):
+            check_cancelled()
+            time.sleep(_POLL_S)
+        began = time.monotonic()
+        result = scavenge(
+            node, runtime, timeout_s, None, check_cancelled, rewrite=True, streams=streams
+        )
+        count += result.events
+        # `erased` misses the events that a consumer has released during the rewrite.
+        if not runtime.ask(partial(leftovers.has_hidden_events, streams=streams)):
+            break
+        if time.monotonic() >= deadline:
+            raise _incomplete(
+                "These subscriptions still need the person's events: "
+                f"{', '.join(result.held_by)}. Let their consumers run, and discard these events "
+                "if they are parked."
+                if result.held_by
+                else "A consumer has only just handled the person's events."
+            )
+    if result.kept_by_cluster:
+        _wait_for_nodes(node, runtime, time.monotonic() - began, check_cancelled)
+    elif not result.erased:
+        raise _incomplete("A long read or a backup keeps the old bytes. Wait until it has ended.")
+    return count
+
+
+def _wait_for_nodes(
+    node: Node, runtime: StoreRuntime, wait_s: float, check_cancelled: Callable[[], None]
+) -> None:
+    """The other nodes rewrite their files after this one, and need about as long."""
+    deadline = time.monotonic() + wait_s
+    while not (node.erasure and node.erasure.finish_scavenge(runtime, is_scheduled=False)):
+        if time.monotonic() >= deadline:
+            raise _incomplete("A node has not confirmed it. Check `pyesdb cluster status`.")
+        check_cancelled()
+        time.sleep(_POLL_S)
+
+
+def _incomplete(cause: str) -> Unavailable:
+    return Unavailable(f"The erasure is not complete. {cause} Then repeat the call.")
+
+
+def _check_nothing_new(node: Node, runtime: StoreRuntime, job: ErasePerson, after: int) -> None:
+    """A restore may have replaced the store, or a consumer may have copied the old values."""
+    store_id = runtime.store_id
+    if node.catalog.get_ready(store_id, runtime.incarnation) is None:
+        raise StoreRemoved(
+            f"Store {store_id!r} was removed or replaced during the erasure. If a store has this "
+            "id now, repeat the call there."
+        )
+    without_refusals = replace(job, keep_snapshots=True, missing_ok=True, elsewhere_ok=True)
+    plan = ErasurePlan(runtime, without_refusals, after)
+    plan.search(lambda _: None)
+    if _has_changes(plan) or any(plan.streams.values()):
+        raise _incomplete("Events of the person were appended meanwhile. Stop their writer.")

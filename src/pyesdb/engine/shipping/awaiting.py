@@ -1,0 +1,51 @@
+"""Gets a store's newest entries into the bucket, also in a directory without a running shipper."""
+
+import time
+from collections.abc import Callable
+from contextlib import ExitStack, closing
+
+from pyesdb.engine.node.backups import journals
+from pyesdb.engine.node.node import Node
+from pyesdb.engine.shipping import control
+from pyesdb.engine.shipping.bucket import open_bucket
+from pyesdb.engine.shipping.report import read_report
+from pyesdb.engine.shipping.shipper import Shipper
+from pyesdb.engine.shipping.view import BucketView
+from pyesdb.model.errors import InvalidConfig
+
+_POLL_S = 0.5
+
+
+def ensure_shipper(node: Node, stack: ExitStack) -> None:
+    """Be the shipper of a directory that has a bucket and no shipper, until `stack` closes."""
+    url = control.bucket_url(node)
+    if not url or node.replication is not None or journals.has_shipper(node):
+        return
+    try:
+        stack.enter_context(closing(Shipper(node, url, is_extra=True)))
+    except InvalidConfig:
+        if not journals.has_shipper(node):  # else another process has just started one
+            raise
+
+
+def wait_for_entry(
+    node: Node, incarnation: int, entry: int, stack: ExitStack, check_cancelled: Callable[[], None]
+) -> bool:
+    """Wait until the bucket, if there is one, has an entry. Return False on a timeout."""
+    folder = control.current_folder(node)
+    if not folder.url:
+        return True
+    deadline = time.monotonic() + journals.WAIT_S
+    if node.replication is not None and (report := read_report(node.base)):
+        deadline += report.usual_interval / 1e6  # another node may ship it, in its next round
+    view = BucketView(open_bucket(folder.url, folder.database))
+    while True:
+        journals.flush(node, incarnation)
+        span = view.refresh().newest_span(incarnation)
+        if span is not None and span.end.seq >= entry:
+            return True
+        if time.monotonic() >= deadline:
+            return False
+        check_cancelled()
+        time.sleep(_POLL_S)
+        ensure_shipper(node, stack)  # the other shipper may have stopped

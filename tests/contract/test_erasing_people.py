@@ -1,0 +1,305 @@
+"""`Store.erase_person`: what goes, what stays, and what is refused."""
+
+import logging
+import uuid
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Annotated, Any
+
+import msgspec
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent, select
+from pyesdb.embedded import erasing_people
+from pyesdb.model import commands as c
+from pyesdb.model.ids import uuid7_bytes
+from pyesdb.model.versions import ANY
+from tests.support.contract.erasing import MARKER, found
+from tests.support.targets import REPLICATED
+
+pytestmark = pytest.mark.skipif(REPLICATED, reason="nothing erases the log of these stores")
+patches_the_node = pytest.mark.not_on("siblings", "processes", reason="no patch reaches the server")
+ADA: dict[str, Any] = {"person": "c1", "streams": ["customer-c1"], "reason": "request 4711"}
+EMAIL: dict[str, Any] = {"person": "customer.id", "personal": {"customer.email": ""}}
+
+
+@dataclass
+class Customer:
+    id: str
+    email: str
+    phone: str | None = None
+
+
+@dataclass
+class Issued:
+    customer: Customer
+    total: int = 90
+
+
+def open_shop(db: Any, types: pyesdb.EventTypes | None = None, **settings: Any) -> Any:
+    """Ada and Bob each have a stream and an invoice."""
+    if types is None:
+        types = pyesdb.EventTypes()
+        types.add(Issued, **EMAIL)
+    store = db.create_store("shop", **settings)
+    for id_, email in ("c1", MARKER), ("c2", "bob"):
+        store.append(f"customer-{id_}", NewEvent("Registered", {"email": email}))
+        data = {"customer": {"id": id_, "email": email}, "total": 90}
+        store.append(f"invoice-{id_}", NewEvent("Issued", data))
+    return db.store("shop", types=types)
+
+
+@pytest.fixture
+def shop(db: Any) -> Any:
+    return open_shop(db, indexed_payload=["customer.email"])
+
+
+def texts(store: Any) -> str:
+    return " ".join(event.data.decode() for event in store.plain().read_all(hidden=True))
+
+
+def test_one_call_erases_only_this_person(db: Any, shop: Any) -> None:
+    shop.append("hidden", Issued(Customer("c1", MARKER)))
+    shop.append("longer-id", Issued(Customer("c11", "eve")))
+    shop.delete_stream("hidden")
+    shop.delete_stream("customer-c2")
+    before = texts(shop)
+    arguments = ADA | {"streams": ["customer-c1", "cart-c1"]}
+    preview = shop.erase_person(**arguments, dry_run=True)
+    assert preview == pyesdb.PersonErased(2, 1, {"customer-c1": 1, "cart-c1": 0}, (2, 5), ())
+    assert texts(shop) == before
+
+    assert shop.erase_person(**arguments) == preview
+
+    assert MARKER not in texts(shop)
+    assert shop.read("invoice-c1").first().body == Issued(Customer("c1", ""))
+    assert shop.read("longer-id").first().body.customer.email == "eve"
+    shop.recover_stream("customer-c2")
+    assert texts(shop).count("bob") == 2
+    assert shop.verify().ok
+    repeated = shop.erase_person(**arguments)
+    assert (repeated.redacted, repeated.removed) == (0, 0)
+    assert list(db.audit(store_id="shop"))[-1].json()["reason"] == "request 4711"
+
+
+@pytest.mark.not_on("cluster", reason="its nodes keep their files elsewhere")
+def test_no_file_or_log_line_has_a_value_or_a_stream_name(
+    shop: Any, data_dir: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.DEBUG, "pyesdb")
+    own = f"person-{MARKER}"
+    shop.append(own, NewEvent("Moved", {"street": MARKER}, tags=[MARKER]))
+    shop.record_snapshot("state", "invoice-c1", 0, {"email": MARKER})
+    shop.record_snapshot("state", own, 0, {"street": MARKER})
+    assert found(data_dir)
+    shop.erase_person(**ADA | {"streams": ["customer-c1", own]})
+    assert not found(data_dir)
+    assert MARKER not in repr([vars(record) for record in caplog.records])
+
+
+def test_streams_need_no_types_and_may_be_gone_already(db: Any) -> None:
+    shop = open_shop(db, allow_redaction=False).plain()
+    shop.tombstone_stream("customer-c1")
+    shop.scavenge()
+    assert shop.erase_person(**ADA).removed == 0
+    assert shop.erase_person("c2", streams=["customer-c2"], reason="asked").removed == 1
+
+
+@pytest.mark.parametrize("id_", [7, uuid.UUID(int=7), 'zoë "7"', "--"])
+def test_an_id_is_found_in_each_of_its_stored_forms(db: Any, id_: Any) -> None:
+    store = db.create_store("shop")
+    escaped = "".join(s if s.isascii() and s.isalnum() else f"\\u{ord(s):04x}" for s in str(id_))
+    for stored in id_, str(id_), msgspec.Raw(f'"{escaped}"'.encode()), 77:
+        store.append("a", NewEvent("Issued", {"customer": {"id": stored, "email": MARKER}}))
+    result = store.erase_person(id_, fields=[{"type": "Issued", **EMAIL}], reason="asked")
+    assert result.positions == (1, 2, 3)
+
+
+def test_each_role_and_each_version_has_its_own_paths(db: Any) -> None:
+    @dataclass
+    class Sent:
+        sender: Customer
+        receiver: Customer
+
+    types = pyesdb.EventTypes()
+    for role in "sender", "receiver":
+        types.add(Sent, version=2, person=f"{role}.id", personal={f"{role}.email": ""})
+
+    @types.upcast("Sent", from_version=1, person="id", personal={"email": ""})
+    def add_roles(data: dict[str, Any]) -> dict[str, Any]:
+        return {"sender": data, "receiver": data}
+
+    db.create_store("shop").append("a", NewEvent("Sent", {"id": "c1", "email": MARKER}))
+    store = db.store("shop", types=types)
+    ada, bob = Customer("c1", MARKER), Customer("c2", "bob")
+    store.append("a", [Sent(ada, bob), Sent(bob, ada), Sent(ada, ada), Sent(bob, bob)])
+    assert store.erase_person("c1", reason="asked").positions == (1, 2, 3, 4)
+    assert (texts(store).count(MARKER), texts(store).count("bob")) == (0, 4)
+
+
+def test_events_may_lack_an_optional_field(db: Any) -> None:
+    types = pyesdb.EventTypes()
+    types.add(Issued, person="customer.id", personal={"customer.email": "", "customer.phone": None})
+    assert open_shop(db, types).erase_person(**ADA).redacted == 1
+
+
+def test_a_misspelled_path_of_the_id_is_refused(shop: Any) -> None:
+    fields = [{"type": "Issued", **EMAIL, "person": "customer.key"}]
+    with pytest.raises(pyesdb.RequestError, match="position 2 has the person's id"):
+        shop.plain().erase_person(**ADA, fields=fields)
+
+
+@pytest.mark.parametrize("default", [None, msgspec.NODEFAULT])
+def test_an_event_without_a_person_may_have_the_number_by_chance(db: Any, default: Any) -> None:
+    fields = [("count", int), ("email", str), ("buyer", int | None, default)]
+    sold = msgspec.defstruct("Sold", fields, omit_defaults=True)
+    types = pyesdb.EventTypes()
+    types.add(sold, person="buyer", personal={"email": ""})
+    db.create_store("shop")
+    store = db.store("shop", types=types)
+    store.append("a", [sold(7, "guest", None), sold(7, "bob", 8), sold(1, MARKER, 7)])
+    assert store.erase_person(7, reason="asked").positions == (3,)
+
+
+def issued(**options: Any) -> NewEvent:
+    return NewEvent("Issued", {"customer": {"id": "c1", "email": MARKER}}, **options)
+
+
+@pytest.mark.parametrize(
+    ("stream", "event", "cause", "option"),
+    [
+        ("a", issued(tags=[f"mail:{MARKER}"]), "stays in a tag", "elsewhere_ok"),
+        (f"mail-{MARKER}", issued(), "stays in the stream name", "elsewhere_ok"),
+        ("a", issued(metadata={"by": MARKER}), "stays in the metadata", "elsewhere_ok"),
+        ("a", NewEvent("Issued", {"buyer": "c1"}), "not at a path", "missing_ok"),
+        ("a", issued(metadata={"schema_version": 2}), "not at a path", "missing_ok"),
+    ],
+)
+def test_an_erasure_that_would_leave_a_value_needs_permission(
+    shop: Any, stream: str, event: NewEvent, cause: str, option: str
+) -> None:
+    shop.plain().append(stream, event)
+    before = texts(shop)
+    for dry_run in True, False:
+        with pytest.raises(pyesdb.RequestError, match=cause) as caught:
+            shop.erase_person(**ADA, dry_run=dry_run)
+        assert MARKER not in str(caught.value)
+    assert (texts(shop), shop.exists("customer-c1")) == (before, True)
+    assert shop.erase_person(**ADA, **{option: True}).removed == 1
+
+
+@pytest.mark.parametrize(
+    ("arguments", "cause"),
+    [
+        ({"person": "c 1", "streams": ["customer-c 1"]}, "no event and no stream"),
+        ({"fields": [{"type": "Isued", **EMAIL}]}, "no event of the type 'Isued'"),
+        ({"fields": [{"type": "Issued", **EMAIL, "personal": {"mail": ""}}]}, "path mail"),
+        ({"fields": [{"type": "Issued"}]}, "must have the keys"),
+        ({"fields": [{"type": 7, **EMAIL}]}, "Event type"),
+        ({"reason": f"{MARKER} has asked"}, "reason contains a personal value"),
+        ({"reason": ""}, "needs a reason"),
+        ({"streams": "customer-c1"}, "must be a list"),
+        ({"streams": ["$all"]}, "reserved"),
+        ({"streams": [f"stream-{number}" for number in range(9000)]}, "several calls"),
+        ({"person": None}, "is a str"),
+        ({"person": ""}, "person's id"),
+    ],
+)
+def test_a_mistake_changes_nothing(shop: Any, arguments: dict[str, Any], cause: str) -> None:
+    with pytest.raises(pyesdb.RequestError, match=cause):
+        shop.erase_person(**ADA | arguments)
+    assert (texts(shop).count(MARKER), shop.exists("customer-c1")) == (2, True)
+
+
+def test_the_settings_and_the_class_can_refuse(db: Any) -> None:
+    class Strict(msgspec.Struct):
+        id: str
+        email: Annotated[str, msgspec.Meta(min_length=1)]
+
+    class Invoice(msgspec.Struct):
+        customer: Strict
+
+    types = pyesdb.EventTypes()
+    types.add(Invoice, name="Issued", **EMAIL)
+    shop = open_shop(db, types)
+    with pytest.raises(pyesdb.InvalidEvent):
+        shop.erase_person(**ADA)
+    db.update_store("shop", allow_redaction=False)
+    with pytest.raises(pyesdb.InvalidConfig, match="allow_redaction"):
+        shop.erase_person(**ADA)
+    db.freeze_store("shop")
+    with pytest.raises(pyesdb.StoreFrozen):
+        shop.plain().erase_person(**ADA)
+    assert texts(shop).count(MARKER) == 2
+
+
+def test_a_snapshot_that_is_the_only_record_of_a_value_refuses(shop: Any) -> None:
+    shop.append("ledger", [Issued(Customer("c1", MARKER)), NewEvent("Closed")])
+    shop.record_snapshot("state", "ledger", 1, {"last": MARKER})
+    shop.truncate_stream("ledger", before_version=1)
+    shop.scavenge()
+    with pytest.raises(pyesdb.SnapshotConflict):
+        shop.erase_person(**ADA)
+    shop.delete_snapshot("state", "ledger")
+    assert shop.erase_person(**ADA).redacted == 1
+
+
+@patches_the_node
+def test_a_subscription_that_needs_the_events_is_named(
+    shop: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(erasing_people, "CONSUMERS_WAIT_S", 0)
+    shop.save_subscription("welcome", select.event_type("Registered"))
+    shop.save_subscription("invoices", select.event_type("Issued"))
+    with pytest.raises(pyesdb.Unavailable, match=r"person's events: welcome\. "):
+        shop.erase_person(**ADA)
+    shop.reset_subscription("welcome", after="end")
+    assert shop.erase_person(**ADA).removed == 1
+
+
+def run_after_the_scavenge(patch: pytest.MonkeyPatch, action: Any) -> None:
+    """Run `action` once with the store's runtime, and report that nothing was kept."""
+    scavenge = erasing_people.scavenge
+
+    def replacement(*arguments: Any, **options: Any) -> pyesdb.ScavengeResult:
+        patch.setattr(erasing_people, "scavenge", scavenge)
+        result = scavenge(*arguments, **options)
+        action(arguments[1])
+        return msgspec.structs.replace(result, erased=True, held_by=())
+
+    patch.setattr(erasing_people, "scavenge", replacement)
+
+
+@patches_the_node
+@pytest.mark.parametrize("stream", ["customer-c1", "invoice-9"])
+def test_an_event_that_arrives_meanwhile_is_not_overlooked(
+    shop: Any, monkeypatch: pytest.MonkeyPatch, stream: str
+) -> None:
+    part = c.stream_append(
+        stream, ANY, [("Issued", uuid7_bytes(), None, None, issued().data, b"", ())]
+    )
+    command = c.append_events(uuid7_bytes(), [part])
+    run_after_the_scavenge(monkeypatch, lambda runtime: runtime.submit(command, 60))
+    with pytest.raises(pyesdb.Unavailable, match="appended meanwhile"):
+        shop.erase_person(**ADA)
+    shop.erase_person(**ADA)
+    assert MARKER not in texts(shop)
+
+
+@patches_the_node
+def test_events_that_a_consumer_releases_too_late_are_not_overlooked(
+    shop: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(erasing_people, "CONSUMERS_WAIT_S", 0)
+    shop.save_subscription("welcome", select.event_type("Registered"))
+    run_after_the_scavenge(monkeypatch, lambda _: None)
+    with pytest.raises(pyesdb.Unavailable, match="only just handled"):
+        shop.erase_person(**ADA)
+
+
+def test_the_result_names_the_copies(db: Any, shop: Any) -> None:
+    db.copy_store("shop", "staging")
+    (copy,) = shop.erase_person(**ADA).copies
+    assert "staging" in copy
+    assert db.store("staging").erase_person(**ADA, fields=[{"type": "Issued", **EMAIL}]).redacted
