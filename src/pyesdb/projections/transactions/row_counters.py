@@ -134,7 +134,7 @@ class SqliteCounter:
 _JOIN_ROOT = """JOIN pg_class c ON c.oid = coalesce(pg_partition_root(t.oid), t.oid)
 JOIN pg_namespace n ON n.oid = c.relnamespace"""
 _USER_TABLES = f"""pg_class t {_JOIN_ROOT}
-WHERE t.relkind IN ('r', 'p') AND t.relpersistence <> 't' AND n.nspname <> 'pg_catalog'"""
+WHERE t.relkind IN ('r', 'p', 'f') AND t.relpersistence <> 't' AND n.nspname <> 'pg_catalog'"""
 _COUNTERS = [
     f"pg_stat_get_xact_tuples_{kind}(t.oid)" for kind in ("inserted", "updated", "deleted")
 ]
@@ -149,7 +149,7 @@ SELECT l.relation, l.is_exclusive, locked.* FROM (
     AND mode IN ('RowExclusiveLock', 'AccessExclusiveLock') GROUP BY relation
 ) AS l LEFT JOIN LATERAL (
     SELECT l.is_written AND NOT EXISTS (SELECT FROM pg_inherits WHERE inhrelid = c.oid),
-        {LISTED_NAME}, {", ".join(_COUNTERS)}
+        t.relkind = 'f', {LISTED_NAME}, {", ".join(_COUNTERS)}
     FROM {_USER_TABLES} AND t.oid = l.relation OFFSET 0
 ) AS locked ON true"""
 """Each change locks its table, so no other table needs to be read. OFFSET keeps the planner from
@@ -193,7 +193,7 @@ class PostgresCounter:
         rows = await self._model.fetch_all(_LOCKED_COUNTS)
         self._written = set()
         self.seen_tables = set()
-        for oid, is_exclusive, is_written, table, *counts in rows:
+        for oid, is_exclusive, is_written, is_foreign, table, *counts in rows:
             if table is None or not self._marker.normalize([table]):
                 continue
             before = previous.get(oid, (0, 0, 0))
@@ -202,6 +202,8 @@ class PostgresCounter:
             self.seen_tables.add(table)
             if is_written:
                 self._written.add(table)
+            if is_written and is_foreign:  # it has no statistics
+                changes.inserted.add(table)
             if is_exclusive:
                 changes.exclusive.add(table)
         self._counts = previous
