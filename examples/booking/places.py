@@ -10,7 +10,7 @@ from pyesdb.projections import Projection
 
 FOLDER = Path("read-models")
 
-free_places = Projection("free_places", version=1, auto_rebuild=True)
+free_places = Projection("free_places", version=1)
 free_places.owns("places", store=None)  # each hall has its own file
 
 

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 SALES_URL = os.environ.get("BOOKING_SALES_URL")
 
-sales = Projection("sales", version=1, auto_rebuild=True)
+sales = Projection("sales", version=1)
 sales.owns("sales", store="hall")
 
 

@@ -194,7 +194,7 @@ class Totals(Base):
     amount: Mapped[int]
 
 
-totals = AsyncProjection("totals", auto_rebuild=True)
+totals = AsyncProjection("totals")
 totals.owns(Totals, store="tenant")
 worker.projection(totals, into=sessions)
 

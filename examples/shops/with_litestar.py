@@ -150,7 +150,7 @@ async def read_order(store: Tenant, number: FromPath[int]) -> dict[str, Any]:
 # -- background
 
 worker = AsyncWorker(prefix="tenant-", types=types)
-totals = AsyncProjection("totals", auto_rebuild=True)
+totals = AsyncProjection("totals")
 totals.owns("totals", store="tenant")
 worker.projection(totals, into="totals.db")
 sent: list[tuple[str, str, int]] = []

@@ -4,7 +4,7 @@ from orders.models import Order
 from pyesdb import RecordedEvent
 from pyesdb.projections import Projection
 
-orders = Projection("orders", version=1, auto_rebuild=True)
+orders = Projection("orders", version=1)
 orders.owns(Order, store="store")
 
 

@@ -26,7 +26,8 @@ import threading
 from pyesdb.projections import Projection
 from pyesdb.worker import Worker
 
-totals = Projection({name!r}, version={version}, auto_rebuild=True, batch=3)
+renamed = {{}} if {name!r} == "totals" else {{"replaces": "totals"}}
+totals = Projection({name!r}, version={version}, auto_rebuild=True, batch=3, **renamed)
 if {way!r} == "owns":
     totals.owns("totals", store="shop", generated=["builder"])
 else:

@@ -29,7 +29,7 @@ SET arrivals = arrivals + 1, minutes = minutes + excluded.minutes"""
 PAUSE_S = 0.5
 """Pause between two rounds, so that the loaders get most of the CPU."""
 
-projection = Projection("delays", batch=2_000, auto_rebuild=True)
+projection = Projection("delays", batch=2_000)
 projection.owns("delays", store="store")
 
 

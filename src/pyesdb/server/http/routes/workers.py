@@ -40,7 +40,11 @@ class Loss(msgspec.Struct):
     """Why a projection or a consumer lacks events. It lasts until a rebuild or an acceptance."""
 
     kind: Annotated[
-        str, doc("`checkpoints`, `history`, `table`, `scavenged` or `skipped`. More may be added.")
+        str,
+        doc(
+            "`checkpoints`, `history`, `outdated`, `table`, `scavenged` or `skipped`. More may be "
+            "added."
+        ),
     ]
     remedy: Annotated[str, doc("What has happened, and the command that ends this state.")]
 
