@@ -1,6 +1,7 @@
 """Counts the removed events that a follower passes, so that a projection knows what it missed."""
 
 from pyesdb.model.calls import queries as q
+from pyesdb.model.erasures import ErasureTimes
 
 
 class RemovalCount:
@@ -9,6 +10,10 @@ class RemovalCount:
     def __init__(self) -> None:
         self.total = 0
         """The store's removed events at the last fetch."""
+        self.erased = 0
+        """How many of these belonged to the streams of erased people."""
+        self.erasures: ErasureTimes | None = None
+        """The last erasures before the first fetch. All fetched events reflect them."""
         self.last_selected = 0
         """No removed event after this position was selected, as far as the follower has read."""
         self._gaps: list[tuple[int, int]] = []
@@ -18,6 +23,9 @@ class RemovalCount:
         removed = examined.removed
         assert removed is not None  # the query had `counts_removed`
         self.total = removed.total
+        self.erased = removed.erased
+        if self.erasures is None:
+            self.erasures = removed.erasures
         if removed.gaps:
             last = examined.scanned if removed.last_selected is None else removed.last_selected
             self.last_selected = max(self.last_selected, last)
