@@ -1,4 +1,8 @@
-"""`pyesdb redact`."""
+"""`pyesdb redact` and `pyesdb erase-person`."""
+
+from pathlib import Path
+
+import pytest
 
 from tests.support.cli.fixtures import Shell, run_here
 
@@ -38,3 +42,33 @@ def test_commands_warn_of_events_that_a_filter_nearly_matches(shell: Shell) -> N
     assert "--elsewhere-ok" in shell(*redact, "3", code=2).err
     shell(*redact, "3", "--set", "nmae=0", "--missing-ok", "--elsewhere-ok")
     assert shell(*redact, "--stream", "a").err == ""
+
+
+PEOPLE = """
+import dataclasses, pyesdb
+types = pyesdb.EventTypes()
+Issued = dataclasses.make_dataclass("Issued", [("id", int), ("email", str)])
+types.add(Issued, person="id", personal={"email": ""})
+"""
+
+
+def test_erase_person_does_what_its_preview_showed(
+    shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "personal_types.py").write_text(PEOPLE)
+    monkeypatch.syspath_prepend(tmp_path)
+    shell("append", "customer-7", "Registered", '{"email":"ada"}')
+    shell("append", "a", "Issued", '{"id":7,"email":"ada"}', "--tag", "ada")
+    assert "--stream, --types" in shell("erase-person", "7", code=2).err
+    line = "erase-person", "7", "--stream", "customer-7", "--types", "personal_types:types"
+    assert "--reason" in shell(*line, code=2).err
+    assert "--elsewhere-ok" in shell(*line, "--dry-run", code=2).err
+    assert shell(*line, "--elsewhere-ok", "--dry-run").out.splitlines() == [
+        "This would remove 1 event, and redact 1 event.",
+        "Stream customer-7: 1 event",
+        "Positions to redact: 2",
+    ]
+    assert shell(*line, "--elsewhere-ok", "--reason", "7", "--json").documents[0]["removed"] == 1
+    (event,) = shell("read", "--all", "--json").documents
+    assert event["data"] == {"id": 7, "email": ""}
+    shell("erase-person", "8", "--stream", "customer-8", "--reason", "8", code=2)

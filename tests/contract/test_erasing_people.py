@@ -106,10 +106,12 @@ def test_streams_need_no_types_and_may_be_gone_already(db: Any) -> None:
     assert shop.erase_person("c2", streams=["customer-c2"], reason="asked").removed == 1
 
 
-@pytest.mark.parametrize("id_", [7, uuid.UUID(int=7), 'zoë "7"', "--"])
+@pytest.mark.parametrize("id_", [7, -7, "user-7", uuid.UUID(int=7), 'zoë "7"', "<[*]>"])
 def test_an_id_is_found_in_each_of_its_stored_forms(db: Any, id_: Any) -> None:
     store = db.create_store("shop")
-    escaped = "".join(s if s.isascii() and s.isalnum() else f"\\u{ord(s):04x}" for s in str(id_))
+    escaped = "".join(
+        s if s.isascii() and (s.isalnum() or s == "-") else f"\\u{ord(s):04x}" for s in str(id_)
+    )
     for stored in id_, str(id_), msgspec.Raw(f'"{escaped}"'.encode()), 77:
         store.append("a", NewEvent("Issued", {"customer": {"id": stored, "email": MARKER}}))
     result = store.erase_person(id_, fields=[{"type": "Issued", **EMAIL}], reason="asked")

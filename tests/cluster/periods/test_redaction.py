@@ -85,7 +85,9 @@ def test_no_file_of_any_node_has_the_address(
         assert files_with_the_address(cluster)
         report("filled")
         assert store.redact(select.stream("typo"), **MASK).events == 0
-        assert store.redact(1, data={"customer.typo": 0}, reason="typo").events == 0
+        assert (
+            store.redact(1, data={"customer.typo": 0}, reason="typo", missing_ok=True).events == 0
+        )
         appended = pool.submit(keep_appending, cluster.url("c"), stop)
         try:
             with pyesdb.open(cluster.url("a")) as first, pytest.raises(pyesdb.ConnectionLost):

@@ -1,4 +1,4 @@
-"""The form that redacts events."""
+"""The forms that redact events and erase a person."""
 
 import pytest
 
@@ -32,3 +32,24 @@ def test_only_the_previewed_redaction_runs(
     assert "ticket 7" in admin.get(f"/stores/{store.id}/audit").text
     created, *_, finished = db.audit(store_id=store.id)
     assert finished.metadata["actor"]["user"] == created.metadata["actor"]["user"]
+
+
+def test_only_the_previewed_person_is_erased(admin: Browser, store: pyesdb.Store) -> None:
+    for stream in "a", "<b>7", "other":
+        store.append(stream, NewEvent("Named", {"id": 7, "name": "Ada"}))
+    address = admin.get(f"/stores/{store.id}/settings").link("Erase a person…")
+    fields = '[{"type": "Named", "person": "id", "personal": {"name": ""}}]'
+    values = {"person": "7", "fields": fields, "reason": "ticket 8"}
+    for wrong, cause in ("[", "JSON array"), (fields.replace('"name"', '"nmae"'), "nmae"):
+        assert cause in admin.act(address, **values | {"fields": wrong}).errors[0]
+
+    page = admin.act(address, **values)
+    assert "remove 0 events, and redact 3" in page.one("#consequence").text
+    page = admin.submit(page, streams="<b>7\r\n", confirmed=page.one("#confirmed")["value"])
+    assert "Stream <b>7: 1 event" in page.one("#preview").text
+    assert store.exists("<b>7")
+
+    page = admin.submit(page, confirmed=page.one("#confirmed")["value"])
+    assert page.one("#message").text.startswith("The person is erased")
+    assert [event.json()["name"] for event in store.read_all(hidden=True)] == ["", ""]
+    assert "ticket 8" in admin.get(f"/stores/{store.id}/audit").text

@@ -1,4 +1,4 @@
-"""A redaction through the HTTP API."""
+"""Redactions and erasures of people through the HTTP API."""
 
 from typing import Any
 
@@ -23,3 +23,19 @@ def test_a_redaction_does_what_its_preview_showed(shop: Shop) -> None:
     assert ok(shop.send("GET", "/events/1")).items() >= content.items()
     ok(shop.send("POST", "/redact", {"positions": [2], "whole_data_base64": "", "reason": "7"}))
     assert ok(shop.send("GET", "/events/2"))["data_base64"] == ""
+
+
+def test_the_erasure_of_a_person_does_what_its_preview_showed(shop: Shop) -> None:
+    events = [{"type": "Named", "data": {"id": 7, "name": "Ada"}}]
+    appends = [{"stream": stream, "events": events} for stream in ("a", "person-7")]
+    ok(shop.send("POST", "/events", {"appends": appends}))
+    fields = [{"type": "Named", "person": "id", "personal": {"name": None}}]
+    body = {"person": "7", "streams": ["person-7"], "fields": fields, "reason": "asked"}
+    for wrong in {"person": "8", "streams": []}, {"fields": [{"type": "Named"}]}, {"reason": ""}:
+        problem(shop.send("POST", "/erase-person", body | wrong), 400)
+
+    preview = ok(shop.send("POST", "/erase-person", body | {"dry_run": True}))
+    assert (preview["removed"], preview["positions"]) == (1, [1])
+    assert ok(shop.send("POST", "/erase-person", body)) == preview
+    assert ok(shop.send("GET", "/events/1"))["data"] == {"id": 7, "name": None}
+    problem(shop.send("GET", "/events/2"), 404, "not_found")

@@ -43,6 +43,12 @@ WORK: dict[str, Callable[[pyesdb.Database, str], object]] = {
     "recover as": lambda db, _: db.recover_store("x", as_="y"),
     "expire": lambda db, _: expire(db),
     "scavenge": lambda db, _: db.store("x").scavenge(),
+    "erase person": lambda db, _: db.store("x").erase_person(
+        "c1",
+        streams=["customer-c1"],
+        fields=[{"type": "Issued", "person": "id", "personal": {"email": ""}}],
+        reason="asked",
+    ),
     "freeze": lambda db, _: db.freeze_store("x"),
     "thaw": lambda db, _: db.thaw_store("x"),
     "update": lambda db, _: db.update_store(

@@ -26,7 +26,7 @@ class Tour:
         own = self.id
         stream, name = {"stream": f"{own}-stream"}, {"name": f"{own}-name"}
         snapshot = {**stream, "source": own, "version": 0}
-        events = [{"type": f"{own}-type", "data": own}] * 3
+        events = [{"type": f"{own}-type", "data": f"{own}-data"}] * 3
         append = {"events": events, "tracking": {"source": own, "position": 1}}
         parking = [{"position": 1, "action": "park", "reason": own}]
         operations = http_requests(own)

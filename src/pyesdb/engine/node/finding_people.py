@@ -78,13 +78,12 @@ class ErasurePlan:
             self.streams[event.stream] += 1
 
     def _read_candidates(self, on_position: Callable[[int], None]) -> Iterator[RecordedEvent]:
-        """Yield the events that may have the id. An encoder may escape all but ASCII words."""
-        word = max(re.findall("[0-9A-Za-z]+", self._job.person), key=len, default="").encode()
+        """Yield the events that may have the id."""
         types = {entry.type for entry in self._job.fields}
         for after in range(self._after, self.end, _SPAN) if types else ():
             on_position(after)
             for type_ in sorted(types):
-                rows = self._runtime.ask(partial(_list_positions, type_, after, word))
+                rows = self._runtime.ask(partial(_list_positions, type_, after, self._job.person))
                 for start in range(0, len(rows), _EVENTS):
                     positions = rows[start : start + _EVENTS]
                     read = partial(events_at, source=self._runtime, positions=positions)
@@ -143,5 +142,16 @@ class ErasurePlan:
                     raise error_of(Refused("snapshot_conflict", fields))
 
 
-def _list_positions(type_: str, after: int, word: bytes, reader: Reader) -> list[int]:
-    return [row[0] for row in reader.all("positions_with_text", type_, after, after + _SPAN, word)]
+def _list_positions(type_: str, after: int, person: str, reader: Reader) -> list[int]:
+    rows = reader.all("positions_with_text", type_, after, after + _SPAN, *_to_patterns(person))
+    return [position for (position,) in rows]
+
+
+def _to_patterns(person: str) -> tuple[str, str]:
+    """Return two patterns that match all JSON with an id. The first one is fast in SQLite."""
+    if re.fullmatch("-?[0-9.]+", person):  # a number, with or without quotes
+        return f"*{person}[^0-9]*", f"*[^0-9A-Za-z]{person}[^0-9]*"
+    unescaped = max(re.findall("[0-9A-Za-z_.:@-]+", person), key=len, default="")
+    if unescaped == person:
+        return f'*{person}"*', f'*"{person}"*'
+    return f"*{unescaped}*", "*"  # an encoder may have escaped any other character

@@ -118,7 +118,8 @@ SELECT count(*) FROM (SELECT 1 FROM delivery INDEXED BY delivery_behind
 
 -- name: positions_with_text
 SELECT position FROM event WHERE type = (SELECT id FROM type WHERE name = ?1)
-    AND position > ?2 AND position <= ?3 AND instr(data, ?4);
+    AND position > ?2 AND position <= ?3
+    AND CAST(data AS TEXT) GLOB ?4 AND CAST(data AS TEXT) GLOB ?5;
 
 -- name: only_states
 SELECT n.stream, n.source, n.version, n.data FROM snapshot n CROSS JOIN stream s ON s.name = n.stream

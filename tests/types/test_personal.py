@@ -1,0 +1,78 @@
+"""`person` and `personal` are checked against the class."""
+
+import pickle
+from dataclasses import dataclass, field
+from typing import Any
+
+import msgspec
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent
+from tests.support.programs import library
+
+
+class Guest(msgspec.Struct, rename="camel"):
+    full_name: str
+    age: int | None = None
+
+
+@dataclass
+class Booked:
+    id: str
+    guests: list[Guest]
+    extras: dict[str, Any] = field(default_factory=dict)
+
+
+@pytest.mark.parametrize(
+    "personal",
+    [{"guests.*.fullName": ""}, {"guests.0.age": None}, {"guests": []}, {"extras.a.b": 0}],
+)
+def test_a_path_of_the_stored_data_is_accepted(personal: dict[str, Any]) -> None:
+    assert pyesdb.EventTypes().add(Booked, person="id", personal=personal) is Booked
+
+
+@pytest.mark.parametrize(
+    ("options", "cause"),
+    [
+        ({"personal": {"guests.*.full_name": ""}}, "no field at the path"),
+        ({"personal": {"guests.fullName": ""}}, "no field at the path"),
+        ({"personal": {"id.name": ""}}, "no field at the path"),
+        ({"person": "key"}, "no field at the path 'key'"),
+        ({"person": "guests.*.fullName"}, "path of one id"),
+        ({"personal": {"guests.*.fullName": None}}, "could not read null"),
+        ({"personal": {"guests.*.age": ""}}, "could not read"),
+        ({"personal": ["guests"]}, "must map paths"),
+        ({"personal": None}, "Pass both"),
+        ({"person": None}, "Pass both"),
+        ({"write_only": True}, "to its upcast"),
+    ],
+)
+def test_a_mistake_is_refused_at_once(options: dict[str, Any], cause: str) -> None:
+    arguments = {"person": "id", "personal": {"guests": []}} | options
+    with pytest.raises(pyesdb.RequestError, match=cause):
+        pyesdb.EventTypes().add(Booked, **arguments)
+
+
+def test_the_paths_of_a_pydantic_model_are_checked() -> None:
+    model = library("pydantic").create_model("Named", id=(int, ...), name=(str, ...))
+    types = pyesdb.EventTypes()
+    types.add(model, person="id", personal={"name": ""})
+    with pytest.raises(pyesdb.RequestError, match="no field at the path"):
+        types.add(model, person="id", personal={"nmae": ""})
+
+
+def keep(data: dict[str, Any]) -> dict[str, Any]:
+    return data
+
+
+def test_a_version_has_the_paths_of_the_next_one_unless_it_has_no_personal_data() -> None:
+    types = pyesdb.EventTypes()
+    types.add(Booked, version=3, person="id", personal={"guests.*.fullName": ""})
+    types.upcast("Booked", from_version=1, personal={})(keep)
+    types.upcast("Booked", from_version=2)(keep)
+    data = {"id": "c1", "guests": [{"fullName": "Ada"}]}
+    with pyesdb.open(":memory:", types=pickle.loads(pickle.dumps(types))) as db:
+        events = [NewEvent("Booked", data, metadata={"schema_version": n}) for n in (1, 2, 3)]
+        db.store().plain().append("a", events)
+        assert db.store().erase_person("c1", reason="asked").positions == (2, 3)
