@@ -244,10 +244,6 @@ SELECT coalesce(max((SELECT position FROM (SELECT position, version FROM by_stre
     WHERE e.stream = stream.id AND version < stream.first ORDER BY version DESC LIMIT 1))), 0)
 FROM stream WHERE first > swept;
 
--- name: last_hidden_of
-SELECT position FROM (SELECT position, version FROM by_stream WHERE stream = ?1
-    AND version < (SELECT first FROM stream WHERE id = ?1) ORDER BY version DESC LIMIT 1);
-
 -- name: unused_streams
 SELECT s.id FROM stream s WHERE s.id > ? AND s.state <> 0 AND s.name >= ' '
     AND NOT (s.state = 1 AND s.first = 0 AND coalesce(s.custom, x'') <> x'')
