@@ -1,4 +1,4 @@
-"""With `auto_rebuild`, a worker rebuilds the rows that it can rebuild without harm."""
+"""Outdated rows are rebuilt unasked, unless that would do harm."""
 
 from contextlib import suppress
 from typing import Any
@@ -24,7 +24,7 @@ from tests.support.projections.incidents import (
     declare,
     project,
 )
-from tests.support.projections.kits import Kit
+from tests.support.projections.kits import TABLE, Kit
 from tests.support.projections.turns import SHARED, Workers, on
 
 DATABASES = on("sqlite", "psycopg")
@@ -297,3 +297,30 @@ def test_only_a_store_with_loaded_rows_leaves_the_shared_turn(workers: Workers) 
     assert (type(loaded.model), loaded.wait_s, new.position) == (Rebuild, 0, 1)
     turns.finish(turns.change("a"))
     assert kit.totals() == {"a": (7, 1), "b": (1, 1)}
+
+
+@DATABASES
+def test_rows_without_a_checkpoint_stay_unless_the_replay_brings_them_back(
+    workers: Workers,
+) -> None:
+    kit = workers.kit
+    kit.change(TABLE)
+    kit.change("INSERT INTO totals VALUES ('by a user', 's', 7, 1)")
+    kit.append("s", 1, 2)
+    for start in lambda: work(kit, automatic(kit)), lambda: kit.catch_up(automatic(kit)):
+        with pytest.raises(RebuildRefused, match="existed before the store's first event"):
+            start()
+    assert kit.totals() == {"by a user": (7, 1)}
+    kit.rebuild(automatic(kit))
+    assert (work(kit, automatic(kit)), kit.totals()) == ([], REBUILT)
+
+
+def test_unchanged_code_continues_after_a_refusal_and_says_so(lite: Kit) -> None:
+    scavenge_old_rows(lite)
+    lite.change("""UPDATE pyesdb_checkpoint SET losses = '{"outdated": "It is due."}'""")
+    same = automatic(lite, version=1)
+    assert [(entry.loss, entry.lag) for entry in work(lite, same)] == [("outdated", 0)]
+    lite.append("t", 5)
+    assert (lite.catch_up(same).loss, lite.totals()) == ("outdated", OLD | {"t": (10, 2)})
+    assert same.accept_loss("s", lite.target)
+    assert work(lite, same) == []

@@ -132,3 +132,25 @@ def test_forget_says_that_a_worker_may_wait_for_the_transaction(
         with pytest.raises(pyesdb.ProjectionBusy, match="remove the store before"):
             kit.projection().forget("s", kit.target)
     assert kit.checkpoint() == [1]
+
+
+@in_both
+@pytest.mark.parametrize("way", ["version", "atomic", "in batches"])
+def test_a_rebuild_drops_the_callbacks_of_handled_events(kit: Kit, way: str) -> None:
+    def declare(version: int) -> Any:
+        projection = kit.projection(version=version, batch=2)
+        projection.on("Mailed")(send_mail)
+        return projection
+
+    def send_mail(_tx: Any, event: pyesdb.RecordedEvent) -> None:
+        kit.target.on_commit(lambda: mails.append(event.position))
+
+    mails: list[int] = []
+    kit.append("a", 0, 0, 0, type="Mailed")
+    kit.catch_up(declare(0))
+    kit.append("a", 0, 0, type="Mailed")
+    if way == "version":
+        kit.catch_up(declare(1))
+    else:
+        kit.rebuild(declare(0), atomic=way == "atomic")
+    assert mails == [1, 2, 3, 4, 5]

@@ -12,6 +12,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
+from pyesdb.projections import RebuildRefused
 from pyesdb.worker.declaration import ProjectionPlan
 from tests.support.worker.harness import Harness, counted, result_of
 from tests.support.worker.reported import release_projections
@@ -142,3 +143,26 @@ def test_dropped_checkpoints_cannot_be_accepted(local: Harness, command: Command
     assert "for 1 store" in command(worker, "--rebuild", "counts", "--outdated").out
     assert command(worker, "--rebuild", "counts", "--store", "t-frozen").code == 0
     assert losses(worker) == {}
+
+
+@pytest.mark.parametrize(
+    ("options", "count"), [("--accept-loss counts --yes", 2), ("--rebuild counts --accept-loss", 1)]
+)
+def test_an_operator_keeps_or_lowers_the_totals_of_a_refused_rebuild(
+    local: Harness, command: Command, options: str, count: int
+) -> None:
+    local.db.create_store("t-a").append("gone", NewEvent("E"))
+    local.db.store("t-a").append("s", NewEvent("E"))
+    projected(local)
+    local.db.store("t-a").delete_stream("gone")
+    assert local.db.store("t-a").scavenge().events == 1
+    worker = local.worker()
+    worker.projection(local.projection(1), into=local.into("all"))
+    with pytest.raises(RebuildRefused):
+        worker.run_until_idle()
+    refused = command(worker, "--rebuild", "counts")
+    assert (refused.code != 0, "--accept-loss counts" in refused.err) == (True, True)
+    assert (losses(worker), command(worker, "--status").code) == ({"t-a": "outdated"}, 1)
+    assert command(worker, *options.split()).code == 0
+    worker.run_until_idle()
+    assert (worker.behind("counts"), counted(local.into("all"), "t-a")[0]) == ([], count)

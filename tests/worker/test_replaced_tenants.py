@@ -7,10 +7,18 @@ from typing import Any
 import pytest
 
 import pyesdb
-from pyesdb.projections import RebuildRefused
+from pyesdb import NewEvent
+from pyesdb.projections import Projection, RebuildRefused
 from pyesdb.projections.transactions.origin import Origin
 from tests.support.worker.harness import Harness, result_of
-from tests.support.worker.tenants import declare_customers, join, list_customers, new_worker, work
+from tests.support.worker.tenants import (
+    declare_customers,
+    execute,
+    join,
+    list_customers,
+    new_worker,
+    work,
+)
 
 
 def start(rig: Harness, way: str = "owns") -> tuple[Any, Path]:
@@ -181,3 +189,40 @@ def test_a_set_back_during_the_wait_ends_it(
     monkeypatch.setattr(Origin, "sleep", set_back)
     with pytest.raises(pyesdb.StoreRemoved):
         wait_for(local, 3, 100)
+
+
+def test_a_set_back_that_returns_scavenged_events_returns_their_rows(local: Harness) -> None:
+    worker, _ = start(local)
+    local.db.backup_store("t-a", backup := local.folder / "complete.backup")
+    local.db.store("t-a").delete_stream("ada")
+    local.db.store("t-a").scavenge()
+    worker.rebuild("customers", accept_loss=True)
+    assert list_customers(local, "t-a") == ["bob"]
+    local.db.restore_backup(backup, replace=True)
+    assert work(worker).behind("customers") == []
+    assert list_customers(local, "t-a") == ["ada", "bob"]
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+def test_a_refused_set_back_is_repeated_once_the_referring_rows_are_gone(
+    local: Harness, is_running: bool
+) -> None:
+    orders = Projection("orders")
+    orders.owns("orders", store="shop")
+    insert = "INSERT INTO orders VALUES (?, 'bob')"
+    orders.on("Placed")(lambda tx, event: tx.execute(insert, [event.store]))
+    worker, backup = start(local)
+    key = "FOREIGN KEY (shop, name) REFERENCES customers DEFERRABLE INITIALLY DEFERRED"
+    execute(local, f"CREATE TABLE orders (shop TEXT, name TEXT, {key})")
+    local.db.store("t-a").append("order", NewEvent("Placed"))
+    orders.catch_up(local.db.store("t-a"), local.into("all"))
+    local.db.restore_backup(backup, replace=True)
+    if is_running:
+        with local.running(worker):
+            local.until(lambda: any("table orders" in f.error for f in worker.status().failures))
+            orders.rebuild(local.db.store("t-a"), local.into("all"))
+            local.until(lambda: list_customers(local, "t-a") == ["ada"])
+    else:
+        worker.projection(orders, into=local.into("all"))
+        work(worker)
+    assert (list_customers(local, "t-a"), execute(local, "SELECT * FROM orders")) == (["ada"], [])
