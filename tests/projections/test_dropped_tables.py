@@ -431,6 +431,7 @@ def test_a_forgotten_tenants_schema_may_be_dropped_unless_it_has_other_rows(
     projection.on("Counted")(
         lambda tx, e: tx.execute(f"INSERT INTO {schemas[e.store]}.t VALUES (%s)", [e.store])
     )
+    projection.also_writes("*.t")
     projection.reset(
         lambda tx, id_: tx.execute(f"DELETE FROM {schemas[id_]}.t WHERE store = %s", [id_])
     )
