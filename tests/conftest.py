@@ -185,7 +185,7 @@ def make_store(database: Any, kind: str, folder: Path) -> None:
     if kind == "copied":  # a fork from before its source's first event
         database.create_store("source").append("s", [NewEvent("E") for _ in range(3)])
         database.copy_store("source", kind, as_of=0)
-        database.remove_store("source", purge=True)
+        database.remove_store("source", purge=True, with_copies=False)
         return
     database.create_store(kind)
     if kind == "restored":

@@ -232,7 +232,7 @@ def test_an_older_store_is_recovered_under_its_own_id(db: Any) -> None:
     db.recover_store("a", as_="b")
     assert types(db.recover_store("a").read_all()) == ["First"]
     db.remove_store("a")
-    db.remove_store("a", purge=True)
+    db.remove_store("a", purge=True, with_copies=False)
     assert life(db)[-1] == "StoreErased"
     db.remove_store("b")
     assert types(db.recover_store("b", as_="a").read_all()) == ["Second"]
@@ -435,9 +435,10 @@ def test_purge_erases_a_store_that_is_only_in_the_trash(db: Any, data_dir: Path)
     db.remove_store("a", purge=True)
     assert trashed(db) == [("b", kept)]
     assert [path.name for path in (data_dir / "trash").iterdir()] == [f"b.{kept}"]
-    with pytest.raises(pyesdb.StoreNotFound, match="erased"):
-        db.remove_store("a", purge=True)
-    db.remove_store("a", purge=True, missing_ok=True)
+    db.remove_store("a", purge=True)  # a repetition
+    with pytest.raises(pyesdb.StoreNotFound):
+        db.remove_store("never", purge=True)
+    db.remove_store("never", purge=True, missing_ok=True)
     with pytest.raises(pyesdb.StoreNotFound, match="trash"):
         db.remove_store("b")
 

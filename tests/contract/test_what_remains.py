@@ -1,4 +1,4 @@
-"""A restore, a purge and a scavenge warn of what they leave behind, and change none of it."""
+"""A restore and a scavenge warn of what they leave behind, and change none of it."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def test_the_redaction_of_another_tenant_with_the_id_is_no_reason_to_warn(
     assert "Redact them again" not in caplog.text
 
 
-def test_a_scavenge_and_a_purge_name_each_copy_and_erase_none(
+def test_a_scavenge_names_each_copy_and_erases_none(
     db: Any, acme: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     db.create_store("unrelated")
@@ -92,8 +92,6 @@ def test_a_scavenge_and_a_purge_name_each_copy_and_erase_none(
     db.remove_store("purged", purge=True)
     remedies = ["pyesdb store remove live --purge", "pyesdb store erase trashed"]
     acme.scavenge()
-    assert named_copies(caplog) == remedies
-    db.remove_store("acme", purge=True)
     assert named_copies(caplog) == remedies
     assert db.store("live").stats().events == 1
     assert [removed.store_id for removed in db.trash()] == ["trashed"]
@@ -109,7 +107,7 @@ def test_many_copies_are_named_in_one_list(
     assert len(named_copies(caplog)) == 8
 
 
-def test_only_a_purge_names_the_copies_of_an_earlier_tenant_with_the_id(
+def test_only_emptying_the_trash_names_the_copies_of_an_earlier_tenant_with_the_id(
     db: Any, acme: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     db.copy_store(acme.id, "copy")
@@ -127,5 +125,4 @@ def test_a_replaced_store_that_was_recovered_under_another_id_is_named(
     restored = db.restore_backup(tmp_path / "backup", replace=True)
     db.recover_store("acme", as_="undone")
     restored.scavenge()
-    db.remove_store("acme", purge=True)
-    assert named_copies(caplog) == ["pyesdb store remove undone --purge"] * 2
+    assert named_copies(caplog) == ["pyesdb store remove undone --purge"]

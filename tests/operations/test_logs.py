@@ -19,6 +19,7 @@ from pyesdb.operations.scavenge_schedule import ScavengeSchedule
 from pyesdb.projections import HandlerFailed, Projection
 from pyesdb.runtime.telemetry import log
 from pyesdb.worker import Worker
+from tests.support.purging import begin_purge
 from tests.support.server.tools import serving
 from tests.support.shipping import Site, site
 
@@ -175,7 +176,7 @@ def test_only_a_finished_purge_is_logged(
     for store_id in "a", "b":
         site.write(store_id, PERSONAL)
     take()
-    site.db.remove_store("a", purge=True)
+    begin_purge(site.db, "a")
     check(take(), "store", "Erased the files of store a from this directory", store="a")
     with monkeypatch.context() as patch:
         patch.setattr("pyesdb.engine.shipping.erasure.ERASURE_WAIT_S", 0.0)
@@ -184,10 +185,10 @@ def test_only_a_finished_purge_is_logged(
     assert take() == []
     assert operations.finish_backup_erasure(site.db, "a")
     check(take(), "backup", "Erased the past of store a from the bucket", store="a")
-    site.db.remove_store("never", purge=True, missing_ok=True)
+    begin_purge(site.db, "never", missing_ok=True)
     monkeypatch.setattr(reconcile, "delete_folder", Mock(side_effect=pyesdb.AccessDenied("No.")))
     with pytest.raises(pyesdb.AccessDenied):
-        site.db.remove_store("b", purge=True)
+        begin_purge(site.db, "b")
     assert take() == []
 
 

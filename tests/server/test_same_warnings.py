@@ -145,13 +145,6 @@ CASES = (
         update("--max-age 1d", max_age=86_400), ("older than 1 day",),
         (f"{_EDIT}max_age", {"max_age": "1d"}),
     ),
-    Case(
-        Example(
-            "remove_store", "store remove STORE --purge", "delete_store",
-            {"params": {"purge": "true"}}, lambda run, store, _: run(store, purge=True),
-        ),
-        ("The removed store ID-restored", *COPIES),
-    ),
 )  # fmt: skip
 """In this order, on a store that `prepare` has created."""
 

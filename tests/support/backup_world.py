@@ -28,6 +28,7 @@ from pyesdb.engine.store.writing import journal
 from pyesdb.operations.backup_catalog import identity_of
 from tests.support.cli.fixtures import Answer, run_here
 from tests.support.clock import Clock
+from tests.support.purging import begin_purge
 from tests.support.shipping import (
     after_each_call,
     bucket_content,
@@ -303,7 +304,7 @@ class World:
         store_id, before = self.pick_store(), files_in(self.bucket)
         with self.open_copy() as copy:
             assert not operations.erase_backups(copy, store_id)
-            copy.remove_store(store_id, purge=True)
+            begin_purge(copy, store_id)
             assert not operations.finish_backup_erasure(copy, store_id)
         assert files_in(self.bucket) == before
 

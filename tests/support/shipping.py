@@ -16,6 +16,7 @@ from pyesdb.embedded.database import node_of
 from pyesdb.engine.shipping import objects
 from pyesdb.engine.shipping.shipper import Shipper
 from tests.support.clock import Clock
+from tests.support.purging import begin_purge
 
 
 class Site:
@@ -46,7 +47,7 @@ class Site:
 
     def purge(self, store_id: str) -> bool:
         """Purge a store. Returns whether the erasure of its backups is confirmed."""
-        self.db.remove_store(store_id, purge=True, missing_ok=True)
+        begin_purge(self.db, store_id, missing_ok=True)
         return operations.finish_backup_erasure(self.db, store_id)
 
     def warnings(self, store_id: str, at: datetime) -> tuple[str, ...]:

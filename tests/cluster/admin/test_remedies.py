@@ -53,6 +53,7 @@ from tests.support.cluster.serving import Cluster
 from tests.support.cluster.status import served
 from tests.support.cluster.zones import log, placed
 from tests.support.machine.plugin import Recorder
+from tests.support.purging import begin_purge
 from tests.support.waiting import equals, until
 
 pytestmark = pytest.mark.slow
@@ -453,7 +454,7 @@ def test_the_status_names_a_store_that_prevents_the_deletion_of_a_shared_stream(
         assert f"of store shop prevent the deletion of shared stream {stream}" in text
         for name in "abc":
             shutil.copytree(data_dir / name / "stores" / "shop", tmp_path / f"saved-{name}")
-        db.remove_store("shop", purge=True)
+        begin_purge(db, "shop")
         until(lambda: stream not in records.shared_streams())
         assert "warning" not in status_when(url, "all is well")
     assert db.store("neighbour").append("t", NewEvent("E")).version == 1

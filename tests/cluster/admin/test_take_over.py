@@ -42,6 +42,7 @@ from tests.support.cluster.commands import run
 from tests.support.cluster.fixtures import SECRET, three
 from tests.support.cluster.nodes import Nodes, log_servers
 from tests.support.cluster.serving import Cluster, wait_until_healthy
+from tests.support.purging import begin_purge
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
 
@@ -379,7 +380,7 @@ def test_undetected_damage_is_found_before_anything_changes(data_dir: Path, plac
         TakeOver(data_dir, None)
     with pyesdb.open(data_dir) as db:
         for store_id in ("shop", "gone"):
-            db.remove_store(store_id, missing_ok=True, purge=True)
+            begin_purge(db, store_id, missing_ok=True)
     TakeOver(data_dir, None).close()
 
 

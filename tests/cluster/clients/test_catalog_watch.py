@@ -25,6 +25,7 @@ from pyesdb.operations.access import add_token, remove_token
 from pyesdb.server import health
 from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.peers import with_others
+from tests.support.purging import begin_purge
 from tests.support.server import tools
 from tests.support.waiting import equals, until
 
@@ -164,7 +165,7 @@ def periods_of(nodes: Nodes, name: str) -> CatalogPeriods:
 
 def purge_a_tenant(nodes: Nodes) -> None:
     nodes.databases[0].create_store("tenant", description="Some tenant")
-    nodes.databases[0].remove_store("tenant", purge=True)
+    begin_purge(nodes.databases[0], "tenant")
 
 
 def test_a_node_exits_if_the_others_have_deleted_its_stream(

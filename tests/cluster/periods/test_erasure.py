@@ -26,6 +26,7 @@ from pyesdb.worker import Worker
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster.serving import Cluster, Node, wait_until_healthy
 from tests.support.contract.erasing import found
+from tests.support.purging import begin_purge
 from tests.support.waiting import until
 from tests.support.worker.harness import Harness
 
@@ -185,9 +186,10 @@ def test_a_purged_tenant_is_in_no_file(db: pyesdb.Database, running: Running) ->
     store = db.create_store("tenant-4711", description=texts[0])
     store.append("s", NewEvent("A", {"note": texts[2]}))
     db.update_store("tenant-4711", tags=[texts[1]])
+    db.copy_store("tenant-4711", "ticket-4711")
     assert all(map(running.files_with, texts))
     purge = "store", "remove", "tenant-4711", "--purge", "--yes", "--json", "--url", running.url
-    assert run_here(*purge).documents[0]["erased"] is True
+    assert run_here(*purge, "--with-copies").documents[0]["erased"] is True
     assert [running.files_with(text) for text in texts] == [[], [], []]
     until(lambda: "Erased store tenant-4711 from all nodes" in running.nodes["a"].said)
     db.create_store("tenant-4711").append("s", NewEvent("A"))
@@ -198,7 +200,7 @@ def test_a_purged_tenant_is_in_no_file(db: pyesdb.Database, running: Running) ->
 def test_the_nodes_finish_a_purge_by_themselves(db: pyesdb.Database, running: Running) -> None:
     running.run_with("b")
     db.create_store("quiet", description="Babbage-and-Sons").append("s", NewEvent("Babbage-wrote"))
-    db.remove_store("quiet", purge=True)
+    begin_purge(db, "quiet")
     running.wait_until_erased("Babbage-")
 
 
@@ -211,7 +213,8 @@ def test_a_node_that_was_down_erases_the_bytes_when_it_returns(
     wait_until_healthy(running.url)
     running.kill("c")
     result = store.scavenge(rewrite=True)
-    db.remove_store("gone", purge=True)
+    with pytest.raises(pyesdb.ErasureUnconfirmed, match="A node has not confirmed"):
+        db.remove_store("gone", purge=True)
     assert (result.erased, result.kept_by_cluster) == (False, True)
     assert not finish_erasure(db, "gone")
     check = "store", "erase", "gone", "--missing-ok", "--yes", "--url", running.url
@@ -225,6 +228,7 @@ def test_a_node_that_was_down_erases_the_bytes_when_it_returns(
     wait_until_healthy(running.url)
     assert store.scavenge().erased
     assert run_here(*check, "--json").documents[0]["erased"] is True
+    db.remove_store("gone", purge=True)
 
 
 @pytest.mark.long
@@ -238,7 +242,7 @@ def test_a_node_returns_after_its_streams_were_deleted(
     wait_until_healthy(running.url)
     running.kill("c")
     assert not store.scavenge(rewrite=True).erased
-    db.remove_store("left", purge=True)
+    begin_purge(db, "left")
     running.wait_until_erased("Di-of-Fir", "ab")
 
     running.start("c")
@@ -296,7 +300,7 @@ def test_a_stream_that_a_recovery_has_dropped_is_erased(
 
 def end_period_of_catalog(db: pyesdb.Database) -> None:
     db.create_store("described", description="Some tenant")
-    db.remove_store("described", purge=True)
+    begin_purge(db, "described")
     until(lambda: finish_erasure(db, "described"))
 
 

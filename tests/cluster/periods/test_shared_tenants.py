@@ -24,6 +24,7 @@ from pyesdb.operations import finish_erasure
 from pyesdb.operations.cluster import describe
 from tests.support.cluster.serving import Cluster, Node, wait_until_healthy
 from tests.support.contract.erasing import found
+from tests.support.purging import begin_purge
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
@@ -122,7 +123,7 @@ def test_erased_data_is_in_no_file_while_the_neighbours_write(
     with tenants.writing():
         assert any("pyesdb-m" in path for path in tenants.files_with(name))
         if purges:
-            tenants.db.remove_store(store.id, purge=True)
+            begin_purge(tenants.db, store.id)
             assert finish_erasure(tenants.db, store.id)
         else:
             store.delete_stream("customer")

@@ -34,6 +34,7 @@ from tests.support.cluster.lost_logs import Shop, recover
 from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.served import overview
 from tests.support.cluster.serving import Cluster, wait_until_healthy
+from tests.support.purging import begin_purge
 from tests.support.waiting import equals, until
 
 pytestmark = pytest.mark.slow
@@ -497,7 +498,7 @@ def test_the_upkeep_deletes_a_stream_that_a_purge_failed_to_delete(
     stream = record(nodes, "shop").current.stream or str(incarnation)
     for logs in nodes.replications:
         monkeypatch.setattr(logs, "delete", fail)
-    nodes.databases[0].remove_store("shop", purge=True)
+    begin_purge(nodes.databases[0], "shop")
     unused_streams.delete_unused_streams(node_of(nodes.databases[0]), nodes.replications[0])
     until(lambda: stream not in nodes.replications[0].streams.list_keys())
 

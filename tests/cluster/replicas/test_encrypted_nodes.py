@@ -20,6 +20,7 @@ from tests.support.cluster.commands import run
 from tests.support.cluster.encrypted import OTHER_KEY, SHOP_KEY, files_with, saved_files
 from tests.support.cluster.lost_logs import recover
 from tests.support.cluster.serving import Cluster, Node, stop_together, wait_until_healthy
+from tests.support.purging import begin_purge
 from tests.support.waiting import equals, until
 
 pytestmark = [pytest.mark.encryption, pytest.mark.slow, pytest.mark.timeout(400)]
@@ -95,7 +96,7 @@ def test_a_store_without_its_key_blocks_no_other_and_loses_nothing_when_the_key_
         until(lambda: neighbour.scavenge().erased)
         assert files_with(address, [tmp_path]) == files_with(secret, [tmp_path]) == []
         assert len(saved_files(tmp_path)) == 6
-        db.remove_store("gone", purge=True)
+        begin_purge(db, "gone")
         until(lambda: equals(len(saved_files(tmp_path)), 3))
         (keyed.keys / "shop").write_text(SHOP_KEY)
         db.store("shop").append("s", NewEvent("E", "back"), expected=1)

@@ -31,6 +31,7 @@ from tests.support.cluster.encrypted import (
 )
 from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.served import Served
+from tests.support.purging import begin_purge
 from tests.support.waiting import equals, until
 
 pytestmark = [pytest.mark.encryption, pytest.mark.slow]
@@ -170,7 +171,7 @@ def test_a_missed_removal_is_finished_without_the_old_key(keyed: Nodes, tmp_path
     keyed.close()
     shutil.copytree(keyed.base / "c" / "stores" / "shop", tmp_path / "old")
     keyed.open()
-    keyed.databases[0].remove_store("shop", purge=True)
+    begin_purge(keyed.databases[0], "shop")
     for keys in keyed.keys.values():
         keys["shop"] = OTHER_KEY
     create(keyed, "new")

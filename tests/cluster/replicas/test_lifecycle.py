@@ -19,6 +19,7 @@ from pyesdb.engine.store.reading import answers
 from pyesdb.model.calls.administration import RecoverStore
 from tests.support.cluster.copies import are_equal, last_entry
 from tests.support.cluster.nodes import Nodes
+from tests.support.purging import begin_purge
 from tests.support.server.tools import serving
 from tests.support.waiting import equals, until
 
@@ -49,7 +50,7 @@ def test_a_purge_erases_all_trashed_stores_with_that_id_on_every_node(nodes: Nod
         first.remove_store("shop")
     trash = [nodes.base / name / "trash" for name in nodes.names]
     until(lambda: equals([len(list(place.iterdir())) for place in trash], [3] * 3))
-    second.remove_store("shop", purge=True, missing_ok=True)
+    begin_purge(second, "shop", missing_ok=True)
     until(lambda: not any(list(place.iterdir()) for place in trash))
 
 
@@ -77,7 +78,7 @@ def test_an_erased_store_is_deleted_on_nodes_that_were_down(data_dir: Path, prog
     nodes.close()
     shutil.copytree(next(folder for folder in folders if folder.exists()), data_dir / "old")
     nodes.open()
-    nodes.databases[0].remove_store("shop", purge=True)
+    begin_purge(nodes.databases[0], "shop")
     nodes.databases[0].create_store("shop").append("s", NewEvent("E"))
     nodes.catch_up()
     until(lambda: are_equal(nodes, "shop"))
@@ -121,7 +122,7 @@ def test_copies_that_were_set_aside_are_erased_on_every_node(nodes: Nodes) -> No
         until((nodes.base / "b" / "stores" / name).exists)
     trash = nodes.base / "b" / "trash"
     assert len(list(trash.iterdir())) == 2
-    first.remove_store("shop", purge=True)
+    begin_purge(first, "shop")
     until(lambda: not (nodes.base / "b" / "stores" / "shop").exists())  # by way of the trash
     until(lambda: equals(len(list(trash.iterdir())), 1))
     assert next(trash.iterdir()).name.startswith("other.unknown.")
@@ -184,7 +185,7 @@ def test_a_lagging_node_erases_a_store_that_it_does_not_know_yet(
     real = log._dispatch
     monkeypatch.setattr(log, "_dispatch", lambda: log._sending and real())
     first.create_store("shop")
-    late.remove_store("shop", purge=True, missing_ok=True)
+    begin_purge(late, "shop", missing_ok=True)
     nodes.catch_up()
     assert "shop" not in first.list_stores()
 

@@ -29,6 +29,7 @@ from tests.support.cluster.copies import (
     truncate,
 )
 from tests.support.cluster.nodes import NAMES, Nodes
+from tests.support.purging import begin_purge
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -199,7 +200,7 @@ def test_a_restored_store_is_on_all_nodes_when_the_call_returns(
 def test_a_damaged_catalog_is_rebuilt_from_its_log(nodes: Nodes, data_dir: Path) -> None:
     for name in ("a", "b"):
         nodes.databases[0].create_store(name).append("s", NewEvent("E"))
-    nodes.databases[0].remove_store("a", purge=True)
+    begin_purge(nodes.databases[0], "a")
     nodes.databases[0].create_store("a").append("s", NewEvent("E", "second"))
     until(lambda: are_equal(nodes, "a") and are_equal(nodes, "b"))
     nodes.close()

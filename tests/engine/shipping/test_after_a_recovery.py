@@ -20,6 +20,7 @@ from pyesdb.operations.backup_catalog import identity_of
 from pyesdb.operations.bucket_restore import plan_store
 from tests.support.cli.fixtures import Answer, Shell, run_here
 from tests.support.fake_s3 import FakeS3
+from tests.support.purging import begin_purge
 from tests.support.server.tools import serving
 from tests.support.shipping import Site, bucket_content, files_in, texts_in
 
@@ -78,7 +79,7 @@ def test_a_restore_by_time_reads_the_folder_that_has_that_time(
     assert planned.reached == new.before
     assert (new.restore("acme", new.before), new.restore("gone", new.before)) == (["a"], ["needle"])
     new.ship()
-    new.db.remove_store("gone-before", purge=True)
+    begin_purge(new.db, "gone-before")
     assert not operations.finish_backup_erasure(new.db, "gone-before")
 
 
@@ -97,7 +98,7 @@ def test_a_restore_of_everything_by_time_has_the_newest_tokens(new: Recovery) ->
 
 @pytest.mark.parametrize("is_shipped", [False, True])
 def test_a_restore_by_time_brings_no_purged_store_back(new: Recovery, is_shipped: bool) -> None:
-    new.db.remove_store("acme", purge=True)
+    begin_purge(new.db, "acme")
     if is_shipped:
         new.ship()
         url, database = new.site.url, identity_of(new.db)
@@ -116,7 +117,7 @@ def test_a_restore_of_everything_is_refused_until_the_named_stores_are_erased(
     if disasters == 2:
         new.db.close()
         new.recover("newer")
-    new.db.remove_store("acme", purge=True)
+    begin_purge(new.db, "acme")
     new.ship()
     url, database = new.site.url, identity_of(new.db)
     with pyesdb.open(":memory:") as db:
@@ -157,9 +158,7 @@ def test_a_reader_of_the_earlier_folder_is_warned_of_its_successor(new: Recovery
 def test_the_purge_of_a_copy_advises_no_erasure_of_the_live_stores_past(new: Recovery) -> None:
     new.restore("acme", new.before)
     new.db.remove_store("acme-before", purge=True)
-    assert not operations.finish_backup_erasure(new.db, "acme-before")
-    (text,) = operations.explain_backup_erasure(new.db, "acme-before")
-    assert ("the live store acme." in text, "pyesdb backup" in text) == (True, False)
+    assert operations.explain_backup_erasure(new.db, "acme-before") == []
     operations.erase_backups(new.db, "acme")
     for store_id in "acme", "acme-before":
         assert "backup erase acme --from" in operations.explain_backup_erasure(new.db, store_id)[0]
@@ -167,7 +166,7 @@ def test_the_purge_of_a_copy_advises_no_erasure_of_the_live_stores_past(new: Rec
 
 def test_a_live_copy_does_not_protect_the_past_of_a_purged_store(new: Recovery) -> None:
     new.restore("acme", new.before)
-    new.db.remove_store("acme", purge=True)
+    begin_purge(new.db, "acme")
     assert "backup erase acme --from" in operations.explain_backup_erasure(new.db, "acme")[0]
 
 
@@ -226,7 +225,7 @@ def test_the_status_names_an_old_folder_and_the_command_that_deletes_it(new: Rec
     assert b"needle" not in bucket_content(new.site.bucket)
     assert not operations.backup_status(new.db).notices
     assert new.site.restored("acme") == list("abc")
-    new.db.remove_store("acme", purge=True)
+    begin_purge(new.db, "acme")
     assert operations.finish_backup_erasure(new.db, "acme")
 
 
@@ -282,7 +281,7 @@ def test_a_deleted_folder_keeps_its_mark_of_versioning(
         site.clock.move(days=8)
         with pytest.raises(pyesdb.Unavailable, match="log/versioned"):
             operations.delete_earlier_backup(db, fake_s3.url, identity_of(site.db))
-        db.remove_store("acme", purge=True)
+        begin_purge(db, "acme")
         assert not operations.finish_backup_erasure(db, "acme")
 
 

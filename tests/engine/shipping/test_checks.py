@@ -19,13 +19,14 @@ from pyesdb.engine.shipping.local_stores import LocalStore, LocalStores
 from pyesdb.engine.shipping.shipper import Shipper
 from tests.support.cli.fixtures import Shell, run_here
 from tests.support.fake_s3 import FakeS3
+from tests.support.purging import begin_purge
 from tests.support.shipping import Site, journal_content
 
 CHANGES: dict[str, Callable[[pyesdb.Database], object]] = {
     "append": lambda db: db.store("acme").append("s", NewEvent("E")),
     "deletion": lambda db: db.store("acme").delete_stream("a"),
     "store": lambda db: db.create_store("new"),
-    "purge": lambda db: db.remove_store("acme", purge=True),
+    "purge": lambda db: begin_purge(db, "acme"),
     "template": lambda db: db.save_template("gold", max_events=9),
     "token": lambda db: operations.add_token(db, "new", stores=["*"], may=["read"]),
 }

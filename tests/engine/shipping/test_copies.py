@@ -13,6 +13,7 @@ import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.engine.shipping import report
 from tests.support.cli.fixtures import Shell, run_here
+from tests.support.purging import begin_purge
 from tests.support.shipping import Site, bucket_content, files_in, restore_texts, texts_in
 
 
@@ -40,7 +41,7 @@ def test_a_copied_directory_erases_nothing_in_the_bucket_and_warns(
     before, shell = files_in(site.bucket), Shell(tmp_path / "copy")
     if "store erase" in words:
         copy.remove_store("acme")
-    code = 3 if "unknown" in words else 1 if "backup" in words else 0
+    code = 3 if "unknown" in words else 1
     answer = shell(*words.split(), "--json", code=code)
     assert "may be a copy" in answer.err
     assert all(each.get("kept_by_backup") or not each["erased"] for each in answer.documents)
@@ -114,7 +115,7 @@ def test_a_copied_directory_with_its_own_url_erases_only_in_its_own_bucket(
 ) -> None:
     before = files_in(site.bucket)
     operations.ship(copy, (tmp_path / "staging").as_uri())
-    copy.remove_store("acme", purge=True)
+    begin_purge(copy, "acme")
     assert not operations.finish_backup_erasure(copy, "acme")
     assert b"needle" not in bucket_content(tmp_path / "staging")
     assert files_in(site.bucket) == before
@@ -158,7 +159,7 @@ def test_a_rebuilt_catalog_keeps_the_backup_and_its_folder(
     with pyesdb.open(site.data, durability="os") as db:
         status = operations.backup_status(db)
         assert (status.url, status.folder) == (site.url, before.folder)
-        db.remove_store("zeta", purge=True)
+        begin_purge(db, "zeta")
         assert operations.finish_backup_erasure(db, "zeta")
         assert b"secret" not in bucket_content(site.bucket)
         db.store("acme").append("s", NewEvent("E", b"later"))

@@ -19,6 +19,7 @@ from pyesdb.engine.shipping.shipper import Shipper
 from pyesdb.operations.backup_catalog import identity_of
 from tests.support.cli.fixtures import Shell
 from tests.support.fake_s3 import FakeS3
+from tests.support.purging import begin_purge
 from tests.support.shipping import Site, bucket_content, files_in, restore_texts
 
 pytestmark = pytest.mark.slow
@@ -44,7 +45,7 @@ def test_a_purge_after_a_restore_prints_the_command_that_erases_the_source_backu
     site: Site, new: Site
 ) -> None:
     before, shell = files_in(site.bucket), Shell(new.data)
-    answer = shell("store", "remove", "acme", "--purge", "--yes", "--json")
+    answer = shell("store", "remove", "acme", "--purge", "--yes", "--json", code=1)
     assert (answer.documents[0]["kept_by_backup"], site.url in answer.err) == (True, True)
     assert files_in(site.bucket) == before
     shell(*named_commands(new.db, "acme")[0], "--yes")
@@ -69,7 +70,7 @@ def test_a_purge_after_two_restores_names_both_source_backups(site: Site, new: S
     with pyesdb.open(":memory:") as db:
         operations.restore_database(db, new.url)
         assert db.store("acme").scavenge().kept_by_backup
-        db.remove_store("acme", purge=True)
+        begin_purge(db, "acme")
         assert {words[4] for words in named_commands(db, "acme")[::2]} == {site.url, new.url}
 
 
@@ -77,7 +78,7 @@ def test_a_purge_of_a_single_restored_store_requires_erasing_its_source_backup(s
     site.write("acme", "needle")
     with pyesdb.open(":memory:") as db:
         operations.restore_store(db, "acme", url=site.url, as_="moved")
-        db.remove_store("moved", purge=True)
+        begin_purge(db, "moved")
         assert not operations.finish_backup_erasure(db, "moved")
         assert operations.erase_earlier_backup(db, "acme", site.url)
         assert operations.finish_backup_erasure(db, "moved")
@@ -97,7 +98,7 @@ def test_a_store_that_was_renamed_in_the_source_is_not_reported_as_erased(
         site.db.remove_store("acme")
         site.db.recover_store("acme", as_="moved")
         site.shipper.ship()
-        db.remove_store("acme", purge=True)
+        begin_purge(db, "acme")
         assert not operations.finish_backup_erasure(db, "acme")
         erase = *named_commands(db, "acme")[0], "--yes"
         (remedy,) = re.findall(r"`pyesdb (.*?)`", shell(*erase, code=1).err)
@@ -120,7 +121,7 @@ def test_a_source_without_its_log_is_not_reported_as_erased(
         operations.restore_database(db, site.url)
         operations.ship(db, site.url)
         shutil.rmtree(folder / "log")
-        db.remove_store("acme", purge=True)
+        begin_purge(db, "acme")
         assert not operations.finish_backup_erasure(db, "acme")
         assert not operations.erase_earlier_backup(db, "acme", site.url, database=folder.name)
         for name in re.findall(r"stores/\d+", caplog.messages[-1]):
@@ -172,7 +173,7 @@ def test_an_erasure_finishes_once_the_folder_of_the_source_backup_is_deleted(sit
         with pytest.raises(pyesdb.RequestError, match="own backup"):
             operations.erase_earlier_backup(db, "acme", site.url, database=own.name)
         assert restore_texts(site.url, "acme", own.name) == ["needle"]
-        db.remove_store("acme", purge=True)
+        begin_purge(db, "acme")
         assert not operations.finish_backup_erasure(db, "acme")
         shutil.rmtree(folder)
         assert operations.finish_backup_erasure(db, "acme")
@@ -239,7 +240,7 @@ def test_a_bucket_with_versioning_causes_a_warning_and_no_erasure_is_confirmed(
     assert not shell("backup", "ship", fake_s3.url, "--once").err
     assert "kept_by_backup" not in shell("store", "remove", "a", "--purge", "--yes", "--json").out
     fake_s3.versioned = True
-    answer = shell("store", "remove", "b", "--purge", "--yes", "--json")
+    answer = shell("store", "remove", "b", "--purge", "--yes", "--json", code=1)
     assert (answer.documents[0]["kept_by_backup"], "versioning" in answer.err) == (True, True)
     shell("backup", "erase", "c", "--yes", code=1)
     assert "versioning" in shell("backup", "ship", fake_s3.url, "--once").err
@@ -260,7 +261,7 @@ def test_suspended_versioning_confirms_no_erasure_until_the_operator_does(
             db.create_store("acme").append("s", NewEvent("E"))
             shipper.ship()
         fake_s3.versioned = fake_s3.denies_deletes = False
-        db.remove_store("acme", purge=True)
+        begin_purge(db, "acme")
         assert not operations.finish_backup_erasure(db, "acme")
         assert not operations.erase_earlier_backup(None, "acme", fake_s3.url)
         (advice,) = operations.explain_backup_erasure(db, "acme")

@@ -13,6 +13,7 @@ from pyesdb.embedded.database import node_of
 from pyesdb.engine.node import trash
 from pyesdb.engine.shipping import erasure, replay
 from tests.support.cli.fixtures import Shell
+from tests.support.purging import begin_purge
 from tests.support.shipping import Site, bucket_content, journal_content
 
 
@@ -22,7 +23,7 @@ def test_after_a_purge_no_object_in_the_bucket_contains_data_of_the_tenant(site:
         site.shipper.fold()
         site.write("needle", f"needle-{text}", ship=False)
         time = site.write("neighbour", text)
-    site.db.remove_store("needle", purge=True)
+    begin_purge(site.db, "needle")
     assert b"needle-c" in bucket_content(site.bucket)
     assert operations.finish_backup_erasure(site.db, "needle")
     assert b"needle" not in bucket_content(site.bucket)
@@ -46,7 +47,7 @@ def replace_and_expire(site: Site, *, is_restored: bool) -> None:
 
 
 @pytest.mark.parametrize(("is_restored", "was_erased"), [(False, False), (True, True)])
-def test_a_purge_is_not_confirmed_while_the_bucket_has_an_expired_store_of_that_id(
+def test_a_purge_erases_the_backups_of_an_expired_store_of_that_id(
     site: Site, is_restored: bool, was_erased: bool
 ) -> None:
     if was_erased:  # that request does not cover the later events
@@ -54,31 +55,23 @@ def test_a_purge_is_not_confirmed_while_the_bucket_has_an_expired_store_of_that_
         assert operations.erase_backups(site.db, "acme")
     replace_and_expire(site, is_restored=is_restored)
     site.db.remove_store("acme", purge=True)
-    assert not operations.finish_backup_erasure(site.db, "acme")
-    assert b"needle" in bucket_content(site.bucket)
-    [reason] = operations.explain_backup_erasure(site.db, "acme")
-    assert "run `pyesdb backup erase acme`" in reason
-
-    assert operations.erase_backups(site.db, "acme")
-    assert operations.finish_backup_erasure(site.db, "acme")
     assert b"needle" not in bucket_content(site.bucket)
 
 
-def test_a_purge_that_finds_no_store_reports_an_expired_one(site: Site) -> None:
+def test_a_purge_needs_no_store_on_the_disk(site: Site) -> None:
     site.write("acme", "needle")
     site.db.remove_store("acme")
     site.shipper.ship()
     site.clock.move(days=2)
     trash.erase_expired(node_of(site.db))
-    site.db.remove_store("acme", purge=True, missing_ok=True)
-    assert not operations.finish_backup_erasure(site.db, "acme")
-    assert operations.erase_backups(site.db, "acme")
+    site.db.remove_store("acme", purge=True)
     assert b"needle" not in bucket_content(site.bucket)
 
 
 def test_the_advice_for_an_expired_store_names_its_cost_for_a_live_one(site: Site) -> None:
     replace_and_expire(site, is_restored=False)
-    site.db.remove_store("acme", purge=True)
+    site.db.remove_store("acme")
+    site.db.erase_from_trash("acme")
     site.db.create_store("acme")
     [reason] = operations.explain_backup_erasure(site.db, "acme")
     assert "also erases the past of the live store" in reason
@@ -148,7 +141,7 @@ def test_a_restore_to_a_time_before_a_redaction_warns(site: Site) -> None:
     (warning,) = operations.restore_store(site.db, "acme", at=before, as_="before").warnings
     assert "redacted" in warning
     assert not operations.restore_store(site.db, "acme", as_="after").warnings
-    site.db.remove_store("before", purge=True)
+    begin_purge(site.db, "before")
     assert operations.erase_backups(site.db, "acme")
     assert b"needle" not in bucket_content(site.bucket)
 
@@ -166,12 +159,14 @@ def test_emptying_the_trash_says_what_happens_to_the_backups(site: Site) -> None
     assert (site.db.trash(), site.restored("kept")) == ([], ["a"])
     with pytest.raises(pyesdb.StoreNotFound):
         site.restored("erased")
-    for command in ("erase", "kept"), ("remove", "kept", "--purge"):
-        answer = shell("store", *command, "--missing-ok", "--json")
-        assert answer.documents[0]["kept_by_backup"]
-    answer = shell("store", "erase", "kept", "--missing-ok")
+    answer = shell("store", "erase", "kept", "--missing-ok", "--json", code=1)
+    assert answer.documents[0]["kept_by_backup"]
+    answer = shell("store", "erase", "kept", "--missing-ok", code=1)
     assert answer.out.startswith("kept is not in the trash. A bucket may still have the data.")
     assert "run `pyesdb backup erase kept`" in answer.err
+    assert "kept_by_backup" not in shell("store", "remove", "kept", "--purge", "--json").out
+    with pytest.raises(pyesdb.StoreNotFound):
+        site.restored("kept")
 
 
 @pytest.mark.slow

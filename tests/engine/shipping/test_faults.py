@@ -19,6 +19,7 @@ from pyesdb.engine.shipping.bucket import DirectoryBucket
 from pyesdb.engine.store.writing import applier
 from pyesdb.model.commands import Entry
 from tests.support.clock import Clock
+from tests.support.purging import begin_purge
 from tests.support.shipping import Site, bucket_content, texts_in
 
 
@@ -59,7 +60,7 @@ def test_a_shipper_recovers_from_a_kill_after_each_step(tmp_path: Path, clock: C
             site.write("default", "a")
             middle = site.write("default", "b", ship=False)
             site.write("new", "n", ship=False)
-            site.db.remove_store("purged", purge=True)
+            begin_purge(site.db, "purged")
             try:
                 with pytest.MonkeyPatch.context() as patch:
                     kill_at(step, patch)

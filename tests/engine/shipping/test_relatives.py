@@ -16,6 +16,7 @@ import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.operations.backup_catalog import identity_of
 from tests.support.cli.fixtures import Shell, run_here
+from tests.support.purging import begin_purge
 from tests.support.shipping import Site, bucket_content
 
 pytestmark = pytest.mark.slow
@@ -58,7 +59,7 @@ def test_an_erasure_is_not_finished_while_a_related_database_has_the_store(
         other.remove_store("acme")
         other.recover_store("acme", as_="moved")
         operations.ship(other, site.url)
-    db.remove_store("acme", purge=True)
+    begin_purge(db, "acme")
     follow_advice(db, data, "acme", other=identity_of(other))
     assert not operations.finish_backup_erasure(db, "acme")
     assert b"needle" in bucket_content(site.bucket)

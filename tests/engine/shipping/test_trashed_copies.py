@@ -100,21 +100,17 @@ def test_a_scavenge_of_a_recovered_store_warns_of_trashed_copies_under_its_forme
     assert site.db.recover_store("acme", as_="old").scavenge().kept_by_trash
 
 
-def test_a_purge_names_an_expired_copy_until_its_backups_are_erased(
-    site: Site, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_purge_refuses_beside_an_expired_copy_until_its_backups_are_erased(site: Site) -> None:
     site.write("acme", "needle")
     operations.restore_store(site.db, "acme", as_="ticket")
     site.shipper.ship()
     site.db.remove_store("ticket")
     site.db.erase_from_trash("ticket", keep_backups=True)
-    assert site.purge("acme")
-    assert "`pyesdb backup erase ticket`" in caplog.text
+    with pytest.raises(pyesdb.ConflictError, match=r"ticket \(only its backups\)"):
+        site.db.remove_store("acme", purge=True)
     assert site.restored("ticket") == ["needle"]
     assert operations.erase_backups(site.db, "ticket")
-    caplog.clear()
-    assert site.purge("acme")
-    assert "ticket" not in caplog.text
+    site.db.remove_store("acme", purge=True)
 
 
 def test_a_copy_that_the_token_may_not_see_is_not_named(site: Site) -> None:

@@ -59,6 +59,7 @@ def test_a_client_without_rights_can_do_nothing(kind: type[Any]) -> None:
 ON_ITS_STORE = {
     "read": {"DescribeStore", "Audit", "Verify"},
     "manage": {
+        "PurgeStore", "PlanPurge",
         "CreateStore", "UpdateStore", "RemoveStore", "RecoverStore", "EraseFromTrash", "SetFrozen",
         "FinishErasure", "BackUpStore", "CompareBackup", "WriteBackup", "CopyStore", "Scavenge",
         "Redaction", "RecoverStream", "ErasePerson",

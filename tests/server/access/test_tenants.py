@@ -17,8 +17,9 @@ import pytest
 
 import pyesdb
 from pyesdb import Append, Decider, NewEvent, operations, select
-from pyesdb.api.sync.database import Database
+from pyesdb.api.sync.database import Database, backend_of
 from pyesdb.api.sync.store import Store
+from pyesdb.model.calls.administration import PlanPurge
 from tests.support.operation_examples import EXAMPLES
 from tests.support.server.tools import events, serving
 
@@ -230,6 +231,27 @@ def test_a_copy_needs_rights_on_both_stores(tenants: Any) -> None:
         with pytest.raises(pyesdb.AccessDenied, match="may not manage store 'tenant-8-copy'"):
             db.recover_store("tenant-7-copy", as_="tenant-8-copy")
         db.remove_store("tenant-7-copy", purge=True)  # other tests share the database
+
+
+def test_a_token_purges_only_the_copies_that_it_may_manage(tenants: Any) -> None:
+    database, _, _ = tenants
+    ids = "leaving", "leaving-copy", "ticket-4711"
+    database.create_store("leaving").append("s", NewEvent("Placed"))
+    for copy in ids[1:]:
+        database.copy_store("leaving", copy)
+    token = operations.add_token(database, "leaving", stores=["leaving*"], may=["manage"])
+    with serving(database) as server, pyesdb.open(server.url(token)) as db:
+        for with_copies, kind in (None, pyesdb.ConflictError), (True, pyesdb.AccessDenied):
+            with pytest.raises(kind, match="may not manage, leaving-copy") as caught:
+                db.remove_store("leaving", purge=True, with_copies=with_copies)
+            assert "4711" not in str(caught.value)
+        assert "4711" not in repr(backend_of(db).administer(PlanPurge("leaving")))
+        assert database.list_stores().keys() >= set(ids)
+        db.remove_store("leaving", purge=True, with_copies=False)
+        assert database.list_stores().keys() >= set(ids[1:])
+        database.remove_store("ticket-4711", purge=True)
+        db.remove_store("leaving", purge=True, with_copies=True)
+    assert database.list_stores().keys().isdisjoint(ids)
 
 
 def test_a_tenant_does_not_learn_the_new_id_of_a_store_that_moved_to_another_tenant(

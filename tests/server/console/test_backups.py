@@ -2,6 +2,8 @@
 
 from collections.abc import Iterator
 from contextlib import closing
+from datetime import timedelta
+from functools import partial
 
 import httpx
 import pytest
@@ -198,6 +200,68 @@ def test_erasing_from_the_trash_can_keep_the_backups(
         ).raise_for_status()
     site.shipper.ship()
     assert (site.db.trash(), bool(operations.backup_windows(site.url, "acme"))) == ([], keeps)
+
+
+def test_the_trash_names_the_leftover_of_a_set_back_and_keeps_its_backups(
+    site: Site, operator: Browser
+) -> None:
+    first = site.write("acme", "second") + timedelta(seconds=1)
+    site.write("acme", "third")
+    operations.restore_store(site.db, "acme", at=first, replace=True)
+    site.write("acme", "fourth")
+    row = operator.get("/trash").one("tbody")
+    assert "Replaced by a set-back to position 2" in row.text
+    question = operator.get(row.link("Erase"))
+    assert "Its backups stay" in question.text
+    assert operator.submit(question, typed_name="acme").errors == []
+    site.shipper.ship()
+    assert (site.db.trash(), site.restored("acme", first)) == ([], ["first", "second"])
+
+
+@pytest.mark.parametrize("copies", ["erase", "keep"])
+def test_a_tenant_is_purged_after_a_preview(site: Site, operator: Browser, copies: str) -> None:
+    site.write("acme", "needle")
+    operations.restore_store(site.db, "acme", replace=True)
+    address = operator.get("/stores/acme/settings").link("Purge")
+    outdated = operator.get(address)
+    site.db.copy_store("acme", "ticket")
+    assert operator.submit(outdated, typed_name="acme").status == 409
+    question = operator.get(address)
+    assert "the store with its 2 events, 1 store in the trash" in question.text
+    assert "have its events: ticket" in question.text
+    assert operator.submit(question, typed_name="acme", copies="").errors
+    assert "acme" in site.db.list_stores()
+    assert "Purged acme" in operator.submit(question, typed_name="acme", copies=copies).text
+    site.shipper.ship()
+    assert ("acme" in site.db.list_stores(), site.db.trash()) == (False, [])
+    assert ("ticket" in site.db.list_stores()) == (copies == "keep")
+    assert (b"needle" in bucket_content(site.bucket)) == (copies == "keep")
+
+
+def test_an_unconfirmed_purge_is_reported_and_can_be_repeated(
+    site: Site, operator: Browser, port: int
+) -> None:
+    site.shipper.close()
+    away = site.bucket.rename(site.bucket.with_name("away"))
+    site.bucket.touch()
+    page = operator.act("/trash/purge?id=acme", typed_name="acme")
+    assert "is not finished" in page.text
+    assert any("/trash/purge?id=acme" in link["href"] for link in page.all("a"))
+    token = operations.add_token(site.db, "script", stores=["acme"], may=["manage"])
+    purge = partial(
+        httpx.delete,
+        f"http://127.0.0.1:{port}/api/v1/stores/acme?purge=true",
+        headers={"Authorization": f"Bearer {token}"},
+        trust_env=False,
+        timeout=60,
+    )
+    answer = purge()
+    assert (answer.status_code, answer.json()["code"]) == (504, "erasure_unconfirmed")
+    site.bucket.unlink()
+    away.rename(site.bucket)
+    assert "Purged acme" in operator.act("/trash/purge?id=acme", typed_name="acme").text
+    assert purge().status_code == 204
+    assert b"first" not in bucket_content(site.bucket)
 
 
 def test_an_erasure_names_the_previous_bucket(site: Site, operator: Browser) -> None:

@@ -18,6 +18,7 @@ from pyesdb import NewEvent
 from pyesdb.operations.cluster import finish_erasure
 from tests.support.chaos.history import Broken
 from tests.support.chaos.load import OUTAGES
+from tests.support.purging import begin_purge
 
 WAITING = 4
 """How many texts wait for their erasure, so that their stores move between nodes meanwhile."""
@@ -101,7 +102,7 @@ class Eraser:
     def _erase(self, db: pyesdb.Database, secret: Secret) -> None:
         if secret.purged:
             with suppress(pyesdb.StoreNotFound):  # an earlier attempt has removed it
-                db.remove_store(secret.store, purge=True)
+                begin_purge(db, secret.store)
             is_erased = finish_erasure(db, secret.store)
         else:
             store = db.store(secret.store)

@@ -26,6 +26,7 @@ from pyesdb import (
 )
 from tests.support.chaos.history import Event, Seen, Write
 from tests.support.chaos.tenants import Tenants
+from tests.support.purging import begin_purge
 
 SHARED = "orders", "payments"
 """The stores that all use."""
@@ -156,7 +157,7 @@ class Load:
             for event in events:
                 store.append("life", NewEvent("Lived", {"id": event}))
             if random.random() < 0.3:
-                db.remove_store(id_, purge=True)
+                begin_purge(db, id_)
                 self.lives[id_] = None
                 return
             db.remove_store(id_)
@@ -173,7 +174,7 @@ class Load:
             events = db.store(id_).read_all(consistency="linearizable")
             found, wanted = [event.json()["id"] for event in events], self.lives.pop(id_)
             assert found == wanted, f"store {id_} has {found}, not {wanted}"
-            db.remove_store(id_, purge=True)
+            begin_purge(db, id_)
             self.lives[id_] = None
 
     def _consume(self, db: Database, random: Random, name: str) -> None:

@@ -237,6 +237,25 @@ db.create_store('gone'); db.remove_store('gone'); db.erase_from_trash('gone')
 """
 
 
+PURGE = """
+db.create_store('acme').append('s', NewEvent('E'))
+db.copy_store('acme', 'ticket')
+db.create_store('single')
+db.remove_store('single', purge=True)
+db.remove_store('acme', purge=True)
+"""
+
+
+@both_directions
+def test_a_purge_between_releases_keeps_the_copies_as_before(
+    server: Server, connect: Callable[[str], Process], client_version: str, server_version: str
+) -> None:
+    server.start(server_version)
+    client = connect(client_version)
+    client(PURGE)
+    assert client("list(db.list_stores())") == ["default", "ticket"]
+
+
 @both_directions
 def test_deferring_erasing_and_sql_work_between_releases(
     server: Server, connect: Callable[[str], Process], client_version: str, server_version: str

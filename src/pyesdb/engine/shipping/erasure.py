@@ -54,18 +54,18 @@ def request_erasure(node: Node, store_id: str) -> None:
         _record_erasure(node, store_id, incarnations)
         with suppress(PyesdbError):  # `finish_erasure` reports a failing bucket
             if not is_copy:
-                _erase_unknown_stores(node, store_id)
+                erase_unknown_stores(node, store_id)
     elif is_copy:
         raise StoreNotFound(f"The database has no store {store_id!r}. {_describe_copy(node)}")
     elif not (
-        _erase_unknown_stores(node, store_id)
+        erase_unknown_stores(node, store_id)
         or list_erasures(node, store_id)
         or _describe_copies(node, store_id)
     ):
         raise StoreNotFound(f"Neither the database nor its bucket has a store {store_id!r}.")
 
 
-def _erase_unknown_stores(node: Node, store_id: str) -> bool:
+def erase_unknown_stores(node: Node, store_id: str) -> bool:
     """Request the erasure of stores that a rebuilt catalog lacks. Returns whether there are any."""
     stored = [window.incarnation for window in list_windows(node, store_id)]
     if unknown := [key for key in stored if not node.catalog.id_of(key)]:
@@ -175,7 +175,7 @@ def list_obstacles(node: Node, store_id: str) -> list[str]:
 
 
 def _has_expired_store(node: Node, store_id: str) -> bool:
-    """Whether the bucket has a store of an id that a purge misses, because it has left the trash.
+    """Whether the bucket has a store of an id that has left the trash, and was not purged.
 
     The past of a live store does not count. A rebuilt catalog may not know the store.
     """
@@ -198,6 +198,8 @@ def _describe_copies(node: Node, store_id: str) -> list[str]:
             f"forget {folder.to_options()}`."
         )
         if live_id := lineage.find_live_store(node, folder, id_, store_id):
+            if live_id != store_id:
+                continue  # the source of a purged copy is not meant to go
             remedy = f"Keep it, because it is also the past of the live store {live_id}."
         texts.append(f"The earlier backup {_to_path(folder)} may still have store {id_}. {remedy}")
     own = control.current_folder(node)

@@ -73,6 +73,8 @@ class Manifest(msgspec.Struct, frozen=True):
     """Like `replicas`. Each cluster-only setting has such a field."""
     source: str = ""
     """For a backup that was rebuilt from a bucket to a given time: its database and that time."""
+    folder: str = ""
+    """For a backup that was rebuilt from a bucket: the name of the database's folder."""
     cleaned: int | msgspec.UnsetType = msgspec.UNSET
     """Only between nodes, for a file that was not compacted: its `local_cleaned_count`."""
 

@@ -79,6 +79,7 @@ _STATUSES: dict[type[Exception], int] = {
     e.Unavailable: 503,
     e.DatabaseClosed: 503,
     e.OutcomeUnknown: 504,
+    e.ErasureUnconfirmed: 504,
     e.DiskFull: 507,
 }
 _SIZE_LIMITS = frozenset(
@@ -118,6 +119,7 @@ TERMS = {
     "recreate_store": ": PUT creates a new one",
     "recover_store": " (POST /trash/{store}/recover)",
     "recover_as": ": add the parameter `as` to recover the store under another id",
+    "with_copies": ". Add `with_copies=true` to erase them too, or `false` to keep them",
     "exist_ok": ": choose another id",
     "update_store": ": use PATCH to change the settings of an existing store",
     "thaw_store": ": it is read-only until you POST /stores/{store}/thaw",

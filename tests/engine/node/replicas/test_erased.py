@@ -11,6 +11,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, select
 from tests.support.cli.fixtures import run_here
+from tests.support.purging import begin_purge
 from tests.support.replicated.nodes import replicate
 from tests.support.server.tools import serving
 
@@ -61,7 +62,7 @@ def test_the_audit_and_the_error_report_data_that_the_cluster_keeps(
 ) -> None:
     if from_trash:
         node.remove_store("shop")
-    node.remove_store("shop", purge=True, missing_ok=True)
+    begin_purge(node, "shop", missing_ok=True)
     last = list(node.audit(store_id="shop"))[-1]
     assert (last.type, last.json()["kept_by_cluster"]) == ("StoreErased", True)
     with pytest.raises(pyesdb.StoreNotFound, match="may not be erased"):

@@ -17,6 +17,7 @@ from pyesdb.engine.node.lifecycle import stores as lifecycle
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.node.replicas import reconciler
+from tests.support.purging import begin_purge
 from tests.support.replicated.nodes import replicate
 from tests.support.waiting import until
 
@@ -114,6 +115,6 @@ def test_a_purge_succeeds_although_the_log_cannot_be_deleted_yet(
         raise Unavailable("no leader")
 
     monkeypatch.setattr(node.replication, "delete", delete)
-    database.remove_store("shop", purge=True)
+    begin_purge(database, "shop")
     assert not list(node.layout.trash.iterdir())
     assert not node.layout.folder("shop").exists()

@@ -34,6 +34,7 @@ from pyesdb.model.continuous_backup import parse_bucket_url
 from tests.support.cli.fixtures import run_here
 from tests.support.clock import Clock
 from tests.support.fake_s3 import Answer, FakeS3, Request, refusal
+from tests.support.purging import begin_purge
 from tests.support.shipping import texts_in
 from tests.support.waiting import until
 
@@ -156,7 +157,7 @@ def test_a_server_that_allows_one_change_of_a_name_a_second_works(
     monkeypatch.setattr(buckets, "sleep", lambda seconds: seconds > 1 and changed.clear())
     operations.ship(shop, fake_s3.url)
     assert not operations.backup_status(shop).notices
-    shop.remove_store("acme", purge=True)
+    begin_purge(shop, "acme")
     assert operations.finish_backup_erasure(shop, "acme")
 
 
@@ -349,7 +350,7 @@ def test_denied_deletions_only_warn_until_an_erasure_needs_them(
     status = operations.backup_status(shop)
     assert (status.error, status.notices) == ("", (probe.CANNOT_DELETE,))
     assert restored(fake_s3, "acme") == list("abcd")
-    shop.remove_store("acme", purge=True)
+    begin_purge(shop, "acme")
     with pytest.raises(pyesdb.AccessDenied, match="right to delete"):
         operations.ship(shop, fake_s3.url)
     assert not operations.finish_backup_erasure(shop, "acme")
@@ -366,7 +367,7 @@ def test_a_refused_fold_is_repeated_after_growing_pauses(
             times.append(time.monotonic())
 
     operations.ship(shop, fake_s3.url)
-    shop.remove_store("acme", purge=True)
+    begin_purge(shop, "acme")
     monkeypatch.setattr(Shipper, "_back_off_s", lambda *_: 0.05)
     fake_s3.intercept, fake_s3.denies_deletes, times = intercept, True, list[float]()
     with operations.shipping(shop, fake_s3.url, every=0.01):
@@ -449,7 +450,7 @@ def test_a_command_sends_at_most_one_request_to_an_unresponsive_server(
     fake_s3.intercept, now = hang, time.monotonic()
     fake_s3.requests.clear()
     answer = run_here(*words.replace("URL", fake_s3.url).split())
-    assert ("in time" in answer.err, bool(answer.code)) == (True, "--purge" not in words), answer
+    assert ("in time" in answer.err, bool(answer.code)) == (True, True), answer
     assert len(fake_s3.requests) <= 1
     released.set()
     now += bucket_module.SILENCE_S
@@ -543,7 +544,7 @@ def use_bucket():
     del bucket  # closing its connection would disturb the parent
     gc.collect()
     with pyesdb.open(data) as db:
-        db.remove_store("acme", purge=True)
+        begin_purge(db, "acme")
         return is_right and not operations.finish_backup_erasure(db, "acme")
 
 url, data = sys.argv[1:]
@@ -661,7 +662,7 @@ def test_an_ended_backup_test_leaves_no_copy_of_a_store(
     if next_run == "test":
         operations.verify_restore(fake_s3.url)
     elif next_run == "purge":
-        shop.remove_store("acme", purge=True)
+        begin_purge(shop, "acme")
         assert operations.finish_backup_erasure(shop, "acme")
     assert not list(scratch.iterdir())
 

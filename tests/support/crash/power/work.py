@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
+from functools import partial
 from random import Random
 from typing import Any
 
@@ -149,7 +150,7 @@ class Keeper(Writer):
             ("trash", "live"): lambda: self.db.recover_store(store),
         }
         call: Call = {"do": "turn", "store": store, "from": state, "to": following}
-        purge: Callable[[], Any] = lambda: self.db.remove_store(store, purge=True)  # noqa: E731
+        purge = partial(self.db.remove_store, store, purge=True, with_copies=False)
         step = (
             self.made_of(store, call, how) if state == "absent" else steps.get((state, following))
         )

@@ -1,14 +1,15 @@
-"""The removed stores, and the actions that recover or erase them."""
+"""The removed stores, and the actions that recover or erase them, or purge a whole tenant."""
 
 from __future__ import annotations
 
 from pyesdb.model.calls import administration as a
-from pyesdb.model.errors import StoreNotFound, StoreRemoved
-from pyesdb.model.results import TrashedStore
+from pyesdb.model.errors import ErasureUnconfirmed, StoreNotFound, StoreRemoved
+from pyesdb.model.results import StoreStats, TrashedStore
+from pyesdb.model.wording import abridge, plural
 from pyesdb.server.console import formats
 from pyesdb.server.console.pages.backups import finish_erasure
 from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
-from pyesdb.server.console.visit import PAGE_ROWS, Visit
+from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
 
 
 async def _store_exists(visit: Visit, store_id: str) -> bool:
@@ -17,6 +18,12 @@ async def _store_exists(visit: Visit, store_id: str) -> bool:
     except (StoreNotFound, StoreRemoved):
         return False
     return True
+
+
+async def _list_set_back(visit: Visit, store_id: str) -> dict[int, int]:
+    """The incarnations that the id's live store continues, each with the last shared position."""
+    infos = await visit.handle.administer(a.ListStores(store_id, None, system=False, exact=True))
+    return {each.incarnation: each.position for info in infos.values() for each in info.continues}
 
 
 @page("/trash")
@@ -32,6 +39,7 @@ async def show_trash(visit: Visit) -> View:
     return View(
         "trash.html",
         found=stores,
+        set_back={store_id: await _list_set_back(visit, store_id) for store_id in page_ids},
         rows=[by_id[store_id] for store_id in page_ids],
         following=page_ids[-1] if ids[PAGE_ROWS:] else None,
     )
@@ -80,9 +88,10 @@ async def recover_store(visit: Visit) -> ActionForm:
 async def erase_store(visit: Visit) -> ActionForm:
     """Erase one removed store. Other stores that have or had the same id stay."""
     store, back = await _find_in_trash(visit, visit.number("incarnation")), visit.url("/trash")
+    is_set_back = store.incarnation in await _list_set_back(visit, store.store_id)
 
     async def submit(form: Form) -> ActionResult:
-        keep = bool(form.text("keep_backups"))
+        keep = is_set_back or bool(form.text("keep_backups"))
         await visit.db.erase_from_trash(
             store.store_id, incarnation=store.incarnation, keep_backups=keep
         )
@@ -92,16 +101,75 @@ async def erase_store(visit: Visit) -> ActionForm:
             return ActionResult(f"{text} Any backups in a bucket stay.", back)
         return await finish_erasure(visit, store.store_id, back, erased=text, pending=text)
 
+    about = f"This deletes {formats.size(store.bytes)} of data permanently"
+    fields: list[Field] = []
+    if is_set_back:
+        about += ". Its backups stay, because they are the past of the store that replaced it."
+    else:
+        about += ", and any continuous backup of the store."
+        hint = "Only free the disk."
+        fields.append(Field("keep_backups", "Keep the backups", hint=hint, kind="checkbox"))
     return ActionForm(
         f"Erase {store.store_id}, which was removed {formats.ago(store.removed)}?",
-        f"This deletes {formats.size(store.bytes)} of data permanently, and any continuous backup "
-        "of the store. It cannot be recovered. Other stores that have or had this id are not "
-        "affected.",
+        f"{about} It cannot be recovered. Other stores that have or had this id are not affected.",
         "Erase",
         submit,
         back,
-        [Field("keep_backups", "Keep the backups", hint="Only free the disk.", kind="checkbox")],
+        fields,
         is_dangerous=True,
         name_to_type=store.store_id,
-        subject=store.incarnation,
+        subject=(store.incarnation, is_set_back),
     )
+
+
+@action("/trash/purge", needs="manage")
+async def purge_store(visit: Visit) -> ActionForm:
+    """Erase a tenant. Its id is a parameter, because a repetition finds no store."""
+    store_id = visit.required("id")
+    targets = await visit.handle.administer(a.PlanPurge(store_id))
+    targets = [target for target in targets if target.place != "erased"]
+    copies = {target.describe() for target in targets if target.store_id != store_id}
+
+    async def submit(form: Form) -> ActionResult:
+        choice = form.required("copies") if copies else visit.text("copies")
+        with_copies = {"erase": True, "keep": False}.get(choice)
+        try:
+            await visit.db.remove_store(store_id, purge=True, with_copies=with_copies)
+        except ErasureUnconfirmed as error:
+            again = visit.url("/trash/purge", id=store_id, copies=choice)
+            text = f"The purge of {store_id} is not finished."
+            return ActionResult(text, again, warnings=[str(error)])
+        erased = f"{store_id} and its copies" if with_copies else store_id
+        return ActionResult(f"Purged {erased}.", visit.url("/"))
+
+    fields: list[Field] = []
+    if copies:
+        choices = {"": "Choose…", "erase": "Erase them too", "keep": "Keep them"}
+        hint = f"These stores have its events: {abridge(copies, 20)}."
+        fields.append(Field("copies", "Copies", hint=hint, required=True, choices=choices))
+    places = [target.place for target in targets if target.store_id == store_id]
+    return ActionForm(
+        f"Purge {store_id}?",
+        f"This permanently erases {await _describe_tenant(visit, store_id, places)}. It waits "
+        "until all nodes and the bucket have confirmed that.",
+        "Purge",
+        submit,
+        visit.url("/"),
+        fields,
+        is_dangerous=True,
+        name_to_type=store_id,
+        subject=targets,
+    )
+
+
+async def _describe_tenant(visit: Visit, store_id: str, places: list[str]) -> str:
+    parts: list[str] = []
+    if "live" in places:
+        stats = await attempt(visit.db.store_stats(store_id))
+        if isinstance(stats, StoreStats):
+            parts.append(f"the store with its {plural(stats.events, 'event')}")
+        else:
+            parts.append("the store")
+    if trashed := places.count("trash"):
+        parts.append(f"{plural(trashed, 'store')} in the trash")
+    return ", ".join([*parts, "all continuous backups under this id"])

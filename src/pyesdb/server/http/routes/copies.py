@@ -108,7 +108,7 @@ class ErasureQuery(Parameters):
 async def erase_from_trash(request: Request, query: ErasureQuery) -> None:
     """Permanently erase the removed stores that had this id, and their continuous backup.
 
-    A live store with the same id is not affected.
+    A live store with the same id is not affected, and keeps the backups from before a set-back.
     """
     kind = a.ExpireFromTrash if query.keep_backups else a.EraseFromTrash
     await request.administer(kind(request.store_id, query.incarnation))
