@@ -335,7 +335,10 @@ def clock() -> Iterator[Clock]:
 
 @pytest.fixture(autouse=REPLICATED)
 def all_replicated(monkeypatch: pytest.MonkeyPatch) -> None:
+    from tests.support.purging import confirm_for_simulated_nodes
+
     replicate(monkeypatch)
+    confirm_for_simulated_nodes(monkeypatch)
 
 
 @pytest.fixture(autouse=True)

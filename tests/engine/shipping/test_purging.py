@@ -20,12 +20,13 @@ from pyesdb.engine.node.catalog import purge_fence
 from pyesdb.engine.node.lifecycle import stores
 from tests.support.cli.fixtures import Shell
 from tests.support.clock import Clock
-from tests.support.shipping import Site, after_each_call, bucket_content, files_in
+from tests.support.shipping import Site, after_each_call, contents_of_objects, files_in
 
 
-def has_needle(site: Site) -> bool:
-    files = files_in(site.data).values()
-    return b"needle" in bucket_content(site.bucket) or any(b"needle" in data for data in files)
+def find_needle(site: Site) -> list[Path]:
+    """The files and the bucket's objects that have the tenant's data."""
+    files = files_in(site.data) | contents_of_objects(site.bucket)
+    return [path for path, data in files.items() if b"needle" in data]
 
 
 def test_one_command_erases_a_tenant_with_its_copies(site: Site) -> None:
@@ -43,9 +44,9 @@ def test_one_command_erases_a_tenant_with_its_copies(site: Site) -> None:
         True,
         True,
     )
-    assert has_needle(site)
+    assert find_needle(site)
     assert shell(*purge, "--with-copies", "--json").documents[0]["erased"]
-    assert not has_needle(site)
+    assert not find_needle(site)
     assert site.restored("other") == ["a"]
 
 
@@ -61,9 +62,9 @@ def test_a_purge_fails_while_the_bucket_is_away_and_a_repeat_finishes_it(site: S
     assert (caught.value.kept_by_cluster, caught.value.kept_by_backup) == (False, True)
     site.bucket.unlink()
     away.rename(site.bucket)
-    assert has_needle(site)
+    assert find_needle(site)
     site.db.remove_store("acme", purge=True, with_copies=True)
-    assert not has_needle(site)
+    assert not find_needle(site)
 
 
 def test_erasing_the_leftover_of_a_set_back_keeps_the_tenants_past(site: Site) -> None:
@@ -76,7 +77,7 @@ def test_erasing_the_leftover_of_a_set_back_keeps_the_tenants_past(site: Site) -
     site.shipper.ship()
     assert (site.db.trash(), site.restored("acme", first)) == ([], ["a"])
     site.db.remove_store("acme", purge=True)
-    assert not has_needle(site)
+    assert not find_needle(site)
 
 
 Progress = Callable[[int, int], None]
@@ -159,7 +160,7 @@ def test_a_purge_at_each_step_of_a_running_restore_wins(
             steps.add(step)
             site.shipper.ship()
             assert (list(site.db.list_stores()), site.db.trash()) == (["default"], []), step
-            assert not has_needle(site), step
+            assert not find_needle(site), step
     assert steps >= {"draft made", "checked", "noted StoreCreated", "noted StoreReady"}
 
 
@@ -179,7 +180,7 @@ def test_a_restore_that_ends_between_the_steps_of_a_purge_is_purged_too(
     after_each_call(monkeypatch, stores, "remove", restore_once)
     site.db.remove_store("acme", purge=True, with_copies=True)
     assert list(site.db.list_stores()) == ["default"]
-    assert not has_needle(site)
+    assert not find_needle(site)
 
 
 def test_the_purge_of_another_tenant_ends_no_restore(site: Site) -> None:

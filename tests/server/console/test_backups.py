@@ -241,6 +241,7 @@ def test_a_tenant_is_purged_after_a_preview(site: Site, operator: Browser, copie
 def test_an_unconfirmed_purge_is_reported_and_can_be_repeated(
     site: Site, operator: Browser, port: int
 ) -> None:
+    site.write("acme", "needle")
     site.shipper.close()
     away = site.bucket.rename(site.bucket.with_name("away"))
     site.bucket.touch()
@@ -261,7 +262,7 @@ def test_an_unconfirmed_purge_is_reported_and_can_be_repeated(
     away.rename(site.bucket)
     assert "Purged acme" in operator.act("/trash/purge?id=acme", typed_name="acme").text
     assert purge().status_code == 204
-    assert b"first" not in bucket_content(site.bucket)
+    assert b"needle" not in bucket_content(site.bucket)
 
 
 def test_an_erasure_names_the_previous_bucket(site: Site, operator: Browser) -> None:

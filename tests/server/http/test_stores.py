@@ -83,7 +83,11 @@ def test_a_store_is_frozen_copied_removed_recovered_and_erased(root: Shop, shop:
     assert "as_" not in taken["detail"]
     assert ok(root.send("POST", recover))["store"] == shop.id
     assert positions(shop.get("/events")) == [1, 2, 3]
-    assert shop.send("DELETE", "", purge="true").status_code == 204
+    refusal = problem(shop.send("DELETE", "", purge="true"), 409, "conflict_error")
+    assert "with_copies=true" in refusal["detail"]
+    purge = {"purge": "true", "with_copies": "true"}
+    assert root.send("DELETE", f"/stores/{shop.id}", **purge).status_code == 204
+    problem(root.send("GET", "/stores/part/events"), 404, "store_not_found")
     problem(root.send("POST", recover), 404, "store_not_found")
 
 
