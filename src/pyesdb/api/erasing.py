@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from pyesdb.api import requests
 from pyesdb.api.backend import OnProgress
 from pyesdb.api.operation_warnings import Backend, warn
+from pyesdb.api.typed import Types
 from pyesdb.model import people
 from pyesdb.model.calls import queries as q
 from pyesdb.model.calls.administration import ErasePerson, ExplainOtherCopies
@@ -20,13 +21,12 @@ from pyesdb.model.names import check_target
 from pyesdb.model.redaction import PersonalFields, build_personal_fields
 from pyesdb.model.results import PersonErased
 from pyesdb.runtime.concurrency.blocking import result_of
-from pyesdb.types.resolved import ResolvedTypes
 
 _KEYS = {"type", "person", "personal"}
 
 
 def build_job(
-    types: ResolvedTypes | None,
+    types: Types | None,
     person: object,
     streams: object,
     fields: object,
@@ -48,14 +48,15 @@ def build_job(
 
 
 def _to_list(items: object, name: str) -> list[object]:
+    kind = type(items).__name__
     if isinstance(items, (str, bytes, Mapping)) or not isinstance(items, Iterable):
-        raise RequestError(f"{name} must be a list, not a {type(items).__name__}.")
-    return list(cast("Iterable[object]", items))
+        raise RequestError(f"{name} must be a list, not a {kind}.")
+    return list(items)
 
 
 def _to_fields(item: Any) -> PersonalFields:
     entry = cast("Mapping[str, Any]", item)
-    if not isinstance(item, Mapping) or entry.keys() != _KEYS:
+    if not isinstance(item, Mapping) or set(entry) != _KEYS:
         raise RequestError("Each item of fields must have the keys type, person and personal.")
     return replace(build_personal_fields(entry["person"], entry["personal"]), type=entry["type"])
 

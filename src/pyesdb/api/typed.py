@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Protocol, TypeVar, cast
 
 from pyesdb.model.appends import EventEncoder
 from pyesdb.model.events import BodyDecoder
+from pyesdb.model.redaction import PersonalFields
 from pyesdb.model.results import Snapshot
 from pyesdb.model.selectors import ClassSelector, Selector
 
@@ -16,6 +17,9 @@ T = TypeVar("T")
 
 class Types(EventEncoder, BodyDecoder, Protocol):
     """Registered types, which convert objects to new events and stored events to objects."""
+
+    personal: tuple[PersonalFields, ...]
+    """The personal fields of each name and version."""
 
     def shapes(self, *, code: bool) -> Mapping[str, str]:
         """Return a digest of each type. With `code`, digests also cover the upcasters' code."""

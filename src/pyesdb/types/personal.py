@@ -76,7 +76,7 @@ def _follow_fields(
         yield None, False
 
 
-def _accepts(info: Any, value: bytes) -> bool:
+def _accepts(info: object, value: bytes) -> bool:
     """Catch the usual mistakes. `erase_person` also decodes the person's events."""
     if starts := _STARTS.get(type(info)):
         return value[0] in starts
