@@ -273,7 +273,8 @@ def test_a_path_needs_the_value_of_the_table_in_which_it_ends(lite: Kit) -> None
 def test_forget_warns_if_the_declaration_finds_no_row(lite: Kit, caplog: Logs) -> None:
     create(lite, ORDERS)
     projection = declare(lite, PLACE)
-    projection.owns("orders", store="shop", value=str.upper)
+    projection.owns("orders", store="shop", value=str.lower)
     place(lite, projection)
+    lite.change("UPDATE orders SET shop = upper(shop)")
     assert projection.forget("s", lite.target)
     assert "has found no rows" in caplog.text

@@ -112,3 +112,5 @@ class Leftover:
     """A store in the trash can be recovered. A purged one was erased with its backups, and an
     expired one without them. It is unknown if this database has no record of its end, or if it was
     recovered under another id."""
+    error: str | None = None
+    """Why the rows of a purged store could not be deleted."""

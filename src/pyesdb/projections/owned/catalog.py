@@ -48,6 +48,8 @@ class ForeignKey(msgspec.Struct, frozen=True):
     is_immediate: bool = False
     """Whether a parent with children can certainly not be deleted."""
     is_enforced: bool = False
+    sets_null: bool = False
+    """Whether a child keeps its row, without a key, when its parent is deleted."""
 
     def join(self, child_row: str, parent_row: str) -> str:
         """Return the condition under which one row refers to the other."""
@@ -131,7 +133,7 @@ ELSE (SELECT CASE relkind WHEN 'f' THEN 'outside' ELSE 'unlogged' END FROM pg_cl
 _FOREIGN_KEYS = f"""(SELECT json_agg(json_build_object(
     'child', {_relation("conrelid")}, 'columns', {_column_names("conkey", "conrelid")},
     'parent', {_relation("confrelid")}, 'targets', {_column_names("confkey", "confrelid")},
-    'cascades', confdeltype NOT IN ('a', 'r'), 'is_enforced', true,
+    'cascades', confdeltype NOT IN ('a', 'r'), 'is_enforced', true, 'sets_null', confdeltype = 'n',
     'is_immediate', confdeltype = 'r' OR (confdeltype = 'a' AND NOT condeferred)) ORDER BY oid)
 FROM pg_constraint WHERE contype = 'f' AND conparentid = 0 AND oid = ANY(ARRAY(
     SELECT objid FROM pg_depend WHERE refclassid = CAST('pg_class' AS regclass)
@@ -239,7 +241,8 @@ class Catalog:
             if all(targets):  # SQLite accepts a key that refers to no column
                 cascades = bool(is_enforced) and action not in ("NO ACTION", "RESTRICT")
                 ends = _to_sqlite_relation(child), columns, _to_sqlite_relation(parent), targets
-                keys.append(ForeignKey(*ends, cascades, is_enforced=bool(is_enforced)))
+                flags = {"is_enforced": bool(is_enforced), "sets_null": action == "SET NULL"}
+                keys.append(ForeignKey(*ends, cascades, **flags))
         return keys
 
 

@@ -50,12 +50,16 @@ class OwnedTable:
             return f":{self.parameter}"
         return f"CAST(CAST(:{self.parameter} AS text) AS {column.type})"
 
-    def select_rows(self, row: str) -> str:
-        """Return the condition that finds the store's rows through the indexes of the path."""
+    def test_end(self, row: str) -> str:
+        """Return the condition for a row of the table in which the path ends."""
         if self.column is None:
             return "1 = 1"
+        return f"{row}.{quote(self.column.name)} = {self._placeholder}"
+
+    def select_rows(self, row: str) -> str:
+        """Return the condition that finds the store's rows through the indexes of the path."""
         aliases = self._list_aliases(row)
-        condition = f"{aliases[-1]}.{quote(self.column.name)} = {self._placeholder}"
+        condition = self.test_end(aliases[-1])
         for key, child, parent in reversed(
             list(zip(self.path, aliases, aliases[1:], strict=False))
         ):
