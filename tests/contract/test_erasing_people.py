@@ -146,6 +146,12 @@ def test_events_may_lack_an_optional_field(db: Any) -> None:
     assert open_shop(db, types).erase_person(**ADA).redacted == 1
 
 
+def test_an_unknown_person_is_not_found(shop: Any) -> None:
+    for _ in range(2):  # the refusal leaves no record
+        with pytest.raises(pyesdb.NotFound, match="no event and no stream"):
+            shop.erase_person("c 1", streams=["customer-c 1"], reason="asked")
+
+
 def test_a_misspelled_path_of_the_id_is_refused(shop: Any) -> None:
     fields = [{"type": "Issued", **EMAIL, "person": "customer.key"}]
     with pytest.raises(pyesdb.RequestError, match="position 2 has the person's id"):
@@ -194,7 +200,6 @@ def test_an_erasure_that_would_leave_a_value_needs_permission(
 @pytest.mark.parametrize(
     ("arguments", "cause"),
     [
-        ({"person": "c 1", "streams": ["customer-c 1"]}, "no event and no stream"),
         ({"fields": [{"type": "Isued", **EMAIL}]}, "no event of the type 'Isued'"),
         ({"fields": [{"type": "Issued", **EMAIL, "personal": {"mail": ""}}]}, "path mail"),
         ({"fields": [{"type": "Issued"}]}, "must have the keys"),

@@ -197,7 +197,7 @@ def test_a_scavenge_says_erased_only_if_no_hidden_event_is_left(take: Take) -> N
         store = db.create_store("a", allow_redaction=True)
         store.save_subscription("late", pyesdb.select.everything, after=0)
         store.append(PERSONAL, [NewEvent("E", {"name": PERSONAL})] * 2)
-        store.redact([1], data={"name": "x"}, reason=PERSONAL)
+        store.redact([1], data={"name": "x"}, reason=PERSONAL, elsewhere_ok=True)
         check(take(), "store", "Redacted events of store a", events=1)
         store.truncate_stream(PERSONAL, before_version=1)
         assert not store.scavenge().erased

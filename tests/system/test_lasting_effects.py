@@ -77,7 +77,9 @@ def test_a_redaction_keeps_an_effect_id_and_an_erasure_removes_it(data_dir: Path
         shop.append("ada", NewEvent("Paid", {"name": "Ada"}), command_id=WEBHOOK)
         clock.move(days=1)
         asyncio.run(run_commands(data_dir, PRUNE_EVERY))
-        shop.redact(pyesdb.select.stream("ada"), data={"name": None}, reason="ticket 1")
+        shop.redact(
+            pyesdb.select.stream("ada"), data={"name": None}, reason="ticket 1", elsewhere_ok=True
+        )
         assert shop.append("ada", NewEvent("Paid", {"name": "Ada"}), command_id=WEBHOOK).duplicate
         shop.delete_stream("ada")
         assert shop.outcome(WEBHOOK) is not None

@@ -28,7 +28,7 @@ from pyesdb.model import commands as c
 from pyesdb.model.calls.administration import ErasePerson
 from pyesdb.model.erasures import ERASURES_SINCE, PersonRule, describe_person
 from pyesdb.model.error_text import named
-from pyesdb.model.errors import InvalidConfig, RequestError, StoreRemoved, Unavailable
+from pyesdb.model.errors import InvalidConfig, NotFound, RequestError, StoreRemoved, Unavailable
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.refusals import not_upgraded_error
 from pyesdb.model.results import PersonErased
@@ -84,7 +84,7 @@ def _check_allowed(node: Node, runtime: StoreRuntime, job: ErasePerson, plan: Er
         require_redactable(node, runtime)
     if not runtime.ask(lambda reader: has_person_record(reader.all, job.person)):
         if not (plan.redactions or runtime.ask(partial(_has_any_stream, job.streams))):
-            raise RequestError(
+            raise NotFound(
                 f"Store {runtime.store_id!r} has no event and no stream of this person, and has "
                 "never erased them. Nothing was changed. Check the store, the id and the streams."
             )

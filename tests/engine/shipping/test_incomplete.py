@@ -93,7 +93,7 @@ def test_a_redaction_inside_a_gap_gets_a_warning(site: Site) -> None:
     before = site.write("acme", "a")
     site.shipper.close()
     site.clock.move(seconds=1)
-    store.redact(pyesdb.select.stream("ada"), data={"name": None}, reason="test")
+    store.redact(pyesdb.select.stream("ada"), data={"name": None}, reason="test", elsewhere_ok=True)
     assert store.scavenge().erased
     site.restart_shipper()
     site.shipper.ship()

@@ -57,7 +57,7 @@ def test_only_a_time_before_a_redaction_is_refused(site: Site) -> None:
     site.db.create_store("acme", allow_redaction=True)
     early = site.write("acme", "name")
     site.clock.move(seconds=10)
-    site.db.store("acme").redact(1, whole_data=b"***", reason="ticket 7")
+    site.db.store("acme").redact(1, whole_data=b"***", reason="ticket 7", elsewhere_ok=True)
     redacted = site.clock.now
     with pytest.raises(pyesdb.ConflictError, match="redacted"):
         set_back(site, early)
@@ -206,7 +206,7 @@ def test_a_repeated_store_option_warns(site: Site) -> None:
 def test_the_command_says_how_to_allow_redaction(site: Site) -> None:
     site.write("acme", "first")
     with pytest.raises(pyesdb.InvalidConfig, match="Set its setting") as caught:
-        site.db.store("acme").redact(1, whole_data=b"***", reason="ticket 7")
+        site.db.store("acme").redact(1, whole_data=b"***", reason="ticket 7", elsewhere_ok=True)
     advice = to_message(caught.value).render(failures.TERMS).split("`")[1]
     words = advice.replace("ID", "acme").split()[1:]
     assert run_here(*words, "--data", str(site.data)).code == 0

@@ -108,7 +108,7 @@ def test_a_restore_warns_of_a_later_redaction(site: Site, operator: Browser) -> 
     site.db.update_store("acme", allow_redaction=True)
     before = site.write("acme", "second")
     site.clock.move(seconds=10)
-    site.db.store("acme").redact(1, whole_data=b"***", reason="ticket 7")
+    site.db.store("acme").redact(1, whole_data=b"***", reason="ticket 7", elsewhere_ok=True)
     page = operator.act(f"{TAB}/restore", at=before.isoformat())
     warning = page.one(".sheet").one(".banner").text
     assert "Redact them again" in warning

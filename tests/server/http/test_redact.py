@@ -31,7 +31,9 @@ def test_the_erasure_of_a_person_does_what_its_preview_showed(shop: Shop) -> Non
     ok(shop.send("POST", "/events", {"appends": appends}))
     fields = [{"type": "Named", "person": "id", "personal": {"name": None}}]
     body = {"person": "7", "streams": ["person-7"], "fields": fields, "reason": "asked"}
-    for wrong in {"person": "8", "streams": []}, {"fields": [{"type": "Named"}]}, {"reason": ""}:
+    unknown = body | {"person": "8", "streams": []}
+    problem(shop.send("POST", "/erase-person", unknown), 404, "not_found")
+    for wrong in {"fields": [{"type": "Named"}]}, {"reason": ""}:
         problem(shop.send("POST", "/erase-person", body | wrong), 400)
 
     preview = ok(shop.send("POST", "/erase-person", body | {"dry_run": True}))

@@ -105,7 +105,7 @@ RULES = (
     "Only a retry can have|needs `until`|occurs twice in `ack`|needs order=",
     "accept no expected version|needs tombstone=true|^A token has one expiry|replace itself",
     "^A redaction (needs|has)|only one position|inside another replaced value",
-    "^(An|The) erasure (needs|names)|has no event and no stream of|has no event of the type",
+    "^(An|The) erasure (needs|names)|has no event of the type",
     "^Pass both person and personal|^person must be the path|^The person's id ",
     # The phase "coverage" ignores the documented pattern of these headers.
     "^The header '(Last-Event-ID|If-Match)' is invalid: .* does not match",

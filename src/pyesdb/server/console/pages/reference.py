@@ -22,7 +22,7 @@ _EXAMPLES: Json = {
     "to": "orders-copy", "lease": "LEASE_FROM_THE_CLAIM", "node": "a", "dry_run": True,
 }  # fmt: skip
 """Values for parameters and fields, by name. Other values are derived from the schema."""
-_ALWAYS_SHOWN = ("data", "description", "positions", "ack", "dry_run")
+_ALWAYS_SHOWN = ("data", "description", "positions", "ack", "dry_run", "streams")
 """Optional fields that an example needs in order to be accepted and to have an effect."""
 
 
