@@ -13,7 +13,7 @@ from pyesdb import NewEvent
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node import projection_holds, projection_records, scavenging
 from pyesdb.engine.node.node import Node
-from pyesdb.projections import HandlerFailed
+from pyesdb.projections import HandlerFailed, Projection
 from pyesdb.server.access.rights import Identity
 from pyesdb.worker import Worker
 from tests.support.cli.fixtures import run_here
@@ -206,3 +206,16 @@ def test_a_running_worker_is_recorded_once_the_cluster_is_upgraded(
             local.until(lambda: attempts)
             patch.undo()
             local.until(lambda: list_records(local.db))
+
+
+def test_a_replaced_projection_holds_nothing(local: Harness) -> None:
+    store = local.db.create_store("t-1")
+    for projection in Projection("old"), Projection("new", replaces="old"):
+        projection.setup(lambda tx: tx.execute("CREATE TABLE IF NOT EXISTS seen (store)"))
+        projection.owns("seen", store="store")
+        projection.on("E")(lambda tx, e: tx.execute("INSERT INTO seen VALUES (?)", [e.store]))
+        hide_event(store)
+        worker = local.worker()
+        worker.projection(projection, into=local.into)
+        worker.run_until_idle()
+    assert scavenge(store) == (2, ())

@@ -104,7 +104,11 @@ class ProjectionRecorder:
                 if checkpoint := job.progress.checkpoint:
                     checkpoints[job.plan.name][tenant.incarnation] = checkpoint
         projections = [
-            ProjectionCheckpoints(to_reportable(plan.name), (), checkpoints[plan.name])
+            ProjectionCheckpoints(
+                to_reportable(plan.name),
+                tuple(map(to_reportable, plan.projection.replaces)),
+                checkpoints[plan.name],
+            )
             for plan in self._plans
         ]
         declaration = self._declaration
