@@ -1,7 +1,6 @@
 """Everything that can happen in a hall."""
 
 from dataclasses import dataclass
-from typing import get_args
 
 from pyesdb import EventTypes
 
@@ -68,7 +67,15 @@ CourseEvent = (
     | PaymentRejected
 )
 
+
+def tag_course(event: CourseEvent) -> list[str]:
+    """Return the tags of a course's event."""
+    return [f"course:{event.course}"]
+
+
 types = EventTypes()
 types.add(CustomerRegistered)
-for event_class in get_args(CourseEvent):
-    types.add(event_class, tags=lambda event: [f"course:{event.course}"])
+for event_class in CourseScheduled, PlaceReserved, WaitingListJoined, PlaceReleased:
+    types.add(event_class, tags=tag_course)
+for event_class in PlacePaid, PaymentRejected:
+    types.add(event_class, tags=tag_course, person="customer", personal={"payer": ""})

@@ -10,11 +10,10 @@ from fastapi.responses import JSONResponse
 
 import pyesdb
 from booking import rules
-from booking.events import CourseScheduled, CustomerRegistered, PaymentRejected, PlacePaid, types
+from booking.events import CourseScheduled, CustomerRegistered, types
 from booking.halls import change_course, find_customer
 from booking.places import count_free_places, free_places, read_model
 from booking.sales import SALES_URL, sales
-from pyesdb import select
 
 
 @asynccontextmanager
@@ -45,7 +44,7 @@ def open_hall(request: Request, hall: str) -> None:
     """Create the hall's store, or update its settings. The worker finds it by itself."""
     db, store_id = request.app.state.db, f"hall-{hall}"
     db.create_store(store_id, exist_ok=True)
-    db.update_store(store_id, allow_redaction=True, record_traceparent=True)
+    db.update_store(store_id, record_traceparent=True)
 
 
 @app.delete("/halls/{hall}", status_code=204)
@@ -100,12 +99,8 @@ def register_customer(store: Hall, details: CustomerRegistered) -> object:
 @app.delete("/halls/{hall}/customers/{customer}")
 def erase_customer(store: Hall, customer: str) -> object:
     """Erase a customer's name and address. Bookings and payments remain, and are anonymous."""
-    if find_customer(store, customer):  # an interrupted request can be repeated
-        store.delete_stream(f"customer-{customer}")
-    payments = select.event_type(PlacePaid, PaymentRejected)
-    own_payments = payments & select.payload({"customer": customer})
-    store.redact(own_payments, data={"payer": ""}, reason="request for erasure")
-    return {"erased": store.scavenge(rewrite=True).erased}
+    store.erase_person(customer, streams=[f"customer-{customer}"], reason="request for erasure")
+    return {"erased": True}
 
 
 STATUS = {

@@ -126,4 +126,4 @@ def test_a_hall_pays_its_fee_each_month(pyesdb_clock: FrozenClock, capsys: Outpu
 def test_opening_an_older_hall_updates_its_settings(bern: TestClient) -> None:
     store = app.state.db.create_store("hall-basel")
     bern.put("http://testserver/halls/basel").raise_for_status()
-    assert store.info().config.allow_redaction
+    assert store.info().config.record_traceparent
