@@ -118,7 +118,7 @@ def test_the_checkpoint_of_a_removed_store_hides_no_gap_in_a_new_store(kit: Kit)
     old, new = kit.projection(), wider(kit)
     for store_id, projections in ("gone", [old]), ("kept", [old, new]), ("later", [old]):
         kit.store = kit.call(kit.db.create_store, store_id)
-        kit.append("a", 1, type="Added")
+        kit.append("a", 1, type="Other" if store_id == "kept" else "Added")
         for projection in projections:
             kit.catch_up(projection)
     assert gap_of(kit, new) == 1
@@ -138,11 +138,11 @@ def test_a_projection_with_a_wider_selector_reports_the_event_that_it_has_missed
     assert kit.totals() == {"a": (5, 5)}
 
 
-def test_only_a_higher_version_checks_the_events_before_its_first_run(lite: Kit) -> None:
+def test_a_new_selection_checks_the_events_before_its_first_run(lite: Kit) -> None:
     lite.append("a", 1, type="Added")
     lite.catch_up(lite.projection())
     assert_outdated(lite, wider(lite, version=1))
-    assert lite.catch_up(wider(lite)).position == 1
+    assert gap_of(lite, wider(lite)) == 1
 
 
 def test_the_gap_error_suggests_a_version(lite: Kit) -> None:
@@ -184,11 +184,9 @@ def test_a_gap_is_found_after_a_third_release_has_run(lite: Kit) -> None:
     lite.catch_up(wider(lite))
     lite.append("a", 1, type="Added")
     lite.catch_up(lite.projection())
-    lite.catch_up(widest)
+    lite.catch_up(wider(lite, "Other"))
     assert gap_of(lite, wider(lite)) == 1
-    lite.append("a", 1, type="Other")
-    lite.catch_up(lite.projection())
-    assert gap_of(lite, widest) == 2
+    assert gap_of(lite, widest) == 1
 
 
 def test_a_checkpoint_stores_a_limited_number_of_past_selectors(lite: Kit) -> None:

@@ -9,6 +9,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.projections import HandlerFailed, Projection
+from pyesdb.projections.checkpoints.losses import decode_losses
 from tests.support.projections.kits import LONGEST_S, Kit
 from tests.support.projections.turns import Workers, on
 from tests.support.waiting import equals
@@ -96,7 +97,9 @@ def test_a_new_build_on_a_scavenged_store_only_warns(
     assert catch_up(workers, how, batch=1).error is None
     assert len([text for text in caplog.messages if "built without 4 events" in text]) == 1
     assert kit.rebuild(kit.projection(batch=1)).loss is None
-    assert kit.rows("SELECT losses FROM pyesdb_checkpoint") == [('{"lacked":4}',)]
+    [(text,)] = kit.rows("SELECT losses FROM pyesdb_checkpoint")
+    losses = decode_losses(text)
+    assert (losses.lacked, losses.kind, losses.start, losses.excused) == (4, None, 0, None)
 
 
 @pytest.mark.parametrize("how", ["catch_up", "worker"])

@@ -241,7 +241,8 @@ def test_stores_get_separate_transactions_for_a_while_after_a_deadlock(
         if errors:
             raise errors.pop()
 
-    worker = workers.new(workers.calling(fail))
+    projection = workers.calling(fail)
+    worker = workers.new(projection)
     worker.start("ab")
     monkeypatch.setattr("pyesdb.projections.many_stores.model_turn.SEPARATE_S", 3600)
     for batches in 2, 4:
@@ -249,7 +250,7 @@ def test_stores_get_separate_transactions_for_a_while_after_a_deadlock(
         assert worker.batches.count == batches
     assert workers.kit.totals() == dict.fromkeys("ab", (2, 2))
 
-    other = workers.new(workers.calling(fail))
+    other = workers.new(projection)
     other.finish(other.change("a"), other.change("b"))
     monkeypatch.setattr("pyesdb.projections.many_stores.model_turn.SEPARATE_S", -1)
     errors.append(Deadlock())
@@ -438,7 +439,7 @@ def test_a_worker_reports_an_event_that_another_release_has_skipped(workers: Wor
     old.finish(old.append("a", 1), old.append("b", 1, type="Added"))
     changes = [new.append(store_id, 2, type="Added") for store_id in "ab"]
     for _ in range(2):
-        a, b = new.run(*changes)
+        [a], [b] = map(new.run, changes)  # a check of the new handlers needs its own turn
         assert (a.error, type(b.error)) == (None, ProjectionGap)
     assert workers.kit.totals() == {"a": (3, 2)}
     old.finish(old.append("b", 4))

@@ -9,6 +9,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.projections import MigrationRequired, migration_sql
+from pyesdb.projections.checkpoints.losses import decode_losses
 from pyesdb.projections.read_models.interface import POSTGRES
 from pyesdb.projections.transactions import setups
 from tests.support.projections.kits import Kit
@@ -48,7 +49,10 @@ def test_readers_leave_the_table_alone_and_a_projector_migrates_it(kit: Kit, fir
     assert not kit.call(projection.accept_loss, "s", kit.target)
     assert kit.rows(CHECKPOINTS) == before
     kit.catch_up(projection)
-    assert kit.rows("SELECT position, version, losses FROM pyesdb_checkpoint") == [(2, 3, None)]
+    [(position, version, losses)] = kit.rows(
+        "SELECT position, version, losses FROM pyesdb_checkpoint"
+    )
+    assert (position, version, decode_losses(losses).kind) == (2, 3, None)
     assert kit.totals() == {"a": (3, 2)}
 
 

@@ -28,6 +28,7 @@ from pyesdb.projections.check_result import CheckResult, RowDifference
 from pyesdb.projections.errors import (
     CheckpointsLost,
     HandlerFailed,
+    HandlersChanged,
     MigrationRequired,
     ProjectionGap,
     ProjectionSuperseded,
@@ -62,6 +63,7 @@ __all__ = [
     "CheckResult",
     "CheckpointsLost",
     "HandlerFailed",
+    "HandlersChanged",
     "MigrationRequired",
     "Projection",
     "ProjectionGap",

@@ -29,6 +29,13 @@ class ProjectionGap(pyesdb.ConflictError):
     position: int
 
 
+class HandlersChanged(pyesdb.ConflictError):
+    """Changed handlers give other rows than the stored ones. Raise the projection's `version`."""
+
+    projection: str
+    store: str
+
+
 class CheckpointsLost(pyesdb.ConflictError):
     """The read model has the projection's rows, but its checkpoints were dropped. Rebuild it."""
 

@@ -56,7 +56,8 @@ class StoreScan:
     def _apply(self, tenant: Tenant, summary: StoreSummary, now: float) -> list[Job]:
         """Return the jobs that still need a turn. A projection's turn reads its checkpoint."""
         head = to_head_summary(summary)
-        tenant.progress = tenant.report_count, q.Reached(summary.entry, summary.position)
+        reached = q.Reached(summary.entry, summary.position, summary.erasures)
+        tenant.progress = tenant.report_count, reached
         tenant.history = head.history
         for projection in tenant.projections:
             projection.summary = head

@@ -35,9 +35,9 @@ INTERNAL = {
     "StoreConfig": "origins",
     "FrozenClock": "ns",
     "Projection": "is_async resumes resuming resolved selector selection handler setup_hook "
-    "reset_hook class_names has_batches is_unattended unattended can_rebuild can_check "
+    "reset_hook trial has_batches is_unattended unattended can_rebuild can_check "
     "store_summary summarized on_set_up ownership check_can_rebuild "
-    "check_can_check replaced_history",
+    "check_can_check replaced_history skipping_release",
     "Worker": "is_async resolved projection_plan plans",
 }
 """Members without an underscore that only other packages of PyESDB use."""

@@ -8,6 +8,7 @@ from hashlib import blake2b
 
 import msgspec
 
+from pyesdb.model.erasures import ErasureTimes
 from pyesdb.projections.checkpoints.checkpoint import CheckpointRow, History
 
 
@@ -19,6 +20,7 @@ class HeadSummary(msgspec.Struct, frozen=True):
     removed: int
     last_ids: dict[int, bytes]
     last_created: int
+    erasures: dict[bytes, ErasureTimes] = {}
 
 
 def is_confirmed(row: CheckpointRow, summary: HeadSummary | None) -> bool:

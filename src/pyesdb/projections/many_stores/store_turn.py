@@ -6,6 +6,9 @@ Only `StoreTurn` assigns a step. The code that runs a step calls the method for 
     (a turn begins)                                          begin             1, 2, 3, 4 or DONE
     1 TAKE_OVER      this release may continue the row       on_taken_over     by the position
                      the rows are outdated or were set back  on_outdated       7
+                     another release has skipped an event    on_gap            7
+                     the handlers need a check               on_unknown_code   8
+                     they wait for other stores' checks      on_busy           BUSY
                      a part of a gap is not checked yet                        1
     2 READ_CHECKPOINT
                      this release may continue the row       continue_from     by the position
@@ -22,6 +25,8 @@ Only `StoreTurn` assigns a step. The code that runs a step calls the method for 
     7 REBUILD        the schedule has not admitted it        postpone_rebuild  AWAITS_REBUILD
                      it has committed                        on_rebuilt        2
                      the rows may continue without it        require_setup     1
+    8 TRY_CODE       the schedule has not admitted it        postpone_rebuild  AWAITS_REBUILD
+                     the check has ended                     require_takeover  1
     any step         a lock is taken                         on_busy           BUSY
                      an error                                fail              FAILED
                      ... in 4 or 7, after a skipped `setup`  fail              1
@@ -36,7 +41,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 
 import pyesdb
-from pyesdb.projections.checkpoints.checkpoint import CheckpointRow, History
+from pyesdb.projections.checkpoints.checkpoint import CheckpointRow, History, Release
 from pyesdb.projections.checkpoints.examined_head import HeadSummary, is_confirmed
 from pyesdb.projections.checkpoints.failures import FailureKind, is_worth_recording
 from pyesdb.projections.many_stores.store_progress import StoreProgress
@@ -78,6 +83,8 @@ class Step(Enum):
     """Check that the store still has the last handled event."""
     REBUILD = auto()
     """See `auto_rebuild`."""
+    TRY_CODE = auto()
+    """Check whether changed handlers give the same rows; see `CodeTrial`."""
     DONE = auto()
     BUSY = auto()
     LAGGING = auto()
@@ -115,6 +122,8 @@ class StoreTurn:
     """The checkpoint as this turn has last read it."""
     is_alone: bool = False
     """Whether the store needs its own transaction, because a shared one has failed."""
+    skipping_release: Release | None = None
+    """A release in the checkpoint that has skipped an event of this one."""
     window: Window = _NO_EVENTS
     reader: BatchReader | None = None
     _origin: Origin | None = None
@@ -246,6 +255,17 @@ class StoreTurn:
         self.progress.is_set_up = False
         self.progress.was_busy = False
         self.step = Step.REBUILD
+
+    def on_gap(self, release: Release) -> None:
+        """Rebuild rows that lack events which another release has skipped."""
+        self.skipping_release = release
+        self.on_outdated()
+
+    def on_unknown_code(self) -> None:
+        """Check the handlers before they continue the rows."""
+        self.progress.is_set_up = False
+        self.progress.position = None
+        self.step = Step.TRY_CODE
 
     def on_existing_rows(self) -> None:
         """Rebuild rows that exist before the checkpoint's first batch."""

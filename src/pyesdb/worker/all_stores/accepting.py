@@ -1,6 +1,7 @@
 """Accepts the losses of a worker's consumer or projection."""
 
 from collections.abc import Sequence
+from functools import partial
 
 from pyesdb.api.for_workers import EitherDatabase, EitherStore
 from pyesdb.model.checks import check_progress
@@ -13,7 +14,13 @@ from pyesdb.runtime.telemetry.log import worker_logger as logger
 from pyesdb.worker.all_stores.lag import LagMeter, find_plan, list_states
 from pyesdb.worker.all_stores.walk import OnProgress, StoreWalk, combine_errors
 from pyesdb.worker.consumers.skips import read_losses
-from pyesdb.worker.declaration import ConsumerPlan, Declaration
+from pyesdb.worker.declaration import ConsumerPlan, Declaration, ProjectionPlan
+
+_CAUSES = {
+    "outdated": "its rebuild has not been refused",
+    "erased": "no worker has recorded the erasure",
+}
+"""Why a loss that the status reports is not in the checkpoint."""
 
 
 async def accept_losses(
@@ -36,6 +43,7 @@ async def accept_losses(
                 "tags. Nothing was accepted."
             )
     meter, accepted = LagMeter(database, plan, states), list[str]()
+    kinds = set[str]()
 
     async def accept(store: EitherStore) -> None:
         entry = await meter.measure(store)
@@ -52,21 +60,25 @@ async def accept_losses(
             loss = (await plan.status(store)).loss
             if loss is None:  # a rebuild has just ended the loss
                 return
-            cause = "its setup has not run since its table was dropped"
-            if loss == "outdated":
-                cause = "its rebuild has not been refused"
+            cause = _CAUSES.get(loss, "its setup has not run since its table was dropped")
             raise ConflictError(
                 f"The loss of store {store.id!r} cannot be accepted yet, because {cause}. Start a "
                 f"worker of projection {name!r}."
             )
         accepted.append(store.id)
         summary.add(store.id)
+        kinds.add(entry.loss)
 
     label, keep_going = f"Accepting the loss of {name!r}", not isinstance(chosen, str)
     with Summary(logger, "Accepted the loss in %s for %r", name) as summary:
         errors = await StoreWalk(worker, database, plan).run(
             store_ids, accept, keep_going=keep_going, label=label, on_progress=on_progress
         )
+    if chosen is None and "code" in kinds:  # the stores that are not checked yet would stop later
+        others = sorted(set(store_ids).difference(accepted, errors))
+        accept_code = partial(_accept_code, worker.projection_plan(name))
+        walk = StoreWalk(worker, database, plan)
+        errors |= await walk.run(others, accept_code, keep_going=True, label=label)
     if errors:
         raise combine_errors(label, errors, len(store_ids))
     return accepted
@@ -75,6 +87,10 @@ async def accept_losses(
 def _check_store_ids(chosen: str | Sequence[str]) -> list[str]:
     is_list = isinstance(chosen, Sequence) and not isinstance(chosen, str | bytes)  # pyright: ignore[reportUnnecessaryIsInstance]
     return sorted(set(map(check_store_id, chosen if is_list else [chosen])))
+
+
+async def _accept_code(plan: ProjectionPlan, store: EitherStore) -> None:
+    await plan.accept_loss(store.id)
 
 
 async def _accept_skips(plan: ConsumerPlan, store: EitherStore) -> None:

@@ -42,8 +42,8 @@ class Loss(msgspec.Struct):
     kind: Annotated[
         str,
         doc(
-            "`checkpoints`, `history`, `outdated`, `table`, `scavenged` or `skipped`. More may be "
-            "added."
+            "`checkpoints`, `history`, `code`, `outdated`, `table`, `scavenged`, `erased` or "
+            "`skipped`. More may be added."
         ),
     ]
     remedy: Annotated[str, doc("What has happened, and the command that ends this state.")]

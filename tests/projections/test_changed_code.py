@@ -1,0 +1,397 @@
+"""A release that changes its handlers, and keeps its version, never mixes old and new rows."""
+
+import json
+import sqlite3
+from collections.abc import Callable
+from contextlib import closing
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent
+from pyesdb.projections import AsyncProjection, HandlersChanged, Projection, ProjectionGap
+from pyesdb.projections.checkpoints import code_trial
+from tests.support.projections.kits import Kit
+from tests.support.projections.owning import declare_orders, on
+from tests.support.waiting import equals
+from tests.support.worker.harness import Harness, result_of
+from tests.worker.conftest import command, local, rig
+
+__all__ = ["command", "local", "rig"]
+
+TABLE = """CREATE TABLE IF NOT EXISTS sales
+    (id INTEGER PRIMARY KEY AUTOINCREMENT, shop TEXT, position INT, amount INT)"""
+INSERT = "INSERT INTO sales (shop, position, amount) VALUES (?, ?, ?)"
+
+
+class Calls:
+    """The events that have reached a handler. A digest does not include this object's content."""
+
+    def __init__(self) -> None:
+        self.stores: list[str] = []
+
+
+CALLS = Calls()
+
+
+def in_euros(tx: Any, event: Any) -> None:
+    CALLS.stores.append(event.store)
+    tx.execute(INSERT, (event.store, event.position, event.json()["euros"]))
+
+
+def refactored(tx: Any, event: Any) -> None:
+    CALLS.stores.append(event.store)
+    euros = event.json()["euros"]
+    tx.execute(INSERT, [event.store, event.position, euros])
+
+
+def in_cents(tx: Any, event: Any) -> None:
+    CALLS.stores.append(event.store)
+    tx.execute(INSERT, (event.store, event.position, event.json()["euros"] * 100))
+
+
+def refund(tx: Any, event: Any) -> None:
+    tx.execute(INSERT, (event.store, event.position, -event.json()["euros"]))
+
+
+class Shops:
+    """Stores whose sales go into one file."""
+
+    def __init__(self, rig: Harness, count: int = 3) -> None:
+        self.rig = rig
+        self.path = rig.folder / "sales.db"
+        self.ids = [f"t-{number}" for number in range(count)]
+
+    def sell(self, *store_ids: str, euros: int = 1, count: int = 1, type: str = "Sold") -> None:
+        for store_id in store_ids or self.ids:
+            store = self.rig.db.create_store(store_id, exist_ok=True)
+            store.append("sales", [NewEvent(type, {"euros": euros}) for _ in range(count)])
+
+    def release(self, handler: Any, *, refunds: bool = False, **options: Any) -> Any:
+        sales = (AsyncProjection if self.rig.is_async else Projection)("sales", **options)
+        sales.setup(lambda tx: tx.execute(TABLE))
+        sales.owns("sales", store="shop", generated=["id"])
+        sales.on("Sold")(handler)
+        if refunds:
+            sales.on("Refunded")(refund)
+        worker = self.rig.worker()
+        worker.projection(sales, into=self.path)
+        return worker
+
+    def deploy(self, handler: Any, **options: Any) -> int:
+        """Run a new release until it is idle. Returns how many sales it has handled."""
+        CALLS.stores.clear()
+        worker = self.release(handler, **options)
+        result_of(worker.run_until_idle())
+        assert result_of(worker.behind("sales")) == []
+        return len(CALLS.stores)
+
+    def deploy_until_stopped(self, handler: Any, stopped: list[str]) -> Any:
+        """Run a new release until exactly these stores have stopped, and the others are done."""
+        worker = self.release(handler)
+        with self.rig.running(worker):
+            self.rig.until(lambda: equals(list_losses(worker), dict.fromkeys(stopped, "code")))
+        return worker
+
+    def query(self, statement: str, *values: object) -> list[Any]:
+        with closing(sqlite3.connect(self.path, isolation_level=None, timeout=30)) as connection:
+            return connection.execute(statement, values).fetchall()
+
+    def rows(self) -> set[Any]:
+        """A rebuild changes the ids of a store's rows."""
+        return set(self.query("SELECT * FROM sales"))
+
+    def totals(self) -> list[int]:
+        query = "SELECT sum(amount) FROM sales GROUP BY shop ORDER BY shop"
+        return [total for (total,) in self.query(query)]
+
+    def drop_digests(self) -> None:
+        """Leave the checkpoints as a worker of 0.6.0 writes them."""
+        assert all(json.loads(text)["codes"] for (text,) in self.query(LOSSES))
+        self.query("UPDATE pyesdb_checkpoint SET losses = NULL")
+
+
+LOSSES = "SELECT losses FROM pyesdb_checkpoint"
+
+
+def list_losses(worker: Any) -> dict[str, str | None]:
+    """The stores that are not up to date."""
+    return {entry.store_id: entry.loss for entry in result_of(worker.behind("sales"))}
+
+
+def open_shops(rig: Harness, count: int = 3) -> Shops:
+    """Each shop has one projected sale."""
+    shops = Shops(rig, count)
+    shops.sell()
+    shops.deploy(in_euros)
+    return shops
+
+
+# -- other events
+
+
+def test_a_new_handler_rebuilds_only_the_stores_with_such_events(rig: Harness) -> None:
+    shops = open_shops(rig)
+    shops.sell("t-1", euros=5, type="Refunded")
+    shops.deploy(in_euros)
+    before = shops.rows()
+    shops.deploy(in_euros, refunds=True)
+    assert shops.totals() == [1, -4, 1]
+    assert {shop for _, shop, *_ in before - shops.rows()} == {"t-1"}
+
+
+def test_a_wider_selector_rebuilds_only_the_stores_with_such_events(local: Harness) -> None:
+    shops = Shops(local)
+    shops.sell()
+    local.db.store("t-2").append("gifts", NewEvent("Sold", {"euros": 7}))
+    shops.deploy(in_euros, select=pyesdb.select.stream("sales"))
+    before = shops.rows()
+    shops.deploy(in_euros)
+    assert shops.totals() == [1, 1, 8]
+    assert {shop for _, shop, *_ in before - shops.rows()} == {"t-2"}
+
+
+def test_without_auto_rebuild_a_new_handler_stops_the_store(local: Harness) -> None:
+    shops = open_shops(local)
+    shops.sell("t-1", type="Refunded")
+    shops.deploy(in_euros)
+    with pytest.raises(ProjectionGap, match=r"event 2 \(Refunded\) of store 't-1'"):
+        shops.deploy(in_euros, refunds=True, auto_rebuild=False)
+    assert shops.totals() == [1, 1, 1]
+
+
+def test_a_removed_handler_starts_no_check_and_its_return_catches_up(local: Harness) -> None:
+    shops = open_shops(local)
+    shops.sell(euros=5, type="Refunded")
+    shops.deploy(in_euros, refunds=True)
+    before = shops.rows()
+    assert shops.deploy(in_euros) == 0
+    assert shops.deploy(refactored) == 0  # the rows still include the refunds
+    assert shops.rows() == before
+    shops.sell("t-0", type="Refunded")
+    shops.deploy(refactored)
+    shops.deploy(refactored, refunds=True)
+    assert shops.totals() == [-5, -4, -4]
+
+
+def test_a_new_handler_keeps_the_totals_of_scavenged_events(
+    local: Harness, command: Callable[..., Any]
+) -> None:
+    shops = open_shops(local, 1)
+    shops.sell(euros=5, type="Refunded")
+    shops.deploy(in_euros)
+    store = local.db.store("t-0")
+    store.truncate_stream("sales", before_version=1)
+    store.scavenge()
+    with pytest.raises(pyesdb.ConflictError, match="--accept-loss"):
+        shops.deploy(in_euros, refunds=True)
+    worker = shops.release(in_euros, refunds=True)
+    assert command(worker, "--accept-loss", "sales", "--yes").code == 0
+    shops.sell(euros=10, type="Refunded")
+    shops.deploy(in_euros, refunds=True)
+    assert shops.totals() == [-9]
+
+
+# -- the same rows
+
+
+def test_a_refactoring_and_its_rollback_stop_nothing_and_rebuild_nothing(rig: Harness) -> None:
+    shops = open_shops(rig)
+    calls = []
+    for handler in refactored, in_euros, refactored:
+        before = shops.rows()
+        shops.sell()
+        calls.append(shops.deploy(handler))
+        assert before < shops.rows()
+    assert calls == [6, 3, 3]  # only the first deploy checks each store's sale
+    assert shops.totals() == [4, 4, 4]
+
+
+def test_a_checkpoint_without_a_digest_accepts_any_code(local: Harness) -> None:
+    shops = open_shops(local)
+    before = shops.rows()
+    shops.drop_digests()
+    assert shops.deploy(refactored) == 0
+    assert shops.deploy(in_euros) == 3
+    assert shops.rows() == before
+    with pytest.raises(HandlersChanged):
+        shops.deploy(in_cents)
+
+
+def test_two_releases_share_the_stores_after_one_check_each(rig: Harness) -> None:
+    shops = open_shops(rig)
+    before = shops.rows()
+    old = shops.release(in_euros)
+    new = shops.release(refactored)
+    CALLS.stores.clear()
+    with rig.running(old), rig.running(new):
+        rig.until(lambda: all(len(json.loads(t)["codes"]) == 2 for (t,) in shops.query(LOSSES)))
+        assert sorted(CALLS.stores) == shops.ids
+        for total in range(2, 12):
+            shops.sell()
+            rig.until(lambda total=total: equals(shops.totals(), [total] * 3))
+        assert old.status().failures == new.status().failures == ()
+    assert len(CALLS.stores) == 33
+    assert before < shops.rows()
+
+
+def test_the_checks_end_with_their_budget(local: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(code_trial, "EVENTS_MAX", 2 * code_trial.STORE_COST)
+    shops = open_shops(local, 6)
+    assert shops.deploy(refactored) == 2
+    assert shops.deploy(refactored) == 0
+
+
+def test_a_check_that_cannot_run_stops_nothing(local: Harness) -> None:
+    def needs_currency(tx: Any, event: Any) -> None:
+        tx.execute(INSERT, (event.store, event.position, len(event.json()["currency"])))
+
+    shops = open_shops(local)
+    local.db.store("t-0").append("sales", NewEvent("Sold", {"currency": "EUR"}))
+    shops.deploy(needs_currency)
+    assert shops.totals() == [4, 1, 1]
+
+
+def test_scavenged_stores_do_not_count(local: Harness) -> None:
+    shops = open_shops(local, 2)
+    shops.sell()
+    shops.deploy(in_euros)
+    for store in map(local.db.store, shops.ids):
+        store.truncate_stream("sales", before_version=1)
+        store.scavenge()
+    shops.deploy(refactored)
+    assert shops.totals() == [2, 2]
+
+
+# -- other rows
+
+
+def test_changed_handlers_stop_until_the_version_is_raised(
+    rig: Harness, command: Callable[..., Any]
+) -> None:
+    shops = open_shops(rig, 5)
+    shops.sell()
+    worker = shops.deploy_until_stopped(in_cents, shops.ids)
+    status = command(worker, "--status")
+    assert status.code == 1
+    assert 'sales has the loss "code" in 5 stores' in status.err
+    CALLS.stores.clear()
+    with pytest.raises(HandlersChanged, match=r"table sales.*`version`.*--accept-loss sales"):
+        shops.deploy(in_cents)
+    assert CALLS.stores == []  # a restart repeats no check
+    assert shops.totals() == [1] * 5
+    assert shops.deploy(in_euros) == 5
+    shops.deploy(in_cents, version=1)
+    assert shops.totals() == [200] * 5
+
+
+def test_an_edited_row_stops_only_its_store_until_a_rebuild(local: Harness) -> None:
+    shops = open_shops(local)
+    shops.query("UPDATE sales SET amount = 9 WHERE shop = 't-1'")
+    shops.sell()
+    worker = shops.deploy_until_stopped(refactored, ["t-1"])
+    assert shops.totals() == [2, 9, 2]
+    worker.rebuild("sales", store_id="t-1")
+    shops.deploy(refactored)
+    assert shops.totals() == [2, 2, 2]
+
+
+def test_two_differing_stores_stop_the_stores_that_cannot_be_checked(
+    local: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(code_trial, "EVENTS_MAX", 3)
+    monkeypatch.setattr(code_trial, "STORE_COST", 1)
+    shops = Shops(local, 4)
+    shops.sell("t-0", "t-3", count=4)
+    shops.sell("t-1", "t-2")
+    shops.deploy(in_euros)
+    shops.sell()
+    CALLS.stores.clear()
+    shops.deploy_until_stopped(in_cents, shops.ids)
+    assert sorted(CALLS.stores) == ["t-1", "t-2"]
+    assert shops.totals() == [4, 1, 1, 4]
+
+
+def test_a_new_store_needs_no_check_until_the_rollback(local: Harness) -> None:
+    shops = open_shops(local, 2)
+    shops.sell("t-2")
+    shops.deploy_until_stopped(in_cents, ["t-0", "t-1"])
+    shops.sell("t-0", "t-1", "t-2")
+    shops.deploy_until_stopped(in_euros, ["t-2"])
+    assert shops.totals() == [2, 2, 100]
+
+
+def test_accepting_keeps_the_rows_also_of_stores_that_no_worker_has_seen(
+    rig: Harness, command: Callable[..., Any]
+) -> None:
+    shops = open_shops(rig)
+    rig.db.freeze_store("t-2")
+    worker = shops.deploy_until_stopped(in_cents, ["t-0", "t-1"])
+    assert command(worker, "--accept-loss", "sales", "--yes").code == 0
+    rig.db.thaw_store("t-2")
+    shops.sell()
+    assert shops.deploy(in_cents) == 3
+    assert shops.totals() == [101] * 3
+
+
+def test_a_running_worker_reports_the_stop_and_continues_once_it_is_accepted(
+    local: Harness,
+) -> None:
+    shops = open_shops(local)
+    shops.sell()
+    worker = shops.release(in_cents)
+    with local.running(worker):
+        local.until(lambda: equals([loss.kind for loss in worker.status().losses], ["code"] * 3))
+        assert shops.release(in_cents).accept_loss("sales") == shops.ids
+        local.until(lambda: equals(shops.totals(), [101] * 3))
+        local.until(lambda: equals(worker.status().losses, ()))
+
+
+# -- without a worker
+
+KINDS = on("sqlite", "async-sqlite", "psycopg", "async-psycopg-pool")
+
+
+def open_orders(kit: Kit) -> None:
+    kit.change("CREATE TABLE orders (id TEXT PRIMARY KEY, shop TEXT, n INTEGER)")
+    kit.append("order", 1, type="Placed")
+    kit.append("order", 1, type="Cancelled")
+    kit.catch_up(declare_orders(kit))
+    kit.append("order", 1, type="Placed")
+
+
+@KINDS
+def test_catch_up_rebuilds_for_a_new_handler(kit: Kit) -> None:
+    open_orders(kit)
+    projection = declare_orders(kit)
+    projection.on("Cancelled")(kit.handler("DELETE FROM orders WHERE shop = 's'", lambda _: {}))
+    assert kit.status(projection).missed == 2
+    assert kit.catch_up(projection).lag == 0
+    assert kit.rows("SELECT n FROM orders") == [(3,)]
+
+
+@KINDS
+def test_run_continues_after_a_refactoring(kit: Kit) -> None:
+    open_orders(kit)
+    projection = declare_orders(kit, "UPDATE orders SET n = n WHERE id = :id")
+    with kit.running(projection.projector(kit.store, kit.target)) as run:
+        kit.until(lambda: kit.rows("SELECT n FROM orders ORDER BY n") == [(1,), (3,)], run)
+    assert kit.status(projection).error is None
+
+
+@KINDS
+def test_catch_up_stops_at_changed_handlers_until_they_are_accepted(kit: Kit) -> None:
+    def release() -> Any:
+        return declare_orders(kit, "UPDATE orders SET n = -n WHERE id = :id")
+
+    open_orders(kit)
+    with pytest.raises(HandlersChanged, match="table orders of store 's'"):
+        kit.catch_up(release())
+    assert kit.status(release()).loss == "code"
+    assert kit.status(declare_orders(kit)).error is None
+    with pytest.raises(pyesdb.DeadlineExceeded, match="Raise its `version`"):
+        kit.call(release().wait_for, kit.store, kit.target, 3, timeout=0)
+    assert kit.call(release().accept_loss, "s", kit.target)
+    kit.catch_up(release())
+    assert kit.rows("SELECT n FROM orders ORDER BY n") == [(-3,), (1,)]

@@ -1,0 +1,245 @@
+"""Rows lose what was erased from their store, or their status says that they still have it."""
+
+import sqlite3
+from collections.abc import Callable
+from contextlib import closing
+from typing import Any
+
+import pytest
+
+from pyesdb import NewEvent, select
+from pyesdb.projections import AsyncProjection, Projection, RebuildRefused
+from pyesdb.projections.one_store import following, projector
+from tests.support.waiting import equals
+from tests.support.worker.harness import Harness, result_of
+from tests.worker.conftest import command, local, rig
+
+__all__ = ["command", "local", "rig"]
+
+TABLE = """CREATE TABLE IF NOT EXISTS people
+    (id INTEGER PRIMARY KEY AUTOINCREMENT, shop TEXT, name TEXT)"""
+
+
+def register(tx: Any, event: Any) -> None:
+    if event.type == "Joined":
+        name = event.json()["name"].removeprefix("dear ")
+        tx.execute("INSERT INTO people (shop, name) VALUES (?, ?)", (event.store, name))
+
+
+class Club:
+    """A store in which Ada, Bob and Cy have joined, each in a stream of their own."""
+
+    def __init__(self, rig: Harness, *, types: tuple[str, ...] = ("Joined",), **options: Any):
+        self.rig = rig
+        self.path = rig.folder / "people.db"
+        self.store = rig.db.create_store("t-1", allow_redaction=True)
+        for name in "ada", "bob", "cy":
+            self.join(name)
+        self.store.append("log", NewEvent("Noted", {"text": "secret"}))
+        self.people = (AsyncProjection if rig.is_async else Projection)("people", **options)
+        self.people.setup(lambda tx: tx.execute(TABLE))
+        self.people.owns("people", store="shop", generated=["id"])
+        self.people.on(*types)(register)
+        self.worker = rig.worker()
+        self.worker.projection(self.people, into=self.path)
+        self.work()
+
+    def join(self, name: str) -> None:
+        self.store.append(name, NewEvent("Joined", {"name": f"dear {name}"}))
+
+    def redact(self, stream: str, name: object = "-") -> None:
+        self.store.redact(select.stream(stream), data={"name": name}, reason="request 1")
+
+    def archive(self, stream: str) -> None:
+        self.store.tombstone_stream(stream)
+        self.store.scavenge()
+
+    def work(self) -> list[str]:
+        result_of(self.worker.run_until_idle())
+        return self.names()
+
+    def query(self, statement: str) -> list[Any]:
+        with closing(sqlite3.connect(self.path, isolation_level=None, timeout=30)) as connection:
+            return [value for (value,) in connection.execute(statement)]
+
+    def names(self) -> list[str]:
+        return self.query("SELECT name FROM people ORDER BY id")
+
+    def ids(self) -> list[int]:
+        """A rebuild changes these."""
+        return self.query("SELECT id FROM people")
+
+    def losses(self) -> list[str | None]:
+        return [entry.loss for entry in result_of(self.worker.behind("people"))]
+
+
+def test_a_redaction_causes_one_rebuild(rig: Harness) -> None:
+    club = Club(rig)
+    club.redact("ada")
+    assert club.losses() == ["outdated"]
+    assert club.work() == ["-", "bob", "cy"]
+    assert club.losses() == []
+    club.work()
+    assert club.ids() == [4, 5, 6]
+
+
+def test_a_running_worker_follows_each_erasure_without_a_new_event(rig: Harness) -> None:
+    club = Club(rig)
+    with rig.running(club.worker):
+        club.join("dan")
+        rig.until(lambda: equals(club.names(), ["ada", "bob", "cy", "dan"]))
+        club.redact("ada")
+        rig.until(lambda: equals(club.names(), ["-", "bob", "cy", "dan"]))
+        club.redact("dan")
+        rig.until(lambda: equals(club.names(), ["-", "bob", "cy", "-"]))
+        club.archive("bob")
+        rig.until(lambda: equals([one.kind for one in club.worker.status().losses], ["erased"]))
+
+
+@pytest.mark.parametrize("selector", [None, select.everything])
+def test_an_erasure_of_other_types_changes_nothing(local: Harness, selector: Any) -> None:
+    club = Club(local, select=selector)
+    club.store.redact(select.stream("log"), data={"text": ""}, reason="request 1")
+    club.archive("log")
+    assert club.losses() == []
+    club.work()
+    assert club.ids() == [1, 2, 3]
+
+
+def test_a_build_after_the_erasures_is_up_to_date(local: Harness) -> None:
+    club = Club(local)
+    club.people.forget("t-1", club.path)
+    club.redact("ada")
+    club.archive("bob")
+    assert club.work() == ["-", "cy"]
+    club.work()
+    assert (club.losses(), club.ids()) == ([], [4, 5])
+    club.redact("cy")
+    assert club.work() == ["-", "-"]
+
+
+def test_a_rebuild_in_batches_is_up_to_date(local: Harness) -> None:
+    club = Club(local)
+    club.redact("ada")
+    club.worker.rebuild("people", atomic=False)
+    assert club.losses() == []
+
+
+def test_a_checkpoint_that_has_lost_its_times_is_rebuilt_again(local: Harness) -> None:
+    club = Club(local)
+    club.redact("ada")
+    club.work()
+    club.query("UPDATE pyesdb_checkpoint SET losses = NULL")  # as a worker of 0.6.0 may
+    assert club.work() == ["-", "bob", "cy"]
+    assert (club.losses(), club.ids()) == ([], [7, 8, 9])
+
+
+@pytest.mark.parametrize("types", [("Joined",), ()])
+def test_erased_people_are_no_loss(rig: Harness, types: tuple[str, ...]) -> None:
+    club = Club(rig, types=types)
+    club.store.erase_person("ada", streams=["ada"], reason="request 1")
+    assert club.losses() == ["outdated"]
+    assert club.work() == ["bob", "cy"]
+    club.join("dan")
+    club.store.erase_person("bob", streams=["bob"], reason="request 1")
+    assert club.work() == ["cy", "dan"]
+    assert club.losses() == []
+
+
+def test_retention_of_other_types_does_not_keep_a_person(local: Harness) -> None:
+    club = Club(local)
+    club.store.delete_stream("log")
+    club.store.scavenge()
+    club.store.erase_person("ada", streams=["ada"], reason="request 1")
+    assert club.work() == ["bob", "cy"]
+    assert club.losses() == []
+
+
+@pytest.mark.parametrize("types", [("Joined",), ()])
+def test_an_erased_person_excuses_no_other_loss(local: Harness, types: tuple[str, ...]) -> None:
+    club = Club(local, types=types)
+    club.store.erase_person("ada", streams=["ada"], reason="request 1")
+    club.work()
+    club.store.delete_stream("bob")
+    club.store.scavenge()
+    with pytest.raises(RebuildRefused, match="totals could fall"):
+        club.worker.rebuild("people", store_id="t-1")
+
+
+@pytest.mark.parametrize("tombstone", [True, False])
+def test_an_archived_stream_keeps_its_rows_until_an_operator_decides(
+    local: Harness, command: Callable[..., Any], tombstone: bool
+) -> None:
+    club = Club(local)
+    for name in "ada", "bob":
+        delete = club.store.tombstone_stream if tombstone else club.store.delete_stream
+        delete(name)
+        club.store.scavenge(rewrite=not tombstone)
+        status = command(club.worker, "--status")
+        assert (status.code, "t-1" in status.out) == (1, True)
+        club.join(f"{name}2")
+        assert {name, f"{name}2"} <= set(club.work())
+        assert club.losses() == ["erased"]
+        if name == "ada":
+            assert command(club.worker, "--accept-loss", "people", "--yes").code == 0
+            club.work()
+            assert club.losses() == []
+    rebuilt = command(club.worker, "--rebuild", "people", "--outdated", "--accept-loss")
+    assert rebuilt.code == 0
+    assert (club.work(), club.losses()) == (["cy", "ada2", "bob2"], [])
+
+
+def test_a_rebuild_that_would_drop_other_rows_leaves_a_red_status(local: Harness) -> None:
+    club = Club(local)
+    club.store.delete_stream("bob")
+    club.store.scavenge()
+    assert club.losses() == []  # an ordinary scavenge is no erasure
+    club.redact("ada")
+    club.join("dan")
+    assert club.work() == ["ada", "bob", "cy", "dan"]
+    assert club.losses() == ["outdated"]
+    assert club.worker.accept_loss("people") == ["t-1"]
+    club.work()
+    assert club.losses() == []
+    club.redact("cy")
+    assert club.losses() == ["outdated"]
+
+
+def test_a_handler_that_needs_the_erased_value_stops_nothing(local: Harness) -> None:
+    club = Club(local)
+    club.redact("ada", None)
+    club.join("dan")
+    assert club.work() == ["ada", "bob", "cy", "dan"]
+    [entry] = club.worker.behind("people")
+    assert entry.loss == "outdated"
+    assert "failed at event 1 (Joined)" in entry.error
+
+
+def test_without_auto_rebuild_the_store_continues_with_a_red_status(local: Harness) -> None:
+    club = Club(local, auto_rebuild=False)
+    club.redact("ada")
+    club.join("dan")
+    assert (club.work(), club.losses()) == (["ada", "bob", "cy", "dan"], ["erased"])
+    club.worker.rebuild("people", outdated=True)
+    assert (club.work(), club.losses()) == (["-", "bob", "cy", "dan"], [])
+
+
+def test_catch_up_follows_erasures(local: Harness) -> None:
+    club = Club(local)
+    club.redact("ada")
+    assert club.people.catch_up(club.store, club.path).loss is None
+    club.archive("bob")
+    assert club.people.catch_up(club.store, club.path).loss == "erased"
+    assert club.names() == ["-", "bob", "cy"]
+
+
+def test_an_idle_run_follows_a_redaction(local: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(projector, "IDLE_S", 0.01)
+    monkeypatch.setattr(projector, "IDLE_MAX_S", 0.01)
+    monkeypatch.setattr(following, "ERASURES_S", 0.0)
+    club = Club(local)
+    with local.running(club.people.projector(club.store, club.path)):
+        club.join("dan")
+        local.until(lambda: "dan" in club.names())
+        club.redact("ada")
+        local.until(lambda: equals(club.names(), ["-", "bob", "cy", "dan"]))
