@@ -189,13 +189,13 @@ def test_a_projection_reports_a_skipped_name_without_a_higher_version(
     assert new.behind("ledger") == []
 
 
-def test_a_projection_that_adds_an_event_class_continues_without_a_rebuild(local: Harness) -> None:
+def test_a_projection_that_adds_an_event_class_gets_its_earlier_events(local: Harness) -> None:
     local.db.create_store("t-1").append("s", [NewEvent("Paid"), NewEvent("Old")])
     for classes in [Issued], [Issued, Paid]:
         worker = local.worker(types=named("Old"))
         worker.projection(ledger(local, *classes), into=local.into)
         worker.run_until_idle()
-    assert rows(local) == ["Issued"]
+    assert rows(local) == ["Paid", "Issued"]
 
 
 def test_behind_distinguishes_a_widened_selector_from_a_rolled_back_release(local: Harness) -> None:
