@@ -166,7 +166,7 @@ def test_inherited_and_many_to_many_tables_follow_their_keys(kit: Kit, app: Any)
     assert check(kit, projection, FIRST).changed == 1
     projection.rebuild(kit.db.store(FIRST), kit.target)
     assert [check(kit, projection, shop).ok for shop in (FIRST, SECOND)] == [True, True]
-    assert len(commits) == 6
+    assert len(commits) == 4
 
 
 @DJANGO

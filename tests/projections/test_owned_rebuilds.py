@@ -248,7 +248,8 @@ def test_a_handler_may_add_a_partition_but_not_empty_another_one(kit: Kit, caplo
     assert kit.rebuild(declare_orders(kit, add.format("s3"))).lag == 0
     assert not caplog.messages
     careless = declare_orders(kit, "DELETE FROM orders WHERE n = 1", version=1, auto_rebuild=True)
-    assert "other stores' rows of table orders" in work(kit, careless)[0].error
+    with pytest.raises(RebuildRefused, match="other stores' rows of table orders"):
+        work(kit, careless)
     assert kit.rows("SELECT count(*) FROM orders") == [(4,)]
 
 

@@ -52,12 +52,12 @@ class Shop(Harness):
         db.create_store("t-1").append("s", NewEvent("E"))
         self.release().run_until_idle()
 
-    def release(self, *further_names: str) -> Any:
+    def release(self, *further_names: str, **options: Any) -> Any:
         types = pyesdb.EventTypes()
         for name in (*further_names, "Paid"):
             types.add(Payment, name=name)
         worker = self.worker(name="billing", types=types)
-        worker.projection(self.projection(), into=self.into)
+        worker.projection(self.projection(**options), into=self.into)
         worker.consumer("receipts", Payment)(self.note)
         return worker
 
@@ -76,6 +76,8 @@ class Shop(Harness):
                 self.release().run_until_idle()
                 self.db.remove_store("t-1")
                 self.db.restore_backup(self.folder / "backup")
+            case "outdated":
+                return self.release(version=1, auto_rebuild=False)
             case "scavenged":
                 store.append("forgotten", NewEvent("E"))
                 store.delete_stream("forgotten")
@@ -150,7 +152,7 @@ def test_a_loss_shows_everywhere_until_its_remedy_has_run(
     worker, name = shop.cause(kind), "receipts" if kind == "skipped" else "counts"
     remedy = f"--rebuild {name} --outdated" if kind in REBUILDABLE else f"--accept-loss {name}"
     options = remedy if kind in REBUILDABLE else f"{remedy} --store t-1"
-    command = f"pyesdb work MODULE:NAME {options}"
+    command = f"pyesdb work MODULE:NAME {'--status' if kind == 'outdated' else options}"
     monkeypatch.setattr(sys, "path", [*sys.path])  # the command extends it
     monkeypatch.setitem(sys.modules, "shop", SimpleNamespace(worker=worker))
     with probes.serving(worker, "127.0.0.1", 0) as port, shop.running(worker):
@@ -169,7 +171,8 @@ def test_a_loss_shows_everywhere_until_its_remedy_has_run(
             assert count_losses(metrics) == {(name, kind): 1}
         status = run_here("work", "shop:worker", "--status")
         assert status.code == 1, status.err
-        assert (kind in status.out, remedy in status.out + status.err) == (True, True)
+        hint = f"--rebuild {name}" if kind == "outdated" else remedy
+        assert (kind in status.out, hint in status.out + status.err) == (True, True)
         check_pages(browser, shop, name, command)
 
     assert shop.list_losses() == [loss]  # the worker has ended

@@ -291,12 +291,14 @@ def test_rows_of_an_earlier_version_are_outdated_until_their_rebuild(
 ) -> None:
     monkeypatch.setattr(reporting, "WAITING_S", 0.2)
     site.billing(version=1).run_until_idle()
-    with site.running(site.billing(version=2)):
-        site.wait_for("outdated", "outdated")
-        assert {(row["version"], row["built"]) for row in site.projections()} == {(2, 1)}
-        assert "--outdated" in site.user.get("/workers").one("#outdated").text
+    manual = site.worker()
+    manual.projection(site.projection(2, auto_rebuild=False), into=site.into)
+    with site.running(manual):
+        site.wait_for("failing", "failing")
+        assert {row["loss"]["kind"] for row in site.projections()} == {"outdated"}
+        assert "use --rebuild counts" in site.user.get("/workers").text
         site.billing(version=2).rebuild("counts", store_id="t-2")
-        site.wait_for("outdated", "current")
+        site.wait_for("failing", "current")
 
 
 def test_a_token_sees_only_its_own_stores(site: Site) -> None:

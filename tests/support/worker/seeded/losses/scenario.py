@@ -167,7 +167,7 @@ class LossScenario:
             assert self._rebuild_outdated(name) == outdated, f"{self._label}: {entries}"
             for entry in entries:
                 if not entry.outdated:
-                    self._operator.rebuild(name, db, store_id=entry.store_id)
+                    self._operator.rebuild(name, db, store_id=entry.store_id, accept_loss=True)
                 expected.start_build(name, entry.store_id)
         expected.end_round()
         self._settle()
@@ -179,7 +179,8 @@ class LossScenario:
         def on_progress(_done: int, total: int) -> None:
             totals.append(total)
 
-        self._operator.rebuild(name, self._server.db, outdated=True, on_progress=on_progress)
+        db = self._server.db
+        self._operator.rebuild(name, db, outdated=True, accept_loss=True, on_progress=on_progress)
         return totals[-1]
 
     def _wait_for_metrics(self, named: Named) -> None:
