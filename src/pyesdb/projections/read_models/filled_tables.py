@@ -23,16 +23,18 @@ def _to_oid(table: Table) -> str:
 
 async def record_filled(
     model: ReadModel, name: str, tables: Iterable[str], *, is_batch: bool
-) -> set[str]:
-    """Record the state of a projection's tables. Returns those that need no further look."""
+) -> list[str]:
+    """Record the state of a projection's tables. Returns the spelling of the filled ones."""
     marker = Marker(model)
     recorded = dict((await marker.read()).get(name, Listing()).filled)
     filled = dict(recorded)
+    spellings: list[str] = []
     for listed, table in (await marker.find_existing(tables)).items():
         if recorded.get(listed) == EMPTIED:
             continue
         if model.dialect is not SQLITE or await marker.has_rows(table):
             filled[listed] = _to_oid(table)
+            spellings.append(table.spelling or listed)
         elif is_batch:
             filled[listed] = EMPTIED
         else:
@@ -41,7 +43,7 @@ async def record_filled(
         listings = await marker.read()
         listing = replace(listings.get(name, Listing()), filled=frozenset(filled.items()))
         await marker.write(listings | {name: listing})
-    return {listed for listed in filled if filled[listed] == EMPTIED}
+    return spellings
 
 
 async def find_recreated(marker: Marker, listing: Listing) -> set[str]:
