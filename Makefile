@@ -39,7 +39,7 @@ JOBS     ?= 4
 PARALLEL  = -n $(JOBS) --dist worksteal
 # In a check, a test fails if it lacks something that the check has installed.
 CHECKED   = -m pytest -q $(PARALLEL) --durations=10 $(addprefix --require=,nats postgresql history s3)
-PYTEST    = $(BIN)/python $(CHECKED) --require=libraries --require=web
+PYTEST    = $(BIN)/python $(CHECKED) --require=libraries --require=web --require=redis
 USUAL     = --target=sync --target=async --target=remote
 KINDS     = $(addprefix --kind=,created recovered restored copied idle replicated)
 

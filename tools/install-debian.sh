@@ -22,3 +22,9 @@ case " $* " in
 esac
 $as_root apt-get update -qq >&2
 $as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@" >&2
+case " $* " in
+*" redis-server "*) # it has no setting that prevents its service: tests start their own
+    $as_root invoke-rc.d redis-server stop >&2
+    $as_root update-rc.d redis-server disable >&2
+    ;;
+esac

@@ -4,7 +4,7 @@ set -eu
 cd "$(dirname "$0")/.."
 
 missing=""
-for program in git openssl curl jq npm chromium strace caddy; do
+for program in git openssl curl jq npm chromium strace caddy redis-server; do
     command -v $program >/dev/null || missing="$missing $program"
 done
 command -v haproxy >/dev/null || [ -x /usr/sbin/haproxy ] || missing="$missing haproxy"

@@ -18,7 +18,10 @@ TARGETS = (
     *("cluster", "cluster-async", "cluster-elsewhere"),
 )
 KINDS = "default", "created", "recovered", "restored", "copied", "idle", "replicated"
-OPTIONAL = "libraries", "nats", "postgresql", "history", "encryption", "web", "s3", "deploy", "java"
+OPTIONAL = (
+    *("libraries", "nats", "postgresql", "redis", "history"),
+    *("encryption", "web", "s3", "deploy", "java"),
+)
 
 
 def _option(default: Any, help: str, **parsing: Any) -> Any:
