@@ -16,9 +16,10 @@ from pyesdb.model import commands as c
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.versions import ANY
 from tests.support.contract.erasing import MARKER, found
-from tests.support.targets import REPLICATED
 
-pytestmark = pytest.mark.skipif(REPLICATED, reason="nothing erases the log of these stores")
+pytestmark = pytest.mark.not_on(
+    "replicated", reason="only real nodes erase their logs, which tests/cluster/periods covers"
+)
 patches_the_node = pytest.mark.not_on("siblings", "processes", reason="no patch reaches the server")
 ADA: dict[str, Any] = {"person": "c1", "streams": ["customer-c1"], "reason": "request 4711"}
 EMAIL: dict[str, Any] = {"person": "customer.id", "personal": {"customer.email": ""}}
@@ -83,7 +84,6 @@ def test_one_call_erases_only_this_person(db: Any, shop: Any) -> None:
     assert list(db.audit(store_id="shop"))[-1].json()["reason"] == "request 4711"
 
 
-@pytest.mark.not_on("cluster", reason="its nodes keep their files elsewhere")
 def test_no_file_or_log_line_has_a_value_or_a_stream_name(
     shop: Any, data_dir: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
