@@ -108,31 +108,15 @@ def test_the_backup_of_an_earlier_tenant_with_the_id_is_refused(db: Any, backup:
         db.restore_backup(backup, replace=True)
 
 
-def test_only_a_backup_from_before_a_redaction_is_refused(db: Any, backup: Path) -> None:
-    db.store("shop").redact(1, data={"name": "***"}, reason="ticket 7")
-    before = state(db)
-    with pytest.raises(pyesdb.ConflictError, match="redact again"):
-        db.restore_backup(backup, replace=True)
-    assert state(db) == before
-    db.backup_store("shop", later := backup.with_name("later.backup"))
-    join(db, "Cy")
-    db.restore_backup(later, replace=True)
-    assert names(db) == ["***", "Bob"]
-
-
-def test_a_later_backup_of_an_earlier_copy_is_refused_until_it_is_redacted_too(
+def test_the_backup_of_an_earlier_copy_gets_the_redaction_of_its_original(
     db: Any, backup: Path
 ) -> None:
     copy = db.restore_backup(backup, as_="copy")
     db.store("shop").redact(1, data={"name": "***"}, reason="ticket 7")
     copy.append("other", NewEvent("Noted"))
     db.backup_store("copy", early := backup.with_name("early.backup"))
-    with pytest.raises(pyesdb.ConflictError, match="redact again"):
-        db.restore_backup(early, as_="shop", replace=True)
-    copy.redact(1, data={"name": "***"}, reason="ticket 7")
-    db.backup_store("copy", late := backup.with_name("late.backup"))
-    db.restore_backup(late, as_="shop", replace=True)
-    assert names(db) == ["***"]
+    db.restore_backup(early, as_="shop", replace=True)
+    assert (names(db), names(db, "copy")) == (["***"], ["Ada"])
 
 
 def test_a_copy_from_after_a_redaction_may_replace_its_original(db: Any, backup: Path) -> None:

@@ -1,13 +1,15 @@
 """The results of continuous backup, and the address of its bucket."""
 
 import re
+from collections.abc import Iterable
 from datetime import datetime
-from typing import Any
+from typing import Any, cast
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 import msgspec
 
-from pyesdb.model.errors import InvalidConfig
+from pyesdb.model.errors import InvalidConfig, RequestError
+from pyesdb.model.names import check_target
 from pyesdb.platform.files import url_to_path
 
 ROUND_S, WINDOW_S = 10.0, 7 * 86_400.0
@@ -15,6 +17,10 @@ _LATE_S = 300.0
 """Warn only above this lag. A smaller lag is normal in a cluster, or while a base is uploaded."""
 LACKS_REDACTION = "lacks_redaction"
 """The field of StoreCreated that names the last redaction that a restored file lacks."""
+ERASURES = "erasures"
+"""The field of StoreCreated that has the `ErasureCounts`."""
+Undo = bool | tuple[str, ...]
+"""Whether a restore undoes all later erasures, or else the streams whose erasure it undoes."""
 _OPTIONS = {"s3": ("endpoint", "region"), "az": ("endpoint", "account_name"), "gs": (), "file": ()}
 
 
@@ -74,6 +80,32 @@ class BackupWindow(msgspec.Struct, frozen=True):
     """If the id had an earlier store, as after a set-back: the gap from its removal to `since`."""
 
 
+class ErasureCounts(msgspec.Struct, frozen=True):
+    """How many streams and events of a backup were erased after the backup's time."""
+
+    repeated: int = 0
+    """The restore has erased these again."""
+    undone: int = 0
+    """These have returned, because of `undo_erasures`."""
+
+    def describe(self) -> str:
+        """Return a sentence for a summary; "" if nothing was erased."""
+        if not (self.repeated or self.undone):
+            return ""
+        return (
+            f"Later erasures of streams and events: {self.repeated:,} kept, {self.undone:,} undone."
+        )
+
+
+def check_undo(value: object) -> Undo:
+    """Validate the argument `undo_erasures`. Raises RequestError."""
+    if isinstance(value, bool):
+        return value
+    if isinstance(value, (str, bytes)) or not isinstance(value, Iterable):
+        raise RequestError("The argument undo_erasures must be a bool, or a list of stream names.")
+    return tuple(map(check_target, cast("Iterable[object]", value))) or False
+
+
 class RestoredStore(msgspec.Struct, frozen=True):
     """A store that was rebuilt from a bucket."""
 
@@ -81,6 +113,8 @@ class RestoredStore(msgspec.Struct, frozen=True):
     reached: datetime | None
     """The time of the last restored change, or of the base. None for a resent request."""
     warnings: tuple[str, ...] = ()
+    erasures: ErasureCounts = ErasureCounts()
+    """Only for the restore of a single store: the later erasures that it has kept or undone."""
 
 
 class PlannedStore(msgspec.Struct, frozen=True):
@@ -96,15 +130,17 @@ class PlannedStore(msgspec.Struct, frozen=True):
     """With `replace`: how many events of the present store the backup lacks, if that is known."""
     settings: dict[str, tuple[Any, Any]] = {}
     """With `replace`: the settings that change, each with its present and its restored value."""
+    erasures: ErasureCounts = ErasureCounts()
+    """With `replace`: the later erasures that the restore would keep or undo."""
 
 
 def explain_lost_redaction(store_id: str, time: str) -> str:
-    """The warning for a restore to a time before a redaction."""
+    """The warning for a restore to a time before a redaction that may have no record."""
     return (
-        f"Events of store {store_id} were redacted at {time}. The restored store has their earlier "
-        "content. Redact them again, or purge that store when you no longer need it. If it is "
-        "frozen, stop its workers and consumers before you thaw it to redact, or they repeat their "
-        "effects with that content."
+        f"Events of store {store_id} were redacted at {time}. The restored store has the earlier "
+        "content of all that was erased before the upgrade to 0.7.0. Redact them again, or purge "
+        "that store when you no longer need it. If it is frozen, stop its workers and consumers "
+        "before you thaw it to redact, or they repeat their effects with that content."
     )
 
 

@@ -14,7 +14,7 @@ from pyesdb.engine.node.staging import find_new_key
 from pyesdb.engine.sqlite import cipher
 from pyesdb.engine.sqlite.backup_format import Manifest, read_manifest
 from pyesdb.model.calls.administration import PlanReplacement
-from pyesdb.model.continuous_backup import PlannedStore, RestoredStore
+from pyesdb.model.continuous_backup import PlannedStore, RestoredStore, Undo
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.names import SYSTEM, check_store_id
 from pyesdb.operations import backup_catalog
@@ -26,12 +26,18 @@ from pyesdb.operations.taken_ids import WantedStore, check_unused
 
 
 def plan_file(
-    db: pyesdb.Database, path: Path, as_: str | None, keys: Keyring | None, *, replace: bool = False
+    db: pyesdb.Database,
+    path: Path,
+    as_: str | None,
+    keys: Keyring | None,
+    *,
+    replace: bool = False,
+    undo: Undo = False,
 ) -> PlannedStore:
     """Plan `Database.restore_backup`. `keys` is None if a server holds the keys."""
     manifest = read_manifest(path)
     if replace:
-        planned = backend_of(db).administer(PlanReplacement(path, as_))
+        planned = backend_of(db).administer(PlanReplacement(path, as_, undo))
         return structs.replace(planned, reached=datetime.fromisoformat(manifest.created))
     wanted = WantedStore.of(manifest)._replace(store_id=check_store_id(as_ or manifest.store_id))
     check_unused(db, wanted)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -12,9 +13,13 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.machine import erasures
 from pyesdb.engine.node import erasure_audit, reconcile, redaction
 from pyesdb.engine.node.catalog import catalog
 from pyesdb.engine.node.lifecycle import stores
+from pyesdb.model.commands import DeleteStream, with_digest
+from pyesdb.model.ids import uuid7_bytes
+from pyesdb.model.versions import ANY
 from tests.support.clock import Clock
 from tests.support.crash.set_back import Appends
 from tests.support.server.repeated_requests import Killed
@@ -61,6 +66,53 @@ def test_a_replacement_needs_no_room_for_another_store(data_dir: Path, backup: P
             db.restore_backup(backup, as_="other", replace=True)
 
 
+@pytest.fixture
+def unrecorded(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Redact as before format 7: without a record."""
+    monkeypatch.setattr(erasure_audit, "ERASURES_SINCE", 99)
+    monkeypatch.setattr(erasures, "is_recording", lambda _: False)
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_a_tombstone_between_the_swap_and_the_seal_is_repeated(
+    data_dir: Path, backup: Path, monkeypatch: pytest.MonkeyPatch, *, is_killed: bool
+) -> None:
+    def tombstone(_: object) -> None:
+        old.submit(with_digest(DeleteStream, uuid7_bytes(), "a", ANY, True), 10)
+        if is_killed:
+            raise Killed
+
+    with pyesdb.open(data_dir) as db, suppress(Killed):
+        old = node_of(db).runtime("shop")
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(node_of(db), "close_removed", tombstone)
+            db.restore_backup(backup, replace=True)
+    with pyesdb.open(data_dir) as db:
+        assert (names(db), db.store("shop").verify().problems) == ([], ())
+
+
+@pytest.mark.usefixtures("unrecorded")
+def test_only_a_backup_from_before_an_unrecorded_redaction_is_refused(
+    data_dir: Path, backup: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    with pyesdb.open(data_dir) as db:
+        copy = db.restore_backup(backup, as_="copy")
+        db.store("shop").redact(1, data={"name": "***"}, reason="ticket 7")
+        copy.append("other", NewEvent("Noted"))
+        db.backup_store("copy", of_copy := backup.with_name("copy.backup"))
+        db.backup_store("shop", later := backup.with_name("later.backup"))
+        for file in backup, of_copy:
+            with pytest.raises(pyesdb.ConflictError, match="redact again"):
+                db.restore_backup(file, as_="shop", replace=True)
+        db.restore_backup(backup, as_="second")
+        assert "Redact them again" in caplog.text
+        db.restore_backup(later, replace=True)
+        assert names(db) == ["***", "Bob"]
+        db.restore_backup(backup, replace=True, undo_erasures=True)
+        assert names(db) == ["Ada"]
+
+
+@pytest.mark.usefixtures("unrecorded")
 def test_a_redaction_just_before_the_swap_is_not_undone(
     data_dir: Path, backup: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -95,6 +147,7 @@ def test_a_redaction_just_after_the_swap_fails(
         db.store("shop").redact(1, data={"name": "***"}, reason="ticket 7")
 
 
+@pytest.mark.usefixtures("unrecorded")
 def test_a_wrong_clock_of_the_catalog_refuses_no_backup(
     data_dir: Path, backup: Path, clock: Clock
 ) -> None:
@@ -108,6 +161,7 @@ def test_a_wrong_clock_of_the_catalog_refuses_no_backup(
         assert names(db) == ["***", "Bob"]
 
 
+@pytest.mark.usefixtures("unrecorded")
 def test_the_redaction_of_a_later_incarnation_is_not_undone(data_dir: Path, backup: Path) -> None:
     with pyesdb.open(data_dir) as db:
         db.restore_backup(backup, replace=True).redact(1, data={"name": "***"}, reason="ticket 7")
@@ -115,6 +169,7 @@ def test_the_redaction_of_a_later_incarnation_is_not_undone(data_dir: Path, back
             db.restore_backup(backup, replace=True)
 
 
+@pytest.mark.usefixtures("unrecorded")
 def test_a_backup_from_the_middle_of_a_redaction_is_refused(
     data_dir: Path, backup: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

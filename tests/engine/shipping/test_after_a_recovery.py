@@ -14,6 +14,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
+from pyesdb.api.sync.database import backend_of
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.shipping.shipper import Shipper
 from pyesdb.operations.backup_catalog import identity_of
@@ -192,13 +193,15 @@ def test_a_staging_copy_deletes_its_source_only_after_a_confirmation(
     assert "folder is missing" in operations.backup_status(site.db).error
 
 
-def test_a_restore_by_time_warns_of_a_redaction_since_the_recovery(new: Recovery) -> None:
+def test_a_restore_by_time_repeats_a_redaction_since_the_recovery(new: Recovery) -> None:
     new.db.update_store("acme", allow_redaction=True)
     new.db.store("acme").redact(1, whole_data=b"-", reason="test")
     new.ship()
-    assert (
-        "redacted" in operations.restore_store(new.db, "acme", at=new.before, as_="x").warnings[0]
-    )
+    with pyesdb.open(":memory:") as db:
+        folder = operations.backup_status(new.db).folder or backend_of(new.db).identity
+        url = operations.backup_status(new.db).url
+        operations.restore_store(db, "acme", at=new.before, url=url, database=folder)
+        assert next(db.store("acme").read_all()).data == b"-"
 
 
 def test_a_folder_at_another_url_is_only_named(new: Recovery, tmp_path: Path) -> None:

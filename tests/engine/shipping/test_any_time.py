@@ -107,6 +107,8 @@ def test_a_point_in_time_restore_has_exactly_the_rows_of_that_time(
         at = time + random.choice([0, 9_999_999])
         with (
             replay.open_source(site.url, node.database, None, at) as source,
-            source.rebuild(source.find(store_id), node.keys.of, None) as rebuilt,
+            source.rebuild(
+                source.find(store_id), node.keys.of, None, with_erasures=False
+            ) as rebuilt,
         ):
             assert rows_of(rebuilt.path) == rows

@@ -87,7 +87,7 @@ def test_a_store_has_a_gap_while_the_shipper_cannot_read_it(site: Site) -> None:
     assert (site.restored("acme", unshipped), site.window("acme").gaps) == (["a", "b"], ())
 
 
-def test_a_redaction_inside_a_gap_gets_a_warning(site: Site) -> None:
+def test_a_redaction_inside_a_gap_is_repeated(site: Site) -> None:
     store = site.db.create_store("acme", allow_redaction=True)
     store.append("ada", NewEvent("E", {"name": "Ada"}))
     before = site.write("acme", "a")
@@ -97,9 +97,8 @@ def test_a_redaction_inside_a_gap_gets_a_warning(site: Site) -> None:
     assert store.scavenge().erased
     site.restart_shipper()
     site.shipper.ship()
-    (warning,) = operations.restore_store(site.db, "acme", at=before, as_="before").warnings
-    assert "redact" in warning
-    assert not operations.restore_store(site.db, "acme", as_="after").warnings
+    assert not operations.restore_store(site.db, "acme", at=before, as_="before").warnings
+    assert site.db.store("before").read("ada").first().json() == {"name": None}
 
 
 def test_repeated_gaps_cause_base_backups_at_growing_intervals(site: Site) -> None:

@@ -53,16 +53,13 @@ def test_an_append_during_the_restore_reaches_the_bucket(
     assert set_back(site, times[0]) == ["first", "second"]
 
 
-def test_only_a_time_before_a_redaction_is_refused(site: Site) -> None:
+def test_a_redaction_does_not_end_the_undo(site: Site) -> None:
     site.db.create_store("acme", allow_redaction=True)
     early = site.write("acme", "name")
     site.clock.move(seconds=10)
     site.db.store("acme").redact(1, whole_data=b"***", reason="ticket 7", elsewhere_ok=True)
     redacted = site.clock.now
-    with pytest.raises(pyesdb.ConflictError, match="redacted"):
-        set_back(site, early)
-    assert site.db.trash() == []
-    assert set_back(site, None) == ["***"]
+    assert set_back(site, early) == ["***"]
     site.write("acme", "later")
     assert set_back(site, redacted) == ["***"]
 

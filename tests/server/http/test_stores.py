@@ -153,14 +153,20 @@ def test_jobs_respond_with_or_without_progress_events(api: Api, shop: Shop) -> N
         problem(response, 404, "store_not_found")
 
 
-def test_a_scavenge_warns_of_a_copy_in_the_trash(shop: Shop) -> None:
-    backup, path = shop.send("GET", "/backup").content, f"{shop.path}-before"
-    ok(shop.client.put(f"{path}/backup", content=backup))
-    assert not ok(shop.send("POST", "/scavenge"))["kept_by_trash"]
-    assert shop.client.delete(path).is_success
-    result = ok(shop.send("POST", "/scavenge"))
-    assert result["kept_by_trash"]
-    assert f"store erase {shop.id}-before" in result["warnings"][0]
+def test_a_restore_and_a_recovery_undo_erasures_only_on_request(shop: Shop) -> None:
+    def count_events(query: str) -> int:
+        ok(shop.client.put(f"{shop.path}/backup?replace=true{query}", content=backup))
+        return ok(shop.send("GET", "/stats"))["events"]
+
+    for stream in "a", "b":
+        ok(shop.append(stream, "E"))
+    backup, total = shop.send("GET", "/backup").content, ok(shop.send("GET", "/stats"))["events"]
+    for stream in "a", "b":
+        ok(shop.send("DELETE", "/stream", stream=stream, tombstone=True))
+    queries = "", "&undo_erasure_of=a", "&undo_erasures=true"
+    assert [total - count_events(query) for query in queries] == [2, 1, 0]
+    both = f"/trash/{shop.id}/recover?undo_erasures=true&undo_erasure_of=a"
+    assert shop.client.post(both).status_code == 400
 
 
 def test_the_contents_of_a_store_are_listed(shop: Shop) -> None:

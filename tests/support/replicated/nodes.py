@@ -122,6 +122,9 @@ class Replicated:
     def fetch(self, store_id: str, incarnation: int, path: Path, **_: bool) -> None:
         raise Unavailable("no other node has a copy")
 
+    def fetch_removed(self, store_id: str, incarnation: int, least: int, path: Path) -> None:
+        raise Unavailable("no other node has a copy")
+
     def fetch_small(self, incarnations: object) -> list[Any]:
         return []
 

@@ -176,6 +176,22 @@ def test_the_backup_of_a_store_is_whole(release: Release) -> None:
         verify(db)
 
 
+def test_the_backup_of_a_store_gets_later_erasures(release: Release) -> None:
+    backup = release.copy("store.backup")
+    with pyesdb.open("new", durability="os") as db:
+        store = db.restore_backup(backup, as_="restored")
+        db.update_store("restored", allow_redaction=True)
+        position = next(store.read("s-1")).position
+        store.redact(position, whole_data=b"{}", reason="7", keep_snapshots=True, elsewhere_ok=True)
+        store.tombstone_stream("s-0")
+        expected = [(event.position, event.data) for event in store.read_all(hidden=False)]
+        store = db.restore_backup(backup, as_="restored", replace=True)
+        assert [(event.position, event.data) for event in store.read_all(hidden=False)] == expected
+        assert "s-0" not in {event.stream for event in store.read_all(hidden=True)}
+        store.append("new", NewEvent("E"))
+        verify(db)
+
+
 @pytest.mark.slow
 def test_the_backups_of_all_stores_are_whole(release: Release) -> None:
     """Only the second backup of `default` has its subscription."""

@@ -39,6 +39,7 @@ from pyesdb.engine.sqlite.cipher import Keys
 from pyesdb.engine.sqlite.empty_file import write_empty_file
 from pyesdb.engine.sqlite.errors import FAILURES, MovedError, format_remedy, map_errors, translate
 from pyesdb.engine.sqlite.files import content_stamp
+from pyesdb.engine.sqlite.late_imports import importing
 from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.reading import answers
 from pyesdb.engine.store.writing.applier import Control
@@ -222,6 +223,7 @@ def _install_draft(node: Context, record: c.Record) -> bool:
             raise StoreStarting(f"Another node is creating store {record.store_id!r}: try again.")
         return False
     keys = node.keys.of(record.store_id)
+    _repeat_last_erasures(node, record, path)
     begins = record.begins or Control(0, {}, record.frozen)
     rows = ancestors.to_meta_rows(record.created, record.continues)
     commit.adopt(path, {**_read_identity(node, record), **rows}, begins, keys)
@@ -238,6 +240,24 @@ def _install_draft(node: Context, record: c.Record) -> bool:
     files.sync(layout.stores)
     files.sync(layout.drafts)
     return True
+
+
+def _repeat_last_erasures(node: Context, record: c.Record, draft: Path) -> None:
+    """A replaced store accepts erasures until its seal, which follows the restore's last check."""
+    keys = node.keys.of(record.store_id)
+    for removed in node.catalog.trash(record.store_id):
+        is_same_append = removed.removal + 1 == record.incarnation
+        if not (is_same_append and ancestors.are_related(removed.histories, record.continues)):
+            continue
+        with importing():
+            from pyesdb.engine.node.backups import draft_erasure
+
+        try:
+            later = draft_erasure.read_file(trash_folder(node, removed) / "store.db", keys)
+        except PyesdbError:  # a store that cannot be read has accepted nothing
+            continue
+        if later.records:
+            draft_erasure.repeat(draft, keys, later)
 
 
 def install_replica(node: Context, store_id: str, draft: Path) -> None:

@@ -8,6 +8,7 @@ from tempfile import TemporaryFile
 from time import monotonic
 from typing import IO, NamedTuple
 
+from pyesdb.engine.machine.erasures import RECORDED_AT
 from pyesdb.engine.machine.state import State
 from pyesdb.engine.node import staging
 from pyesdb.engine.node.backups.backup import CATCH_UP_S, write_backup
@@ -19,6 +20,7 @@ from pyesdb.engine.shipping.local_stores import LocalStore
 from pyesdb.engine.sqlite import backup_format, files
 from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.store.reading import progress
+from pyesdb.model.erasures import ERASURES_SINCE
 from pyesdb.model.errors import DiskFull, StoreRemoved
 from pyesdb.platform.files import remove_file
 from pyesdb.runtime.concurrency.backoff import Backoff
@@ -107,7 +109,7 @@ def write_base(
     began, record, key = monotonic(), order.store.record, order.store.read_key()
     meter = meter or BaseProgress()
     with staging.new_draft(node) as draft, map_errors(draft.folder):
-        now, store_time = _back_up(node, order, draft.file, check_running, meter)
+        now, store_time, erased = _back_up(node, order, draft.file, check_running, meter)
         time = max(now, store_time, order.after + 1)
         size = draft.file.stat().st_size
         manifest = backup_format.read_manifest(draft.file)
@@ -118,7 +120,7 @@ def write_base(
         _upload(bucket, name, draft.file, check_running, meter)
     chain = bytes.fromhex(manifest.chain)
     written = now if is_future(time) else 0
-    base = Base(name, Point(manifest.seq, chain, time), size, written, manifest.key)
+    base = Base(name, Point(manifest.seq, chain, time), size, written, manifest.key, erased)
     if order.span:
         change = Change(record.incarnation, span=span, base=base)
     else:
@@ -129,8 +131,8 @@ def write_base(
 
 def _back_up(
     node: Node, order: BaseOrder, path: Path, check_running: Callable[[], None], meter: BaseProgress
-) -> tuple[int, int]:
-    """Write a backup. Return the system time and the store's clock just after the snapshot."""
+) -> tuple[int, int, int | None]:
+    """Write a backup. Return the system time, the store's clock and `Base.erased` just after it."""
     store_id, times = order.store.record.store_id, list[tuple[int, State]]()
 
     def on_progress(done: int, total: int) -> None:
@@ -150,7 +152,9 @@ def _back_up(
         now, state = times[0]
         if backup_format.read_manifest(path).seq > state.seq:  # a compact copy may be later
             now, state = now_us(), runtime.peek(progress.state)
-    return now, state.clock
+        meta = dict(runtime.peek(lambda reader: reader.all("meta")))
+    erased = meta.get(RECORDED_AT, 0) if meta["machine"] >= ERASURES_SINCE else None
+    return now, state.clock, erased
 
 
 def _upload(

@@ -96,6 +96,12 @@ class BucketView:
         if self._spool is not None:
             self._spool.clear()
 
+    @property
+    def spool(self) -> EntrySpool:
+        """The entries of the packs. Only a view that reads entries has them."""
+        assert self._spool is not None
+        return self._spool
+
     def refresh(self) -> "BucketView":
         """Apply the bucket's new indexes and packs. Raises Corrupt if the index is lost."""
         known_packs = sum(self.index.packs.values())  # includes the folded packs

@@ -19,6 +19,7 @@ FILES = (
     "browse",
     "verify",
     "cut",
+    "erase",
     "sandbox",
 )
 ROWS = 64

@@ -89,6 +89,11 @@ def read_draft(path: Path, keys: Keys, source_id: str) -> Ancestors:
     return _cut((*from_meta_rows(meta), source), position)[-ANCESTORS_MAX:]
 
 
+def are_related(histories: Ancestors, others: Ancestors) -> bool:
+    """Whether two stores share a history."""
+    return not {entry.key for entry in histories}.isdisjoint(entry.key for entry in others)
+
+
 def add_relatives(ancestors: Ancestors, relatives: Ancestors) -> Ancestors:
     """Add the ancestors of another store, up to the last position that both stores share.
 

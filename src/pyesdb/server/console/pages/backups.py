@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from pyesdb.api.operation_warnings import REPLACEMENT_WARNING
+from pyesdb.api.aio.database import async_backend_of
+from pyesdb.api.operation_warnings import REPLACEMENT_WARNING, count_erasures
 from pyesdb.model.calls import administration as a
-from pyesdb.model.continuous_backup import BackupStatus, BackupWindow
+from pyesdb.model.continuous_backup import BackupStatus, BackupWindow, Undo, check_undo
 from pyesdb.model.errors import Corrupt, InvalidConfig, NewerFormat, RequestError
 from pyesdb.model.names import check_store_id
 from pyesdb.server.console import formats
@@ -26,6 +27,29 @@ REPLACE_FIELD = Field(
     hint="It moves to the trash, and consumers repeat what they have handled since the backup.",
     kind="checkbox",
 )
+UNDO_FIELDS = (
+    Field(
+        "undo_erasures",
+        "Bring back everything that was erased later",
+        hint="Otherwise later erasures and redactions are repeated.",
+        kind="checkbox",
+    ),
+    Field(
+        "undo_streams",
+        "Or only these erased streams",
+        hint="One on each line.",
+        kind="area",
+        rows=2,
+    ),
+)
+
+
+def read_undo(form: Form) -> Undo:
+    """Read `UNDO_FIELDS`."""
+    names = [name for line in form.text("undo_streams").splitlines() if (name := line.strip())]
+    if names and form.text("undo_erasures"):
+        raise RequestError("Bring back either everything or the named streams, not both.")
+    return bool(form.text("undo_erasures")) or check_undo(names)
 
 
 async def backup_status(visit: Visit) -> BackupStatus | None:
@@ -72,14 +96,21 @@ async def restore_to_time(visit: Visit) -> ActionForm:
     async def submit(form: Form) -> View:
         target = check_store_id(form.trimmed("id"))
         kind = a.RestoreToTimeFrozen if form.text("frozen") else a.RestoreToTime
-        request = kind(visit.store_id, form.time("at"), target, bool(form.text("replace")))
+        request = kind(
+            visit.store_id, form.time("at"), target, bool(form.text("replace")), read_undo(form)
+        )
         try:
             with report_progress(visit) as report:
                 restored = await visit.handle.administer(request, report)
         except (Corrupt, NewerFormat) as error:  # a proxy may replace a page with a status of 5xx
             raise RequestError(str(error)) from None
+        erasures = await count_erasures(async_backend_of(visit.db), target)
         return View(
-            "restored.html", restored=restored, is_frozen=kind.FROZEN, is_replaced=request.replace
+            "restored.html",
+            restored=restored,
+            erasures=erasures.describe(),
+            is_frozen=kind.FROZEN,
+            is_replaced=request.replace,
         )
 
     store_id = visit.store_id
@@ -91,6 +122,7 @@ async def restore_to_time(visit: Visit) -> ActionForm:
             time._replace(hint=f"In {visit.zone}.", required=True),
             Field("id", "", store_id, kind="hidden"),
             Field("replace", "", "yes", kind="hidden"),
+            *UNDO_FIELDS,
         ]
         about = (
             "The store gets the events and settings of that time. The present store moves to the "
@@ -106,7 +138,9 @@ async def restore_to_time(visit: Visit) -> ActionForm:
         "in use and unchanged. A large store can take minutes."
     )
     title = f"Restore {store_id} to a time"
-    return ActionForm(title, about, "Restore", submit, back, [time, target, FROZEN_FIELD])
+    return ActionForm(
+        title, about, "Restore", submit, back, [time, target, FROZEN_FIELD, *UNDO_FIELDS]
+    )
 
 
 @action("/stores/{store}/backups/erase", needs="manage")

@@ -9,7 +9,13 @@ from pyesdb.model.calls import monitoring as m
 from pyesdb.model.errors import Corrupt, NewerFormat, PyesdbError, RequestError
 from pyesdb.model.names import check_store_id
 from pyesdb.server.console import charts
-from pyesdb.server.console.pages.backups import FROZEN_FIELD, REPLACE_FIELD, backup_status
+from pyesdb.server.console.pages.backups import (
+    FROZEN_FIELD,
+    REPLACE_FIELD,
+    UNDO_FIELDS,
+    backup_status,
+    read_undo,
+)
 from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
 from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
 from pyesdb.server.gateway import backups
@@ -109,6 +115,7 @@ async def restore_upload(visit: Visit) -> ActionForm:
                 form.file,
                 frozen=bool(form.text("frozen")),
                 replace=bool(form.text("replace")),
+                undo=read_undo(form),
             )
         except (Corrupt, NewerFormat) as error:  # a proxy may replace a page with a status of 5xx
             raise RequestError(str(error)) from None
@@ -120,6 +127,7 @@ async def restore_upload(visit: Visit) -> ActionForm:
         Field("id", "Id of the new store", visit.text("id"), hint, required=True),
         FROZEN_FIELD,
         REPLACE_FIELD,
+        *UNDO_FIELDS,
         Field("file", "Backup file", kind="file", required=True),
     ]
     about = "The backup is checked, and becomes a new store. Keep this page open until it is done."

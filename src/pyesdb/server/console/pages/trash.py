@@ -7,7 +7,7 @@ from pyesdb.model.errors import ErasureUnconfirmed, StoreNotFound, StoreRemoved
 from pyesdb.model.results import StoreStats, TrashedStore
 from pyesdb.model.wording import abridge, plural
 from pyesdb.server.console import formats
-from pyesdb.server.console.pages.backups import finish_erasure
+from pyesdb.server.console.pages.backups import UNDO_FIELDS, finish_erasure, read_undo
 from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
 from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
 
@@ -67,7 +67,7 @@ async def recover_store(visit: Visit) -> ActionForm:
 
     async def submit(form: Form) -> ActionResult:
         target = form.required("as").strip()
-        await visit.db.recover_store(store.store_id, as_=target)
+        await visit.db.recover_store(store.store_id, as_=target, undo_erasures=read_undo(form))
         return ActionResult(
             f"Recovered the store {target}.", visit.url("/stores/{store}", store=target)
         )
@@ -81,7 +81,9 @@ async def recover_store(visit: Visit) -> ActionForm:
     )
     back = visit.url("/trash")
     title = f"Recover {store.store_id}?"
-    return ActionForm(title, about, "Recover", submit, back, [field], subject=store.incarnation)
+    return ActionForm(
+        title, about, "Recover", submit, back, [field, *UNDO_FIELDS], subject=store.incarnation
+    )
 
 
 @action("/trash/erase", needs="manage")

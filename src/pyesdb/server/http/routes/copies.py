@@ -7,6 +7,7 @@ from starlette.responses import Response
 
 from pyesdb.model import errors as e
 from pyesdb.model.calls import administration as a
+from pyesdb.model.continuous_backup import Undo, check_undo
 from pyesdb.model.formats.encoding import OCTETS
 from pyesdb.model.names import check_store_id
 from pyesdb.model.results import TrashedStore
@@ -79,7 +80,24 @@ async def list_trash(request: Request, query: paging.Listing) -> Trash:
     return Trash(*paging.CursorCodec("trash").cut(by_key, query))
 
 
-class RecoveryQuery(Parameters):
+class UndoQuery(Parameters):
+    """The later erasures to undo."""
+
+    undo_erasures: Annotated[
+        bool, doc("Bring back everything that was erased later. By default, it is erased again.")
+    ] = False
+    undo_erasure_of: Annotated[
+        tuple[str, ...], doc("Bring back only these erased streams, without redacted values.")
+    ] = ()
+
+    def to_undo(self) -> Undo:
+        """Combine both parameters."""
+        if self.undo_erasures and self.undo_erasure_of:
+            raise e.RequestError("Specify undo_erasures or undo_erasure_of, not both.")
+        return self.undo_erasures or check_undo(self.undo_erasure_of)
+
+
+class RecoveryQuery(UndoQuery):
     """The query of a recovery."""
 
     as_: Annotated[StoreId | None, doc("Recover the store under this id.")] = msgspec.field(
@@ -87,13 +105,17 @@ class RecoveryQuery(Parameters):
     )
 
 
-@routes.add("POST", "/trash/{store}/recover", right="manage", errors=[e.StoreAlreadyExists])
+@routes.add(
+    "POST", "/trash/{store}/recover", right="manage", errors=[e.StoreAlreadyExists, e.ConflictError]
+)
 async def recover_store(request: Request, query: RecoveryQuery) -> Store:
     """Recover the store that was removed last under this id.
 
     With `as`, this needs `manage` on both ids.
     """
-    store_id = await request.administer(a.RecoverStore(request.store_id, query.as_))
+    store_id = await request.administer(
+        a.RecoverStore(request.store_id, query.as_, query.to_undo())
+    )
     return await describe_store(request, store_id)
 
 
@@ -136,7 +158,7 @@ async def download_backup(request: Request) -> Response:
     return await backups.download(request.scope, request.handle, request.store_id)
 
 
-class RestoreQuery(Parameters):
+class RestoreQuery(UndoQuery):
     """The query of a restore."""
 
     frozen: Frozen = False
@@ -174,6 +196,7 @@ async def restore_backup(request: Request, query: RestoreQuery) -> Store:
             key=key,
             frozen=query.frozen,
             replace=query.replace,
+            undo=query.to_undo(),
         )
     except (e.Corrupt, e.NewerFormat) as error:
         raise set_status(error, 422) from None

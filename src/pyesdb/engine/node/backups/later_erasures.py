@@ -1,0 +1,155 @@
+"""Finds the erasures that a restore must repeat, and refuses it if their records are lost.
+
+The records come from the live and the removed stores that share the backup's history, and have its
+id or the target's id. Other copies do not count, because a test copy may have been anonymized.
+"""
+
+from collections.abc import Collection, Iterator
+from pathlib import Path
+
+import msgspec
+
+from pyesdb.engine.node import reconcile, staging
+from pyesdb.engine.node.backups import draft_erasure
+from pyesdb.engine.node.backups.draft_erasure import Erasures
+from pyesdb.engine.node.catalog import ancestors
+from pyesdb.engine.node.catalog import catalog as c
+from pyesdb.engine.node.erasure_audit import RECORDED
+from pyesdb.engine.node.node import Node
+from pyesdb.engine.node.replicas.files import catch_up, pin_replica
+from pyesdb.engine.sqlite import files
+from pyesdb.engine.sqlite.cipher import Keys
+from pyesdb.engine.sqlite.statements import statement
+from pyesdb.engine.store.offline import unpacking
+from pyesdb.engine.store.reader import open_file
+from pyesdb.engine.store.reading.read import AllRead
+from pyesdb.model.calls import queries as q
+from pyesdb.model.console_records import ACTION_PREFIX
+from pyesdb.model.continuous_backup import ErasureCounts, Undo
+from pyesdb.model.durations import LAST_US, to_datetime
+from pyesdb.model.erasures import ERASURES_SINCE
+from pyesdb.model.error_text import named
+from pyesdb.model.errors import ConflictError, Corrupt, PyesdbError
+from pyesdb.model.events import RecordedEvent
+from pyesdb.model.refusals import not_upgraded_error
+from pyesdb.model.selectors import select
+from pyesdb.runtime.telemetry.log import backup_logger as logger
+
+_ATTACHED = "later_erasures"
+"""The `meta` key under which a file that was rebuilt from a bucket carries the bucket's records."""
+
+
+def attach(path: Path, keys: Keys, later: Erasures) -> None:
+    """Put records into a staging file, so that they reach the restoring node encrypted."""
+    with files.edit_staging(path, keys) as connection:
+        connection.execute(statement("set_meta"), (_ATTACHED, msgspec.msgpack.encode(later)))
+
+
+def detach(path: Path, keys: Keys) -> Erasures:
+    """Remove the records that `attach` has put into a file, and return them."""
+    with open_file(path, keys) as reader:
+        rows = reader.all("meta_value", _ATTACHED)
+    if not rows:
+        return Erasures()
+    with files.edit_staging(path, keys) as connection:
+        connection.execute(statement("drop_meta"), (_ATTACHED,))
+    try:
+        return msgspec.msgpack.decode(rows[0][0], type=Erasures)
+    except (msgspec.MsgspecError, TypeError):
+        raise Corrupt("The backup's records of erasures are damaged. Use another backup.") from None
+
+
+def collect(
+    node: Node, ids: Collection[str], histories: ancestors.Ancestors, *, skip: int = 0
+) -> Erasures:
+    """Read the records of the related stores with these ids, except the incarnation `skip`."""
+    # Read the audit first, so that a concurrent erasure does not look like a lost one.
+    later = Erasures(
+        needed=max((_read_audit(node, id_, histories, skip) for id_ in ids), default=0)
+    )
+    stores = [record for id_ in ids for record in node.catalog.trash(id_)]
+    stores += [record for id_ in ids if (record := node.catalog.get(id_)) and record.ready]
+    for record in sorted(stores, key=lambda record: record.incarnation):
+        if record.incarnation == skip or not ancestors.are_related(record.histories, histories):
+            continue
+        try:
+            later.add(read_store(node, record))
+        except (PyesdbError, OSError) as error:  # the audit shows whether that matters
+            logger.info("The erasures of store %s cannot be read: %s", record.store_id, error)
+    return later
+
+
+def read_store(node: Node, record: c.Record) -> Erasures:
+    """Read the records of a live or a removed store, also if only other nodes have it."""
+    if record.ready:
+        return _read_live(node, record)
+    keys = node.keys.of(record.store_id)
+    path = reconcile.trash_folder(node, record) / "store.db"
+    if node.replication is None or path.exists():
+        return draft_erasure.read_file(path, keys)
+    with staging.new_draft(node) as draft:
+        node.replication.fetch_removed(record.store_id, record.incarnation, 0, draft.file)
+        unpacking.unpack(draft.file, node.replica_keys.find(record), record.key)
+        return draft_erasure.read_file(draft.file, keys)
+
+
+def _read_live(node: Node, record: c.Record) -> Erasures:
+    try:
+        with pin_replica(node, record.store_id):
+            if node.replication is not None:
+                catch_up(node, record)
+            return node.runtime(record.store_id).peek(draft_erasure.read_erasures)
+    finally:
+        if node.reconciler is not None:  # the replica may have been created only for this read
+            node.reconciler.recheck(record.store_id)
+
+
+def _read_audit(node: Node, store_id: str, histories: ancestors.Ancestors, skip: int) -> int:
+    """Return the time of the last erasure in a related store with an id, even an expired one."""
+    related = {history.incarnation for history in histories}
+    for event in read_events(node, c.store_stream(store_id)):
+        data = event.json()
+        if ancestors.are_related(ancestors.from_fields(data.get("record", data)), histories):
+            related.add(event.position if event.type == c.CREATED else data["incarnation"])
+    related.discard(skip)
+    for event in read_events(node, ACTION_PREFIX + store_id):
+        data = event.json()
+        if data.get(RECORDED) and data["incarnation"] in related:
+            return data[RECORDED]
+    return 0
+
+
+def read_events(node: Node, stream: str) -> Iterator[RecordedEvent]:
+    """Yield the events of a stream in the catalog, the newest first."""
+    read = AllRead(
+        node.system, q.ReadAll(select=select.stream(stream), backwards=True, system=True)
+    )
+    events = read.open()
+    while events:
+        yield from events
+        events = read.next_page()
+
+
+def repeat(
+    node: Node, path: Path, keys: Keys, later: Erasures, *, undo: Undo = False
+) -> ErasureCounts:
+    """Check that no record is lost, and give a draft those that it lacks."""
+    last_time = max(later.known, later.needed)
+    if not last_time:
+        return ErasureCounts()
+    if node.replication is not None and node.machine() < ERASURES_SINCE:
+        raise not_upgraded_error(ERASURES_SINCE, node.machine())
+    is_lost = later.needed > max(later.known, draft_erasure.read_file(path, keys).known)
+    if is_lost and undo is not True:
+        raise _lost_records_error(later.needed)
+    return draft_erasure.repeat(path, keys, later, undo=undo)
+
+
+def _lost_records_error(time: int) -> ConflictError:
+    return ConflictError(
+        f"Data was erased at {to_datetime(min(time, LAST_US)).isoformat(timespec='seconds')}, and "
+        "no readable store has the record of that erasure. The data would return, so nothing was "
+        "changed. Use a later backup. Or stop the workers, pass "
+        + named("undo_erasures", "undo_erasures")
+        + ", and erase again."
+    )
