@@ -341,7 +341,7 @@ def test_a_table_with_row_level_security_counts_as_filled(
         f"CREATE POLICY own ON totals USING (store = current_setting('app.tenant', {is_lenient}))"
     )
     use_other_role(kit, "totals")
-    projection = workers.calling(lambda tx, _: tx.execute("SET LOCAL app.tenant = 's'"))
+    projection = workers.calling(lambda tx, _: tx.execute("SET LOCAL app.tenant = 's'"), owns=False)
     kit.append("a", 1)
     for _ in range(2):
         assert kit.catch_up(projection).loss is None
@@ -354,7 +354,9 @@ def test_a_handler_may_write_to_its_tenants_schema(workers: Workers) -> None:
     kit, schema = workers.kit, f"{workers.kit.schema}_a"
     kit.change(f"CREATE SCHEMA {schema}; SET search_path = {schema}; {TABLE}")
     path = f"SET LOCAL search_path = {schema}, {kit.schema}"
-    fill(workers, "a", workers.calling(lambda tx, _: tx.execute(path)))
+    projection = workers.calling(lambda tx, _: tx.execute(path), owns=False)
+    projection.also_writes("*.totals")
+    fill(workers, "a", projection)
     use_other_role(kit, "pyesdb_checkpoint")  # which may not use that schema
     assert status(kit, "a").error is None
     kit.change(DROP_CHECKPOINTS)

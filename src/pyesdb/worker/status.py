@@ -60,7 +60,7 @@ class StoreLag:
     """The projection's version that built the store's rows, or None if that is unknown."""
     outdated: bool = False
     """Whether the rows need a rebuild, because a lower version built them, they lack skipped
-    events, or the `loss` is "checkpoints", "history" or "table"."""
+    events, or the `loss` is "checkpoints", "history", "outdated" or "table"."""
     error: str | None = None
     """Why the projection or the consumer cannot run, or why an event is parked."""
     loss: LossKind | None = None

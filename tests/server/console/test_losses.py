@@ -119,7 +119,7 @@ def shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Shop]:
         yield Shop(stack, tmp_path)
 
 
-def check_pages(browser: Browser, shop: Shop, name: str, command: str) -> None:
+def check_pages(browser: Browser, shop: Shop, name: str, command: str, pill: str) -> None:
     """Check the pages in both themes. `-o tmp_path_retention_policy=all` keeps the pictures."""
     pages = {
         "overview": "/",
@@ -135,8 +135,9 @@ def check_pages(browser: Browser, shop: Shop, name: str, command: str) -> None:
             user.open(address)
             alarm = user.see(".attention .loss", f"{name} is incomplete in t-1")
             assert alarm.locator("code").inner_text() == command
-            user.see("main .pill.bad", "Incomplete")
-            assert user.page.locator("main .pill.bad", has_text="fail").count() == 0
+            if pill:
+                user.see("main .pill.bad", pill)
+                assert user.page.locator("main .pill.bad", has_text="fail").count() == 0
             for theme, size in ("light", DESKTOP), ("dark", DESKTOP), ("dark", PHONE):
                 user.page.emulate_media(color_scheme="dark" if theme == "dark" else "light")
                 user.page.set_viewport_size(size)
@@ -173,7 +174,8 @@ def test_a_loss_shows_everywhere_until_its_remedy_has_run(
         assert status.code == 1, status.err
         hint = f"--rebuild {name}" if kind == "outdated" else remedy
         assert (kind in status.out, hint in status.out + status.err) == (True, True)
-        check_pages(browser, shop, name, command)
+        # a refused rebuild shows as a failure, whose text has the remedies
+        check_pages(browser, shop, name, command, "" if kind == "outdated" else "Incomplete")
 
     assert shop.list_losses() == [loss]  # the worker has ended
     with probes.serving(worker, "127.0.0.1", 0) as port, shop.running(worker):
