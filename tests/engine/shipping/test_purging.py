@@ -114,7 +114,7 @@ def purge_at_step(site: Site, restore: Callable[[Progress], object], number: int
             assert may_continue.wait(60)
 
     def lock(*arguments: Any) -> object:
-        if purges and steps[-1] in LOCKED_STEPS:
+        if len(steps) == number and steps[-1] in LOCKED_STEPS:
             may_continue.set()
         return run_locked(*arguments)
 
@@ -180,6 +180,24 @@ def test_a_restore_that_ends_between_the_steps_of_a_purge_is_purged_too(
     after_each_call(monkeypatch, stores, "remove", restore_once)
     site.db.remove_store("acme", purge=True, with_copies=True)
     assert list(site.db.list_stores()) == ["default"]
+    assert not find_needle(site)
+
+
+def test_a_purge_fails_if_it_cannot_outlast_a_restore(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site.write("acme", "needle")
+
+    def purge(step: str) -> None:
+        if step == "draft identified":
+            with ThreadPoolExecutor(1) as pool, pytest.MonkeyPatch.context() as patch:
+                patch.setattr(stores, "_TIMEOUT_S", 0)
+                error = pool.submit(site.db.remove_store, "acme", purge=True).exception()
+            assert isinstance(error, pyesdb.Unavailable)
+
+    monkeypatch.setattr(reconcile, "hook", purge)
+    operations.restore_store(site.db, "acme", replace=True)
+    site.db.remove_store("acme", purge=True)
     assert not find_needle(site)
 
 
