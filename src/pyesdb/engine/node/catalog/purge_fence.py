@@ -8,15 +8,29 @@ from __future__ import annotations
 
 from contextlib import AbstractContextManager
 from contextvars import ContextVar
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from pyesdb.engine.node.catalog.actor import bind_variable
 from pyesdb.model.commands import Condition
 from pyesdb.model.errors import ConflictError
 from pyesdb.model.selectors import Clause
 
-if TYPE_CHECKING:
-    from pyesdb.engine.node.catalog.catalog import Catalog
+
+class Catalog(Protocol):
+    """What the fence needs of `catalog.Catalog`, which imports this module."""
+
+    def count(self) -> tuple[int, int]:
+        """The number of stores, and the catalog's position."""
+        ...
+
+    def id_of(self, incarnation: int) -> str:
+        """The newest id of an incarnation."""
+        ...
+
+    def last_purge(self, store_id: str) -> int:
+        """The position of the id's last purge, or 0."""
+        ...
+
 
 _PURGES = Clause(types=("StoreRemoved", "StoreErased"))
 _start: ContextVar[tuple[Catalog, int] | None] = ContextVar("pyesdb_purge_fence", default=None)

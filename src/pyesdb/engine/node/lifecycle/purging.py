@@ -5,9 +5,9 @@ Invariants: a refusal changes nothing; of another id, only the incarnation that 
 
 from pyesdb.engine.node import full_disk, trash
 from pyesdb.engine.node.catalog import first_event
-from pyesdb.engine.node.copies import list_copies, locate
+from pyesdb.engine.node.copies import explain_other_ids, list_copies, locate
 from pyesdb.engine.node.lifecycle import stores
-from pyesdb.engine.node.lifecycle.handlers import RequestContext
+from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.model.calls import administration as a
 from pyesdb.model.error_text import advice
@@ -74,3 +74,14 @@ def _erase_copy(context: RequestContext, copy: a.PurgeTarget) -> None:
             replica_files.catch_up(node, record)  # the seal needs a local replica
         stores.remove(node, copy.store_id, purge=True, incarnation=copy.incarnation)
     trash.purge_removed(node, copy.store_id, lambda key: key == copy.incarnation)
+
+
+HANDLERS = (
+    Handler(a.PlanPurge, plan_purge),
+    Handler(
+        a.ExplainOtherCopies,
+        lambda context, request: explain_other_ids(
+            context.node, request.store_id, context.visible, is_purge=request.is_purge
+        ),
+    ),
+)
