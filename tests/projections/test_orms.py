@@ -73,6 +73,7 @@ def insert_rows(kit: Kit, *, in_batches: bool = False, after: Any = lambda _: No
 
     projection: Any = (AsyncProjection if kit.is_async else Projection)("totals")
     projection.setup(kit.hook(TABLE))
+    projection.owns("totals", store=None)
     register = projection.on_batch if in_batches else projection.on
     register("Counted")(insert_async if kit.is_async else insert)
     return projection

@@ -26,6 +26,7 @@ class Scenario:
         self.shop = Shop(kit, SEED or seed)
         self.random = self.shop.random
         self.name = "shop"
+        self.replaces: str | None = None
         self.version = 1
         self.noted: set[str] = set()
         """The tenants whose total a user's note refers to."""
@@ -34,7 +35,7 @@ class Scenario:
         self.work()
 
     def declare(self, **options: Any) -> Any:
-        return self.shop.declare(self.name, self.version, **options)
+        return self.shop.declare(self.name, self.version, replaces=self.replaces, **options)
 
     def new_worker(self, projection: Any, prefix: str) -> Any:
         worker: Any = (AsyncWorker if self.kit.is_async else Worker)(self.kit.db, prefix=prefix)
@@ -106,6 +107,7 @@ class Scenario:
         """Returns the projection with the old name."""
         old = self.declare()
         self.version += 1
+        self.replaces = self.name
         self.name = f"shop-{self.version}"
         return old
 

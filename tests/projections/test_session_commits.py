@@ -38,6 +38,7 @@ def project(kit: Kit, handler: Handler, *, in_batches: bool = False) -> list[str
 
     projection: Any = (AsyncProjection if kit.is_async else Projection)("totals")
     projection.setup(kit.hook(TABLE))
+    projection.owns("totals", store=None)
     register = projection.on_batch if in_batches else projection.on
     register("Counted")(handle_async if kit.is_async else handle)
     kit.append("a", 1, 2, 3)

@@ -67,7 +67,8 @@ def test_the_checkpoints_of_a_batch_cost_two_statements_in_postgresql(
     worker, statements, execute = workers.new(), list[str](), psycopg.Cursor.execute
     monkeypatch.setattr("pyesdb.projections.read_models.written_tables.SAMPLE_S", LONGEST_S)
     worker.start("abc")
-    worker.finish(worker.append("a", 1))  # the first batch records its table in the marker
+    # a first batch looks for the store's rows, and records its table in the marker
+    worker.finish(*[worker.append(store_id, 1) for store_id in "abc"])
     changes = [worker.append(store_id, 1) for store_id in "abc"]
     monkeypatch.setattr(
         psycopg.Cursor,

@@ -167,6 +167,7 @@ def test_a_check_reads_one_checkpoint_of_an_engine(
     projection, reads, read = local.projection(), list[int](), CheckpointSet.read
     handler, setup = projection.handler("E"), projection.setup_hook
     adapted = type(projection)("counts")
+    adapted.ownership = projection.ownership
     adapted.setup(lambda tx: setup(tx.connection.driver_connection))
     adapted.on("E")(lambda tx, event: handler(tx.connection.driver_connection, event))
     monkeypatch.setattr(local, "projection", lambda: adapted)

@@ -37,6 +37,7 @@ def declare_shop(
     name: str = "shop",
     version: int = 1,
     after_event: Callable[[Any], object] = lambda tx: None,
+    replaces: str | None = None,
 ) -> Any:
     """Build the projection for a kit's kind and schema. An order has its writer's version."""
     statements = (
@@ -69,7 +70,7 @@ def declare_shop(
 
     is_async = kind.startswith("async")
     projection_class = AsyncProjection if is_async else Projection
-    projection: Any = projection_class(name, version=version, auto_rebuild=True, batch=4)
+    projection: Any = projection_class(name, version=version, replaces=replaces, batch=4)
     projection.on("Sold")(handle_async if is_async and kind != "async-sqlite" else handle)
     projection.owns(LINES, store=f"Order.{SHOP}", generated=["id"])
     projection.owns(ORDERS, store=SHOP, generated=["id"])
