@@ -19,7 +19,7 @@ from pyesdb.worker.consumers import calls
 from pyesdb.worker.projections import runner
 from tests.support.server.tools import serving
 from tests.support.waiting import equals
-from tests.support.worker.harness import Harness, probe, result_of
+from tests.support.worker.harness import Harness, counting, probe, result_of
 
 
 def metrics(worker: Any, name: str) -> dict[str, float]:
@@ -79,10 +79,10 @@ def test_a_projector_that_holds_the_lock_without_progress_is_reported_as_a_failu
     monkeypatch.setattr(runner, "CHECK_S", 0.0)
     monkeypatch.setattr(runner, "STALLED_S", 0.0)
     store, worker = rig.db.create_store("t-1"), rig.worker()
-    store.append("s", NewEvent("E"))
+    store.append("s", NewEvent("Block"))
     worker.projection(rig.projection(), into=rig.into)
-    holder, began, release = Projection("counts"), threading.Event(), threading.Event()
-    holder.on("E")(lambda *_: began.set() or release.wait())
+    holder, began, release = counting(), threading.Event(), threading.Event()
+    holder.on("Block")(lambda *_: began.set() or release.wait())
     thread = threading.Thread(target=holder.catch_up, args=(store, rig.into("t-1")))
     thread.start()
     began.wait()
