@@ -22,8 +22,16 @@ def invoice(db: Any, name: str) -> None:
     db.store("shop").append("invoices", NewEvent("Issued", data))
 
 
+def erase(db: Any, person: str, *streams: str) -> None:
+    try:
+        db.store("shop").erase_person(person, streams=streams, fields=FIELDS, reason="t 7")
+    except pyesdb.Unavailable as error:  # only real nodes erase their logs, and confirm that
+        if "A node has not confirmed" not in str(error):
+            raise
+
+
 def erase_ada(db: Any) -> None:
-    db.store("shop").erase_person("ada", streams=["customer-ada"], fields=FIELDS, reason="t 7")
+    erase(db, "ada", "customer-ada")
 
 
 def emails(db: Any, store_id: str = "shop") -> list[str]:
@@ -79,7 +87,7 @@ def test_a_record_misses_another_person_at_the_same_position(db: Any, backup: Pa
     db.restore_backup(backup, replace=True)
     register(db, "dee")
     invoice(db, "dee")
-    db.store("shop").erase_person("dee", streams=["customer-dee"], fields=FIELDS, reason="t 8")
+    erase(db, "dee", "customer-dee")
     db.restore_backup(with_cy, replace=True)
     assert emails(db) == ["ada", "bob", "ada", "cy", "cy"]
 
@@ -93,8 +101,7 @@ def test_a_person_s_record_finds_the_events_that_a_set_back_had_undone(
     invoice(db, "bob")
     later = back_up(db, backup.with_name("later.backup"))
     db.restore_backup(backup, replace=True)
-    streams = ["customer-ada", "notes-ada"]
-    db.store("shop").erase_person("ada", streams=streams, fields=FIELDS, reason="t 7")
+    erase(db, "ada", "customer-ada", "notes-ada")
     db.restore_backup(later, replace=True)
     assert emails(db) == ["bob", "", "", "bob"]
 
@@ -171,7 +178,8 @@ def test_the_erasures_of_a_copy_or_of_another_tenant_do_not_count(db: Any, backu
     db.remove_store("shop")
     db.create_store("shop")
     register(db, "ada")
-    db.store("shop").erase_person("ada", streams=["customer-ada"], reason="t 7")
+    invoice(db, "ada")
+    erase_ada(db)
     db.remove_store("shop")
     db.erase_from_trash("shop")
     db.restore_backup(backup)

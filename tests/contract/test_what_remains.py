@@ -58,18 +58,6 @@ def test_a_restore_warns_of_expired_events_and_hides_none(
     assert len(list(restored.read("s"))) == 1
 
 
-def test_a_restore_from_a_file_warns_of_a_later_redaction(
-    db: Any, acme: Any, tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    db.backup_store("acme", tmp_path / "before")
-    acme.redact(1, data={"name": "***"}, reason="ticket 7")
-    db.backup_store("acme", tmp_path / "after")
-    db.restore_backup(tmp_path / "after", as_="after")
-    assert "Redact them again" not in caplog.text
-    db.restore_backup(tmp_path / "before", as_="before")
-    assert caplog.text.count("Redact them again") == 1
-
-
 def test_the_redaction_of_another_tenant_with_the_id_is_no_reason_to_warn(
     db: Any, acme: Any, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

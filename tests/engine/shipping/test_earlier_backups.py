@@ -210,7 +210,7 @@ def test_the_backup_of_a_replaced_store_expires_after_an_erasure_in_its_replacem
         store.scavenge()
     site.clock.move(days=6)
     site.shipper.ship()
-    assert site.restored("acme", early) == ["needle", "first"]
+    assert site.restored("acme", early) == ["***" if erasure == "redaction" else "needle", "first"]
     pass_weeks(site)
     assert len(operations.backup_windows(site.db, "acme")) == 1 + set_backs * (erasure == "none")
     if erasure == "scavenge":

@@ -95,7 +95,8 @@ def test_a_scavenge_erases_the_journal_and_erase_backups_erases_the_bucket(site:
     assert (result.erased, result.kept_by_backup) == (True, True)
     assert b"needle" not in journal_content(site.data)
     site.write("acme", "b")
-    assert site.restored("acme", before) == ["a", "needle"]
+    assert (site.restored("acme", before), site.window("acme").gaps) == (["a"], ())
+    assert b"needle" in bucket_content(site.bucket)
     target = site.data.with_name("target")
     with pyesdb.open(target) as db:
         operations.restore_store(db, "acme", url=site.url)
@@ -130,7 +131,7 @@ def test_an_unreachable_bucket_does_not_delay_the_erasure_of_local_data(site: Si
     assert site.restored("acme") == ["needle"]
 
 
-def test_a_restore_to_a_time_before_a_redaction_warns(site: Site) -> None:
+def test_a_restore_to_a_time_before_a_redaction_repeats_it(site: Site) -> None:
     site.db.create_store("acme", allow_redaction=True)
     before, store = site.write("acme", "a"), site.db.store("acme")
     store.append("ada", NewEvent("E", {"name": "needle"}))
@@ -138,8 +139,8 @@ def test_a_restore_to_a_time_before_a_redaction_warns(site: Site) -> None:
     store.redact(pyesdb.select.stream("ada"), data={"name": None}, reason="test")
     assert store.scavenge().erased
     assert b"needle" not in journal_content(site.data)
-    (warning,) = operations.restore_store(site.db, "acme", at=before, as_="before").warnings
-    assert "redacted" in warning
+    restored = operations.restore_store(site.db, "acme", at=before, as_="before")
+    assert (restored.warnings, restored.erasures.repeated) == ((), 1)
     assert not operations.restore_store(site.db, "acme", as_="after").warnings
     begin_purge(site.db, "before")
     assert operations.erase_backups(site.db, "acme")

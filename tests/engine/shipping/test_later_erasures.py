@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from datetime import datetime
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -11,6 +13,7 @@ import pyesdb
 from pyesdb import operations
 from pyesdb.engine.shipping import replay
 from tests.support.cli.fixtures import Shell
+from tests.support.clock import Clock
 from tests.support.shipping import Site, after_each_call, texts_in
 
 pytestmark = pytest.mark.slow
@@ -120,6 +123,20 @@ def test_a_restore_is_refused_if_the_object_with_the_record_is_lost(
         assert texts_in(db.store("acme")) == ["ada", "bob"]
     set_back(site, before)  # the live store has the record
     assert texts_in(site.db.store("acme")) == ["bob"]
+
+
+@pytest.mark.encryption
+def test_an_encrypted_store_is_restored_and_recovered(tmp_path: Path, clock: Clock) -> None:
+    with closing(Site(tmp_path, clock, config={"encryption": {"key": "a1" * 32}})) as site:
+        site.write("acme", "ada")
+        before = site.write("acme", "bob")
+        set_back(site, before)
+        erase_ada(site)
+        site.shipper.ship()
+        assert site.restored("acme", before) == ["bob"]
+        assert texts_in(site.db.recover_store("acme", as_="old")) == ["bob"]
+        assert set_back(site, before).erasures.repeated == 1
+        assert site.db.store("acme").verify().problems == ()
 
 
 def test_the_commands_count_and_undo_erasures(site: Site, before: datetime) -> None:

@@ -61,7 +61,7 @@ def test_a_store_can_be_restored_to_a_time_before_a_deletion_from_its_own_bucket
     site.write("acme", "a")
     before = site.write("acme", "b", ship=False)
     site.clock.move(seconds=5)
-    site.db.store("acme").tombstone_stream("b")
+    site.db.store("acme").delete_stream("b")
     with pytest.raises(pyesdb.StoreAlreadyExists):
         operations.restore_store(site.db, "acme")
     with pytest.raises(pyesdb.RequestError, match="future"):
