@@ -104,15 +104,16 @@ def test_a_store_is_set_back_after_its_id_is_typed(site: Site, operator: Browser
     assert site.db.get_store_status("acme") == "running"
 
 
-def test_a_restore_warns_of_a_later_redaction(site: Site, operator: Browser) -> None:
+def test_a_restore_undoes_a_later_redaction_only_on_request(site: Site, operator: Browser) -> None:
     site.db.update_store("acme", allow_redaction=True)
     before = site.write("acme", "second")
     site.clock.move(seconds=10)
     site.db.store("acme").redact(1, whole_data=b"***", reason="ticket 7", elsewhere_ok=True)
     page = operator.act(f"{TAB}/restore", at=before.isoformat())
-    warning = page.one(".sheet").one(".banner").text
-    assert "Redact them again" in warning
-    assert "stop its workers and consumers before you thaw it" in warning
+    assert "1 kept, 0 undone" in page.one(".sheet").text
+    assert texts_in(site.db.store("acme-before")) == ["***", "second"]
+    operator.act(f"{TAB}/restore", at=before.isoformat(), id="undone", undo_erasures="on")
+    assert texts_in(site.db.store("undone")) == ["first", "second"]
 
 
 def test_a_gap_splits_the_backup_window_in_two(site: Site, operator: Browser) -> None:

@@ -47,7 +47,14 @@ class Break(NamedTuple):
     """That step for this program: a file of the release, a text in it, and its replacement."""
 
 
-BREAKS: list[Break] = []
+BREAKS: list[Break] = [
+    Break(
+        "docs/howto/erasure.md",
+        "has no attribute 'kept_by_trash'",
+        "Remove each use of `kept_by_trash`",
+        [("docs/howto/erasure.md", " and not result.kept_by_trash", "")],
+    ),
+]
 
 Program = Callable[[Path, pytest.FixtureRequest], None]
 """Runs in an empty folder, with a copy of the release's files. It fails with an AssertionError."""
