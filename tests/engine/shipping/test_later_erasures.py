@@ -127,7 +127,9 @@ def test_a_restore_is_refused_if_the_object_with_the_record_is_lost(
 
 @pytest.mark.encryption
 def test_an_encrypted_store_is_restored_and_recovered(tmp_path: Path, clock: Clock) -> None:
-    with closing(Site(tmp_path, clock, config={"encryption": {"key": "a1" * 32}})) as site:
+    with closing(
+        Site(tmp_path, clock, config={"encryption": {"key": lambda _: "a1" * 32}})
+    ) as site:
         site.write("acme", "ada")
         before = site.write("acme", "bob")
         set_back(site, before)

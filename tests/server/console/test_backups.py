@@ -111,9 +111,9 @@ def test_a_restore_undoes_a_later_redaction_only_on_request(site: Site, operator
     site.db.store("acme").redact(1, whole_data=b"***", reason="ticket 7", elsewhere_ok=True)
     page = operator.act(f"{TAB}/restore", at=before.isoformat())
     assert "1 kept, 0 undone" in page.one(".sheet").text
-    assert texts_in(site.db.store("acme-before")) == ["***", "second"]
+    assert texts_in(site.db.store("acme-before")) == ["***"]
     operator.act(f"{TAB}/restore", at=before.isoformat(), id="undone", undo_erasures="on")
-    assert texts_in(site.db.store("undone")) == ["first", "second"]
+    assert texts_in(site.db.store("undone")) == ["first"]
 
 
 def test_a_gap_splits_the_backup_window_in_two(site: Site, operator: Browser) -> None:

@@ -18,6 +18,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.smoke]
 CHANGED_SIGNATURES = [
     # by default, a decider refuses a state whose only record is an outdated snapshot
     "Decider.__init__: complete=False",
+    # a recovery from the trash repeats later erasures
+    "ScavengeResult: kept_by_trash",
 ]
 _REBUILDERS = [
     *(f"projections.{api}{name}" for api in ("Async", "") for name in ("Projection", "Projector")),
@@ -32,6 +34,13 @@ CHANGED_FACTS = [
     # outdated rows are rebuilt by default
     "pyesdb.projections.AsyncProjection: auto_rebuild=False",
     "pyesdb.projections.Projection: auto_rebuild=False",
+    # a recovery from the trash repeats later erasures
+    "json backup erase: kept_by_trash:boolean",
+    "json store scavenge: kept_by_trash:boolean",
+    *(
+        f"pyesdb.operations.explain_trashed_copies: {fact}"
+        for fact in ("", "db", "db@1", "store_id", "store_id@2")
+    ),
 ]
 """Both lists have what has changed on purpose. CHANGELOG.md gives the upgrade step of each."""
 UNDOCUMENTED = re.compile(
