@@ -38,7 +38,7 @@ def change_of(store: pyesdb.Store, head: int) -> StoreChange:
     return StoreChange(store.id, history, head, 0, store.read_all().to_list(), lambda: store)
 
 
-def main(target: str, action: str) -> None:
+def main(target: str) -> None:
     warnings.simplefilter("ignore", DeprecationWarning)  # forking with threads
     model_turn.BLOCKED_S = 600  # on a busy machine, waiting for a child must not look like a lock
     seen = Projection("seen")
@@ -47,6 +47,7 @@ def main(target: str, action: str) -> None:
 
     @seen.on("E")
     def insert(tx: Any, event: pyesdb.RecordedEvent) -> None:
+        action = sys.argv[2]  # in a closure, it would count as changed code
         tx.execute(f"INSERT INTO seen VALUES ('{event.store}', {event.position})")
         if (event.store, event.position) != (stores[-1].id, 2) or action == "nothing":
             return
@@ -72,4 +73,4 @@ def main(target: str, action: str) -> None:
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    main(sys.argv[1])
