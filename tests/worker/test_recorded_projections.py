@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import pyesdb
-from pyesdb import NewEvent
+from pyesdb import NewEvent, select
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node import projection_holds, projection_records, scavenging
 from pyesdb.engine.node.node import Node
@@ -18,6 +18,7 @@ from pyesdb.server.access.rights import Identity
 from pyesdb.worker import Worker
 from tests.support.cli.fixtures import run_here
 from tests.support.server.tools import serving
+from tests.support.summaries import close_stores, is_quiet
 from tests.support.worker.harness import Harness, result_of
 
 
@@ -218,4 +219,56 @@ def test_a_replaced_projection_holds_nothing(local: Harness) -> None:
         worker = local.worker()
         worker.projection(projection, into=local.into)
         worker.run_until_idle()
+    assert scavenge(store) == (2, ())
+
+
+def test_a_stopped_projection_holds_only_the_types_that_it_selects(rig: Harness) -> None:
+    """As with `run_until_idle` from cron, or in a test that erases a customer between two runs."""
+    worker, store = create_worker(rig), rig.db.create_store("t-1")
+    result_of(worker.run_until_idle())
+    store.append("stays", NewEvent("E"))
+    hide_event(store, "Registered")
+    result = store.scavenge(rewrite=True)
+    assert (result.events, result.held_by_projections, result.erased) == (1, (), True)
+    hide_event(store)
+    assert scavenge(store) == (0, ("counts",))
+    result_of(worker.run_until_idle())
+    assert (rig.count("t-1"), result_of(worker.behind("counts"))) == (2, [])
+
+
+def test_each_projection_holds_its_own_types_from_its_own_checkpoint(local: Harness) -> None:
+    store = local.db.create_store("t-1")
+
+    def run(name: str, selector: pyesdb.Selector) -> None:
+        worker, projection = local.worker(), Projection(name, select=selector)
+        projection.on()(lambda *_: None)
+        worker.projection(projection, into=local.into)
+        worker.run_until_idle()
+
+    def hide_one_of_each_type() -> None:
+        for event_type in "A", "B", "C":
+            stream = f"s{store.stats().position}"
+            store.append(stream, NewEvent(event_type))
+            store.delete_stream(stream)
+
+    run("a", select.event_type("A"))
+    hide_one_of_each_type()
+    run("b", select.event_type("B") & select.stream("other"))
+    hide_one_of_each_type()
+    run("any type", select.stream("other"))
+    hide_one_of_each_type()
+    assert scavenge(store) == (3, ("a", "any type", "b"))
+    assert [event.position for event in store.read_all()] == [1, 4, 5, 7, 8, 9]
+    assert store.subscriptions() == []
+
+
+def test_a_store_without_new_events_is_not_held_after_a_restart(rig: Harness) -> None:
+    """The last hidden event is not selected, and the second worker finds nothing to do."""
+    store = rig.db.create_store("t-1")
+    hide_event(store)
+    hide_event(store, "Other")
+    for _ in range(2):
+        with rig.running(worker := create_worker(rig)):
+            rig.until(lambda worker=worker: rig.count("t-1") and is_quiet(worker))
+        close_stores(rig.local_db)
     assert scavenge(store) == (2, ())

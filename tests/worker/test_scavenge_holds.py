@@ -14,7 +14,6 @@ import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node import projection_holds, scavenging
-from pyesdb.engine.node.watching import holds
 from pyesdb.engine.node.watching import workers as registry
 from pyesdb.model.calls.worker_reports import ProjectionFailure
 from pyesdb.model.commands import SCAVENGE_BOUND
@@ -26,12 +25,8 @@ from tests.support.worker.reported import NOW, ReportedWorker
 
 
 @pytest.fixture(autouse=True)
-def moment(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
-    """The monotonic time by which projections get stuck. Scavenges do not wait."""
-    now = SimpleNamespace(s=0.0)
-    monkeypatch.setattr(holds, "time", SimpleNamespace(monotonic=lambda: now.s))
+def no_wait(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(projection_holds, "WAIT_S", 0.0)
-    return now
 
 
 @pytest.fixture
@@ -180,33 +175,20 @@ def test_a_projection_holds_nothing(
     assert (result.events, result.held_by_projections, result.erased) == (4, (), True)
 
 
-def test_a_projection_holds_until_it_has_not_advanced_for_a_minute(
-    db: pyesdb.Database, shop: pyesdb.Store, moment: SimpleNamespace
-) -> None:
-    worker = ReportedWorker(db)
-    worker.report(shop, 0)
-    for moment.s, checkpoint in (1000, 0), (1059, 1), (1118, 1):  # idle at first, then slow
-        assert shop.scavenge().held_by_projections == ("counts",)
-        worker.report(shop, checkpoint, waiting_since=NOW)
-    assert shop.scavenge().held_by_projections == ("counts",)
-    moment.s = 1119
-    assert shop.scavenge().erased
-
-
 @pytest.mark.parametrize("report", ["none", "no checkpoint", "earlier store"])
-def test_a_projection_with_an_unknown_checkpoint_holds_everything_for_a_minute(
-    db: pyesdb.Database, moment: SimpleNamespace, report: str
+def test_a_projection_with_an_unknown_checkpoint_holds_everything(
+    db: pyesdb.Database, report: str
 ) -> None:
     worker = ReportedWorker(db, prefix="sh", tags=("eu",))
     if report == "earlier store":
         worker.report(create_shop(db), 5)
         db.remove_store("shop")
-    moment.s, shop = 1000, create_shop(db)
+    shop = create_shop(db)
     if report == "no checkpoint":
         worker.report(shop, None, waiting_since=NOW)
     result = shop.scavenge()
     assert (result.events, result.held_by_projections) == (0, ("counts",))
-    moment.s += holds.STUCK_S
+    worker.report(shop, 4)
     assert shop.scavenge().erased
 
 

@@ -120,7 +120,9 @@ def inadmissible(entries: Sequence[bytes]) -> str:
         for command in decode_entry(encoded).commands:
             if c.encoded_size(command) > c.weight(command)[1]:
                 return f"weight() is too small for {command!r:.500}"
-            if isinstance(command, NODE) or getattr(command, "name", "") == c.SCAVENGE_BOUND:
+            if isinstance(command, NODE) or str(getattr(command, "name", "")).startswith(
+                c.SCAVENGE_BOUND
+            ):
                 continue
             try:
                 admit(command)

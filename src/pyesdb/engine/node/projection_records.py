@@ -46,6 +46,8 @@ class ProjectionRecord(msgspec.Struct, frozen=True):
     tags: frozenset[str]
     writable: frozenset[str]
     """The patterns of the stores that the worker's token may write to."""
+    types: frozenset[str] | None
+    """The event types that the projection selects. None: any type."""
     is_running: bool
     """Whether further checkpoints are expected soon. A killed worker leaves this set."""
     checkpoints: dict[int, int]
@@ -96,7 +98,7 @@ def record_projections(node: Node, request: RecordProjections) -> float:
         }
         selection = request.prefix, frozenset(request.tags), writable
         for item in request.projections:
-            record = ProjectionRecord(item.name, *selection, is_running, {})
+            record = ProjectionRecord(item.name, *selection, item.types, is_running, {})
             previous = by_key.get(record.key, record).checkpoints
             checkpoints = _merge(node, previous, item.checkpoints)
             by_key[record.key] = replace(record, checkpoints=checkpoints)

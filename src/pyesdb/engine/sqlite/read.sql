@@ -244,6 +244,11 @@ SELECT coalesce(max((SELECT position FROM (SELECT position, version FROM by_stre
     WHERE e.stream = stream.id AND version < stream.first ORDER BY version DESC LIMIT 1))), 0)
 FROM stream WHERE first > swept;
 
+-- name: hidden_of_types
+SELECT 1 FROM event e CROSS JOIN stream s ON s.id = e.stream
+WHERE e.type IN (SELECT id FROM type WHERE name IN (SELECT value FROM json_each(?)))
+    AND e.position > ? AND e.position <= ? AND e.version < s.first LIMIT 1;
+
 -- name: unused_streams
 SELECT s.id FROM stream s WHERE s.id > ? AND s.state <> 0 AND s.name >= ' '
     AND NOT (s.state = 1 AND s.first = 0 AND coalesce(s.custom, x'') <> x'')

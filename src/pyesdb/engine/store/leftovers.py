@@ -6,6 +6,7 @@ This module only reads. The machine checks each item again before erasing the it
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 from msgspec import UNSET, UnsetType
@@ -118,6 +119,11 @@ def needs_rewrite(reader: Reader, state: State) -> bool:
 def last_hidden_position(reader: Reader) -> int:
     """Return the position of the newest hidden event that is still in the file, or 0."""
     return reader.all("last_hidden")[0][0]
+
+
+def has_hidden_type(reader: Reader, types: frozenset[str], span: tuple[int, int]) -> bool:
+    """Whether an event of these types is hidden, past one position and up to another."""
+    return bool(reader.all("hidden_of_types", json.dumps(list(types)), *span))
 
 
 def has_hidden_events(reader: Reader, streams: tuple[str, ...]) -> bool:

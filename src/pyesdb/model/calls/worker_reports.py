@@ -120,6 +120,8 @@ class ProjectionCheckpoints(msgspec.Struct, frozen=True):
 
     name: _Label
     replaces: Annotated[tuple[_Label, ...], _PER_PLAN]
+    types: Annotated[frozenset[_Label], Meta(max_length=limits.SELECTOR_NAMES_MAX)] | None
+    """The event types that it selects. None: any type."""
     checkpoints: dict[_Number, _Number]
     """By the incarnation of each store."""
 

@@ -110,7 +110,9 @@ def notify_consumers(groups: ConsumerGroups, commands: Iterable[c.Command]) -> N
         match command:
             case c.Claim() | c.Settle() if not (command.acks or command.nacks):
                 pass
-            case c.ClaimNew(acks=()) | c.RemoveSubscription(name=c.SCAVENGE_BOUND):
+            case c.ClaimNew(acks=()):
+                pass
+            case c.RemoveSubscription() if command.name.startswith(c.SCAVENGE_BOUND):
                 pass
             case c.Claim() | c.ClaimNew() | c.Settle() | c.Gone() | c.Tick():
                 groups.on_change(command.subscription)

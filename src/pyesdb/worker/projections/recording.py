@@ -19,6 +19,7 @@ from pyesdb.model.errors import (
     PyesdbError,
     Unavailable,
 )
+from pyesdb.model.selectors import Selector
 from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.concurrency.blocking import result_of
 from pyesdb.runtime.concurrency.signals import EitherWaiter
@@ -107,9 +108,16 @@ class ProjectionRecorder:
             ProjectionCheckpoints(
                 to_reportable(plan.name),
                 tuple(map(to_reportable, plan.projection.replaces)),
+                _list_types(plan.projection.selector()),
                 checkpoints[plan.name],
             )
             for plan in self._plans
         ]
         declaration = self._declaration
         return RecordProjections(declaration.prefix, declaration.tags, projections, is_running)
+
+
+def _list_types(selector: Selector) -> frozenset[str] | None:
+    if any(clause.types is None for clause in selector.clauses):
+        return None
+    return frozenset(type_ for clause in selector.clauses for type_ in clause.types or ())

@@ -17,7 +17,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from pyesdb.engine.node.watching.feed import Feed
-from pyesdb.engine.node.watching.holds import WorkerHolds
+from pyesdb.engine.node.watching.holds import find_holds
 from pyesdb.model.calls.administration import ListHolds
 from pyesdb.model.calls.worker_reports import (
     NodeWorkers,
@@ -55,7 +55,6 @@ class _Worker(Struct, eq=False):
     bytes: int = 0
     stores: dict[str, ServedStore] = field(default_factory=dict[str, ServedStore])
     is_partial: bool = False
-    holds: WorkerHolds = field(default_factory=WorkerHolds)
 
 
 class WorkerRegistry:
@@ -125,11 +124,9 @@ class WorkerRegistry:
                 worker.is_partial = True
                 return
         worker.stores[store.store_id] = store
-        worker.holds.on_reported(store, previous)
         self._charge(worker, growth)
 
     def _remove_store(self, worker: _Worker, store_id: str) -> None:
-        worker.holds.forget(store_id)
         if store := worker.stores.pop(store_id, None):
             self._charge(worker, -_estimate_size(store))
 
@@ -184,7 +181,7 @@ class WorkerRegistry:
             for worker in self._workers.values():
                 feed, store = worker.feed, worker.stores.get(request.store_id)
                 if feed is not None and (store or not worker.is_partial):
-                    holds += worker.holds.find(request, feed, worker.identity, store)
+                    holds += find_holds(request, feed, worker.identity, store)
         return holds
 
     def describe(self, store_ids: Collection[str] | None) -> NodeWorkers:
