@@ -35,16 +35,9 @@ def positions(path: Path) -> list[int]:
     return [json.loads(line)["position"] for line in path.read_bytes().splitlines()[1:-1]]
 
 
-@pytest.mark.parametrize(
-    ("content", "warning"),
-    [
-        ("stream\ttype\tversion\ns\tApp\\\\Event\t1\n", "--escaped"),
-        ("position,stream,type,version\n1,a,T,1\n3,a,T,1\n2,b,T,1\n", "2 comes after 3"),
-    ],
-)
-def test_an_import_prints_its_logged_warnings(
-    shell: Shell, tmp_path: Path, content: str, warning: str
-) -> None:
+def test_an_import_prints_its_logged_warnings(shell: Shell, tmp_path: Path) -> None:
+    content = "position,stream,type,version\n1,a,T,1\n3,a,T,1\n2,b,T,1\n"
+    warning = "2 comes after 3"
     file = tmp_path / "table"
     file.write_text(content)
     assert (
@@ -60,7 +53,7 @@ def test_a_repeated_import_of_an_export_stores_nothing_twice(filled: Shell, tmp_
     assert [(d["events"], d["skipped"], d["duplicates"]) for d in again] == [(0, 5, 0)]
     assert "5 were there already" in filled("import", file, "--store", "b").out
     filled("export", file, "--stream", "other", "--force")
-    assert "0 events stored, 1 are the last of" in filled("import", file, "--store", "b").out
+    assert "0 events stored, 1 duplicate left out" in filled("import", file, "--store", "b").out
     assert gzip.decompress(Path(file).read_bytes()).startswith(b'{"pyesdb_export":1')
 
 
@@ -124,7 +117,7 @@ def test_file_errors_are_explained(filled: Shell, tmp_path: Path) -> None:
     file.write_bytes(b"".join(whole.splitlines(keepends=True)[:3]))
     cut = filled("import", str(file), "--store", "b", "--json", code=2).error
     assert (cut["code"], cut["file"], cut["line"]) == ("truncated_export", str(file), 4)
-    assert (cut["stored"], "--allow-partial" in cut["next"]) == (2, True)
+    assert (cut["stored"], "--allow-partial" in cut["next"]) == (0, True)
     filled("import", str(file), "--store", "b", "--allow-partial")
     file.write_bytes(whole.replace(b'"n":3', b'"n":4'))
     assert filled("import", str(file), "--store", "b", "--json", code=2).error["code"] == (
@@ -141,19 +134,14 @@ def test_file_errors_are_explained(filled: Shell, tmp_path: Path) -> None:
     filled("export", str(tmp_path / "y"), "--format", "csv", code=2)
 
 
-def test_an_unsorted_dump_needs_a_new_store_but_a_damaged_one_does_not(
-    shell: Shell, tmp_path: Path
-) -> None:
+def test_an_unsorted_dump_or_a_damaged_one_stores_nothing(shell: Shell, tmp_path: Path) -> None:
     file, start = tmp_path / "dump.csv", "seq_id,stream_id,type,data\n7,a,T,{}\n"
     file.write_text(f"{start}3,a,T,{{}}\n", "utf-8")
     assert "Nothing was stored" in shell("import", str(file), "--create", code=2).err
     unsorted = shell("import", "-", "--json", stdin=file.read_bytes(), code=2).error
-    assert (unsorted["code"], unsorted["stored"]) == ("invalid_export", 1)
-    assert unsorted["message"].endswith(
-        "ORDER BY seq_id; 1 event before it was stored now: import the corrected file into a "
-        "new store, because this store keeps the wrong order."
-    )
-    assert unsorted["next"] == "sort the file, then import it into a new store"
+    assert (unsorted["code"], unsorted["stored"]) == ("invalid_export", 0)
+    assert "ORDER BY seq_id" in unsorted["message"]
+    assert unsorted["next"] == "sort the file, then import it"
     file.write_text(f"{start}x,a,T,{{}}\n", "utf-8")
     damaged = shell("import", str(file), "--json", code=2).error
     assert "the import continues after them" in damaged["message"]

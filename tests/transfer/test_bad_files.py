@@ -79,7 +79,7 @@ def target(tmp_path_factory: pytest.TempPathFactory) -> Any:
 
 @pytest.mark.parametrize("bad", [*BAD_LINES.values(), *BAD_CLOUD.values()],
                          ids=[*BAD_LINES, *(f"cloud {name}" for name in BAD_CLOUD)])  # fmt: skip
-def test_a_bad_line_is_named_and_the_lines_before_it_are_stored(
+def test_a_bad_line_is_named_and_nothing_is_stored(
     target: pyesdb.Database, tmp_path: Path, bad: object
 ) -> None:
     cloud = any(bad is one for one in BAD_CLOUD.values())
@@ -91,15 +91,15 @@ def test_a_bad_line_is_named_and_the_lines_before_it_are_stored(
     store = target.create_store("x")
     try:
         with pytest.raises(
-            InvalidExport, match=r"x\.jsonl, line 3: .+; 2 events .+ stored"
+            InvalidExport, match=r"(?s)x\.jsonl, line 3: .+Nothing was stored"
         ) as bad_:
             import_events(store, file)
         error = bad_.value
-        assert (error.file, error.line, error.stored) == (str(file), 3, 2)
+        assert (error.file, error.line, error.stored) == (str(file), 3, 0)
         assert not isinstance(error, TruncatedExport)
-        assert len(kept(store)) == 2
+        assert kept(store) == []
         file.write_bytes(b"\n".join([*(end.encode() for end in ends), b""]))  # mended
-        assert import_events(store, file).events == 1
+        assert import_events(store, file).events == 3
     finally:
         target.remove_store("x", purge=True)
 
@@ -157,11 +157,11 @@ def test_a_truncated_export_is_detected_and_can_be_resumed(
     rest = CUTS[cut](exported.read_bytes().splitlines(keepends=True))
     file = tmp_path / "cut.jsonl"
     file.write_bytes(gzip.compress(rest)[:-8] if packed else rest)
-    with pytest.raises(TruncatedExport, match=r"cut\.jsonl was cut off.+ stored now") as caught:
+    with pytest.raises(TruncatedExport, match=r"cut\.jsonl was cut off"):
         import_events(b, file)
-    stored = len(kept(b))
-    assert caught.value.stored == stored == (5 if "event" in cut else 10)
-    assert import_events(b, file, allow_partial=True).skipped == stored
+    assert kept(b) == []
+    stored = import_events(b, file, allow_partial=True).events
+    assert stored == (5 if "event" in cut else 10)
     assert import_events(b, exported).events == 10 - stored
     assert kept(b) == kept(a)
 
@@ -176,9 +176,9 @@ def test_a_changed_export_is_refused_before_anything_is_stored(two: Two, exporte
     change(exported, b'"data":{"n":7}', b'"data":{"n":8}')
     with pytest.raises(InvalidExport, match="changed"):
         import_events(two[1], exported)
+    with exported.open("rb") as file, pytest.raises(InvalidExport, match="changed"):
+        import_events(two[1], file)
     assert kept(two[1]) == []
-    with exported.open("rb") as file, pytest.raises(InvalidExport, match=r"changed.+10 events"):
-        import_events(two[1], file)  # a stream can only be compared at its end
 
 
 @pytest.mark.parametrize("where", [20, -6])  # the first block, and the checksum behind all of them
@@ -261,7 +261,7 @@ def test_a_line_of_100_megabytes_does_not_fill_the_memory(two: Two) -> None:
         assert tracemalloc.get_traced_memory()[1] < 6 * export_format.LINE_BYTES_MAX
     finally:
         tracemalloc.stop()
-    assert len(kept(two[1])) == 1
+    assert kept(two[1]) == []
 
 
 def test_the_largest_event_fits_into_a_line(two: Two, tmp_path: Path) -> None:
@@ -283,4 +283,4 @@ def test_errors_can_be_pickled(two: Two, tmp_path: Path) -> None:
     with pytest.raises(InvalidExport) as caught:
         import_events(two[0], file)
     copy = pickle.loads(pickle.dumps(caught.value))
-    assert (str(copy), copy.line, copy.stored) == (str(caught.value), 2, 1)
+    assert (str(copy), copy.line, copy.stored) == (str(caught.value), 2, 0)

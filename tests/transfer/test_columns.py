@@ -38,7 +38,6 @@ def load_as_suggested(store: pyesdb.Store, text: str) -> list[pyesdb.RecordedEve
         ({"payload": "\\x5b315d"}, b"[1]"),
         ({"payload": "12"}, b'"12"'),
         ({"payload": "[draft]"}, b'"[draft]"'),
-        ({"payload": "\\xff"}, b'"\\\\xff"'),
         ({"payload": " [1]", "content_type": "text/plain"}, b" [1]"),
     ],
 )
@@ -94,7 +93,7 @@ def test_a_key_of_the_last_row_is_suggested_before_anything_is_stored(
 
 
 def test_a_key_that_no_row_has_is_named(store: pyesdb.Store) -> None:
-    with pytest.warns(UserWarning, match="No row of the file has the column 'paylod'"):
+    with pytest.raises(InvalidExport, match="no row of the file has the column 'paylod'"):
         load(store, json.dumps(ROW), columns={"data": "paylod"})
 
 
@@ -122,7 +121,7 @@ def test_a_long_stream_name_is_not_blamed_on_backslashes(store: pyesdb.Store) ->
         ({"x": 1}, {"columns": {"type": ["x", "type"]}}, "Only stream"),
         ({"x": 1}, {"data_columns": ["x"], "ignore_columns": ["x"]}, "both ignored and kept"),
         ({"x": 1}, {"data_columns": "x"}, "list of names"),
-        ({}, {"escaped": True}, "only for tab-separated"),
+        ({}, {"escaped": True}, "only for CSV"),
     ],
 )
 def test_an_option_that_would_lose_a_value_is_refused(
@@ -141,7 +140,7 @@ def test_an_option_that_would_lose_a_value_is_refused(
         ('"quoted', {"x": '"quoted'}),
         (r"\\N", {"x": r"\N"}),
         (r"\N", {}),
-        ("NULL", {}),
+        ("", {"x": ""}),
     ],
 )
 def test_escaped_text_is_read_as_its_database_wrote_it(
@@ -159,28 +158,16 @@ def test_text_that_is_not_escaped_is_refused(store: pyesdb.Store, type_: str, pr
         load(store, f"stream\ttype\ns\t{type_}", escaped=True)
 
 
-@pytest.mark.parametrize("is_path", [False, True])
-@pytest.mark.filterwarnings("error")
-def test_escapes_are_logged_once_and_stop_no_import(
-    store: pyesdb.Store, tmp_path: Path, is_path: bool, caplog: pytest.LogCaptureFixture
-) -> None:
-    content = b"stream\ttype\ns\tT\ns\tApp\\\\Event\n"
-    (path := tmp_path / "x").write_bytes(content)
-    assert import_events(store, path if is_path else io.BytesIO(content)).events == 2
-    assert ["--escaped" in text for text in caplog.messages] == [True]
-    repeat = import_events(store, path, escaped=True)
-    assert (repeat.events, "other streams or values" in repeat.warnings[0]) == (0, True)
-
-
 @pytest.mark.parametrize(
     "text",
     [
         "stream\ttype\ns\tApp\\\\A\ns\tApp\\Event\n",
         'stream\ttype\tdata\ns\tT\t"{""a"":""x\\n""}"\n',
-        "stream,type\ns,App\\\\Event\n",
+        'stream\ttype\tdata\ns\tT\t{"a": "x\\ny \\"z\\""}\n',
+        'stream,type,data\ns,T,"{""a"": ""C:\\\\new""}"\n',
     ],
 )
-def test_other_backslashes_do_not_warn(store: pyesdb.Store, text: str) -> None:
+def test_other_backslashes_have_one_reading(store: pyesdb.Store, text: str) -> None:
     assert load(store, text)
 
 
@@ -201,17 +188,9 @@ def test_a_first_attempt_says_that_the_times_need_sorting(store: pyesdb.Store) -
 
 
 @pytest.mark.parametrize("way", ["path", "pipe", "tenants"])
-@pytest.mark.parametrize(
-    ("rows", "expected"),
-    [
-        ("1\ta\tApp\\\\Event\t1\tx\n", "--escaped"),
-        ("3\ta\tT\t1\tx\n2\tb\tT\t1\tx\n", "position 2 comes after 3"),
-    ],
-)
 @pytest.mark.filterwarnings("error")
-def test_the_result_has_the_logged_warnings(
-    tmp_path: Path, way: str, rows: str, expected: str
-) -> None:
+def test_the_result_has_the_logged_warnings(tmp_path: Path, way: str) -> None:
+    rows, expected = "3\ta\tT\t1\tx\n2\tb\tT\t1\tx\n", "position 2 comes after 3"
     path = tmp_path / "table"
     path.write_text(f"position\tstream\ttype\tversion\ttenant\n{rows}")
     with pyesdb.open(":memory:") as db:
@@ -222,3 +201,48 @@ def test_the_result_has_the_logged_warnings(
             result = import_events(db.store(), source, ignore_columns=["version", "tenant"])
     assert result.events == rows.count("\n")
     assert [expected in warning for warning in result.warnings] == [True]
+
+
+PAYLOADS = [{"order": {"id": "o-1"}, "shop": "A"}, {"order": {"id": 2}, "shop": "b"}]
+
+
+@pytest.mark.parametrize("form", ["JSON", "JSON as text", "CSV"])
+def test_a_path_into_json_names_the_stream_and_the_tenant(form: str) -> None:
+    values = PAYLOADS if form == "JSON" else map(json.dumps, PAYLOADS)
+    rows = [json.dumps({"type": "T", "payload": value}) for value in values]
+    if form == "CSV":
+        rows = ["type,payload", *('T,"' + json.dumps(p).replace('"', '""') + '"' for p in PAYLOADS)]
+    columns = {"stream": "payload.order.id", "data": "payload"}
+    with pyesdb.open(":memory:") as db:
+        file = io.BytesIO("\n".join(rows).encode())
+        import_tenants(db, file, store_by="payload.shop", columns=columns)
+        events = [event for id_ in "ab" for event in db.store(id_).read_all()]
+    assert [(e.stream, e.json()) for e in events] == [("o-1", PAYLOADS[0]), ("2", PAYLOADS[1])]
+
+
+def test_a_path_that_no_row_has_is_refused(store: pyesdb.Store) -> None:
+    with pytest.raises(InvalidExport, match=r"no row of the file has the column 'data\.tim'"):
+        load(store, json.dumps(ROW | {"data": {"time": 1}}), columns={"time": "data.tim"})
+
+
+@pytest.mark.parametrize(("order", "month"), [("dmy", 2), ("mdy", 1)])
+def test_an_option_gives_the_order_of_day_and_month(
+    store: pyesdb.Store, order: str, month: int
+) -> None:
+    text = "stream,type,time\ns,T,1/02/2024 14:30Z\n"
+    with pytest.raises(InvalidExport, match="--date-order"):
+        load(store, text)
+    assert load(store, text, date_order=order)[0].time.month == month
+
+
+@pytest.mark.parametrize("form", ["CSV", "JSON", "a later line"])
+def test_too_many_columns_get_a_short_refusal(store: pyesdb.Store, form: str) -> None:
+    row = ROW | {f"c{n}": "1" for n in range(20_000)}
+    texts = {
+        "CSV": f"{','.join(row)}\n{','.join(row.values())}\n",
+        "JSON": json.dumps(row),
+        "a later line": f"{json.dumps(ROW)}\n{json.dumps(row)}",
+    }
+    with pytest.raises(InvalidExport, match="at most 2,000 columns") as raised:
+        load(store, texts[form])
+    assert len(str(raised.value)) < 200

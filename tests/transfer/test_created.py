@@ -31,17 +31,16 @@ def test_time_defaults_to_the_created_of_the_file(store: pyesdb.Store, tmp_path:
 
 
 @pytest.mark.parametrize("created", ["0001-01-01T00:00:00+01:00", "9999-12-31T23:59:59-05:00"])
-def test_a_placeholder_as_created_does_not_stop_the_import(
-    store: pyesdb.Store, created: str
-) -> None:
-    with pytest.warns(UserWarning, match="outside the years"):
+def test_a_placeholder_as_created_must_be_ignored(store: pyesdb.Store, created: str) -> None:
+    with pytest.raises(InvalidExport, match="outside the years"):
         import_events(store, table(created))
+    import_events(store, table(created), ignore_columns=["created"])
     assert store.version("s") == 0
 
 
 def test_a_created_without_a_zone_is_named_or_placed_in_the_given_zone(two: Two) -> None:
     a, b = two
-    with pytest.warns(UserWarning, match="'created': created has no zone"):
+    with pytest.raises(InvalidExport, match=r"created has no zone.+time_zone"):
         import_events(a, table("2021-03-04 13:00:00"))
     with pytest.raises(InvalidExport, match="repeated on that day"):
         import_events(b, table("2021-10-31 02:30:00"), time_zone="Europe/Berlin")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -23,7 +24,7 @@ def dump(first: int, last: int) -> io.BytesIO:
 def test_a_dry_run_predicts_the_real_run_and_changes_nothing(
     store: pyesdb.Store, keep_created: bool
 ) -> None:
-    for bounds in (1, 8), (1, 8), (7, 12), (20, 22):
+    for bounds in (1, 8), (1, 8), (7, 12), (13, 22):
         entries, head = store.verify().entries, store.stats().position
         dry = import_events(store, dump(*bounds), keep_created=keep_created, dry_run=True, batch=3)
         assert store.verify().entries == entries
@@ -50,7 +51,7 @@ def test_a_dry_run_fails_where_the_real_run_would(
     shared: pyesdb.Database, store: pyesdb.Store, tmp_path: Path
 ) -> None:
     file = lines(tmp_path / "x", *counted(3), {"stream": "s", "type": ""})
-    with pytest.raises(InvalidExport, match=r"(?s)line 4.+dry run stored nothing") as raised:
+    with pytest.raises(InvalidExport, match=r"(?s)line 4.+Nothing was stored") as raised:
         import_events(store, file, dry_run=True)
     assert raised.value.stored == store.stats().events == 0
     shared.freeze_store(store.id)
@@ -72,23 +73,57 @@ def test_a_dry_run_foresees_a_limit_exactly(shared: pyesdb.Database, setting: st
     with pytest.raises(pyesdb.LimitExceeded) as real:
         import_events(store, table())
     assert (dry.value.setting, dry.value.value) == (setting, real.value.value)
+    assert store.stats().events == 1
     limits[setting] = real.value.value
     shared.update_store(store.id, **limits)
-    assert import_events(store, table(), dry_run=True).events == 6
+    assert import_events(store, table()).events == 6
     shared.remove_store(store.id)
 
 
-def test_a_dry_run_foresees_a_tombstone(store: pyesdb.Store) -> None:
-    store.append("s-0", pyesdb.NewEvent("Own"))
-    store.tombstone_stream("s-0")
-    assert import_events(store, dump(1, 1), dry_run=True).events == 1
-    with pytest.raises(pyesdb.StreamTombstoned, match="s-0"):
-        import_events(store, dump(1, 2), dry_run=True)
+@pytest.mark.parametrize("dry_run", [False, True])
+@pytest.mark.parametrize("streams", [2, 50])
+@pytest.mark.parametrize("obstacle", ["tombstone", "max_age"])
+def test_a_stream_that_refuses_its_event_is_found_first(
+    store: pyesdb.Store, obstacle: str, streams: int, dry_run: bool
+) -> None:
+    then = datetime(2020, 1, 1, tzinfo=UTC)
+    store.append_many([pyesdb.Append("s-1", pyesdb.NewEvent("Own"), created=then)])
+    if obstacle == "tombstone":
+        store.tombstone_stream("s-1")
+    else:
+        store.set_stream_metadata("s-1", max_age="1d")
+    rows = "".join(f"s-{n},T,2021-03-04T12:00Z\n" for n in range(streams, 0, -1))
+    table = io.BytesIO(f"stream,type,time\n{rows}".encode())
+    with pytest.raises(pyesdb.PyesdbError, match=f"{obstacle}.+Nothing was stored"):
+        import_events(store, table, keep_created=True, batch=1, dry_run=dry_run)
+    assert store.read_all().head == 1
 
 
-def test_a_dry_run_foresees_the_quota_of_a_template() -> None:
-    table = io.BytesIO(b"tenant,stream,type\na,s,T\nb,s,T\nb,s,U\n")
+def test_the_calls_do_not_depend_on_the_streams(
+    two: Two, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store, _ = two
+    store.append("own", pyesdb.NewEvent("Own"))
+    file = lines(tmp_path / "x", *({"stream": f"s-{n}", "type": "T"} for n in range(300)))
+    queries: list[object] = []
+    ask = pyesdb.Store._ask
+    monkeypatch.setattr(pyesdb.Store, "_ask", lambda *args: queries.append(args) or ask(*args))
+    import_events(store, file, dry_run=True)
+    dry = len(queries)
+    import_events(store, file)
+    assert dry <= len(queries) - dry < 100
+
+
+@pytest.mark.parametrize("dry_run", [False, True])
+@pytest.mark.parametrize("limit", [{"max_events": 1}, {"max_age": "365d"}])
+def test_a_limit_of_a_template_is_found_before_any_store_exists(
+    limit: dict[str, Any], dry_run: bool
+) -> None:
+    now = datetime.now(UTC)
+    table = f"tenant,stream,type,time\na,s,T,{now}\nb,s,T,2021-03-04T12:00Z\nb,s,U,{now}\n"
+    options: dict[str, Any] = {"store_by": "tenant", "keep_created": True, "dry_run": dry_run}
     with pyesdb.open(":memory:") as db:
-        db.save_template("small", max_events=1)
-        with pytest.raises(pyesdb.LimitExceeded, match="store 'b'"):
-            import_tenants(db, table, store_by="tenant", template="small", dry_run=True)
+        db.save_template("small", **limit)
+        with pytest.raises(pyesdb.RequestError, match="store 'b'"):
+            import_tenants(db, io.BytesIO(table.encode()), template="small", **options)
+        assert list(db.list_stores()) == ["default"]

@@ -128,4 +128,4 @@ def test_export_and_import_work_through_pipes(two: Two, named: bool) -> None:
         source = f"/dev/fd/{read}" if named else incoming
         import_events(b, source, on_progress=lambda *at: seen.append(at))
     assert kept(b) == kept(a)
-    assert set(seen) == {(0, 0)}
+    assert seen[-1] == (2_000, 2_000)

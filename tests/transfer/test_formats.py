@@ -92,8 +92,8 @@ def test_an_array_of_any_size_is_read_in_bounded_memory(tmp_path: Path) -> None:
         file.write("]")
     tracemalloc.start()
     try:
-        with LineReader(tmp_path / "x") as found:
-            assert sum(1 for _ in found.objects()) == 40
+        with (tmp_path / "x").open("rb") as array:
+            assert sum(1 for _ in LineReader(array).objects()) == 40
         assert tracemalloc.get_traced_memory()[1] < 3 * export_format.LINE_BYTES_MAX
     finally:
         tracemalloc.stop()
@@ -165,15 +165,17 @@ def test_text_columns_are_parsed_as_json(store: pyesdb.Store) -> None:
     assert (event.data, event.metadata, event.tags) == (b'{"n":1.10}', {"by": 1}, ("a",))
 
 
-def test_text_data_that_looks_like_json_is_refused_or_kept_as_text_with_a_warning(
+def test_text_data_that_looks_like_json_needs_an_option(
     store: pyesdb.Store,
 ) -> None:
     row = {"stream": "s", "type": "T", "data": '{"n":1}'}
-    with pytest.raises(InvalidExport, match="fromjson"):
-        import_events(store, io.BytesIO(json.dumps({**row, "metadata": None}).encode()))
-    with pytest.warns(UserWarning, match="fromjson"):
-        event = read(store, json.dumps(row))  # as it always was
-    assert event.json() == '{"n":1}'
+    for fields in row | {"metadata": None}, row:
+        with pytest.raises(InvalidExport, match="--column data=data"):
+            import_events(store, io.BytesIO(json.dumps(fields).encode()))
+    content = json.dumps(row).encode()
+    import_events(store, io.BytesIO(content), data_as="text", source_id="a")
+    import_events(store, io.BytesIO(content), columns={"data": "data"}, source_id="b")
+    assert [event.json() for event in store.read_all()] == ['{"n":1}', {"n": 1}]
 
 
 def test_text_of_another_content_type_is_stored_as_is(store: pyesdb.Store) -> None:

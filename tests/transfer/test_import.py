@@ -128,9 +128,7 @@ def test_batches_stay_within_the_limits_of_the_target(tmp_path: Path) -> None:
         assert kept(b) == kept(a)
 
 
-def test_a_refusal_of_the_target_stops_the_import_and_keeps_the_earlier_events(
-    two: Two, tmp_path: Path
-) -> None:
+def test_a_refusal_of_the_target_comes_before_the_first_batch(two: Two, tmp_path: Path) -> None:
     a, b = two
     for stream in ("x", "x", "y", "x", "z", "x"):
         a.append(stream, NewEvent("T"))
@@ -140,8 +138,8 @@ def test_a_refusal_of_the_target_stops_the_import_and_keeps_the_earlier_events(
     for _ in range(2):
         with pytest.raises(pyesdb.StreamTombstoned, match="'z'"):
             import_events(b, file, batch=3)
-        assert kept(b, after=1) == kept(a, before=4)
-        assert b.tracked(export_events(a, io.BytesIO()).source) == 3
+        assert kept(b, after=1) == []
+        assert b.tracked(export_events(a, io.BytesIO()).source) is None
 
 
 def test_lines_without_a_header_are_imported_and_resumed(two: Two, tmp_path: Path) -> None:
@@ -278,7 +276,7 @@ def test_progress_reaches_its_total(two: Two, tmp_path: Path) -> None:
     seen.clear()
     import_events(b, file, batch=2, on_progress=lambda *at: seen.append(at))
     assert seen == sorted(seen)
-    assert seen[-1] == (file.stat().st_size,) * 2
+    assert seen[-1] == (2_000, 2_000)
 
 
 @pytest.mark.parametrize("batch", [0, -1, True, 1.5, "10"])

@@ -53,7 +53,7 @@ def test_an_ignored_tenant_column_does_not_mix_tenants(store: pyesdb.Store) -> N
     text = b"tenant_id,stream,type\na,s,T\nb,t,T\nb,s,T\n"
     with pytest.raises(InvalidExport, match=r"line 4: .+'b', and of 'a' in line 2"):
         import_events(store, io.BytesIO(text), ignore_columns=["tenant_id"])
-    assert store.stats().events == 2
+    assert store.stats().events == 0
 
 
 def test_streams_that_have_left_the_memory_are_still_checked(
@@ -70,7 +70,6 @@ FALLING = {
     "CSV": b"stream,type,version\ns,A,2\ns,B,1\n",
     "JSON": b'{"stream":"s","type":"A","version":2}\n{"stream":"s","type":"B","version":1}\n',
     "joined stores": b"stream,type,version,position\ns,A,2,9\ns,B,1,3\n",
-    "no zone": b"stream,type,version,created\ns,A,2,2021-03-04 12:00\ns,B,1,2021-03-04 12:00\n",
     "Marten": b"seq_id,stream_id,type,data,version\n9,s,A,{},2\n3,s,B,{},1\n",
     "message-db": b"stream_name,type,data,position\ns,A,{},2\ns,B,{},1\n",
     "Axon": b"aggregate_identifier,payload_type,payload,sequence_number\ns,A,{},2\ns,B,{},1\n",
@@ -79,7 +78,6 @@ FALLING = {
 }
 
 
-@pytest.mark.filterwarnings("ignore:.*leaves out the field 'created'")
 @pytest.mark.parametrize("form", FALLING)
 def test_the_first_advice_keeps_the_order_of_the_file(
     store: pyesdb.Store, tmp_path: Path, form: str
@@ -103,7 +101,7 @@ def test_a_file_without_versions_may_be_sorted_by_stream(
 def test_an_ignored_schema_version_leaves_the_named_version_checked(store: pyesdb.Store) -> None:
     text = b"stream,type,version,seq\ns,A,1,2\ns,B,1,1\n"
     columns = {"version": "seq"}
-    with pytest.raises(InvalidExport, match=r"--ignore-column seq .+needs a new store"):
+    with pytest.raises(InvalidExport, match=r"--ignore-column seq .+ORDER BY"):
         import_events(store, io.BytesIO(text), columns=columns, ignore_columns=["version"])
     ignored = ["version", "seq"]
     assert import_events(store, io.BytesIO(text), columns=columns, ignore_columns=ignored).events

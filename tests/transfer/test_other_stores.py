@@ -234,7 +234,7 @@ def changed(name: str, **fields: Any) -> Callable[[], list[dict[str, Any]]]:
 
 
 BAD = {
-    "out of order": (changed("Marten", seq_id=3), "seq_id 3 comes after 7.* into a new store"),
+    "out of order": (changed("Marten", seq_id=3), "seq_id 3 comes after 7"),
     "twice": (changed("message-db"), "global_position 7 comes after 7"),
     "newest first": (changed("KurrentDB over HTTP", eventNumber=0), "event_number 0 comes after 0"),
     "a system event": (changed("KurrentDB over HTTP", eventType="$metadata"), "system event"),
@@ -260,7 +260,7 @@ def test_a_row_that_would_be_misread_is_refused_with_its_line(
     content = "\n".join(map(json.dumps, rows()))
     with pytest.raises(InvalidExport, match=f"line 2: .*{message}"):
         import_events(store, io.BytesIO(content.encode()))
-    assert len(store.read_all().to_list()) == 1
+    assert store.read_all().to_list() == []
 
 
 def test_rows_of_an_unknown_format_are_refused_with_their_field_names(store: pyesdb.Store) -> None:

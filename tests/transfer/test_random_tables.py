@@ -33,7 +33,7 @@ def test_every_value_is_stored_once(tmp_path: Path, form: str, number: int) -> N
         if "tenant_id" in table[0] and start == imported > 0:
             start -= 1  # the dump may lack the only tenant whose store knows the last imported row
         file.write_bytes(tables.DUMPS[form](table[start:end]).encode())
-        command = command or tables.find_command(file, data)
+        command = command or tables.find_command(file, data, is_escaped=form == "text")
         tables.run_import(command)
         imported = end
     tables.check_values(data, table)

@@ -120,16 +120,14 @@ def test_a_file_that_another_program_rewrote_is_resumed(
     assert stored(store) == [0, 1, 2, 3]
 
 
-def test_a_repaired_line_resumes_after_the_stored_events(
-    store: pyesdb.Store, tmp_path: Path
-) -> None:
+def test_a_repaired_line_is_stored_with_the_others(store: pyesdb.Store, tmp_path: Path) -> None:
     content = written(readings(0, 1)) + b"{oops}\n" + written(readings(3))
     (tmp_path / "x").write_bytes(content)
     with pytest.raises(InvalidExport, match="line 3"):
         import_events(store, tmp_path / "x")
     mended = written(readings(0, 1, 2, 3), separators=(",", ":"), end="\r\n")
     (tmp_path / "x").write_bytes(mended)
-    assert import_events(store, tmp_path / "x").events == 2
+    assert import_events(store, tmp_path / "x").events == 4
     assert stored(store) == [0, 1, 2, 3]
 
 

@@ -40,9 +40,8 @@ def test_two_spellings_of_one_column_are_refused(store: pyesdb.Store) -> None:
 
 def test_the_source_id_of_an_imported_table_is_stable_across_releases(store: pyesdb.Store) -> None:
     """With another name, a repeated import would store its events twice."""
-    with pytest.warns(UserWarning, match="our_note"):
-        imported(store, f"{HEADER},Our Note", "a,T,1,{},,checked")
-    assert store.tracked("lines:347020bb0ac2d33e1a0458f8") == 1
+    imported(store, "Stream,Type,Data,Time", "a,T,{},")
+    assert store.tracked("lines:32f2c0df6e12d063287ba853") == 1
 
 
 def test_positions_with_a_fraction_keep_their_order(store: pyesdb.Store) -> None:

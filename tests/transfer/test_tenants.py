@@ -132,7 +132,7 @@ def test_a_dump_that_contradicts_the_earlier_one_changes_nothing(
     database: pyesdb.Database, table: Rows, options: dict[str, Any]
 ) -> None:
     load(database, rows(1, 5))
-    with pytest.raises(SourceConflict, match="stopped at store 'tenant-b'"):
+    with pytest.raises(SourceConflict, match="refused at store 'tenant-b'"):
         load(database, table, **options)
     assert contents(database) == {"tenant-b": [1, 5]}
 
@@ -147,7 +147,7 @@ def test_erased_events_do_not_return(database: pyesdb.Database) -> None:
 
 
 @pytest.mark.parametrize(
-    "name", ["../x", "a/b", "a\\b", ".", "a ", "\u212a", "x" * 60, "", "NULL", "B"]
+    "name", ["../x", "a/b", "a\\b", ".", "a b", "\u212a", "x" * 60, "", "NULL", "B"]
 )
 def test_a_tenant_without_its_own_valid_id_is_refused_before_any_store_exists(
     database: pyesdb.Database, name: str
@@ -247,7 +247,7 @@ def test_one_store_refuses_a_dump_that_only_looks_new(store: pyesdb.Store, table
         ).events
 
     assert (load_one(rows(1)), load_one(rows(1, 3))) == (1, 1)
-    with pytest.raises(SourceConflict, match="already has the file's first event"):
+    with pytest.raises(SourceConflict, match=r"has the file's first event|another beginning"):
         load_one(table)
     assert load_one(rows(5, payload={"n": 3})) == 1
 
@@ -281,5 +281,17 @@ def test_a_table_without_positions_is_still_sorted_by_time(database: pyesdb.Data
 def test_a_repeat_cannot_keep_created_and_says_so(database: pyesdb.Database) -> None:
     load(database, rows(1, 2))
     assert load(database, rows(1, 2)).warnings == ()
-    (warning,) = load(database, rows(1, 2), keep_created=True).warnings
-    assert "other times" in warning
+    with pytest.raises(SourceConflict, match="another `created`"):
+        load(database, rows(1, 2), keep_created=True)
+
+
+def test_a_tenants_name_is_trimmed(database: pyesdb.Database) -> None:
+    load(database, rows(1, tenant_id=" b") + rows(3, tenant_id="b\t"))
+    assert contents(database) == {"tenant-b": [1, 3]}
+
+
+def test_a_conflict_in_the_last_store_leaves_the_first_unchanged(database: pyesdb.Database) -> None:
+    load(database, rows(1, 2))
+    with pytest.raises(SourceConflict):
+        load(database, rows(1, payload={"n": 0}) + rows(2, 4))
+    assert contents(database) == {"tenant-a": [2], "tenant-b": [1]}

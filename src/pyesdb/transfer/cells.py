@@ -38,6 +38,10 @@ _DIGITS_OF_A_DATE = re.compile(
 )
 _HEX = re.compile(r"(?:0[xX])?(?:[0-9A-F]++|[0-9a-f]++)")
 _LOCAL_TIME = re.compile(r"\d{4}-\d\d-\d\d[T ](?:[01]\d|2[0-3]):\d\d:\d\d(?:\.\d+)?", re.ASCII)
+DAY_AND_MONTH = re.compile(r"\s*(\d\d?)[-/.](\d\d?)[-/.](\d{4})(?!\d)")
+COLUMNS_MAX = 2_000
+"""More than a table of PostgreSQL can have, and as many as one of SQLite."""
+TOO_MANY_COLUMNS = f"a row may have at most {COLUMNS_MAX:,} columns: put its values into `data`"
 TENANT_FIELDS = "tenant_id", "tenant"
 _EMPTY = (b'""', b"{}", b"[]", b"false", b'"f"', b'"false"', b'"False"')
 _NO_MAPPING = (b"[]", b'"[]"', b'"null"', b'"NULL"', b'""')
@@ -53,6 +57,24 @@ ROW_ERRORS = pyesdb.RequestError, msgspec.MsgspecError, RecursionError, UnicodeD
 def get_no_id() -> UUID:
     """Return the id for a row that is only checked."""
     return NO_ID
+
+
+class Item(NamedTuple):
+    """An event of a file as a JSON object, with its line or its number.
+
+    `raw` identifies it, whatever the options are. It differs from `values` only for CSV. If an
+    unquoted NULL may be a text, `with_null_texts` has that second reading.
+    """
+
+    position: int
+    raw: bytes
+    values: bytes
+    with_null_texts: bytes | None = None
+
+    @property
+    def size(self) -> int:
+        """The most bytes that the event adds to an append."""
+        return 2 * len(self.values)
 
 
 class Numbers(NamedTuple):
@@ -157,6 +179,8 @@ class Cells:
         try:
             return self.number(name)
         except pyesdb.InvalidEvent:
+            if self.value(name) == "NULL":
+                return None
             text = f"The field {name!r} is not always an integer, so it cannot confirm the order."
             warnings.warn(text, UserWarning, stacklevel=1)
             return None
@@ -321,6 +345,14 @@ def parse_time(value: object, name: str, *, zone: tzinfo | None = None) -> datet
     raise pyesdb.InvalidEvent(f"{name} must be a time, not {value!r:.60}.")
 
 
+def to_year_first(value: object, order: str | None) -> object:
+    """Rewrite a date such as 01/02/2024, whose `order` is "dmy" or "mdy". Keep any other value."""
+    if not (order and isinstance(value, str) and (match := DAY_AND_MONTH.match(value))):
+        return value
+    parts = dict(zip(order, match.groups(), strict=True))
+    return f"{parts['y']}-{parts['m']:0>2}-{parts['d']:0>2}{value[match.end() :]}"
+
+
 def _parse_time_text(text: str, name: str, zone: tzinfo | None) -> datetime:
     if zone is not None and _LOCAL_TIME.fullmatch(text):  # a fast path for the usual format
         with suppress(ValueError):
@@ -330,7 +362,10 @@ def _parse_time_text(text: str, name: str, zone: tzinfo | None) -> datetime:
     try:
         time = parse_timestamp(text, zone)
     except ValueError as error:
-        raise pyesdb.InvalidEvent(f"{name} is not a time: {text!r:.60}. {error}") from None
+        problem = f"{name} is not a time: {text!r:.60}. {error}"
+        if DAY_AND_MONTH.match(text):
+            problem += " An import takes the order from --date-order dmy or mdy (date_order)."
+        raise pyesdb.InvalidEvent(problem) from None
     if time.tzinfo is None:
         raise pyesdb.InvalidEvent(f"{name} has no zone: {text!r:.60}; append Z if it is UTC.")
     return time

@@ -5,19 +5,18 @@ the transaction of its events. Invariants: batches are stored one after the othe
 failed batch, so the stored events are always a prefix. Grouping never changes their order.
 """
 
-from collections.abc import Callable, Iterator
-from datetime import timedelta
-from itertools import groupby
-from operator import attrgetter
+from collections.abc import Callable, Iterable, Iterator
+from datetime import datetime, timedelta
+from typing import NamedTuple, Protocol
 
 import pyesdb
 from pyesdb.runtime.telemetry.tracing import untraced
 from pyesdb.transfer import export_format
 from pyesdb.transfer.created import CreatedTimes, read_clock
-from pyesdb.transfer.errors import InvalidExport, SourceConflict
+from pyesdb.transfer.errors import SourceConflict
 from pyesdb.transfer.results import ImportResult
 from pyesdb.transfer.shared_history import SharedHistory
-from pyesdb.transfer.sources import EventSource, SkippedEvent, SourceEvent
+from pyesdb.transfer.sources import EventSource, SkippedEvent, SourceEvent, StoreEvents
 from pyesdb.transfer.tracking import ReusedPositions, Tracking, find_inherited, is_restored_from
 
 BATCH = 2_000
@@ -31,6 +30,31 @@ _SUBSCRIBED_WARNING = (
     "The target already has subscriptions. They receive these events, even if they were created to "
     "start after a later time. To skip the events, reset the subscriptions before a worker runs."
 )
+
+
+class BatchPart(NamedTuple):
+    """The arguments of one `Append`."""
+
+    stream: str | None
+    events: list[pyesdb.NewEvent]
+    first_version: int | None
+    created: datetime | None
+
+
+class Batch(Protocol):
+    """`count` events for one transaction. `position` is that of the last one in their source."""
+
+    count: int
+    position: int
+
+    @property
+    def first_stream(self) -> str:
+        """The stored stream name of the first event."""
+        ...
+
+    def appends(self) -> list[pyesdb.Append]:
+        """Return the batch as appends for `append_many`."""
+        ...
 
 
 class ImportBatch:
@@ -97,15 +121,24 @@ class ImportBatch:
 
     def appends(self) -> list[pyesdb.Append]:
         """Return the batch as appends for `append_many`."""
-        appends: list[pyesdb.Append] = []
-        key = attrgetter("stream", "created") if self._keep_created else attrgetter("stream")
-        for _, group in groupby(self._flatten(), key):
-            part = list(group)
-            stream, events = part[0].stream, [item.event for item in part]
-            first = part[0].version if stream in self._next_versions else None
-            created = part[0].created if self._keep_created else None
-            appends.append(pyesdb.Append(stream, events, first_version=first, created=created))
-        return appends
+        return [
+            pyesdb.Append(stream, events, first_version=first, created=created)
+            for stream, events, first, created in self.parts()
+        ]
+
+    def parts(self) -> list[BatchPart]:
+        """Join the consecutive events that can share an append."""
+        parts: list[BatchPart] = []
+        last = None
+        for item in self._flatten():
+            created = item.created if self._keep_created else None
+            if last is not None and last.stream == item.stream and last.created == created:
+                last.events.append(item.event)
+                continue
+            first = item.version if item.stream in self._next_versions else None
+            last = BatchPart(item.stream, [item.event], first, created)
+            parts.append(last)
+        return parts
 
     def _flatten(self) -> Iterator[SourceEvent]:
         for item in self._events:
@@ -120,11 +153,11 @@ class BatchWriter:
     def __init__(self, store: pyesdb.Store, tracking: Tracking) -> None:
         self._store = store
         self._tracking = tracking
-        self._head = _read_head(store)  # before the cursor is read: see `store`
+        self.head = _read_head(store)  # before the cursor is read: see `store`
         self.source, self.recorded = tracking.source, tracking.read()
         self.events = self.duplicates = 0
 
-    def store(self, batch: ImportBatch) -> None:
+    def store(self, batch: Batch) -> None:
         """Store a batch after the last batch.
 
         Tracked positions must increase but may skip numbers, and a concurrent import of the same
@@ -138,31 +171,31 @@ class BatchWriter:
             return
         self.events += batch.count
         self.recorded = batch.position
-        self._head = result.position or self._head
+        self.head = result.position or self.head
 
     @untraced()
-    def _append(self, batch: ImportBatch) -> pyesdb.AppendManyResult:
+    def _append(self, batch: Batch) -> pyesdb.AppendManyResult:
         stream = pyesdb.select.stream(batch.first_stream)
         while True:  # the loop repeats only if another writer has appended to that stream
             try:
                 return self._store.append_many(
                     batch.appends(),
                     tracking=(self._tracking.name_at(batch.position), batch.position),
-                    condition=pyesdb.AppendCondition(stream, after=self._head),
+                    condition=pyesdb.AppendCondition(stream, after=self.head),
                 )
             except pyesdb.ConditionFailed:
-                self._check_cursor()
+                self.check_cursor(self.recorded)
 
-    def _check_cursor(self) -> None:
-        """After a conflicting append, raise if the other writer is importing the same source."""
-        self._head = _read_head(self._store)
+    def check_cursor(self, expected: int) -> None:
+        """Raise if another import of the same source has moved the cursor past a position."""
+        self.head = _read_head(self._store)
         recorded = self._tracking.read()
-        if recorded > self.recorded:
+        if recorded > expected:
             raise pyesdb.TrackingConflict(
                 f"Another import of {self.source!r} is running and has stored up to {recorded}: "
                 "repeat this import when the other one has ended; no event is stored twice.",
                 source=self.source,
-                position=self.recorded,
+                position=expected,
                 recorded=recorded,
             )
 
@@ -205,77 +238,135 @@ def check_batch_size(batch: int) -> None:
         raise pyesdb.RequestError(f"batch must be an int of at least 1, not {batch!r:.40}.")
 
 
+class Transfer:
+    """One run, which stores the events of a source that are not stored yet.
+
+    `read_batches` only reads the target, and `write` stores batches. A copy connects them directly.
+    An import first checks all batches; see `Plan`.
+    """
+
+    def __init__(
+        self,
+        store: pyesdb.Store,
+        reader: EventSource,
+        source: str | None,
+        batch_events: int,
+        *,
+        keep_versions: bool = False,
+        keep_created: bool = False,
+        is_transformed: bool = False,
+        was_restored_empty: bool = False,
+    ) -> None:
+        self._reader = reader
+        self._source = source
+        self._is_transformed = is_transformed
+        self.info = store.info()
+        self._first_batch = ImportBatch(
+            min(batch_events, self.info.config.max_append_events),
+            min(BATCH_BYTES, self.info.config.max_append_bytes),
+            keep_versions=keep_versions,
+            keep_created=keep_created,
+        )
+        is_whole = not (reader.after or is_transformed)
+        inherited = find_inherited(store, reader.names[0], reader.continues) if is_whole else 0
+        self._inherited = inherited
+        self._open(store)
+        self.recorded = self._writer.recorded
+        """The cursor at the start of this run."""
+        self.was_empty = not self._writer.head
+        self._dating = _Dating(store, keep_created=keep_created)
+        is_undo = bool(inherited) and not is_restored_from(store, reader.names[0])
+        self._shared = SharedHistory(store, inherited, is_undo=is_undo, is_named=source is not None)
+        self._reused = ReusedPositions(
+            store, reader, source, inherited, was_restored_empty=was_restored_empty
+        )
+
+    def _open(self, store: pyesdb.Store) -> None:
+        reader = self._reader
+        names, continues = reader.names, reader.continues
+        if self._source is not None:
+            names, continues = (self._source,), ()
+        self.store = store
+        self._tracking = Tracking(store, names, continues, reader.after, self._inherited)
+        self._writer = BatchWriter(store, self._tracking)
+
+    def replace_stand_in(self, store: pyesdb.Store) -> None:
+        """Write to a new store, for which an empty one has stood in while the source was read."""
+        self._open(store)
+        self._writer.check_cursor(self.recorded)
+
+    def read_batches(self) -> Iterator[ImportBatch]:
+        """Yield the events that the target lacks."""
+        source, tracking, dating = self._writer.source, self._tracking, self._dating
+        events = self._reader.events(self.recorded, source)
+        events = _verify_resume_point(self.store, source, self._reader, events, self._reused)
+        batch = self._first_batch.new_empty()
+        for event in self._shared.filter(events, self.recorded):
+            if not batch.fits(event) or tracking.has_boundary(batch.position, event.position):
+                yield batch
+                batch = batch.new_empty()
+            batch.add(dating.apply(event))
+        if batch.count:
+            yield batch
+
+    def write(self, batches: Iterable[Batch]) -> ImportResult:
+        """Store the batches, and record how far the source was read."""
+        writer, tracking = self._writer, self._tracking
+        for batch in batches:
+            writer.store(batch)
+        # The cursor passes dropped events. With a source name, it also passes the shared events, or
+        # the next run would bring back those that the target erases meanwhile.
+        reader = self._reader
+        position = self._shared.position
+        if self._is_transformed and isinstance(reader, StoreEvents):
+            position = reader.progress()[0]
+        if position > writer.recorded and (self._is_transformed or self._source is not None):
+            self.store.append(None, [], tracking=(tracking.name_at(position), position))
+            writer.recorded = position
+        tracking.record_own_name(writer.recorded)
+        if writer.events:
+            self._reused.record(writer.recorded)
+        self._reader.on_stored(writer.recorded)
+        return self.to_result(writer.events, writer.duplicates, writer.recorded)
+
+    def to_result(self, events: int, duplicates: int, position: int) -> ImportResult:
+        """Return the result of a run that has read its source, and has these counts."""
+        warnings = self._dating.list_warnings() if events else ()
+        return ImportResult(
+            self._writer.source,
+            events,
+            self._reader.skipped + self._shared.skipped,
+            duplicates,
+            max(position, self._shared.position),
+            warnings=warnings + self._shared.list_warnings() + self._reused.warnings,
+            adjusted=self._dating.times.adjusted,
+            redated=min(self._dating.redated, events),
+        )
+
+
 def run(
     store: pyesdb.Store,
-    reader: EventSource,
+    reader: StoreEvents,
     source: str | None,
     batch_events: int,
     on_progress: Callable[[int, int], None] | None,
-    *,
-    keep_versions: bool = False,
-    keep_created: bool = False,
-    is_transformed: bool = False,
-    was_restored_empty: bool = False,
+    **options: bool,
 ) -> ImportResult:
-    """Store all events of a source that are not stored yet."""
-    limits = store.info().config
-    events_max = min(batch_events, limits.max_append_events)
-    bytes_max = min(BATCH_BYTES, limits.max_append_bytes)
-    names, continues = (reader.names, reader.continues) if source is None else ((source,), ())
-    is_whole = not (reader.after or is_transformed)
-    inherited = find_inherited(store, reader.names[0], reader.continues) if is_whole else 0
-    tracking = Tracking(store, names, continues, reader.after, inherited)
-    writer = BatchWriter(store, tracking)
-    dating = _Dating(store, keep_created=keep_created)
-    batch = ImportBatch(
-        events_max, bytes_max, keep_versions=keep_versions, keep_created=keep_created
-    )
-    is_undo = bool(inherited) and not is_restored_from(store, reader.names[0])
-    shared = SharedHistory(store, inherited, is_undo=is_undo, is_named=source is not None)
-    reused = ReusedPositions(
-        store, reader, source, inherited, was_restored_empty=was_restored_empty
-    )
-    events = reader.events(writer.recorded, writer.source)
-    events = _verify_resume_point(store, writer.source, reader, events, reused)
-    try:
-        for event in shared.filter(events, writer.recorded):
-            if not batch.fits(event) or tracking.has_boundary(batch.position, event.position):
-                writer.store(batch)
-                batch = batch.new_empty()
-                if on_progress is not None:
-                    on_progress(*reader.progress())
-            batch.add(dating.apply(event))
-    except InvalidExport as error:
-        if batch.count:
-            writer.store(batch)
-        reader.on_stored(writer.recorded)
-        error.after_storing(writer.events, writer.source)
-        raise
-    if batch.count:
-        writer.store(batch)
-    # The cursor passes dropped events. With a source name, it also passes the shared events, or the
-    # next run would bring back those that the target erases meanwhile.
-    position = reader.progress()[0] if is_transformed else shared.position
-    if position > writer.recorded and (is_transformed or source is not None):
-        store.append(None, [], tracking=(tracking.name_at(position), position))
-        writer.recorded = position
-    tracking.record_own_name(writer.recorded)
-    if writer.events:
-        reused.record(writer.recorded)
-    reader.on_stored(writer.recorded)
-    if on_progress is not None:
-        on_progress(*reader.progress())
-    warnings = dating.list_warnings() if writer.events else ()
-    return ImportResult(
-        writer.source,
-        writer.events,
-        reader.skipped + shared.skipped,
-        writer.duplicates,
-        max(writer.recorded, shared.position),
-        warnings=warnings + shared.list_warnings() + reused.warnings,
-        adjusted=dating.times.adjusted,
-        redated=min(dating.redated, writer.events),
-    )
+    """Store each batch as soon as it is read. The options are those of `Transfer`."""
+
+    def report() -> None:
+        if on_progress is not None:
+            on_progress(*reader.progress())
+
+    def read_batches() -> Iterator[ImportBatch]:
+        for batch in transfer.read_batches():
+            yield batch
+            report()
+
+    transfer = Transfer(store, reader, source, batch_events, **options)
+    result = transfer.write(read_batches())
+    report()
+    return result
 
 
 def _verify_resume_point(

@@ -3,11 +3,11 @@
 from typing import Any
 
 import pyesdb
-from pyesdb.model.error_text import advice, named, to_message
+from pyesdb.model.error_text import advice
 
 
 class InvalidExport(pyesdb.Fault, pyesdb.RequestError):
-    """A file of events is damaged or has an unknown format. Events before that line are stored."""
+    """A file of events is damaged or has an unknown format. Nothing was stored."""
 
     file: str
     line: int
@@ -30,25 +30,9 @@ class InvalidExport(pyesdb.Fault, pyesdb.RequestError):
             message += advice(" With keep_created=True, the events keep their age.", "keep_created")
         self.args = (message,)
 
-    def after_storing(self, stored: int, source: str) -> None:
-        """Record in this error how many events the import had already stored."""
-        self.stored, self.source = stored, source
-        before = "1 event before it was" if stored == 1 else f"{stored:,} events before it were"
-        remedy = f", and the import continues after them (source {source!r})"
-        if to_message(self).get("sort_events"):
-            remedy = named("sort_events", " into a new store")
-            remedy += ", because this store keeps the wrong order"
-        text = f"{str(self).rstrip('.')}; {before} stored now: import the corrected file"
-        if to_message(self).get("store_by"):
-            text, remedy = to_message(self), f" {before} stored now, so remove this store"
-        if to_message(self).get("falling_version"):
-            text = to_message(self)
-            remedy = f"; {before} stored now, so a sorted file needs a new store"
-        self.args = (text + remedy + ".",)
-
 
 class TruncatedExport(InvalidExport):
-    """A file of events is truncated. The events before the cut are stored."""
+    """A file of events is truncated. Nothing was stored."""
 
 
 class SourceConflict(pyesdb.ConflictError):

@@ -230,6 +230,17 @@ def with_defaults(event: pyesdb.NewEvent, id_: UUID, time: datetime) -> pyesdb.N
     return start._with_record((*start._record[:3], *record[3:]))
 
 
+def with_id(event: pyesdb.NewEvent, id_: UUID) -> pyesdb.NewEvent:
+    """Copy an event with another id."""
+    record = event._record
+    return pyesdb.NewEvent._of((record[0], id_.bytes, *record[2:]))
+
+
+def get_time_us(event: pyesdb.NewEvent) -> int | None:
+    """Return an event's time in microseconds since 1970, if it has one."""
+    return event._record[2]
+
+
 def size_of(event: pyesdb.NewEvent) -> int:
     """Return the most bytes that an event adds to an append."""
     return len(msgspec.msgpack.encode(event._record)) + 1

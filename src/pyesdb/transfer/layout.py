@@ -4,6 +4,7 @@ A layout rewrites each row before a format reads it. A file is identified by its
 other options never make an imported file look new.
 """
 
+import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import UTC, tzinfo
 from functools import lru_cache
@@ -13,6 +14,7 @@ from zoneinfo import ZoneInfo
 import msgspec
 
 import pyesdb
+from pyesdb.model.error_text import named
 from pyesdb.model.names import check_store_id, is_store_id_prefix
 from pyesdb.transfer import export_format
 from pyesdb.transfer.cells import (
@@ -23,8 +25,8 @@ from pyesdb.transfer.cells import (
     find_json,
     normalise_name,
     parse_time,
+    to_year_first,
 )
-from pyesdb.transfer.escapes import unescape
 from pyesdb.transfer.export_format import get_raw_metadata
 
 Columns = Mapping[str, str | Sequence[str]]
@@ -32,8 +34,9 @@ FIELDS = export_format.Line.__struct_fields__
 TIME_FIELDS = "time", "created", "timestamp", "time_stamp", "created_date", "recorded_at", "updated"
 """The fields that hold a time in any format."""
 _decode_fields = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
-_decode_texts = msgspec.json.Decoder(dict[str, str]).decode
 _NULL = msgspec.Raw(b"null")
+_BYTEA = re.compile(rb'\\x(?:[0-9a-f]{2})*+|"\\\\x((?:[0-9a-f]{2})*+)"')
+"""A bytea of PostgreSQL, as a text or as a JSON string."""
 
 
 class Layout:
@@ -49,7 +52,10 @@ class Layout:
         *,
         metadata_columns: Collection[str] = (),
         data_columns: Collection[str] = (),
-        escaped: bool = False,
+        escaped: bool | None = None,
+        null: str | None = None,
+        data_as: str | None = None,
+        date_order: str | None = None,
     ) -> None:
         try:
             self.columns, self.stream_columns = _convert_columns(columns)
@@ -57,18 +63,25 @@ class Layout:
             self.metadata_columns = msgspec.convert(metadata_columns, list[str])
             self.data_columns = msgspec.convert(data_columns, list[str])
             self.store_by, self.prefix = msgspec.convert((store_by, prefix), tuple[str | None, str])
+            self.null = msgspec.convert(null, str | None)
         except msgspec.ValidationError:
             raise pyesdb.RequestError(
                 "columns must map fields to names, ignore_columns, metadata_columns and "
-                "data_columns must each be a list of names, and store_by and prefix must be "
-                "strings."
+                "data_columns must each be a list of names, and store_by, prefix and null must "
+                "be strings."
             ) from None
         if not is_store_id_prefix(prefix):
             raise pyesdb.InvalidStoreId(
                 f"No store id begins with {prefix!r:.80}. Use a prefix such as 'tenant-'."
             )
         self.time_zone = _to_zone(time_zone)
+        if data_as not in (None, "text", "bytea") or date_order not in (None, "dmy", "mdy"):
+            raise pyesdb.RequestError(
+                "data_as must be 'text' or 'bytea', and date_order must be 'dmy' or 'mdy'."
+            )
         self.escaped = escaped
+        self.data_as = data_as
+        self.date_order = date_order
         self._to_metadata = frozenset(map(normalise_name, self.metadata_columns))
         self._to_data = frozenset(map(normalise_name, self.data_columns))
         self._joined = [normalise_name(name) for name in self.stream_columns[:-1]]
@@ -87,8 +100,13 @@ class Layout:
             *self.data_columns,
             *([store_by] if store_by else []),
         ]
-        self.is_default = not (self.named_columns or ignored or time_zone or escaped)
-        self._needs_created = bool(self.named_columns or time_zone or ignored - {"version"})
+        self._paths = [name for name in dict.fromkeys(self.named_columns) if "." in name]
+        """Each is a path into a column's JSON, unless a column has the whole name."""
+        converts = bool(time_zone or escaped or date_order or data_as == "bytea")
+        self.is_default = not (self.named_columns or ignored or converts)
+        self._needs_created = bool(
+            self.named_columns or time_zone or date_order or ignored - {"version"}
+        )
         self._tenant_columns = (normalise_name(store_by),) if store_by else TENANT_FIELDS
         removed = [*ignored, *self._to_metadata, *self._to_data, *self._joined]
         self._fields: dict[str, list[str]] = {name: [] for name in removed}
@@ -112,7 +130,27 @@ class Layout:
             metadata_columns=self.metadata_columns + options.get("metadata_columns", []),
             data_columns=self.data_columns + options.get("data_columns", []),
             escaped=options.get("escaped", self.escaped),
+            null=self.null,
+            data_as=self.data_as,
+            date_order=options.get("date_order", self.date_order),
         )
+
+    def describe(self) -> str:
+        """Return a text that differs for two layouts that may give a row different values."""
+        columns = self.columns, self.stream_columns, self.metadata_columns, self.data_columns
+        readings = self.escaped, self.null, self.data_as, self.date_order, str(self.time_zone)
+        return repr((columns, self.ignore_columns, readings))
+
+    def keeps_text(self, name: str) -> bool:
+        """True if a column goes into the data or the metadata, where a blank text is a value."""
+        column = normalise_name(name)
+        return column in self._to_data or column in self._to_metadata
+
+    def add_paths(self, names: Collection[str]) -> list[str]:
+        """Return these columns, and the named paths into them."""
+        present = set(map(normalise_name, names))
+        paths = [path for path in self._paths if normalise_name(path) not in present]
+        return [*names, *(p for p in paths if normalise_name(p.partition(".")[0]) in present)]
 
     def column_of(self, field: str) -> str:
         """Return the file's name for a field. Several names are separated by commas."""
@@ -130,7 +168,7 @@ class Layout:
 
     def check_named_columns(self, names: Collection[str]) -> None:
         """Raise InvalidEvent if the file lacks a column that an option names."""
-        present = set(map(normalise_name, names))
+        present = set(map(normalise_name, self.add_paths(names)))
         for column in self.named_columns:
             if normalise_name(column) not in present:
                 raise pyesdb.InvalidEvent(
@@ -148,16 +186,17 @@ class Layout:
             )
 
     def decode(self, raw: bytes) -> dict[str, msgspec.Raw]:
-        """Return a row's values by the file's names."""
-        if not self.escaped:
-            return _decode_fields(raw)
-        try:
-            texts = {name: unescape(text) for name, text in _decode_texts(raw).items()}
-        except ValueError as error:
-            raise pyesdb.InvalidEvent(
-                f"{error}, so MySQL or COPY did not write this file: import it without --escaped."
-            ) from None
-        return {name: _to_raw(text) for name, text in texts.items() if text is not None}
+        """Return a row's values by the file's names, and those at the named paths."""
+        values = _decode_fields(raw)
+        if self._paths:
+            columns = {normalise_name(name): value for name, value in values.items()}
+            for path in self._paths:
+                column, *keys = path.split(".")
+                if normalise_name(path) in columns:
+                    continue
+                if (value := _follow(columns.get(normalise_name(column)), keys)) is not None:
+                    values[path] = value
+        return values
 
     def rewrite(self, raw: bytes, *, has_json_values: bool = False) -> "Rewritten":
         """Divide a row. With `has_json_values`, its reader would take any string for a text."""
@@ -170,6 +209,7 @@ class Layout:
             column = normalise_name(name)
             if column in self._tenant_columns:
                 tenant = _to_text(value)
+                tenant = tenant and tenant.strip()
             if column in self._to_metadata and value != _NULL:
                 metadata[name] = value
             if column in self._to_data and value != _NULL:
@@ -179,16 +219,21 @@ class Layout:
             for field in self._fields.get(column, (name,)):
                 if field == "stream" and bytes(value).isdigit():
                     fields[field] = _to_raw(_to_text(value))
-                elif self.time_zone and normalise_name(field) in TIME_FIELDS:
-                    time = msgspec.json.decode(value)
-                    fields[field] = time and parse_time(time, name, zone=self.time_zone)
+                elif (self.time_zone or self.date_order) and normalise_name(field) in TIME_FIELDS:
+                    fields[field] = self._convert_time(value, name)
                 else:
                     fields[field] = value
         if self._joined:
             fields["stream"] = self._join_stream(prefixes, fields.get("stream", _NULL))
-        if has_json_values and "data" in self.columns:
+        if has_json_values and "data" in self.columns and self.data_as != "text":
             _unwrap_data(fields)
+        if self.data_as == "bytea":
+            _decode_bytea(fields)
         return Rewritten(export_format.encode(fields), tenant, metadata, data)
+
+    def _convert_time(self, value: msgspec.Raw, name: str) -> object:
+        time = to_year_first(msgspec.json.decode(value), self.date_order)
+        return parse_time(time, name, zone=self.time_zone) if time and self.time_zone else time
 
     def _join_stream(self, prefixes: Mapping[str, str | None], last: msgspec.Raw) -> str:
         parts = [*map(prefixes.get, self._joined), _to_text(last)]
@@ -200,12 +245,14 @@ class Layout:
 
     def read(self, read: Read, raw: bytes, new_id: NewId, *, has_json_values: bool) -> Row:
         """Rewrite a row, and read it with its format's reader."""
-        if self.is_default:
-            return read(raw, new_id)
-        rewritten = self.rewrite(raw, has_json_values=has_json_values)
-        row = read(rewritten.raw, new_id)
-        if row.created_problem and self._needs_created:
+        rewritten = None if self.is_default else self.rewrite(raw, has_json_values=has_json_values)
+        row = read(raw if rewritten is None else rewritten.raw, new_id)
+        if row.created_problem and (self._needs_created or row.lacks_time):
             raise pyesdb.InvalidEvent(row.created_problem)
+        if self.data_as is None and row.event.data.startswith((b'"', b"\\")):
+            _refuse_unclear_string(row, raw, has_json_values=has_json_values)
+        if rewritten is None:
+            return row
         if self.store_by:
             to_store_id(self.prefix, rewritten.tenant)
         if rewritten.metadata or rewritten.data:
@@ -243,6 +290,47 @@ def _unwrap_data(fields: dict[str, Any]) -> None:
     content_type = _to_text(fields.get("content_type", _NULL)) or export_format.JSON
     if export_format.is_json(content_type) and (data := find_json(text)):
         fields["data"] = msgspec.Raw(data)
+
+
+def _decode_bytea(fields: dict[str, Any]) -> None:
+    """Replace data in the form of a bytea by its bytes, or by the JSON that they are."""
+    match = _BYTEA.fullmatch(bytes(fields.get("data", b"")))
+    if match is None or match[1] is None:
+        return
+    data = bytes.fromhex(match[1].decode())
+    del fields["data"]
+    fields["data_base64"] = data
+    if export_format.is_json_text(data) and fields.get("content_type", _NULL) == _NULL:
+        fields["content_type"] = export_format.JSON
+
+
+def _refuse_unclear_string(row: Row, raw: bytes, *, has_json_values: bool) -> None:
+    """Refuse data that is a string, but may stand for bytes or for JSON."""
+    event = row.event
+    keep = named("has_remedy", "To store it as it is, add --data-as text (data_as).")
+    if b"\\\\x" in raw and _BYTEA.fullmatch(event.data):
+        raise pyesdb.InvalidEvent(
+            f"The data {event.data.decode():.40} may be a text, or a bytea of PostgreSQL. To store "
+            "its bytes, add --data-as bytea. " + keep
+        )
+    # `pyesdb read` prints a position, and a query would have converted metadata and tags too.
+    is_bare = row.numbers.position is None and not (event.tags or get_raw_metadata(event))
+    is_string = event.content_type == export_format.JSON and event.data.startswith(b'"')
+    if has_json_values and is_bare and is_string and find_json(msgspec.json.decode(event.data)):
+        raise pyesdb.InvalidEvent(
+            f"The data {event.data.decode():.40} is a text that contains JSON. To store the JSON, "
+            "add --column data=data. " + keep
+        )
+
+
+def _follow(value: msgspec.Raw | None, keys: list[str]) -> msgspec.Raw | None:
+    """Return the value at a path. An object may be written as a text or as a bytea."""
+    for key in keys:
+        data = b"" if value is None else bytes(value)
+        if data.startswith(b'"'):
+            data = find_json(msgspec.json.decode(data)) or b""
+        value = _decode_fields(data).get(key) if data.startswith(b"{") else None
+    return value
 
 
 def _add_columns(event: pyesdb.NewEvent, rewritten: Rewritten) -> pyesdb.NewEvent:

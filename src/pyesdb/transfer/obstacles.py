@@ -8,16 +8,19 @@ Invariants:
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from datetime import UTC
+from itertools import product
 from typing import Any
 
 import pyesdb
 from pyesdb.transfer.cells import (
+    DAY_AND_MONTH,
     TENANT_FIELDS,
     Cells,
     find_json,
     json_text,
     normalise_name,
     parse_time,
+    to_year_first,
 )
 from pyesdb.transfer.layout import FIELDS, TIME_FIELDS, Layout, to_store_id
 from pyesdb.transfer.other_stores import find_format
@@ -46,7 +49,7 @@ _PREFIX = "tenant-"
 
 def is_table_of_events(names: Collection[str], layout: Layout) -> bool:
     """Whether these columns probably hold events, although no format has their names."""
-    present = set(map(normalise_name, names))
+    present = set(map(normalise_name, layout.add_paths(names)))
     named = map(normalise_name, layout.named_columns)
     main_fields = [{field, *_USUAL_NAMES[field].split()} for field in ("stream", "type", "data")]
     is_usual = sum(not present.isdisjoint(usual) for usual in main_fields) > 1
@@ -66,6 +69,7 @@ class Obstacles:
         self.texts: list[str] = []
         self.options: dict[str, Any] = {}
         self._requested, self._rows = layout, rows
+        names = layout.add_paths(names)
         self._names = [name for name in dict.fromkeys(map(normalise_name, names)) if name]
         if not set(map(normalise_name, layout.named_columns)).issubset(self._names):
             return  # an option is mistyped, so added options would not help
@@ -95,7 +99,8 @@ class Obstacles:
     def _check_tenants(self, *, is_own_table: bool) -> None:
         requested = self._requested
         if requested.store_by and not requested.prefix:
-            tenants = {str(row.value(normalise_name(requested.store_by))) for row in self._rows}
+            column = normalise_name(requested.store_by)
+            tenants = {str(row.value(column)).strip() for row in self._rows}
             if any(_has_store_id(_PREFIX, name) > _has_store_id("", name) for name in tenants):
                 self.texts.append("The tenants need a prefix to become store ids.")
                 self.options["prefix"] = _PREFIX
@@ -140,7 +145,10 @@ class Obstacles:
             if column := next((name for name in unused if self._fits(field, name)), ""):
                 columns[field] = column
             elif field in ("stream", "type"):
-                self.texts.append(f"No column is known as the {field}: replace {_UNKNOWN} with it.")
+                self.texts.append(
+                    f"No column is known as the {field}: replace {_UNKNOWN} with it, or with a "
+                    "path into JSON, such as payload.id."
+                )
                 columns[field] = _UNKNOWN
         if not self._has_data(self._requested.columns | columns):
             for name in free:
@@ -232,11 +240,25 @@ class Obstacles:
 
     def _check_times(self) -> None:
         layout = self.layout
-        for name in () if layout.time_zone else self._names:
-            is_time = not set(layout.to_fields([name])).isdisjoint(TIME_FIELDS)
-            if is_time and any(_lacks_zone(row.value(name)) for row in self._rows):
+        for name in self._names:
+            if set(layout.to_fields([name])).isdisjoint(TIME_FIELDS):
+                continue
+            values = [row.value(name) for row in self._rows]
+            if not layout.date_order and (order := _find_date_order(values)):
+                self.texts.append(f"The dates in {name!r} can only have the order {order}.")
+                self.options["date_order"] = order
+            if not layout.time_zone and any(map(_lacks_zone, values)):
                 self.texts.append(f"The times in {name!r} have no zone. Check that it is UTC.")
                 self.options["time_zone"] = "UTC"
+
+
+def _find_date_order(values: Sequence[object]) -> str | None:
+    """Return the order of day and month, if a number above 12 shows it."""
+    for value in values:
+        match = DAY_AND_MONTH.match(value) if isinstance(value, str) else None
+        if match and "." not in match[0] and max(int(match[1]), int(match[2])) > 12:
+            return "dmy" if int(match[1]) > 12 else "mdy"
+    return None
 
 
 def _has_store_id(prefix: str, tenant: str) -> bool:
@@ -246,8 +268,8 @@ def _has_store_id(prefix: str, tenant: str) -> bool:
 
 
 def _lacks_zone(value: object) -> bool:
-    for zone in (None, UTC):
+    for zone, order in product((None, UTC), ("dmy", "mdy")):
         with suppress(pyesdb.InvalidEvent):
-            parse_time(value, "time", zone=zone)
+            parse_time(to_year_first(value, order), "time", zone=zone)
             return zone is not None
     return False

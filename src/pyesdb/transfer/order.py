@@ -71,13 +71,13 @@ class _Streams:
 class OrderCheck:
     """Checks the rows of one file, separately for each target store. It must be closed."""
 
-    def __init__(self, layout: Layout, *, keep_created: bool = False) -> None:
-        self.keep_created = keep_created
+    def __init__(self, layout: Layout, *, keep_created: bool = False, warns: bool = True) -> None:
+        self._keep_created = keep_created
         self._layout = layout
         self._streams = _Streams()
         self._positions: dict[str | None, int] = {}
         self._times = defaultdict[str | None, CreatedTimes](CreatedTimes)
-        self._has_warned = False
+        self._has_warned = not warns
         self.warnings: tuple[str, ...] = ()
         """For the import's result. They are also logged at once, because the import may fail."""
 
@@ -104,7 +104,7 @@ class OrderCheck:
             self._check_position(row, store)
         if position is not None:
             self._positions[store] = position
-        if self.keep_created:
+        if self._keep_created:
             self._check_time(row, self._times[store])
 
     def _warn_of_falling_position(self, row: Row, store: str | None) -> None:
@@ -223,6 +223,4 @@ def _falling_version_error(problem: str, column: str, order: str) -> pyesdb.Inva
         "were renamed or joined. "
     )
     sorting = f"Otherwise sort the events, in SQL with ORDER BY {order}"
-    return pyesdb.InvalidEvent(
-        f"{problem}. " + named("has_remedy", remedy) + named("falling_version", sorting)
-    )
+    return pyesdb.InvalidEvent(f"{problem}. " + named("has_remedy", remedy) + sorting)

@@ -65,8 +65,8 @@ class ImportResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit
 
     `events` counts the events that this run stored, and `skipped` the events that earlier runs of
     the same source stored. `duplicates` counts the events that were already at the end of their
-    streams, with the same ids. `position` is the cursor that the target records for `source`: a
-    position of the source store, or a line number.
+    streams with the same ids, and the rows that repeat an earlier row's event. `position` is the
+    cursor that the target records for `source`: a position of the source, or a line number.
 
     With `keep_created`, `adjusted` counts the events whose `created` had to be moved slightly.
     Without it, `redated` counts the events that are over a day old, but got a new `created`.

@@ -1,7 +1,6 @@
 """Exports and stores as event sources. The target tracks their increasing positions."""
 
 from collections.abc import Iterator
-from contextlib import suppress
 from datetime import datetime
 from hashlib import blake2b
 from typing import Any, NamedTuple, Protocol
@@ -61,10 +60,6 @@ class EventSource(Protocol):
         """Yield the events after a position."""
         ...
 
-    def progress(self) -> tuple[int, int]:
-        """Return the work done so far and the total. The total is 0 if it is unknown."""
-        ...
-
     def on_stored(self, position: int) -> None:
         """Called at the end, when everything up to a position is stored."""
         ...
@@ -86,16 +81,10 @@ class ExportFile:
         if self.header.pyesdb_export != export_format.VERSION:
             raise lines.invalid(_NEWER_EXPORT)
         self.names, self.continues = (self.header.source,), self.header.continues
-        self.after, self.progress = self.header.after, lines.progress
+        self.after = self.header.after
 
     def on_stored(self, position: int) -> None:
         """Nothing to record: the ids of the events are sufficient proof."""
-
-    def check(self) -> None:
-        """Read the whole export. Raises InvalidExport if it was modified, but not if truncated."""
-        with suppress(TruncatedExport):
-            for _ in self._read_lines():
-                pass
 
     def events(self, resume_at: int, source: str) -> Iterator[SourceEvent]:
         """Yield the events after a position, and then check the trailer."""

@@ -1,15 +1,13 @@
 """Adds the options that a refused table lacks to its error, after trying them on a sample."""
 
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, suppress
-from itertools import islice
+from contextlib import ExitStack, suppress
 
 import msgspec
 
-from pyesdb.transfer.cells import ROW_ERRORS, Cells, Read, get_no_id
+from pyesdb.transfer.cells import COLUMNS_MAX, ROW_ERRORS, Cells, Item, Read, get_no_id
 from pyesdb.transfer.created import CreatedTimes
 from pyesdb.transfer.errors import InvalidExport
-from pyesdb.transfer.escapes import EscapeCheck
 from pyesdb.transfer.export_format import LINE_BYTES_MAX
 from pyesdb.transfer.layout import Layout
 from pyesdb.transfer.obstacles import Obstacles
@@ -17,8 +15,22 @@ from pyesdb.transfer.order import OrderCheck
 
 _SAMPLE_ROWS = 1_000
 """So many rows are searched for obstacles. Later rows count only if they have a new key."""
-_COLUMNS_MAX = 1_000
 _decode_fields = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+
+
+ESCAPES_CHOICE = (
+    "If MySQL or PostgreSQL's COPY wrote the file as escaped text, add --escaped (escaped=True). "
+    "If it is plain CSV, add --no-escaped (escaped=False)."
+)
+
+
+def to_null_choice(layout: Layout) -> str:
+    """Return the options that decide what an unquoted NULL is."""
+    null = "\\N" if layout.escaped else ""
+    return (
+        "If an unquoted NULL is a missing value, add --null NULL (null='NULL'). If it is a text, "
+        f"add --null '{null}' (null={null!r})."
+    )
 
 
 class Sample:
@@ -29,15 +41,20 @@ class Sample:
         self._is_csv = is_csv
         self._rows: list[tuple[int, bytes]] = []
         self._size = 0
+        self._has_nulls = False
 
-    def read(self, rows: Iterator[tuple[int, bytes]], *, to_end: bool = False) -> None:
-        """Add rows. Any row may have a new key or a backslash, so `to_end` reads them all."""
-        for line, raw in islice(rows, None if to_end else _SAMPLE_ROWS):
+    def read(self, rows: Iterator[tuple[int, Item]]) -> None:
+        """Add rows, each with its line."""
+        for line, item in rows:
+            raw = item.values
+            self._has_nulls = self._has_nulls or item.with_null_texts is not None
             try:
                 names = _decode_fields(raw).keys()
             except ROW_ERRORS:
                 continue
-            has_new_key = len(self._names) < _COLUMNS_MAX and not names <= self._names.keys()
+            if len(names) > COLUMNS_MAX:
+                continue
+            has_new_key = len(self._names) < COLUMNS_MAX and not names <= self._names.keys()
             if has_new_key:
                 self._names |= dict.fromkeys(names)
             has_room = len(self._rows) < _SAMPLE_ROWS and self._size < LINE_BYTES_MAX
@@ -55,18 +72,22 @@ class Sample:
         error: InvalidExport,
         layout: Layout,
         build_reader: Callable[[Layout], Read],
-        escapes: EscapeCheck,
+        *,
+        is_escaped: bool = False,
+        may_be_escaped: Callable[[Layout], bool] = lambda _: False,
     ) -> None:
         """Add the options to an error, and the problems that they would not solve."""
         options: dict[str, object] = {}
         texts: list[str] = []
-        if escapes.is_probable:
+        if is_escaped:
             options["escaped"] = True
             texts.append("The values are escaped, as MySQL and PostgreSQL's COPY write them.")
-        elif escapes.is_possible:
-            texts.append("If MySQL or PostgreSQL's COPY wrote the file, also add --escaped.")
         obstacles = self.find_obstacles(layout.extend(options))
         options |= obstacles.options
+        if not is_escaped and may_be_escaped(obstacles.layout):
+            texts.append(ESCAPES_CHOICE)
+        if self._has_nulls:
+            texts.append(to_null_choice(obstacles.layout))
         if options:
             problems, has_times = self._try_layout(obstacles.layout, build_reader)
             error.suggest(texts + obstacles.texts + problems, options, has_times=has_times)
@@ -80,7 +101,8 @@ class Sample:
         with suppress(InvalidExport), ExitStack() as stack:
             read = build_reader(layout)
             has_times = all(_has_time(read, raw) for _, raw in self._rows)
-            order = stack.enter_context(closing(OrderCheck(layout, keep_created=has_times)))
+            order = OrderCheck(layout, keep_created=has_times, warns=False)
+            stack.callback(order.close)
             for line, raw in self._rows:
                 try:
                     order.add(read(raw, get_no_id), line)

@@ -12,9 +12,11 @@ import msgspec
 
 import pyesdb
 from pyesdb.transfer.cells import Numbers, Row
+from pyesdb.transfer.plan import Record
+from pyesdb.transfer.spool import write_block
+from pyesdb.transfer.table import POSITION_MAX
 
 _BUFFER_BYTES = 32 << 20
-_POSITION_MAX = 1 << 62
 _LENGTH_BYTES = 4
 
 
@@ -23,7 +25,7 @@ class SavedRow(msgspec.Struct, array_like=True):
 
     position: int
     stream: str | None
-    record: tuple[str, bytes, int | None, str | None, bytes, bytes, tuple[str, ...]]
+    record: Record
     own_id: bool
     created: datetime | None
     version: str
@@ -56,7 +58,7 @@ class RowsByTenant:
     def __init__(self, file: IO[bytes]) -> None:
         self.tenants: dict[str, Tenant] = {}
         """The tenants by store id."""
-        self.count = self.read_count = 0
+        self.count = 0
         self._file = file
         self._buffered_bytes = 0
 
@@ -65,7 +67,7 @@ class RowsByTenant:
         if (tenant := self.tenants.get(store_id)) is None:
             tenant = self.tenants[store_id] = Tenant(row.tenant or "", row.numbers)
         last, position = tenant.last_position, row.numbers.position or 0
-        is_increasing = last is not None and last < position < _POSITION_MAX
+        is_increasing = last is not None and last < position < POSITION_MAX
         tenant.last_position = position if is_increasing else None
         fields = row.stream, row.event._record, row.own_id, row.recorded, str(row.numbers.version)
         saved = _encode(SavedRow(tenant.last_position or 0, *fields))
@@ -78,18 +80,11 @@ class RowsByTenant:
 
     def flush(self) -> None:
         """Write the buffered rows, as one block for each tenant."""
-        try:
-            for tenant in self.tenants.values():
-                if tenant.buffer:
-                    tenant.offsets.append(self._file.tell())
-                    tenant.sizes.append(self._file.write(tenant.buffer))
-                    tenant.buffer.clear()
-            self._file.flush()
-        except OSError as error:
-            raise pyesdb.DiskFull(
-                f"The import cannot write its temporary file: {error.strerror}. Nothing was "
-                "stored. Set TMPDIR to a folder with space for the uncompressed dump."
-            ) from error
+        for tenant in self.tenants.values():
+            if tenant.buffer:
+                tenant.offsets.append(write_block(self._file, tenant.buffer))
+                tenant.sizes.append(len(tenant.buffer))
+                tenant.buffer.clear()
         self._buffered_bytes = 0
 
     def read(self, tenant: Tenant) -> Iterator[tuple[SavedRow, int]]:
@@ -100,5 +95,4 @@ class RowsByTenant:
             while remaining:
                 size = int.from_bytes(self._file.read(_LENGTH_BYTES))
                 remaining -= _LENGTH_BYTES + size
-                self.read_count += 1
                 yield _decode(self._file.read(size)), size

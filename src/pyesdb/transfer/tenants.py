@@ -1,16 +1,17 @@
 """`import_tenants` divides one table into a store for each tenant.
 
-It first checks the whole file, and sorts the events by tenant into a temporary file. Then it fills
-one store after the other, so the batches are large however the tenants alternate.
+It first checks the whole file, and sorts the events by tenant into a temporary file. Then it plans
+the batches of all stores, and fills one store after the other. So the batches are large however the
+tenants alternate.
 """
 
-import tempfile
 from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, contextmanager
 from datetime import tzinfo
 from functools import partial
 from hashlib import blake2b
-from typing import Any
+from itertools import chain, islice
+from typing import Any, Literal
 
 from msgspec.structs import replace
 
@@ -18,24 +19,26 @@ import pyesdb
 from pyesdb.model.error_text import named
 from pyesdb.transfer import engine, export_format
 from pyesdb.transfer.cells import Row
-from pyesdb.transfer.csv_and_json import HeaderlessFile, Item, derive_event_id
-from pyesdb.transfer.dry_run import PREVIEW_EVENTS, DryStore
+from pyesdb.transfer.csv_and_json import HeaderlessFile, derive_event_id
 from pyesdb.transfer.errors import SourceConflict
 from pyesdb.transfer.files import PathOrFile
-from pyesdb.transfer.importing import open_events
+from pyesdb.transfer.importing import (
+    Progress,
+    add_findings,
+    noting_that_nothing_was_stored,
+    open_events,
+)
 from pyesdb.transfer.layout import Layout, to_store_id
-from pyesdb.transfer.matching import OTHER_TIMES_WARNING
-from pyesdb.transfer.order import OrderCheck
-from pyesdb.transfer.reading import LineReader
+from pyesdb.transfer.plan import PREVIEW_EVENTS, Plan
+from pyesdb.transfer.reading import InputLines, open_input
 from pyesdb.transfer.repeats import StoredEventCheck
-from pyesdb.transfer.results import ImportedStore, ImportResult, PreviewedEvent
+from pyesdb.transfer.results import ImportedStore, ImportResult
 from pyesdb.transfer.sources import SkippedEvent, SourceEvent
+from pyesdb.transfer.spool import open_spool
 from pyesdb.transfer.tenant_rows import RowsByTenant, Tenant
 
 _OWNER = "import-tenant"
 """A store tracks a digest of its tenant's name under this name."""
-_STEPS = 1_000
-"""The progress of each half of the work: reading, and storing."""
 
 
 def import_tenants(
@@ -49,7 +52,10 @@ def import_tenants(
     ignore_columns: Collection[str] = (),
     metadata_columns: Collection[str] = (),
     data_columns: Collection[str] = (),
-    escaped: bool = False,
+    escaped: bool | None = None,
+    null: str | None = None,
+    data_as: Literal["text", "bytea"] | None = None,
+    date_order: Literal["dmy", "mdy"] | None = None,
     time_zone: str | tzinfo | None = None,
     keep_created: bool = False,
     source_id: str | None = None,
@@ -60,24 +66,26 @@ def import_tenants(
 ) -> ImportResult:
     """Import a table with a column for the tenant, and create a store for each tenant.
 
-    The whole file is checked before a store is created. The call needs temporary disk space of
-    about the file's uncompressed size. Repeating it, also with a later dump of the table, stores
-    only the new rows. If the rows are in the order of their `position`, a later dump may begin at
-    the last imported row. The call also raises the errors of `Database.create_store` and
-    `Store.append_many`, with a note that names the store.
+    The whole file is checked and compared with the stores before a store is created. The call needs
+    temporary disk space of about twice the file's uncompressed size. Repeating it, also with a
+    later dump of the table, stores only the new rows. If the rows are in the order of their
+    `position`, a later dump may begin at the last imported row. The call also raises the errors of
+    `Database.create_store` and `Store.append_many`, with a note that names the store.
 
     Args:
         db: The database to import into.
         source: A path or a binary file object, as in `import_events`, but no export.
-        store_by: The column that has the tenant.
-        prefix: A store's id is this prefix and the tenant in lower case.
+        store_by: The column that has the tenant, or a path into a column's JSON.
+        prefix: A store's id is this prefix and the tenant in lower case, without outer spaces.
         template: The template for the new stores.
         columns: Maps fields of an event to the file's columns; see `import_events`.
         ignore_columns: The columns to leave out.
         metadata_columns: The columns to add to each event's metadata, under their names.
         data_columns: The columns that form each event's data, if the file has no data.
-        escaped: The file is tab-separated text with backslash escapes, as MySQL and PostgreSQL's
-            COPY write it.
+        escaped: Whether a backslash in CSV begins an escape; see `import_events`.
+        null: The unquoted text that means a missing value in CSV.
+        data_as: What a string in the data is; see `import_events`.
+        date_order: The order of day, month and year in a date such as 01/02/2024.
         time_zone: The zone of the times that have none, such as "UTC" or "Europe/Berlin".
         keep_created: Take `created` from the file; see `import_events`.
         source_id: The name under which each store tracks the table, by default "table". A second
@@ -109,42 +117,44 @@ def import_tenants(
         metadata_columns=metadata_columns,
         data_columns=data_columns,
         escaped=escaped,
+        null=null,
+        data_as=data_as,
+        date_order=date_order,
     )
     name = "table" if source_id is None else source_id
-    progress = _Progress(on_progress)
-    results: dict[str, ImportResult] = {}
-    first_events: list[PreviewedEvent] = []
-    with tempfile.TemporaryFile() as temporary, ExitStack() as stack:
-        rows = RowsByTenant(temporary)
-        with LineReader(source, encoding) as lines:
-            warnings = _read_file(lines, layout, rows, progress, keep_created=keep_created)
-        existing = set(db.list_stores()) & rows.tenants.keys()
+    progress = Progress(on_progress)
+    with ExitStack() as stack:
+        rows = RowsByTenant(stack.enter_context(open_spool()))
+        with open_input(source, encoding) as opened, noting_that_nothing_was_stored():
+            file = _read_file(
+                opened.open(progress.on_read), layout, rows, keep_created=keep_created
+            )
+        existing = db.list_stores().keys() & rows.tenants.keys()
         imported_to = 0
         for store_id in sorted(existing):
-            with _naming(store_id):
-                _check_owner(db.store(store_id), rows.tenants[store_id])
-                imported_to = max(imported_to, db.store(store_id).tracked(f"{name}:position") or 0)
+            _check_owner(db.store(store_id), rows.tenants[store_id])
+            imported_to = max(imported_to, db.store(store_id).tracked(f"{name}:position") or 0)
         _refuse_gap(name, rows, layout, imported_to)
-        fill = partial(_fill, rows, name, batch, progress, keep_created=keep_created)
-        empty_store = None
-        if dry_run:
-            has_new_stores = len(existing) < len(rows.tenants)
-            limits = _read_limits(db, template if has_new_stores else None)
-            empty_store = stack.enter_context(pyesdb.open(":memory:")).create_store("new", **limits)
+        stand_in = None
+        if len(existing) < len(rows.tenants):
+            limits = _read_limits(db, template)
+            stand_in = stack.enter_context(pyesdb.open(":memory:")).create_store("new", **limits)
+        spool = stack.enter_context(open_spool())
+        plans: dict[str, Plan] = {}
         for store_id, tenant in sorted(rows.tenants.items()):
-            with _naming(store_id):
-                if empty_store is not None:
-                    store = db.store(store_id).plain() if store_id in existing else empty_store
-                    dry_store = DryStore(store, store_id)
-                    results[store_id] = fill(dry_store.as_store(), tenant)
-                    first_events += dry_store.first_events[: PREVIEW_EVENTS - len(first_events)]
-                    continue
-                if store_id not in existing:
-                    db.create_store(store_id, exist_ok=True, template=template)
-                results[store_id] = fill(db.store(store_id).plain(), tenant)
-    result = _sum_up(name, rows, results, existing)
-    warnings += result.warnings
-    return replace(result, warnings=warnings, dry_run=dry_run, first_events=tuple(first_events))
+            store = (
+                stand_in if stand_in and store_id not in existing else db.store(store_id).plain()
+            )
+            with _adding_note(f"The import was refused at store {store_id!r}."):
+                events = _TenantEvents(store, rows, tenant, name, keep_created=keep_created)
+                transfer = engine.Transfer(store, events, None, batch, keep_created=keep_created)
+                plans[store_id] = Plan(transfer, spool, store_id)
+        if dry_run:
+            results = {store_id: plan.predict() for store_id, plan in plans.items()}
+        else:
+            results = _fill_stores(db, plans, rows, existing, template, progress)
+    result = add_findings(_sum_up(name, rows, results, existing), file)
+    return replace(result, dry_run=dry_run)
 
 
 def _read_limits(db: pyesdb.Database, template: str | None) -> dict[str, Any]:
@@ -157,71 +167,64 @@ def _read_limits(db: pyesdb.Database, template: str | None) -> dict[str, Any]:
     return {key: value for key, value in settings.items() if key.startswith("max_")}
 
 
-def _fill(
+def _fill_stores(
+    db: pyesdb.Database,
+    plans: Mapping[str, Plan],
     rows: RowsByTenant,
-    name: str,
-    batch: int,
-    progress: "_Progress",
-    store: pyesdb.Store,
-    tenant: Tenant,
-    *,
-    keep_created: bool,
-) -> ImportResult:
-    """Store one tenant's new rows."""
-    if not _check_owner(store, tenant):
-        store.append(None, [], tracking=(_OWNER, _digest_name(tenant)))
-    events = _TenantEvents(store, rows, tenant, name)
-    result = engine.run(store, events, None, batch, progress.on_stored, keep_created=keep_created)
-    if keep_created and events.has_other_created:
-        return replace(result, warnings=(*result.warnings, OTHER_TIMES_WARNING))
-    return result
+    existing: Collection[str],
+    template: str | None,
+    progress: Progress,
+) -> dict[str, ImportResult]:
+    results: dict[str, ImportResult] = {}
+    total = sum(plan.events for plan in plans.values())
+    stored = 0
 
+    def report(events: int, done: int, batches: int) -> None:
+        progress.on_stored(stored + events * done // batches, total)
 
-class _Progress:
-    def __init__(self, on_progress: Callable[[int, int], None] | None) -> None:
-        self._on_progress = on_progress
-
-    def on_read(self, done: int, total: int) -> None:
-        if self._on_progress is not None:
-            self._on_progress(_STEPS * done // (total or 1), 2 * _STEPS)
-
-    def on_stored(self, done: int, total: int) -> None:
-        self.on_read(total + done, total)
+    for store_id, plan in plans.items():
+        note = f"The import stopped at store {store_id!r}, and continues if you repeat it."
+        with _adding_note(note):
+            if store_id not in existing:
+                store = db.create_store(store_id, exist_ok=True, template=template)
+                plan.transfer.replace_stand_in(store.plain())
+            store, tenant = plan.transfer.store, rows.tenants[store_id]
+            if not _check_owner(store, tenant):
+                store.append(None, [], tracking=(_OWNER, _digest_name(tenant)))
+            results[store_id] = plan.run(partial(report, plan.events))
+        report(plan.events, 1, 1)
+        stored += plan.events
+    progress.on_stored(1, 1)
+    return results
 
 
 def _read_file(
-    lines: LineReader,
-    layout: Layout,
-    rows: RowsByTenant,
-    progress: _Progress,
-    *,
-    keep_created: bool,
-) -> tuple[str, ...]:
-    """Check the file, and add its events to `rows`. Return the warnings."""
-    file = open_events(lines, layout)
+    lines: InputLines, layout: Layout, rows: RowsByTenant, *, keep_created: bool
+) -> HeaderlessFile:
+    """Check the file, and add its events to `rows`."""
+    file = open_events(lines, layout, keep_created=keep_created)
     if not isinstance(file, HeaderlessFile):
         raise TypeError("Unreachable: an export is refused if it has a layout.")
-    with closing(OrderCheck(layout, keep_created=keep_created)) as order:
-        for row in file.checked_rows(order):
-            store_id = to_store_id(layout.prefix, row.tenant)
-            tenant = rows.add(store_id, row)
-            if tenant.name != row.tenant:
-                raise lines.invalid(
-                    f"the tenants {tenant.name!r} and {row.tenant!r} would both get the store "
-                    f"{store_id!r}: give one of them another name"
-                )
-            if rows.count % engine.BATCH == 0:
-                progress.on_read(*lines.progress())
+    for _, row in file.rows(None):
+        if row is None:
+            continue
+        store_id = to_store_id(layout.prefix, row.tenant)
+        tenant = rows.add(store_id, row)
+        if tenant.name != row.tenant:
+            raise lines.invalid(
+                f"the tenants {tenant.name!r} and {row.tenant!r} would both get the store "
+                f"{store_id!r}: give one of them another name"
+            )
     rows.flush()
-    return file.warnings + order.warnings
+    return file
 
 
 @contextmanager
-def _naming(store_id: str) -> Generator[None]:
+def _adding_note(note: str) -> Generator[None]:
     try:
         yield
     except pyesdb.PyesdbError as error:
-        error.add_note(f"The import stopped at store {store_id!r}, and continues if you repeat it.")
+        error.add_note(note)
         raise
 
 
@@ -270,37 +273,42 @@ class _TenantEvents:
     continues: tuple[export_format.EarlierSource, ...] = ()
     last_skipped: SkippedEvent | None = None
 
-    def __init__(self, store: pyesdb.Store, rows: RowsByTenant, tenant: Tenant, name: str) -> None:
+    def __init__(
+        self,
+        store: pyesdb.Store,
+        rows: RowsByTenant,
+        tenant: Tenant,
+        name: str,
+        *,
+        keep_created: bool,
+    ) -> None:
+        self._keep_created = keep_created
         self._store, self._rows, self._tenant = store, rows, tenant
         by_position, by_count = f"{name}:position", f"{name}:rows"
         self._is_counted = tenant.last_position is None or bool(store.tracked(by_count))
         self.names: tuple[str, ...] = (by_count if self._is_counted else by_position,)
         self.skipped = 0
-        self.has_other_created = False
         if self._is_counted and (position := store.tracked(by_position)):
             raise _conflict(by_position, position, "these rows have no increasing positions")
 
     def events(self, resume_at: int, source: str) -> Iterator[SourceEvent]:
         """Yield the events after a position, once the earlier events were found in the store."""
-        lookup = StoredEventCheck(self._store, source, (), strict=False, to_error=_conflict)
+        lookup = StoredEventCheck(
+            self._store, partial(_conflict, source), keeps_created=self._keep_created
+        )
         for count, (row, size) in enumerate(self._rows.read(self._tenant), 1):
             position = count if self._is_counted else row.position
             key = f"{self._tenant.name}\n{row.stream}\n{row.version}"
             event = row.to_event(derive_event_id(source, position, key.encode()))
             if position <= resume_at:
                 expected = Row(row.stream, event, own_id=True, recorded=row.created)
-                lookup.add(Item(position, b"", b""), expected, size)
+                lookup.add(position, expected, size)
                 self.skipped += 1
                 continue
             if count == self.skipped + 1:
                 lookup.finish()
             yield SourceEvent(position, row.stream, event, size, None, row.created)
         lookup.finish()
-        self.has_other_created = lookup.has_other_created
-
-    def progress(self) -> tuple[int, int]:
-        """Return how many rows of all tenants are done, and their total."""
-        return self._rows.read_count, self._rows.count
 
     def on_stored(self, position: int) -> None:
         """Nothing to record: the ids of the events are sufficient proof."""
@@ -311,8 +319,8 @@ def _conflict(source: str, position: int, reason: str) -> SourceConflict:
         reason += ". Its first dump had no increasing positions above 0, so each must have all rows"
     return SourceConflict(
         f"The tenant was imported before, up to {position} or further ({source!r}), but {reason}. "
-        "A row was changed or committed late, or the query or the options differ. This store was "
-        "not changed. "
+        "A row was changed or committed late, or the query or the options differ. Nothing was "
+        "stored. "
         + named("has_remedy", "Correct the file, or remove this store and import a complete dump."),
         source=source,
         position=position,
@@ -337,6 +345,7 @@ def _sum_up(
     parts = results.values()
     warnings = tuple(dict.fromkeys(text for part in parts for text in part.warnings))
     warnings += _warn_of_late_start(rows, existing)
+    previews = chain.from_iterable(part.first_events for part in parts)
     return ImportResult(
         name,
         events=sum(part.events for part in parts),
@@ -346,6 +355,7 @@ def _sum_up(
         warnings=warnings if parts else ("The file has no rows. Check that the dump succeeded.",),
         adjusted=sum(part.adjusted for part in parts),
         redated=sum(part.redated for part in parts),
+        first_events=tuple(islice(previews, PREVIEW_EVENTS)),
         stores=tuple(
             ImportedStore(store_id, rows.tenants[store_id].name, part.events, part.skipped)
             for store_id, part in results.items()

@@ -92,12 +92,12 @@ def _to_json(table: Rows) -> str:
 DUMPS: dict[str, Callable[[Rows], str]] = {"CSV": _to_csv, "text": _to_escaped, "JSON": _to_json}
 
 
-def find_command(file: Path, data: Path) -> list[str]:
+def find_command(file: Path, data: Path, *, is_escaped: bool) -> list[str]:
     """Make a first attempt, and return the command that it suggests."""
     error = json.loads(run_here("import", str(file), "--create", "--data", str(data), "--json").err)
     words = shlex.split(error["command"])[1:]
-    if "also add --escaped" in error["message"]:
-        words.append("--escaped")
+    if "--no-escaped" in error["message"]:
+        words.append("--escaped" if is_escaped else "--no-escaped")
     return words
 
 

@@ -1,0 +1,126 @@
+"""Foresees which batch a store would refuse, because of a limit or a tombstone."""
+
+# pyright: reportPrivateUsage=false
+
+from collections.abc import Sequence
+from datetime import timedelta
+
+import pyesdb
+from pyesdb.model.calls.browsing import StreamRow, StreamRows
+from pyesdb.transfer.created import read_clock
+from pyesdb.transfer.engine import BatchPart
+from pyesdb.transfer.export_format import EVENTS, count_stored_bytes, get_raw_metadata
+
+_EVENT_OVERHEAD_BYTES = 32
+_PAGE_STREAMS = 1_000
+_SINGLE_STREAMS = 10
+"""So many streams are always asked for by name, because that is cheaper than a list."""
+
+_Stream = pyesdb.StreamInfo | StreamRow
+
+
+class _TargetStreams:
+    """Describes a store's streams. It lists them all once that takes fewer calls than asking."""
+
+    def __init__(self, store: pyesdb.Store, count: int, *, needs_all: bool) -> None:
+        self._store = store
+        self._needs_all = needs_all
+        self._questions_max = _SINGLE_STREAMS + count // _PAGE_STREAMS
+        self._streams: dict[str, _Stream | None] = {}
+        self._is_listed = not count
+
+    def get(self, name: str) -> _Stream | None:
+        """Without `needs_all`, the result may be None for a stream that accepts every event."""
+        if self._is_listed or name in self._streams:
+            return self._streams.get(name)
+        if len(self._streams) == self._questions_max:
+            self._list()
+            return self._streams.get(name)
+        try:
+            self._streams[name] = self._store.stream_info(name)
+        except pyesdb.StreamNotFound:
+            self._streams[name] = None
+        return self._streams[name]
+
+    def _list(self) -> None:
+        after = ""
+        while after is not None:
+            page = self._store._ask(StreamRows(after=after, limit=_PAGE_STREAMS, deleted=True))
+            for row in page.streams:
+                if self._needs_all or row.state == "tombstoned" or row.max_age is not None:
+                    self._streams[row.stream] = row
+            after = page.next
+        self._is_listed = True
+
+
+class Limits:
+    """Counts what a store would hold after each batch. `store_id` names it in errors."""
+
+    def __init__(self, store: pyesdb.Store, info: pyesdb.StoreInfo, store_id: str) -> None:
+        self._store_id = store_id
+        self._config = config = info.config
+        self._is_frozen = info.status == "frozen"
+        self._max_age = None if config.max_age is None else timedelta(seconds=config.max_age)
+        self._stats = stats = store.stats()
+        self._events = stats.events
+        self._bytes = stats.bytes
+        self._counts_streams = config.max_streams is not None
+        self._streams = _TargetStreams(store, stats.streams, needs_all=self._counts_streams)
+        self._new_streams: set[str] = set()
+
+    def add(self, parts: Sequence[BatchPart], size: int) -> None:
+        """Count a batch, which has at most `size` bytes. Raises what the store would."""
+        if self._is_frozen:
+            raise pyesdb.StoreFrozen(f"Store {self._store_id!r} is frozen. Nothing was stored.")
+        config = self._config
+        if size > config.max_event_bytes:
+            sizes = (_count_bytes(event) for part in parts for event in part.events)
+            self._check("max_event_bytes", config.max_event_bytes, max(sizes))
+        if config.max_bytes is not None or size > config.max_append_bytes:
+            stored_bytes = sum(count_stored_bytes(part.events) for part in parts)
+            self._bytes += stored_bytes
+            self._check("max_append_bytes", config.max_append_bytes, stored_bytes)
+        for part in parts:
+            self._add_part(part)
+        self._check("max_events", config.max_events, self._events)
+        self._check("max_bytes", config.max_bytes, self._bytes)
+        if self._new_streams:
+            streams = self._stats.streams + len(self._new_streams)
+            self._check("max_streams", config.max_streams, streams)
+
+    def _add_part(self, part: BatchPart) -> None:
+        self._events += len(part.events)
+        name = part.stream or EVENTS
+        stream = self._streams.get(name)
+        max_age = self._max_age
+        if stream is None:
+            if self._counts_streams:
+                self._new_streams.add(name)
+        elif stream.state == "tombstoned":
+            raise pyesdb.StreamTombstoned(
+                f"Stream {name!r} of store {self._store_id!r} was tombstoned. Nothing was stored. "
+                "Leave its events out of the file."
+            )
+        elif stream.max_age is not None:
+            max_age = stream.max_age
+        if max_age is not None and part.created and part.created < read_clock() - max_age:
+            raise pyesdb.RequestError(
+                f"In store {self._store_id!r}, max_age would hide the event of {part.created} in "
+                f"{name!r} at once. Nothing was stored. Raise max_age, or leave out the older "
+                "events."
+            )
+
+    def _check(self, setting: str, limit: int | None, value: int) -> None:
+        if limit is not None and value > limit:
+            raise pyesdb.LimitExceeded(
+                f"The import needs {setting} of store {self._store_id!r} to be at least {value:,}, "
+                f"but it is {limit:,}. Nothing was stored. Raise the limit first.",
+                limit=limit,
+                value=value,
+                setting=setting,
+            )
+
+
+def _count_bytes(event: pyesdb.NewEvent) -> int:
+    names = len(event.type) + sum(map(len, event.tags))
+    return len(event.data) + len(get_raw_metadata(event)) + names + _EVENT_OVERHEAD_BYTES

@@ -1,0 +1,130 @@
+"""The checked batches of an import. They wait in a temporary file until all of them have passed.
+
+A dry run makes the plan and ends there, so it makes the same checks and calls as its import.
+"""
+
+# pyright: reportPrivateUsage=false
+
+from base64 import b64encode
+from collections.abc import Callable, Iterator, Sequence
+from datetime import UTC, datetime
+from itertools import islice
+from typing import IO
+
+import msgspec
+
+import pyesdb
+from pyesdb.transfer.engine import BatchPart, Transfer
+from pyesdb.transfer.export_format import EVENTS, get_raw_metadata, is_json
+from pyesdb.transfer.limits import Limits
+from pyesdb.transfer.results import ImportResult, PreviewedEvent
+from pyesdb.transfer.spool import write_block
+
+PREVIEW_EVENTS = 5
+_OVERHEAD_BYTES = 32
+"""The limit on an event counts at most so many bytes more than the event has in a spool."""
+
+Record = tuple[str, bytes, int | None, str | None, bytes, bytes, tuple[str, ...]]
+"""The fields of a `NewEvent`, which need no second validation."""
+_SavedParts = list[tuple[str | None, list[Record], int | None, datetime | None]]
+_encode = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder(_SavedParts).decode
+
+
+class _SavedBatch(msgspec.Struct):
+    spool: IO[bytes]
+    offset: int
+    size: int
+    first_stream: str
+    count: int
+    position: int
+
+    def appends(self) -> list[pyesdb.Append]:
+        self.spool.seek(self.offset)
+        to_event = pyesdb.NewEvent._of
+        return [
+            pyesdb.Append(stream, [*map(to_event, records)], first_version=first, created=created)
+            for stream, records, first, created in _decode(self.spool.read(self.size))
+        ]
+
+
+class Plan:
+    """Reads a transfer's whole source, and raises whatever the transfer would raise halfway.
+
+    Several plans may share a spool, if all are made before one runs. `store_id` is the target's id,
+    because an empty store may stand in for a new one.
+    """
+
+    def __init__(self, transfer: Transfer, spool: IO[bytes], store_id: str) -> None:
+        self.transfer = transfer
+        self.events = 0
+        self._store_id = store_id
+        self._duplicates = 0
+        self._position = transfer.recorded
+        self._first_events: list[PreviewedEvent] = []
+        self._batches: list[_SavedBatch] = []
+        limits = None
+        for batch in transfer.read_batches():
+            parts = batch.parts()
+            saved = _encode([(s, [e._record for e in events], v, c) for s, events, v, c in parts])
+            if not self.events and self._is_duplicate(parts):
+                self._duplicates += batch.count
+            else:
+                limits = limits or Limits(transfer.store, transfer.info, store_id)
+                limits.add(parts, len(saved) + _OVERHEAD_BYTES)
+                self._add_previews(parts)
+                self.events += batch.count
+                self._position = batch.position
+            place = spool, write_block(spool, saved), len(saved)
+            self._batches.append(
+                _SavedBatch(*place, batch.first_stream, batch.count, batch.position)
+            )
+
+    def predict(self) -> ImportResult:
+        """Return the result of a dry run."""
+        result = self.transfer.to_result(self.events, self._duplicates, self._position)
+        return msgspec.structs.replace(result, dry_run=True, first_events=tuple(self._first_events))
+
+    def run(self, on_progress: Callable[[int, int], None]) -> ImportResult:
+        """Store the batches. `on_progress` gets the number of stored ones, and their total."""
+        return self.transfer.write(self._report(on_progress))
+
+    def _report(self, on_progress: Callable[[int, int], None]) -> Iterator[_SavedBatch]:
+        for done, batch in enumerate(self._batches):
+            if done:
+                on_progress(done, len(self._batches))
+            yield batch
+
+    def _is_duplicate(self, parts: Sequence[BatchPart]) -> bool:
+        """True if the events are already the last of their streams."""
+        if self.transfer.was_empty:
+            return False
+        ids: dict[str, list[object]] = {}
+        for part in parts:
+            ids.setdefault(part.stream or EVENTS, []).extend(event.id for event in part.events)
+        store = self.transfer.store
+        for stream, expected in ids.items():
+            last = store.read(stream, backwards=True, limit=len(expected), missing_ok=True)
+            if [event.id for event in last] != expected[::-1]:
+                return False
+        return True
+
+    def _add_previews(self, parts: Sequence[BatchPart]) -> None:
+        events = (self._preview(part, event) for part in parts for event in part.events)
+        self._first_events += islice(events, PREVIEW_EVENTS - len(self._first_events))
+
+    def _preview(self, part: BatchPart, event: pyesdb.NewEvent) -> PreviewedEvent:
+        is_text = is_json(event.content_type) or event.content_type.startswith("text/")
+        data = event.data if is_text else b64encode(event.data)
+        return PreviewedEvent(
+            store_id=self._store_id,
+            stream=part.stream or EVENTS,
+            type=event.type,
+            id=event.id,
+            time=event.time,
+            created=part.created and part.created.astimezone(UTC),
+            content_type=event.content_type,
+            tags=event.tags,
+            metadata=get_raw_metadata(event).decode() or "{}",
+            data=data.decode(errors="replace"),
+        )

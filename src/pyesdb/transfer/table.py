@@ -1,0 +1,165 @@
+"""Continues the import of a table with positions, from any dump that reaches back to its cursor.
+
+A sorted dump is tracked by the table's own positions, as a tenant is. An unsorted dump, or one that
+0.6.0 has begun, is tracked by its name and row numbers, and moves a second cursor at its end.
+
+Invariant: a row is skipped only after it was looked up in the store.
+"""
+
+from collections.abc import Iterator
+from uuid import UUID
+
+import pyesdb
+from pyesdb.model.error_text import named
+from pyesdb.transfer import export_format
+from pyesdb.transfer.cells import Row
+from pyesdb.transfer.csv_and_json import HeaderlessFile, derive_event_id, normalise_json
+from pyesdb.transfer.errors import SourceConflict
+from pyesdb.transfer.repeats import (
+    StoredEventCheck,
+    find_stored_start,
+    stored_start_error,
+    to_table_mark,
+)
+from pyesdb.transfer.sources import SkippedEvent, SourceEvent
+
+POSITION_MAX = 1 << 62
+_OTHER_TABLE = "If it is another table, give it its own source name with --source (source_id)."
+
+
+class Unsorted(Exception):
+    """The positions of a dump do not increase. Read it again as an unsorted one."""
+
+
+class TableDump:
+    """One dump as an event source."""
+
+    after: int = 0
+    continues: tuple[export_format.EarlierSource, ...] = ()
+    last_skipped: SkippedEvent | None = None
+
+    def __init__(
+        self, store: pyesdb.Store, file: HeaderlessFile, source_id: str | None, *, is_sorted: bool
+    ) -> None:
+        self._store = store
+        self._file = file
+        self._table = source_id or "table"
+        self._sorted_name = f"{self._table}:position"
+        self._unsorted_name = f"{source_id}:last" if source_id else "import-table:last"
+        self._unsorted_to = store.tracked(self._unsorted_name) or 0
+        """The ids of the rows up to here depend on their files, so they are found by content."""
+        self._cursor = max(self._unsorted_to, store.tracked(self._sorted_name) or 0)
+        names = (f"{source_id}:{file.names[0]}", source_id) if source_id else file.names
+        self._count, file_name = max((store.tracked(name) or 0, name) for name in names)
+        self._is_counted = bool(self._count) or not is_sorted
+        self.names: tuple[str, ...] = (self._sorted_name, self._unsorted_name)
+        if self._is_counted:
+            self.names = (file_name,) if source_id and self._count else names
+        self._id_source = source_id or file.names[0]
+        self._mark = to_table_mark(file, source_id)
+        self._highest = 0
+        self.skipped = 0
+        self._untracked_ids = (
+            set[UUID]() if source_id or self._cursor else self._read_untracked_ids()
+        )
+
+    def _read_untracked_ids(self) -> set[UUID]:
+        """Return the ids that this dump may repeat, if an import has stored rows without a cursor.
+
+        Releases up to 0.5.0 did so, and so does an import without a column for the position.
+        """
+        first = find_stored_start(self._store, self._file)
+        if first is None:
+            return set()
+        if not self._file.first_row.own_id:
+            raise stored_start_error(self._file, first)
+        return {event.id for event in self._store.read_all(after=first.position - 1, hidden=True)}
+
+    def events(self, resume_at: int, source: str) -> Iterator[SourceEvent]:
+        """Yield the new rows, and look the others up. Raises SourceConflict or Unsorted."""
+        if resume_at != (self._count if self._is_counted else self._cursor):
+            raise self._conflict("another import of it is running", "Repeat this one afterwards.")
+        lookup = StoredEventCheck(
+            self._store, self._to_row_error, keeps_created=self._file.keeps_created
+        )
+        lowest = POSITION_MAX
+        counted_to = 0
+        for item, row in self._file.rows(self._id_source if self._is_counted else None):
+            if row is None:
+                continue
+            position = row.numbers.position or 0
+            if not (self._is_counted or self._highest < position < POSITION_MAX):
+                raise Unsorted
+            lowest = min(lowest, position)
+            self._highest = max(self._highest, position)
+            if not (self._is_counted or row.own_id):
+                row = self._derive_id(row, position)
+            if item.position <= self._count:
+                counted_to = self._highest
+            elif self._is_new(row, counted_to):
+                number = item.position if self._is_counted else position
+                yield SourceEvent(number, row.stream, row.event, item.size, None, row.recorded)
+                continue
+            by_content = self._is_counted or position <= self._unsorted_to
+            lookup.add(item.position, row, item.size, by_content=by_content)
+            self.skipped += 1
+        lookup.finish()
+        self._refuse_gap(lowest)
+        self._refuse_unfinished()
+
+    def _is_new(self, row: Row, counted_to: int) -> bool:
+        """Up to `counted_to`, the cursor only stands for the earlier rows of this file."""
+        if counted_to < self._cursor and (row.numbers.position or 0) <= self._cursor:
+            return False
+        return not (self._untracked_ids and row.event.id in self._untracked_ids)
+
+    def _derive_id(self, row: Row, position: int) -> Row:
+        """The content is part of the id, so that the rows of two stores get different ids."""
+        event = row.event
+        key = f"{row.stream}\n{event.type}\n{export_format.get_time_us(event)}\n".encode()
+        id_ = derive_event_id(self._table, position, key + normalise_json(event.data))
+        return row._replace(event=export_format.with_id(event, id_))
+
+    def _refuse_gap(self, lowest: int) -> None:
+        if not self._count and 0 < self._cursor < lowest - 1:
+            column = self._file.position_column
+            raise self._conflict(
+                f"the file begins at {column} {lowest}, so rows may be missing",
+                f"Dump the rows with {column} >= {self._cursor}. {_OTHER_TABLE}",
+            )
+
+    def begin(self) -> None:
+        """Mark this file before its first batch is stored."""
+        if self._is_counted:
+            self._advance(f"{self._table}:begun", self._highest)
+        self._advance(self._mark, 1)
+
+    def _refuse_unfinished(self) -> None:
+        """An interrupted dump that is tracked by its rows has stored rows past the cursors."""
+        is_unfinished = (self._store.tracked(f"{self._table}:begun") or 0) > self._cursor
+        if is_unfinished and not (self._count or self._store.tracked(self._mark)):
+            raise self._conflict("the import of another dump was interrupted", "Finish it first.")
+
+    def on_stored(self, position: int) -> None:
+        """Let the next dump continue after this one."""
+        if self._is_counted and self._highest > self._cursor:
+            self._advance(self._unsorted_name, self._highest)
+
+    def _advance(self, name: str, position: int) -> None:
+        if (self._store.tracked(name) or 0) < position < POSITION_MAX:
+            self._store.append(None, [], tracking=(name, position))
+
+    def _to_row_error(self, _: int, problem: str) -> SourceConflict:
+        return self._conflict(
+            f"{problem}. A row was changed or committed late, or the query or the options differ",
+            f"Correct that, or import a complete dump into a new store. {_OTHER_TABLE}",
+        )
+
+    def _conflict(self, problem: str, remedy: str) -> SourceConflict:
+        position = self._cursor or self._count
+        return SourceConflict(
+            f"The table {self._table!r} was imported up to {position}, but {problem}. Nothing was "
+            "stored. " + named("has_remedy", remedy),
+            source=self.names[0],
+            position=position,
+        )
