@@ -117,7 +117,7 @@ def test_the_old_name_does_not_take_a_new_store_from_the_new_name(lite: Kit) -> 
     create(lite, TOTALS)
     place(lite, old, store_ids="s")
     place(lite, new, store_ids="s2")
-    with pytest.raises(RebuildRefused, match="which projection 'new' owns"):
+    with pytest.raises(pyesdb.ConflictError, match="'new' replaces it"):
         work(lite, old)
     assert (work(lite, new), lite.rows("SELECT n FROM totals")) == ([], [(2,), (2,)])
 
@@ -150,3 +150,57 @@ def test_a_higher_version_under_the_old_name_goes_back(lite: Kit) -> None:
     assert work(lite, declare_totals(lite, "old", version=1, replaces="new")) == []
     assert lite.rows("SELECT n FROM totals ORDER BY shop") == [(4,), (2,), (2,)]
     assert "has stopped" in lite.status(new).error
+
+
+@DATABASES
+def test_the_old_release_does_not_take_a_new_store_after_going_back(kit: Kit) -> None:
+    """Each name replaces the other."""
+    _, new = rename(kit)
+    back = declare_totals(kit, "old", version=1, replaces="new")
+    place(kit, back)
+    with pytest.raises(pyesdb.ConflictError, match="'old' replaces it"):
+        kit.catch_up(new)
+    with pytest.raises(pyesdb.ConflictError, match="'old' replaces it"):
+        place(kit, new, store_ids="s2")
+    assert work(kit, back) == []
+    assert kit.rows("SELECT n FROM totals") == [(4,), (4,)]
+
+
+@DATABASES
+@pytest.mark.parametrize("goes_back", [False, True])
+def test_a_purge_before_the_rename_has_reached_the_store(kit: Kit, goes_back: bool) -> None:
+    if goes_back:
+        rename(kit)
+        successor = declare_totals(kit, "old", version=1, replaces="new")
+    else:
+        create(kit, TOTALS)
+        place(kit, declare_totals(kit, "old"), store_ids="s")
+        successor = declare_totals(kit, "new")
+    kit.db.remove_store("s", purge=True)
+    assert work(kit, successor) == []
+    assert kit.rows("SELECT * FROM totals") == kit.rows("SELECT * FROM pyesdb_checkpoint") == []
+
+
+def test_the_old_release_leaves_a_purge_to_the_name_that_has_gone_back(lite: Kit) -> None:
+    _, new = rename(lite)
+    place(lite, back := declare_totals(lite, "old", version=1, replaces="new"))
+    assert not new.forget("s2", lite.target)
+    assert back.stores(lite.target) == ["s", "s2"]
+
+
+@pytest.mark.parametrize("way", ["worker", "catch_up"])
+def test_going_back_rebuilds_a_store_that_was_set_back_meanwhile(lite: Kit, way: str) -> None:
+    _, new = rename(lite)
+    lite.db.backup_store("s", lite.folder / "backup")
+    lite.store = lite.db.restore_backup(lite.folder / "backup", replace=True)
+    place(lite, new, store_ids="s")
+    back = declare_totals(lite, "old", version=1, replaces="new")
+    work(lite, back) if way == "worker" else lite.catch_up(back)
+    assert (lite.status(back).error, lite.rows("SELECT n FROM totals")) == (None, [(4,)])
+
+
+def test_a_reader_waits_for_the_name_that_goes_back(lite: Kit) -> None:
+    rename(lite)
+    back = declare_totals(lite, "old", version=1, replaces="new")
+    with pytest.raises(pyesdb.DeadlineExceeded):
+        back.wait_for(lite.store, lite.target, 2, timeout=0)

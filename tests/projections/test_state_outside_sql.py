@@ -10,7 +10,9 @@ import pytest
 
 import pyesdb
 from pyesdb.projections import HandlerFailed, Projection, RebuildRefused
+from pyesdb.projections.one_store.access import ModelAccess
 from tests.support.projections.kits import Kit
+from tests.support.projections.old_tables import drop_columns
 from tests.support.projections.owning import ORDERS, PLACE, create, declare, on, place, work
 
 DATABASES = on("sqlite", "psycopg")
@@ -37,8 +39,8 @@ class Cache:
         self.resets = Counter[str]()
         self.is_down = False
 
-    def declare(self, **options: Any) -> Projection:
-        projection = Projection("cache", **options)
+    def declare(self, name: str = "cache", **options: Any) -> Projection:
+        projection = Projection(name, **options)
         projection.reset(self._clear)
         projection.on("Counted")(self._put)
         return projection
@@ -172,6 +174,81 @@ def test_a_failed_removal_leaves_the_store_outdated(lite: Kit) -> None:
     assert_outdated(cache)
     cache.project()
     assert cache.entries == {"s": {"a": 1}}
+
+
+@DATABASES
+def test_a_failed_rename_leaves_the_old_name_outdated(kit: Kit) -> None:
+    cache = fill(kit)
+    cache.is_down = True
+    with pytest.raises(HandlerFailed):
+        cache.project(name="renamed", replaces="cache")
+    assert cache.entries == {}
+    assert_outdated(cache)
+    cache.is_down = False
+    cache.project()
+    assert cache.entries == {"s": {"a": 1}}
+
+
+@DATABASES
+def test_the_old_name_leaves_the_cache_of_a_new_store_alone(kit: Kit) -> None:
+    cache = fill(kit)
+    store = kit.db.create_store("s2")
+    store.append("a", pyesdb.NewEvent("Counted", {"n": 2}))
+    cache.declare("renamed", replaces="cache").catch_up(store, kit.target)
+    with pytest.raises(pyesdb.ConflictError, match="'renamed' replaces it"):
+        cache.declare().catch_up(store, kit.target)
+    assert cache.resets["s2"] == 1
+
+
+@pytest.mark.parametrize("has_taken_a_store", [False, True])
+def test_the_old_release_repairs_a_cache_without_stopping_the_name_that_goes_back(
+    lite: Kit, has_taken_a_store: bool
+) -> None:
+    cache = fill(lite)
+    store = lite.db.create_store("s2")
+    store.append("a", pyesdb.NewEvent("Counted", {"n": 2}))
+    cache.project(name="renamed", replaces="cache")
+    back = cache.declare(version=1, replaces="renamed")
+    if has_taken_a_store:
+        lite.catch_up(back)
+    cache.is_down = True
+    with pytest.raises(HandlerFailed):
+        back.catch_up(store, lite.target)
+    cache.is_down = False
+    cache.declare("renamed", replaces="cache").catch_up(store, lite.target)
+    assert cache.entries["s2"] == {"a": 2}
+    cache.project(version=1, replaces="renamed")
+
+
+@on("psycopg")
+@pytest.mark.parametrize("change", ["version", "purge"])
+def test_a_late_mark_does_not_undo_the_work_of_another_worker(
+    kit: Kit, monkeypatch: pytest.MonkeyPatch, change: str
+) -> None:
+    cache = fill(kit)
+    transact = ModelAccess._transact
+
+    async def let_another_worker_pass(access: Any, step: Any, *args: Any) -> Any:
+        if "_mark_" in repr(step):
+            monkeypatch.undo()
+            cache.project(version=1)
+        return await transact(access, step, *args)
+
+    if change == "purge":
+        kit.db.remove_store("s", purge=True)
+        kit.store = kit.db.create_store("s")
+        kit.append("a", 1)
+    monkeypatch.setattr(ModelAccess, "_transact", let_another_worker_pass)
+    cache.project(version=1)
+    assert ModelAccess._transact is transact
+    assert cache.resets["s"] == {"version": 2, "purge": 3}[change]
+
+
+def test_forget_migrates_the_checkpoints_before_it_marks_one(lite: Kit) -> None:
+    cache = fill(lite)
+    drop_columns(lite, "built")
+    assert cache.declare().forget("s", lite.target)
+    assert cache.entries == {}
 
 
 def test_a_projection_with_a_hook_has_no_check(lite: Kit) -> None:

@@ -8,6 +8,7 @@ from pyesdb.projections.declaration import BaseProjection
 from pyesdb.projections.read_models.marker import Marker
 from pyesdb.projections.rebuilds.renames import stop_replaced
 from pyesdb.projections.transactions.batch import Move, advance
+from pyesdb.projections.transactions.successors import record_successor
 
 
 def advise_keeping(name: str) -> str:
@@ -41,4 +42,5 @@ async def keep_rows(
     if not row.is_lost:
         await checkpoint.record_failure(None)
     await Marker(checkpoint.model).notify_workers([declared.name, *replaced])
+    await record_successor(declared, checkpoint, is_asked=True)
     return row

@@ -3,31 +3,29 @@
 from pyesdb.projections.checkpoints.checkpoint import REBUILD_PREFIX, Checkpoint, CheckpointRow
 from pyesdb.projections.checkpoints.failures import KnownFailure
 from pyesdb.projections.declaration import BaseProjection
+from pyesdb.projections.read_models.marker import Listing, Marker
+from pyesdb.projections.transactions.successors import describe_stop, find_successor
 
 
 async def stop_replaced(declared: BaseProjection, own: Checkpoint) -> dict[str, CheckpointRow]:
     """Stop the old names, which would count each event again. Returns their previous rows."""
-    rows: dict[str, CheckpointRow] = {}
-    for name in declared.replaces:
-        old = Checkpoint(own.model, name, own.store_id, REBUILD_PREFIX + own.name)
-        row = await old.read(lock=True)  # this waits for its batch
-        if row is None or row.successor:
+    rows = await own.read_unstopped(declared.replaces, lock=True)  # this waits for their batches
+    listings = await Marker(own.model).read() if rows else {}
+    for name, row in list(rows.items()):
+        listing = listings.get(name, Listing())
+        has_returned = listing.successor and row.release.version > listing.replaced_version
+        is_newer = has_returned or find_successor(declared, listings) == name
+        if is_newer and row.is_new and declared.is_unattended:
+            del rows[name]  # that name goes back, and is about to stop this one
             continue
-        rows[name] = row
+        old = Checkpoint(own.model, name, own.store_id, REBUILD_PREFIX + own.name)
         await old.take_ownership(row)  # a running projector then reads the row again
-        error = (
-            f"Projection {name!r} has stopped for store {own.store_id!r}, because projection "
-            f"{own.name!r} replaces it. To go back, deploy it with a higher version and "
-            f"replaces={own.name!r}."
-        )
+        error = describe_stop(name, own.store_id, own.name)
         await old.record_failure(KnownFailure("lost", error, row.position, old.owner, own.name))
     return rows
 
 
 async def delete_replaced(declared: BaseProjection, own: Checkpoint) -> None:
-    """Delete the stopped checkpoints of a store whose rows are gone."""
+    """Delete the old names' checkpoints of a store whose rows are gone."""
     for name in declared.replaces:
-        old = Checkpoint(own.model, name, own.store_id, "")
-        row = await old.read()
-        if row is not None and (row.successor or row.is_new):
-            await old.delete()
+        await Checkpoint(own.model, name, own.store_id, "").delete()
