@@ -69,6 +69,9 @@ class Service(ABC):
 
     def _is_ready(self) -> bool:
         self.check_running()
+        return self.is_ready()
+
+    def is_ready(self) -> bool:
         with suppress(ConnectionError):
             return probe(self.port, "/health/ready")[0] == 200
         return False

@@ -72,11 +72,11 @@ class Application:
 
         @projection.setup
         def create(tx: Any) -> None:
-            run(tx, _to_create())
+            run(tx, to_create())
 
         @projection.on("A")
         def add(tx: Any, event: Any) -> None:
-            run(tx, _to_add(event))
+            run(tx, to_add(event.store, event.json()["number"]))
             time.sleep(self._follow_plan(projection.name, event))
 
     def _add_async_hooks(self, projection: Any) -> None:
@@ -86,11 +86,11 @@ class Application:
 
         @projection.setup
         async def create(tx: Any) -> None:
-            await run(tx, _to_create())
+            await run(tx, to_create())
 
         @projection.on("A")
         async def add(tx: Any, event: Any) -> None:
-            await run(tx, _to_add(event))
+            await run(tx, to_add(event.store, event.json()["number"]))
             await asyncio.sleep(self._follow_plan(projection.name, event))
 
     def _follow_plan(self, name: str, event: Any) -> float:
@@ -103,15 +103,15 @@ class Application:
         return SLOW_S if plan == "slow" else 0.0
 
 
-def _to_create() -> Statements:
+def to_create() -> Statements:
     return [
         ("CREATE TABLE IF NOT EXISTS entries (store TEXT, number BIGINT)", ()),
         ("CREATE TABLE IF NOT EXISTS totals (store TEXT PRIMARY KEY, total BIGINT)", ()),
     ]
 
 
-def _to_add(event: Any) -> Statements:
-    row = event.store, event.json()["number"]
+def to_add(store_id: str, number: int) -> Statements:
+    row = store_id, number
     add_up = "ON CONFLICT (store) DO UPDATE SET total = totals.total + excluded.total"
     return [
         ("INSERT INTO entries VALUES (?, ?)", row),
