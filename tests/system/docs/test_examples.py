@@ -22,6 +22,7 @@ from tests.support.docs.examples import (
     run,
 )
 from tests.support.options import absent
+from tests.support.redis_server import started_redis
 from tools.excerpts import EXCERPT
 
 PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md"))]
@@ -53,6 +54,10 @@ def test_the_examples_of_a_page_run(page: Path, tmp_path: Path) -> None:
         script = Path(shutil.copy(check, tmp_path))
     else:
         script.write_text(program(page), "utf-8")
+    if page.stem == "caches":
+        with started_redis(tmp_path) as url:
+            run(script, REDIS_URL=url)
+        return
     for _ in range(2 if page.name == "README.md" else 1):
         run(script)
 
