@@ -17,6 +17,7 @@ from pyesdb.api import requests
 from pyesdb.api.backend import AsyncStoreBackend, RunningStore, StoreBackend
 from pyesdb.api.empty_selections import check_read_start
 from pyesdb.model.calls import queries as q
+from pyesdb.model.erasures import ErasureTimes
 from pyesdb.model.errors import HistoryChanged
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.name_hashes import Hashes, hash_selector
@@ -216,3 +217,15 @@ def count_removals(follower: _StartedFollower) -> "RemovalCount":
 
     follower._follow.removals = removals = RemovalCount()  # pyright: ignore[reportPrivateUsage]
     return removals
+
+
+class _Handle(Protocol):
+    def _store(self) -> Answer[StoreBackend | AsyncStoreBackend]: ...
+
+
+async def read_erasure_times(
+    store: _Handle, timeout_s: float | None
+) -> dict[bytes, ErasureTimes] | None:
+    """Return the times of a store's last erasures, for a projection. They wake no follower."""
+    backend = await result_of(store._store())  # pyright: ignore[reportPrivateUsage]
+    return (await result_of(backend.ask(q.Progress(with_erasures=True), timeout_s))).erasures
