@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterable
 from datetime import datetime
-from typing import Any, cast
+from typing import Any
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 import msgspec
@@ -103,7 +103,7 @@ def check_undo(value: object) -> Undo:
         return value
     if isinstance(value, (str, bytes)) or not isinstance(value, Iterable):
         raise RequestError("The argument undo_erasures must be a bool, or a list of stream names.")
-    return tuple(map(check_target, cast("Iterable[object]", value))) or False
+    return tuple(map(check_target, value)) or False
 
 
 class RestoredStore(msgspec.Struct, frozen=True):
