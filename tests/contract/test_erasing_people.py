@@ -201,7 +201,11 @@ def test_an_erasure_that_would_leave_a_value_needs_permission(
     ("arguments", "cause"),
     [
         ({"fields": [{"type": "Isued", **EMAIL}]}, "no event of the type 'Isued'"),
-        ({"fields": [{"type": "Issued", **EMAIL, "personal": {"mail": ""}}]}, "path mail"),
+        (
+            {"fields": [{"type": "Issued", **EMAIL, "personal": {"mail": ""}}]},
+            "type 'Issued'.* path mail",
+        ),
+        ({"fields": [{"type": "shop.Issued", **EMAIL}]}, "but of 'Issued'"),
         ({"fields": [{"type": "Issued"}]}, "must have the keys"),
         ({"fields": [{"type": 7, **EMAIL}]}, "Event type"),
         ({"reason": f"{MARKER} has asked"}, "reason contains a personal value"),
@@ -310,3 +314,111 @@ def test_the_result_names_the_copies(db: Any, shop: Any) -> None:
     (copy,) = shop.erase_person(**ADA).copies
     assert "staging" in copy
     assert db.store("staging").erase_person(**ADA, fields=[{"type": "Issued", **EMAIL}]).redacted
+
+
+# -- data that is easy to overlook
+
+FIELDS: list[Any] = [{"type": "Issued", **EMAIL}]
+
+
+def test_a_uuid_is_found_in_each_of_its_spellings(db: Any, tmp_path: Path) -> None:
+    store = db.create_store("shop")
+    ada = uuid.UUID("abcdef01-2345-4678-9abc-def012345678")
+    for id_ in str(ada), str(ada).upper(), ada.hex, str(ada)[:-1] + "9":
+        store.append("a", NewEvent("Issued", {"customer": {"id": id_, "email": MARKER}}))
+    assert store.erase_person(ada.hex, fields=FIELDS, dry_run=True).positions == (1, 2, 3)
+    db.backup_store("shop", tmp_path / "backup")
+    assert store.erase_person(ada, fields=FIELDS, reason="asked").positions == (1, 2, 3)
+    assert texts(db.restore_backup(tmp_path / "backup", replace=True)).count(MARKER) == 1
+
+
+@pytest.mark.parametrize(
+    ("data", "content_type"),
+    [
+        (msgspec.msgpack.encode({"customer": {"id": "c1"}}), "application/msgpack"),
+        (b"<customer id='c1' email='ada'/>", "application/xml"),
+    ],
+)
+def test_an_event_that_has_the_id_and_is_not_json_is_refused(
+    shop: Any, data: bytes, content_type: str
+) -> None:
+    other = NewEvent("Issued", data.replace(b"c1", b"c11"), content_type=content_type)
+    shop.plain().append("a", other)
+    shop.erase_person(**ADA, dry_run=True)
+    shop.plain().append("a", NewEvent("Issued", data, content_type=content_type))
+    with pytest.raises(pyesdb.RequestError, match=r"position 6 .* not JSON"):
+        shop.erase_person(**ADA)
+    assert shop.erase_person(**ADA, missing_ok=True).redacted == 1
+
+
+def test_the_metadata_of_a_stream_without_events_goes_too(shop: Any, data_dir: Path) -> None:
+    shop.set_stream_metadata(f"cart-{MARKER}", custom={"email": MARKER}, missing_ok=True)
+    shop.erase_person(**ADA | {"streams": ["customer-c1", f"cart-{MARKER}"]})
+    assert not found(data_dir)
+
+
+def test_a_snapshot_may_have_a_value_that_only_the_own_stream_still_has(shop: Any) -> None:
+    shop.append("customer-c1", Issued(Customer("c1", "old@x.org")))
+    shop.plain().append("ledger", [NewEvent("Opened"), NewEvent("Closed")])
+    shop.record_snapshot("state", "ledger", 1, {}, metadata={"last": "old@x.org"})
+    shop.truncate_stream("ledger", before_version=1)
+    with pytest.raises(pyesdb.SnapshotConflict):
+        shop.erase_person(**ADA)
+
+
+# -- ordinary programs
+
+ADDRESS: list[Any] = [{"type": "Issued", "person": "id", "personal": {"address": None}}]
+
+
+def test_another_person_s_snapshot_may_have_the_same_country(db: Any) -> None:
+    store = db.create_store("shop")
+    for id_, street in ("c1", MARKER), ("c2", "Elm Street"):
+        address = {"street": street, "country": "Österreich", "floor": ""}
+        store.append(id_, [NewEvent("Opened"), NewEvent("Issued", {"id": id_, "address": address})])
+    store.record_snapshot("state", "c2", 1, address)
+    store.truncate_stream("c2", before_version=1)
+    assert store.erase_person("c1", fields=ADDRESS, reason="asked").redacted == 1
+
+
+def test_a_short_number_may_occur_elsewhere_by_chance(db: Any) -> None:
+    store = db.create_store("shop")
+    data = {"id": "c1", "address": {"house": "100", "zip": 2027}, "total": 100, "on": "2027-01-05"}
+    store.append("invoice-100", NewEvent("Issued", data))
+    assert store.erase_person("c1", fields=ADDRESS, reason="request 2027").redacted == 1
+
+
+def test_two_people_of_one_event_may_share_a_value(db: Any) -> None:
+    fields = [
+        {"type": "Sent", "person": f"{role}.id", "personal": {f"{role}.name": ""}}
+        for role in ("from", "to")
+    ]
+    store = db.create_store("shop")
+    ada, bob = {"id": "c1", "name": "Smith"}, {"id": "c2", "name": "Smith"}
+    store.append("a", NewEvent("Sent", {"from": ada, "to": bob}))
+    assert store.erase_person("c1", fields=fields, reason="asked").redacted == 1
+    assert store.read("a").first().json()["to"] == bob
+    store.append("a", NewEvent("Sent", {"from": ada, "to": {"id": None, "name": "Smith"}}))
+    with pytest.raises(pyesdb.RequestError, match="stays in another part"):
+        store.erase_person("c1", fields=fields, reason="asked")
+
+
+@pytest.mark.parametrize("blank", [None, {}])
+def test_guests_and_erased_people_may_have_the_id_1_as_a_quantity(db: Any, blank: Any) -> None:
+    fields = [{"type": "Sold", "person": "buyer.id", "personal": {"buyer": blank}}]
+    store = db.create_store("shop")
+    for buyer in None, {"id": 2, "email": "bob"}, {"id": 1, "email": MARKER}:
+        store.append("a", NewEvent("Sold", {"buyer": buyer, "quantity": 1}))
+    for id_, positions in (2, (2,)), (1, (3,)), (1, ()):
+        assert store.erase_person(id_, fields=fields, reason="asked").positions == positions
+
+
+def test_a_store_need_not_have_each_declared_type(shop: Any) -> None:
+    fields = [*FIELDS, {"type": "Refunded", **EMAIL}]
+    assert shop.plain().erase_person(**ADA, fields=fields).redacted == 1
+
+
+def test_a_stopped_consumer_that_has_handled_the_person_keeps_nothing(shop: Any) -> None:
+    shop.save_subscription("all", select.event_type("Registered", "Issued"), after=1)
+    shop.save_subscription("others", select.stream("customer-c2"))
+    assert shop.erase_person(**ADA).removed == 1

@@ -205,6 +205,15 @@ def test_a_value_that_would_stay_elsewhere_in_its_event_is_refused(
     assert "x.org" not in warning + str(refusal.value)
 
 
+def test_a_path_may_end_in_an_empty_list_or_a_null(shop: Any) -> None:
+    values = {"data": {"guests.*.name": "", "payer.email": "", "id": 0}, "reason": "7"}
+    shop.append("a", NewEvent("Booked", {"id": 7, "guests": [], "payer": None}))
+    assert shop.redact(select.stream("a"), **values).events == 1
+    shop.append("a", NewEvent("Booked", {"id": 7, "guests": [{"Name": "Ada"}], "payer": None}))
+    with pytest.raises(pyesdb.RequestError, match=r"path guests\.\*\.name"):
+        shop.redact(select.stream("a"), **values)
+
+
 def test_ordinary_redactions_are_not_refused(shop: Any) -> None:
     customer = {"name": "Ada", "age": 36, "vip": True, "contact": "email", "email": "a@x.org"}
     data = {"customer": customer, "country": "Canada", "items": 36, "paid": True}

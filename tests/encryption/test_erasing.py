@@ -16,6 +16,23 @@ from tests.support.encryption.plaintext import SECRETS, fill, found_in
 pytestmark = pytest.mark.encryption
 
 
+def test_a_person_is_erased_also_from_a_restore(
+    open_db: Open, data_dir: Path, tmp_path: Path
+) -> None:
+    fields = [{"type": "Issued", "person": "id", "personal": {"email": ""}}]
+    db = open_db()
+    store = db.create_store("x")
+    store.append("needle-ada", NewEvent("Registered", {"email": "needle@x.org"}))
+    store.append("a", NewEvent("Issued", {"id": "ada", "email": "needle@x.org"}))
+    db.backup_store("x", tmp_path / "x.backup")
+    store.erase_person("ada", streams=["needle-ada"], fields=fields, reason="asked")
+    assert found_in(data_dir, [b"needle", b"Issued"]) == []
+    restored = db.restore_backup(tmp_path / "x.backup", replace=True)
+    assert [event.json()["email"] for event in restored.read_all(hidden=True)] == [""]
+    assert restored.verify().ok
+    assert found_in(data_dir, [b"needle", b"Issued"]) == []
+
+
 def test_a_scavenge_leaves_no_plain_text(
     open_db: Open,
     keys: dict[str, Any],

@@ -2,7 +2,10 @@
 
 import pickle
 from dataclasses import dataclass, field
-from typing import Any
+from datetime import date
+from decimal import Decimal
+from typing import Any, Literal, NewType, TypedDict
+from uuid import UUID
 
 import msgspec
 import pytest
@@ -40,6 +43,9 @@ def test_a_path_of_the_stored_data_is_accepted(personal: dict[str, Any]) -> None
         ({"personal": {"id.name": ""}}, "no field at the path"),
         ({"person": "key"}, "no field at the path 'key'"),
         ({"person": "guests.*.fullName"}, "path of one id"),
+        ({"person": "guests.0.fullName"}, "path of one id"),
+        ({"person": "guests"}, "not one id"),
+        ({"person": "extras"}, "not one id"),
         ({"personal": {"guests.*.fullName": None}}, "could not read null"),
         ({"personal": {"guests.*.age": ""}}, "could not read"),
         ({"personal": ["guests"]}, "must map paths"),
@@ -60,6 +66,32 @@ def test_the_paths_of_a_pydantic_model_are_checked() -> None:
     types.add(model, person="id", personal={"name": ""})
     with pytest.raises(pyesdb.RequestError, match="no field at the path"):
         types.add(model, person="id", personal={"nmae": ""})
+
+
+class Email(str):
+    __slots__ = ()
+
+
+@pytest.mark.parametrize(
+    ("hint", "path", "new"),
+    [
+        (NewType("Name", str), "value", ""),
+        (Literal["f", "m", None], "value", None),  # noqa: PYI061  (users write it)
+        (Email, "value", ""),
+        (object, "value", None),
+        (Decimal, "value", 0),
+        (date, "value", date.min),
+        (date | None, "value", None),
+        (tuple[str, ...], "value.*", ""),
+        (tuple[float, float], "value.0", 0),
+        (dict[str, Guest] | None, "value.*.fullName", ""),
+        (TypedDict("Name", {"first": str}), "value.first", ""),
+        (Guest, "value", Guest("")),
+    ],
+)
+def test_ordinary_classes_are_accepted(hint: Any, path: str, new: Any) -> None:
+    cls = msgspec.defstruct("Named", [("id", UUID | None), ("value", hint)])
+    assert pyesdb.EventTypes().add(cls, person="id", personal={path: new}) is cls
 
 
 def keep(data: dict[str, Any]) -> dict[str, Any]:

@@ -41,7 +41,7 @@ def build_job(
     names = dict.fromkeys(map(check_target, _to_list(streams, "streams")))
     declared = [*(types.personal if types else ()), *map(_to_fields, _to_list(fields, "fields"))]
     flags = {name: check_bool(value, name) for name, value in options.items()}
-    text = str(to_builtins(person))  # the stored form, also of an enum's member
+    text = people.normalize_id(str(to_builtins(person)))  # an enum's member is stored as its value
     job = ErasePerson(text, tuple(names), tuple(declared), reason, **flags)
     job.check()
     return job
@@ -75,8 +75,7 @@ async def erase_person(
         plan = await result_of(run(replace(job, dry_run=True), None))
         for position in plan.positions:
             for event in await result_of(read(q.EventsAt([position]))):
-                fields = people.select_version(job.fields, event)
-                fields = people.select_person(fields, people.decode(event.data), job.person)
+                fields = people.select_person(job.fields, event, job.person)
                 requests.check_still_readable(event, people.merge_replacements(fields))
     result = await result_of(run(job, on_progress))
     if not job.dry_run:

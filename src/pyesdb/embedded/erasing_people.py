@@ -17,7 +17,7 @@ from pyesdb.engine.machine.erasures import has_person_record
 from pyesdb.engine.node.erasure_audit import PERSON_ERASED, PERSON_ERASURE_STARTED, audit_erasure
 from pyesdb.engine.node.finding_people import ErasurePlan
 from pyesdb.engine.node.node import Node
-from pyesdb.engine.node.redaction import require_redactable
+from pyesdb.engine.node.redaction import require_redactable, require_same_store
 from pyesdb.engine.node.scavenging import scavenge
 from pyesdb.engine.shipping import awaiting, control
 from pyesdb.engine.store import leftovers
@@ -27,8 +27,7 @@ from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model import commands as c
 from pyesdb.model.calls.administration import ErasePerson
 from pyesdb.model.erasures import ERASURES_SINCE, PersonRule, describe_person
-from pyesdb.model.error_text import named
-from pyesdb.model.errors import InvalidConfig, NotFound, RequestError, StoreRemoved, Unavailable
+from pyesdb.model.errors import InvalidConfig, NotFound, Unavailable
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.refusals import not_upgraded_error
 from pyesdb.model.results import PersonErased
@@ -52,6 +51,7 @@ def erase_person(
     plan = ErasurePlan(runtime, job)
     total = 2 * plan.end  # the search is the first half
     plan.search(lambda position: on_step(position, total))
+    plan.check_complete()
     _check_allowed(node, runtime, job, plan)
     result = _describe(node, runtime, plan)
     if job.dry_run:
@@ -69,7 +69,8 @@ def erase_person(
         removed = _erase_bytes(node, runtime, job.streams, check_cancelled)
         if node.replication is not None:
             wait_for_bucket()  # the scavenge has made the store's home node ship
-    _check_nothing_new(node, runtime, job, plan.end)
+    require_same_store(node, runtime)
+    _check_nothing_new(runtime, job, plan.end)
     fields = {"store": runtime.store_id, "events": redacted + removed}
     log_done(logger, began, "Erased a person from store %s", runtime.store_id, **fields)
     on_step(total, total)
@@ -82,21 +83,11 @@ def _check_allowed(node: Node, runtime: StoreRuntime, job: ErasePerson, plan: Er
     config = require_redactable(node, runtime, needs_setting=False)
     if _has_changes(plan) and config.origin("allow_redaction") != "default":
         require_redactable(node, runtime)
-    if not runtime.ask(lambda reader: has_person_record(reader.all, job.person)):
-        if not (plan.redactions or runtime.ask(partial(_has_any_stream, job.streams))):
-            raise NotFound(
-                f"Store {runtime.store_id!r} has no event and no stream of this person, and has "
-                "never erased them. Nothing was changed. Check the store, the id and the streams."
-            )
-        names = {name for _, name in runtime.ask(lambda reader: reader.all("type_names"))}
-        unknown = {entry.type for entry in job.fields if not entry.version} - names
-        if unknown and not job.missing_ok:  # a class's type may be unused, but this may be a typo
-            raise RequestError(
-                f"Store {runtime.store_id!r} has no event of the type {min(unknown)!r}. Nothing "
-                "was changed. Check its spelling, or pass "
-                + named("allow_missing", "missing_ok")
-                + "."
-            )
+    if not (plan.redactions or runtime.ask(partial(_is_known, job))):
+        raise NotFound(
+            f"Store {runtime.store_id!r} has no event and no stream of this person, and has never "
+            "erased them. Nothing was changed. Check the store, the id and the streams."
+        )
     if node.replication is None and control.bucket_url(node) and control.may_be_copy(node):
         raise InvalidConfig(
             "The bucket must get the erasure, but this directory may be a copy of the one that is "
@@ -109,10 +100,11 @@ def _has_changes(plan: ErasurePlan) -> bool:
     return any(redaction.positions for redaction in plan.redactions)
 
 
-def _has_any_stream(streams: tuple[str, ...], reader: Reader) -> bool:
+def _is_known(job: ErasePerson, reader: Reader) -> bool:
     """A scavenged stream counts, because only a record keeps a restore from bringing it back."""
-    return any(
-        reader.all("stream_at", name) or reader.query_erased("stream_at", name) for name in streams
+    return has_person_record(reader.all, job.person) or any(
+        reader.all("stream_at", name) or reader.query_erased("stream_at", name)
+        for name in job.streams
     )
 
 
@@ -193,7 +185,7 @@ def _erase_bytes(
             raise _incomplete(
                 "These subscriptions still need the person's events: "
                 f"{', '.join(result.held_by)}. Let their consumers run, and discard these events "
-                "if they are parked."
+                "if they are parked. A handler cannot erase the stream of its own event."
                 if result.held_by
                 else "A consumer has only just handled the person's events."
             )
@@ -220,15 +212,9 @@ def _incomplete(cause: str) -> Unavailable:
     return Unavailable(f"The erasure is not complete. {cause} Then repeat the call.")
 
 
-def _check_nothing_new(node: Node, runtime: StoreRuntime, job: ErasePerson, after: int) -> None:
-    """A restore may have replaced the store, or a consumer may have copied the old values."""
-    store_id = runtime.store_id
-    if node.catalog.get_ready(store_id, runtime.incarnation) is None:
-        raise StoreRemoved(
-            f"Store {store_id!r} was removed or replaced during the erasure. If a store has this "
-            "id now, repeat the call there."
-        )
-    without_refusals = replace(job, keep_snapshots=True, missing_ok=True, elsewhere_ok=True)
+def _check_nothing_new(runtime: StoreRuntime, job: ErasePerson, after: int) -> None:
+    """A consumer may have copied the old values into new events."""
+    without_refusals = replace(job, keep_snapshots=True, missing_ok=True)
     plan = ErasurePlan(runtime, without_refusals, after)
     plan.search(lambda _: None)
     if _has_changes(plan) or any(plan.streams.values()):

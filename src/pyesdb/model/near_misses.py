@@ -13,10 +13,8 @@ from itertools import chain, islice, product
 
 from msgspec.structs import replace
 
-from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.events import RecordedEvent, raw_metadata
 from pyesdb.model.formats.encoding import (
-    decode_json,
     is_array,
     is_object,
     key_to_scalar,
@@ -25,6 +23,7 @@ from pyesdb.model.formats.encoding import (
 )
 from pyesdb.model.formats.json_paths import find_values
 from pyesdb.model.patterns import compile_lazily
+from pyesdb.model.people import decode
 from pyesdb.model.redaction import DATA, is_replaced
 from pyesdb.model.selectors import EVERYTHING, Clause, Selector, glob_to_regex
 from pyesdb.model.wording import plural
@@ -50,12 +49,6 @@ def swap_json_type(key: str) -> str | None:
     if not isinstance(value, str):
         return payload_key(json.dumps(value))
     return payload_key(json.loads(value.lower())) if _SCALAR.fullmatch(value.lower()) else None
-
-
-def _decode(text: bytes) -> object:
-    with suppress(InvalidEvent):
-        return decode_json(text, "data")
-    return None
 
 
 def _find_similar(document: object, path: str) -> list[tuple[str, object]]:
@@ -84,11 +77,21 @@ def _walk(value: object, keys: list[str], trail: tuple[str, ...]) -> Iterator[tu
                 yield from _walk(inner, keys[1:], (*trail, keys[0]))
 
 
+def ends_early(text: bytes, path: str) -> bool:
+    """Whether a null or an empty container is on the way to a path, so nothing is stored there."""
+    while path := path.rpartition(".")[0]:
+        if spans := find_values(text, [path]):
+            return all(text[start:end] in (b"null", b"[]", b"{}") for start, end, _ in spans)
+    return False
+
+
 class AbsentPaths:
     """Tracks the paths of a redaction that occur in none of its selected events."""
 
     def __init__(self, paths: Iterable[str]) -> None:
         self._suggestions = {path: "" for path in paths if path != DATA}
+        self._doubtful: set[str] = set()
+        """An empty list does not show that a path is misspelled. Any other event without it may."""
 
     def examine(self, event: RecordedEvent) -> None:
         """Search a selected event for the paths, and for other notations of them."""
@@ -97,15 +100,18 @@ class AbsentPaths:
             text = event.data if part == DATA else raw_metadata(event)
             if find_values(text, [inner]) or is_replaced(raw_metadata(event), path):
                 del self._suggestions[path]
-            elif not suggestion and (similar := _find_similar(_decode(text), inner)):
-                self._suggestions[path] = similar[0][0]
+            elif not ends_early(text, inner):
+                self._doubtful.add(path)
+                if not suggestion and (similar := _find_similar(decode(text), inner)):
+                    self._suggestions[path] = similar[0][0]
 
     def warnings(self) -> Iterator[str]:
         """Yield a warning for each path that no examined event has."""
         for path, suggestion in self._suggestions.items():
             part, _, inner = path.partition(".")
             advice = f"Write it as {suggestion:.200}." if suggestion else "Check its spelling."
-            yield f"No selected event has the path {inner:.200} in its {part}. {advice}"
+            if path in self._doubtful:
+                yield f"No selected event has the path {inner:.200} in its {part}. {advice}"
 
 
 def explain_misses(
@@ -135,7 +141,7 @@ class Comparison:
         self._has_events = False
         for event in chain(selected, self._search_all(scopes)):
             self._has_events = True
-            document = _decode(event.data)
+            document = decode(event.data)
             self._absent_paths = {p for p in self._absent_paths if not payload_value(document, p)}
             if not self._absent_paths:
                 break
@@ -147,7 +153,7 @@ class Comparison:
         positions: dict[str, set[int]] = defaultdict(set)
         explained: set[str] = set()
         for event in self._search_all(wider):
-            document = _decode(event.data)
+            document = decode(event.data)
             causes = [self._explain(clause, event, document) for clause in clauses]
             if "" not in causes and (cause := next(filter(None, causes), None)):
                 positions[cause].add(event.position)

@@ -36,6 +36,11 @@ def check_against_class(cls: type, fields: PersonalFields) -> PersonalFields:
                 f"{name_of(cls)} stores no field at the path {path!r:.80}. A path has the stored "
                 "keys with dots between them, and * for the elements of a list or a dict."
             )
+        if path == fields.person and all(_is_container(info) for info, _ in ends):
+            raise RequestError(
+                f"{name_of(cls)} stores several values at the path {path!r:.80}, not one id. In "
+                "person=, name the id itself, like 'customer.id'."
+            )
         if path in values and not any(_accepts(info, values[path]) for info, _ in ends):
             raise RequestError(
                 f"{name_of(cls)} could not read {values[path].decode():.80} at the path "
@@ -76,10 +81,19 @@ def _follow_fields(
         yield None, False
 
 
+def _is_container(info: Any) -> bool:
+    """A null counts too, because it is the other member of an optional container."""
+    if to_layout(info):
+        return not is_root_model(info.cls)
+    return isinstance(info, (mi.CollectionType, mi.DictType, mi.NoneType))
+
+
 def _accepts(info: object, value: bytes) -> bool:
     """Catch the usual mistakes. `erase_person` also decodes the person's events."""
     if starts := _STARTS.get(type(info)):
         return value[0] in starts
+    if isinstance(info, mi.LiteralType) and None in info.values:
+        return True
     return value != b"null" or info is None or isinstance(info, (mi.AnyType, mi.CustomType))
 
 

@@ -198,6 +198,28 @@ def test_a_release_is_upgraded_node_by_node_under_load(cluster: Mixed) -> None:
 
 
 @pytest.mark.long
+def test_erasures_keep_their_old_rules_until_the_upgrade(cluster: Mixed, start: Start) -> None:
+    cluster.run("today", "abc")
+    with pyesdb.open(cluster.url("a"), timeout=60) as db:
+        store = db.create_store("shop", allow_redaction=True)
+        for name in "ada", "bob", "eve":
+            store.append(name, NewEvent("Registered", {"name": name}))
+        process = start(LATEST)
+        process(f"db = open({cluster.url('a')!r}, timeout=60); store = db.store('shop')")
+        assert process("store.redact(1, data={'name': '', 'nick': ''}, reason='7').events") == 1
+        process("store.tombstone_stream('bob'); store.scavenge(rewrite=True); db.close()")
+        assert [event.json()["name"] for event in store.read_all()] == ["", "eve"]
+        with pytest.raises(pyesdb.PyesdbError, match="cluster upgrade"):
+            store.erase_person("eve", streams=["eve"], reason="7")
+        assert store.exists("eve")
+
+        cluster.wait_for("upgrade")
+        assert store.erase_person("eve", streams=["eve"], reason="7").removed == 1
+        with pytest.raises(pyesdb.RequestError, match="missing_ok"):
+            store.redact(1, data={"nick": ""}, reason="7")
+
+
+@pytest.mark.long
 def test_a_cluster_and_its_backups_can_be_downgraded_to_a_release(
     cluster: Mixed, start: Start, tmp_path: Path
 ) -> None:

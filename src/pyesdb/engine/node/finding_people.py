@@ -5,13 +5,15 @@ Python decodes few events of other people.
 """
 
 import re
-from collections import defaultdict
 from collections.abc import Callable, Iterator
+from difflib import SequenceMatcher
 from functools import partial
+from itertools import product
 
 from pyesdb.engine.node.redaction import (
     RedactionPlan,
     collect_scalars,
+    find_long_values,
     has_word,
     to_searchable,
 )
@@ -25,16 +27,19 @@ from pyesdb.model.calls import queries as q
 from pyesdb.model.calls.administration import ErasePerson, Redaction
 from pyesdb.model.calls.outcomes import Refused, error_of
 from pyesdb.model.error_text import named
-from pyesdb.model.errors import RequestError
-from pyesdb.model.events import RecordedEvent
+from pyesdb.model.errors import InvalidEvent, RequestError
+from pyesdb.model.events import RecordedEvent, raw_metadata
 from pyesdb.model.formats.encoding import payload_value
-from pyesdb.model.redaction import DATA, PersonalFields
+from pyesdb.model.near_misses import ends_early
+from pyesdb.model.redaction import DATA, PersonalFields, is_replaced, redact
 from pyesdb.model.selectors import any_stream
 
 _SPAN = 20_000
 """One query searches this many positions."""
 _EVENTS = 64
 """At most this many events are loaded at once, because each may be a megabyte."""
+_SIMILARITY = 0.9
+"""Two names are this similar if one has a typo. "OrderPaid" and "OrderPlaced" have 0.8."""
 
 
 class ErasurePlan:
@@ -47,7 +52,15 @@ class ErasurePlan:
         self.end = runtime.ask(head)
         self.streams = dict.fromkeys(job.streams, 0)
         """The number of events in each of the person's streams."""
-        self.redactions: list[RedactionPlan] = []
+        self._plans: dict[tuple[int, ...], RedactionPlan] = {}
+        """One redaction for each combination of declarations, by their indexes."""
+        self._values: set[str] = set()
+        """The person's declared values."""
+
+    @property
+    def redactions(self) -> list[RedactionPlan]:
+        """The redactions of the person's events. On a repetition, they have no positions."""
+        return list(self._plans.values())
 
     def search(self, on_position: Callable[[int], None]) -> None:
         """Complete the plan. Raises RequestError, SnapshotConflict or LimitExceeded."""
@@ -55,27 +68,39 @@ class ErasurePlan:
         if job.streams:
             query = q.ReadAll(select=any_stream(job.streams), after=self._after)
             read = AllRead(self._runtime, query)
-            self._count(read.begin())
+            self._add_own(read.begin())
             while not read.is_done:
-                self._count(read.next_piece())
-        groups = defaultdict[tuple[int, ...], list[int]](list)
+                self._add_own(read.next_piece())
         for event in self._read_candidates(on_position):
-            if event.stream not in self.streams and (fields := self._find_fields(event)):
-                groups[tuple(map(job.fields.index, fields))].append(event.position)
-        for indexes, positions in groups.items():
-            self._plan_redaction([job.fields[index] for index in indexes], positions)
-        values = set[str]().union(*(plan.old_values for plan in self.redactions))
-        if any(has_word(job.reason.casefold(), value) for value in values):
+            if event.stream in self.streams:
+                continue
+            if fields := people.select_person(job.fields, event, job.person):
+                self._add_redacted(event, fields)
+            elif not job.missing_ok:
+                self._check_not_hidden_in(event)
+
+    def check_complete(self) -> None:
+        """Raise RequestError or SnapshotConflict if personal data would stay."""
+        job = self._job
+        for indexes, plan in self._plans.items():
+            entry = job.fields[indexes[0]]
+            version = f", version {entry.version}" if entry.version else ""
+            plan.check_complete(f"Event type {entry.type!r}{version}: ")
+        if any(has_word(job.reason.casefold(), value) for value in self._values):
             raise RequestError(
                 "The reason contains a personal value, and the audit would keep it. Nothing was "
                 "changed. Name a ticket instead."
             )
-        if values and not job.keep_snapshots:
-            self._runtime.ask(partial(self._check_snapshots, values))
+        if not job.missing_ok:
+            self._runtime.ask(self._check_type_names)
+        if self._values and not job.keep_snapshots:
+            self._runtime.ask(self._check_snapshots)
 
-    def _count(self, events: list[RecordedEvent]) -> None:
+    def _add_own(self, events: list[RecordedEvent]) -> None:
         for event in events:
             self.streams[event.stream] += 1
+            fields = people.select_person(self._job.fields, event, self._job.person)
+            self._values |= self._find_values(event, fields)
 
     def _read_candidates(self, on_position: Callable[[int], None]) -> Iterator[RecordedEvent]:
         """Yield the events that may have the id."""
@@ -89,35 +114,25 @@ class ErasurePlan:
                     read = partial(events_at, source=self._runtime, positions=positions)
                     yield from self._runtime.ask(read)
 
-    def _find_fields(self, event: RecordedEvent) -> list[PersonalFields]:
-        """Return the person's fields in an event. Refuse an event whose id may have moved."""
+    def _add_redacted(self, event: RecordedEvent, fields: list[PersonalFields]) -> None:
         job = self._job
+        indexes = tuple(map(job.fields.index, fields))
+        if indexes not in self._plans:
+            self._plans[indexes] = self._create_plan(fields)
         document = people.decode(event.data)
-        declared = people.select_version(job.fields, event)
-        if fields := people.select_person(declared, document, job.person):
-            return fields
-        lacks_path = any(
-            entry.replacements
-            and entry.person not in entry.optional
-            and payload_value(document, entry.person) is None
-            for entry in declared
-        )
-        if job.missing_ok or document is None or (declared and not lacks_path):
-            return []
-        if job.person.casefold() in collect_scalars(event.data):
-            raise RequestError(
-                f"The event {event.type!r} at position {event.position:,} has the person's id, but "
-                "not at a path that is declared for its version. Nothing was changed. Declare that "
-                "version's paths, or skip such events with "
-                + named("allow_missing", "missing_ok")
-                + "."
-            )
-        return []
+        others = [
+            entry
+            for entry in people.select_version(job.fields, event)
+            if people.read_id(document, entry.person) not in ("", job.person)
+        ]
+        shared = self._find_values(event, others)  # such as the surname of a spouse
+        self._plans[indexes].examine(event, {job.person.casefold(), *shared})
+        self._values |= self._find_values(event, fields)
 
-    def _plan_redaction(self, fields: list[PersonalFields], positions: list[int]) -> None:
+    def _create_plan(self, fields: list[PersonalFields]) -> RedactionPlan:
         job = self._job
         redaction = Redaction(
-            tuple(positions),
+            (),
             people.merge_replacements(fields),
             job.reason,
             keep_snapshots=job.keep_snapshots,
@@ -127,19 +142,81 @@ class ErasurePlan:
         )
         optional = [f"{DATA}.{path}" for entry in fields for path in entry.optional]
         limit = self._runtime.config.max_event_bytes
-        plan = RedactionPlan(self._runtime, redaction, limit, optional, job.person)
-        plan.search(lambda _: None)
-        plan.check_complete()
-        self.redactions.append(plan)
+        return RedactionPlan(self._runtime, redaction, limit, optional)
 
-    def _check_snapshots(self, values: set[str], reader: Reader) -> None:
+    def _find_values(self, event: RecordedEvent, fields: list[PersonalFields]) -> set[str]:
+        """Return the values of these fields that may identify somebody, without the id."""
+        result = redact(event.data, raw_metadata(event), people.merge_replacements(fields))
+        old_values = result.old_values if result else []
+        values = {value for _, old in old_values for value in find_long_values(old)}
+        return values - {self._job.person.casefold()}
+
+    def _check_not_hidden_in(self, event: RecordedEvent) -> None:
+        """Refuse an event that has the person's id, and lacks the path for it."""
+        person = self._job.person.casefold()
+        declared = people.select_version(self._job.fields, event)
+        document = people.decode(event.data)
+        if declared and not any(_lacks_path(event, document, entry) for entry in declared):
+            return
+        try:
+            has_id = person in map(people.normalize_id, collect_scalars(event.data))
+            cause = "not at a path that is declared for its version"
+            remedy = "Declare that version's paths"
+        except InvalidEvent:
+            has_id = has_word(to_searchable(event.data), person)
+            cause = "its data is not JSON"
+            remedy = "Name its stream, redact its whole data"
+        if has_id:
+            raise RequestError(
+                f"The event {event.type!r} at position {event.position:,} has the person's id, but "
+                f"{cause}. Nothing was changed. {remedy}, or skip such events with "
+                + named("allow_missing", "missing_ok")
+                + "."
+            )
+
+    def _check_type_names(self, reader: Reader) -> None:
+        """Refuse only a near miss, because a store need not have each type."""
+        stored = {name for _, name in reader.all("type_names")}
+        typed = {entry.type for entry in self._job.fields if not entry.version}  # not by a class
+        for name, other in product(sorted(typed - stored), sorted(stored - typed)):
+            if _is_similar(name.casefold(), other.casefold()):
+                raise RequestError(
+                    f"The store has no event of the type {name!r}, but of {other!r}. Nothing was "
+                    "changed. Check its spelling, or pass "
+                    + named("allow_missing", "missing_ok")
+                    + "."
+                )
+
+    def _check_snapshots(self, reader: Reader) -> None:
         """A snapshot can have a value whose event is gone, so no redaction would examine it."""
         with reader.scan("only_states") as rows:
-            for stream, source, version, data in rows:
-                text = "" if stream in self.streams else to_searchable(data)
-                if any(has_word(text, value) for value in values):
+            for stream, source, version, *contents in rows:
+                text = "\n".join(map(to_searchable, contents))
+                if stream not in self.streams and self._is_about_person(text):
                     fields = {"stream": stream, "source": source, "version": version, "only": True}
                     raise error_of(Refused("snapshot_conflict", fields))
+
+    def _is_about_person(self, text: str) -> bool:
+        """One value alone proves little, because other people have the same country or name."""
+        values = {value for value in self._values if has_word(text, value)}
+        if values == self._values or any("@" in value for value in values):
+            return True
+        return bool(values) and has_word(text, self._job.person.casefold())
+
+
+def _is_similar(name: str, other: str) -> bool:
+    is_part = name in other or other in name
+    return is_part or SequenceMatcher(None, name, other).ratio() >= _SIMILARITY
+
+
+def _lacks_path(event: RecordedEvent, document: object, entry: PersonalFields) -> bool:
+    """Whether the id's path is missing, and neither a null nor a redaction explains that."""
+    if not entry.replacements or payload_value(document, entry.person) is not None:
+        return False
+    if document is not None and entry.person in entry.optional:
+        return False
+    is_redacted = is_replaced(raw_metadata(event), f"{DATA}.{entry.person}")
+    return not (is_redacted or ends_early(event.data, entry.person))
 
 
 def _list_positions(type_: str, after: int, person: str, reader: Reader) -> list[int]:
@@ -147,11 +224,12 @@ def _list_positions(type_: str, after: int, person: str, reader: Reader) -> list
     return [position for (position,) in rows]
 
 
-def _to_patterns(person: str) -> tuple[str, str]:
-    """Return two patterns that match all JSON with an id. The first one is fast in SQLite."""
+def _to_patterns(person: str) -> tuple[str, str, str]:
+    """Return a LIKE and two GLOB patterns that match all JSON with an id. The last is slow."""
+    if people.UUID_TEXT.fullmatch(person):
+        return f"%{person[:8]}%", "*", "*"
     if re.fullmatch("-?[0-9.]+", person):  # a number, with or without quotes
-        return f"*{person}[^0-9]*", f"*[^0-9A-Za-z]{person}[^0-9]*"
+        return f"%{person}%", f"*{person}[^0-9]*", f"*[^0-9A-Za-z]{person}[^0-9]*"
     unescaped = max(re.findall("[0-9A-Za-z_.:@-]+", person), key=len, default="")
-    if unescaped == person:
-        return f'*{person}"*', f'*"{person}"*'
-    return f"*{unescaped}*", "*"  # an encoder may have escaped any other character
+    end = '"' if unescaped == person else ""  # an encoder may have escaped any other character
+    return f"%{unescaped}{end}%", "*", "*"

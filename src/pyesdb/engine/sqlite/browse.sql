@@ -119,8 +119,10 @@ SELECT count(*) FROM (SELECT 1 FROM delivery INDEXED BY delivery_behind
 -- name: positions_with_text
 SELECT position FROM event WHERE type = (SELECT id FROM type WHERE name = ?1)
     AND position > ?2 AND position <= ?3
-    AND CAST(data AS TEXT) GLOB ?4 AND CAST(data AS TEXT) GLOB ?5;
+    AND (content_type IS NOT NULL
+        OR CAST(data AS TEXT) LIKE ?4 AND CAST(data AS TEXT) GLOB ?5 AND CAST(data AS TEXT) GLOB ?6)
+ORDER BY position;
 
 -- name: only_states
-SELECT n.stream, n.source, n.version, n.data FROM snapshot n CROSS JOIN stream s ON s.name = n.stream
-WHERE s.first > 0;
+SELECT n.stream, n.source, n.version, n.data, n.metadata
+FROM snapshot n CROSS JOIN stream s ON s.name = n.stream WHERE s.first > 0;

@@ -31,7 +31,7 @@ from pyesdb.model.continuous_backup import ErasureCounts, Undo
 from pyesdb.model.erasures import ANY_TYPE, ERASURES_SINCE, PersonRecord, digest_name
 from pyesdb.model.error_text import named
 from pyesdb.model.errors import ConflictError, RequestError
-from pyesdb.model.formats.encoding import payload_key, payload_value
+from pyesdb.model.formats.encoding import payload_key
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.redaction import Replacements, redact
 from pyesdb.runtime.telemetry.clock import now_us
@@ -238,8 +238,7 @@ def _find_events(tx: Tx, persons: list[tuple[int, PersonRecord]]) -> Iterator[Er
         position = 0
         while rows := tx.all("contents_of_type", type_, position):
             for position, created, data, metadata in rows:
-                kind, _, id_ = (payload_value(people.decode(data), path) or "").partition(":")
-                matches = by_person.get(digest_name(id_), []) if kind in ("s", "n") else []
+                matches = by_person.get(digest_name(people.read_id(people.decode(data), path)), [])
                 if matches and version and people.read_version(metadata) != payload_key(version):
                     continue
                 for time, replacements in matches:
