@@ -286,8 +286,10 @@ class LocalStores:
         return run_locked(self._node, store_id, time.monotonic() + _LOCK_S, read)
 
     def _runtime(self, record: Record) -> StoreRuntime:
-        node = self._node
-        runtime = node.running(record.store_id) or node.runtime(record.store_id, _LOCK_S)
+        runtime = self._node.running(record.store_id)
+        # If another process has replaced the store, its predecessor still runs here.
+        if runtime is None or runtime.incarnation != record.incarnation:
+            runtime = self._node.runtime(record.store_id, _LOCK_S)
         if runtime.incarnation != record.incarnation:
             raise StoreRemoved(f"Store {record.store_id!r} was replaced.")
         return runtime
