@@ -96,8 +96,6 @@ class ReleaseScenario:
                 self._begin(worker)
             for _ in range(TENANTS):
                 self._sign_up(self._choose_free_id())
-            for worker in self._workers:
-                worker.wait_until_ready()
             self._settle()
             yield
 
@@ -107,6 +105,7 @@ class ReleaseScenario:
         start = time.monotonic()
         change, kill = round_
         self._notes = [change, f"kill {kill}"]
+        self._wait_until_ready(*self._workers)
         if change == "sign_up":
             store_id = self._choose_free_id()
         else:
@@ -117,6 +116,7 @@ class ReleaseScenario:
         if kill == "worker":
             self._random.choice(self._workers).kill()
         elif kill == "server":
+            self._wait_until_ready(*self._workers)  # a starting worker needs the server
             index = self._random.randrange(len(self._site.ports))
             self._site.kill(index)
             self._site.restart(index)
@@ -240,12 +240,12 @@ class ReleaseScenario:
         worker.variables["RELEASE"] = msgspec.json.encode(self._release).decode()
         worker.begin()
 
-    def _wait_until_ready(self, worker: WorkerProcess) -> None:
-        def is_ready() -> bool:
+    def _wait_until_ready(self, *workers: WorkerProcess) -> None:
+        def are_ready() -> bool:
             self._restart_killed()
-            return worker.is_ready()
+            return all(worker.is_ready() for worker in workers)
 
-        wait_for(is_ready, lambda: f"{self._label}: not ready: {worker.log[-3000:]}")
+        wait_for(are_ready, lambda: f"{self._label}: not ready: {[w.log[-2000:] for w in workers]}")
 
     def _stop(self, worker: WorkerProcess) -> None:
         """A trap may kill it first. Without readiness, it may not handle SIGTERM yet."""
