@@ -262,6 +262,13 @@ def test_each_projection_holds_its_own_types_from_its_own_checkpoint(local: Harn
     assert store.subscriptions() == []
 
 
+def test_a_projection_without_handlers_does_not_stop_the_worker(local: Harness) -> None:
+    worker = create_worker(local)
+    worker.projection(Projection("unfinished"), into=local.folder / "other.db")
+    with local.running(worker):
+        local.until(lambda: len(list_records(local.db)) == 2)
+
+
 def test_a_store_without_new_events_is_not_held_after_a_restart(rig: Harness) -> None:
     """The last hidden event is not selected, and the second worker finds nothing to do."""
     store = rig.db.create_store("t-1")

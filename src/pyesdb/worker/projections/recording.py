@@ -17,9 +17,9 @@ from pyesdb.model.errors import (
     NewerFormat,
     OutcomeUnknown,
     PyesdbError,
+    RequestError,
     Unavailable,
 )
-from pyesdb.model.selectors import Selector
 from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.concurrency.blocking import result_of
 from pyesdb.runtime.concurrency.signals import EitherWaiter
@@ -108,7 +108,7 @@ class ProjectionRecorder:
             ProjectionCheckpoints(
                 to_reportable(plan.name),
                 tuple(map(to_reportable, plan.projection.replaces)),
-                _list_types(plan.projection.selector()),
+                _list_types(plan),
                 checkpoints[plan.name],
             )
             for plan in self._plans
@@ -117,7 +117,11 @@ class ProjectionRecorder:
         return RecordProjections(declaration.prefix, declaration.tags, projections, is_running)
 
 
-def _list_types(selector: Selector) -> frozenset[str] | None:
+def _list_types(plan: ProjectionPlan) -> frozenset[str] | None:
+    try:
+        selector = plan.projection.selector()
+    except RequestError:  # it has no handler, which its turns report
+        return frozenset()
     if any(clause.types is None for clause in selector.clauses):
         return None
     return frozenset(type_ for clause in selector.clauses for type_ in clause.types or ())
