@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections import Counter
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
@@ -14,6 +15,8 @@ from msgspec.structs import replace
 
 import pyesdb
 from pyesdb import NewEvent, select
+from pyesdb.api.for_workers import store_backend
+from pyesdb.engine.machine import claiming_new
 from pyesdb.engine.node.upkeep.commit_detector import CommitDetector
 from pyesdb.engine.store.writing import proposer
 from pyesdb.model import commands as c
@@ -235,8 +238,12 @@ def test_the_command_shows_the_next_time_and_a_late_tick(
     ticks = Ticks(local)
     worker = ticks.declare(tz="Europe/Berlin")
     assert [entry.lag for entry in worker.behind("billing")] == [1]
+    assert "schedule billing waits for no tick" in command(worker, "--status").out
     worker.run_until_idle()
-    output = command(worker, "--status").out
+    document = json.loads(command(worker, "--status", "--json").out)
+    assert (document["name"], document["store"], document["lag"]) == ("billing", "t-a", 0)
+    assert datetime.fromisoformat(document["next_due"]) == january(1, 2)
+    output = command(ticks.declare("0 9 * * *", tz="Europe/Berlin"), "--status").out
     assert "all stores are up to date" in output
     assert "schedule billing is next due at 2030-01-01 03:00 CET" in output
     clock.set(january(1))
@@ -245,6 +252,37 @@ def test_the_command_shows_the_next_time_and_a_late_tick(
     assert [entry.lag for entry in worker.behind("billing")] == [1]
     local.db.store("t-a").update_subscription("billing", max_retries=1)
     assert [entry.lag for entry in ticks.declare(max_retries=2).behind("billing")] == [1]
+
+
+def test_the_command_fails_while_a_tick_is_retried(
+    local: Harness, clock: FrozenClock, command: Callable[..., Any]
+) -> None:
+    ticks, store = start(local)
+    clock.set(january(1))
+    with store.consume("billing") as consumer:
+        event = consumer.get(timeout=60)
+        assert command(ticks.declare(), "--status").code == 0  # a first attempt is no failure
+        consumer.nack(event, reason="The provider is down.", delay=60)
+    result = command(ticks.declare(), "--status")
+    assert (result.code, "and fails in 1 store" in result.out) == (1, True)
+    document = json.loads(command(ticks.declare(), "--status", "--json").out)
+    assert ("The provider is down" in document["error"], document["next_due"]) == (True, None)
+
+
+def test_next_ticks_has_the_running_stores(rig: Harness, clock: FrozenClock) -> None:
+    ticks, _ = start(rig)
+    rig.db.freeze_store("t-a")
+    clock.set(january(2))
+    rig.db.create_store("t-b")
+    ticks.run()
+    worker = ticks.declare()
+    assert result_of(worker.next_ticks("billing")) == {"t-b": january(3)}
+    rig.db.thaw_store("t-a")
+    close_stores(rig.local_db)
+    assert result_of(worker.next_ticks("billing")) == {"t-a": january(1), "t-b": january(3)}
+    worker.consumer("notes", select.everything)(rig.note)
+    with pytest.raises(pyesdb.RequestError, match="not a schedule"):
+        result_of(worker.next_ticks("notes"))
 
 
 @pytest.mark.parametrize("after", [0, "end"])
@@ -438,6 +476,43 @@ def test_a_copy_of_an_earlier_state_gets_the_ticks_since_then(
 
 
 # -- many stores
+
+
+def test_a_tick_costs_four_commits_and_no_query_but_polls(
+    local: Harness, clock: FrozenClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ticks, store = start(local)
+    close_stores(local.db)
+    monkeypatch.setattr(scan, "WAIT_MAX_S", 0.01)
+    worker, calls, backend = ticks.declare(), list[str](), type(store_backend(store))
+
+    def spy_on(name: str) -> None:
+        original = getattr(backend, name)
+
+        def record(self: object, request: object, *args: Any, **options: Any) -> Any:
+            calls.append(type(request).__name__)
+            return original(self, request, *args, **options)
+
+        monkeypatch.setattr(backend, name, record)
+
+    spy_on("ask")
+    spy_on("submit")
+    with local.running(worker):
+        local.until(lambda: worker.status().schedules and worker.status().schedules[0].next_due)
+        clock.set(january(1))
+        local.until(lambda: worker.status().schedules[0].next_due == january(2))
+    others = [name for name in calls if name != "Poll"]
+    assert others == ["Claim", "EventsAt", "AppendEvents", "Claim", "Settle"]
+
+
+def test_a_waiting_schedule_moves_past_the_events_of_a_backlog(local: Harness) -> None:
+    """Otherwise the status would show a lag, and each new worker would open the store."""
+    ticks, store = start(local)
+    worker = ticks.declare()
+    with local.running(worker):
+        local.until(lambda: worker.status().schedules and worker.status().schedules[0].next_due)
+        store.append("s", [NewEvent("E")] * (claiming_new.EVENTS_MAX + 1))  # too many for the feed
+        local.until(lambda: equals(worker.behind("billing"), []))
 
 
 def test_a_waiting_worker_checks_only_its_clock(

@@ -12,7 +12,6 @@ from random import random
 from pyesdb.api.backend import WatchedDatabase
 from pyesdb.model.calls import queries as q
 from pyesdb.model.calls.store_summaries import PAGE_STORES, StoreSummary
-from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import PyesdbError
 from pyesdb.runtime.telemetry.log import worker_logger as logger
 from pyesdb.worker.consumers.polling import Poller
@@ -69,9 +68,8 @@ class StoreScan:
         subscription = find_as_declared(job.plan, summary)
         if subscription is None or subscription.pending:
             return False
-        is_schedule = isinstance(job.plan, SchedulePlan)
-        if is_schedule and subscription.due is None:  # a poll must append the next tick
-            return False
+        if isinstance(job.plan, SchedulePlan) and subscription.due is None:
+            return False  # a poll must append the next tick
         if not self._schedule.begin_turn(job, now):
             return False
         is_skipped, due = self._poller.resume_without_poll(job, subscription), job.due
@@ -79,9 +77,6 @@ class StoreScan:
             # With equal limits, all stores with a distant deadline would delay new events at once.
             limit_s = WAIT_MAX_S * (1 + random()) / 2
             due = min(due, now + min(limit_s, (subscription.due - summary.clock) / 1_000_000))
-            if is_schedule and is_skipped and subscription.due > summary.clock:
-                job.next_tick = to_datetime(subscription.due)
-                job.clock_check = due
         job.is_scanning = not is_skipped  # a deadline that has passed must not wait for the scan
         self._schedule.end_turn(job, now, due, blocked=not is_skipped)
         return is_skipped

@@ -62,7 +62,7 @@ class StoreLag:
     """Whether the rows need a rebuild, because a lower version built them, they lack skipped
     events, or the `loss` is "checkpoints", "history", "outdated" or "table"."""
     error: str | None = None
-    """Why the projection or the consumer cannot run, or why an event is parked."""
+    """Why the projection or consumer cannot run, why an event is parked, or why a tick fails."""
     loss: LossKind | None = None
     """Why the rows or the consumer's effects are incomplete. `error` has the details."""
 

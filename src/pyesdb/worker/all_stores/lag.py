@@ -12,7 +12,7 @@ from pyesdb.model.calls.administration import ChangedStores
 from pyesdb.model.calls.browsing import PositionsAt
 from pyesdb.model.calls.store_summaries import PAGE_STORES, StoreSummary
 from pyesdb.model.checks import check_progress
-from pyesdb.model.durations import to_us
+from pyesdb.model.durations import to_datetime, to_us
 from pyesdb.model.errors import HistoryChanged, RequestError, SubscriptionAlreadyExists
 from pyesdb.model.losses import REBUILDABLE
 from pyesdb.model.subscriptions import ParkedEvent
@@ -93,6 +93,34 @@ async def list_behind(
     return sorted(entries, key=lambda entry: entry.store_id)
 
 
+async def list_next_ticks(
+    declaration: Declaration, name: object, database: EitherDatabase
+) -> dict[str, datetime]:
+    """See `Worker.next_ticks`. It opens only the stores whose summaries lack the time."""
+    plan = find_plan(declaration, name)
+    if not isinstance(plan, SchedulePlan):
+        raise RequestError(f"{plan.name!r} is not a schedule, so it has no ticks.")
+    states = await list_states(declaration, database)
+    running = [store_id for store_id, state in states.items() if state == "running"]
+    times: dict[str, datetime] = {}
+    for start in range(0, len(running), PAGE_STORES):
+        page = running[start : start + PAGE_STORES]
+        for id_, summary in (await fetch_summaries(get_watched_backend(database), page)).items():
+            subscription = find_as_declared(plan, summary)
+            if subscription and subscription.due and not subscription.pending:
+                times[id_] = to_datetime(subscription.due)
+
+    async def add(store: EitherStore) -> None:
+        for subscription_name in plan.name, *plan.replaces:
+            info = await find_subscription(store, subscription_name)
+            if info and info.next_deferred:
+                times[store.id] = info.next_deferred
+
+    others = [store_id for store_id in running if store_id not in times]
+    await StoreWalk(declaration, database).run(others, add, keep_going=True, label="The check")
+    return {id_: times[id_].astimezone(plan.recurrence.zone) for id_ in sorted(times)}
+
+
 async def list_frozen(declaration: Declaration, database: EitherDatabase) -> list[str]:
     """See `Worker.frozen_stores`."""
     states = await list_states(declaration, database)
@@ -150,6 +178,8 @@ async def measure(
         status = await plan.status(store, summary and to_head_summary(summary))
         return to_store_lag(status, plan.projection.version, is_frozen=is_frozen)
     subscription = summary and find_as_declared(plan, summary)
+    if subscription and subscription.pending and isinstance(plan, SchedulePlan):
+        subscription = None  # a summary does not tell whether the tick has failed
     if subscription and not subscription.parked:
         pending = subscription.pending or _count_late_tick(plan, subscription.due)
         lag = 0 if is_frozen else pending
@@ -178,6 +208,8 @@ async def _measure_consumer(
     if info is not None and info.parked and error is None:
         for first in await _read_first_parked(store, info.name):
             error = f"{info.parked:,} parked, the first at {first.event.position}: {first.reason}"
+    if info is not None and info.retries and error is None and isinstance(plan, SchedulePlan):
+        error = f"A tick has failed, and is retried: {info.retries[0].reason}"
     if skipped:
         text = f"{skipped} {error}" if error else skipped
         return StoreLag(store.id, plan.name, lag, error=text, loss="skipped")

@@ -115,10 +115,10 @@ class ConsumerJob(_BaseJob):
     lanes: "tuple[ActiveTurn, ...]" = ()
     batches: BatchHistory | None = None
     """The failed batches of a consumer with `batch`. Created at the first call."""
-    next_tick: datetime | None = None
-    """For a schedule: when its deferred event is due, as last read."""
-    clock_check: float = inf
-    """For a schedule that waits only for `next_tick`: the `due` that needs no poll before then."""
+    next_tick: int | None = None
+    """For a schedule: when its deferred event is due (microseconds), as last read."""
+    waits_for_tick: bool = False
+    """Whether a schedule needs no poll before `next_tick`, unless the store changes."""
 
     def forget_past_defers(self, events: Sequence[DeliveredEvent]) -> None:
         """Reset `past_defers` for events that have been handled."""

@@ -19,6 +19,7 @@ from math import inf
 from typing import NamedTuple
 
 from pyesdb.api.consuming.consumer import ConsumerSteps
+from pyesdb.model.durations import to_datetime
 from pyesdb.model.results import StoreReport, WatchedStore
 from pyesdb.platform.mutexes import new_lock
 from pyesdb.projections.many_stores.store_progress import StoreProgress
@@ -449,7 +450,8 @@ class Schedule:
 
 def _describe_schedule(name: str, all_jobs: list[Job]) -> ScheduleStatus:
     jobs = [job for job in all_jobs if isinstance(job, ConsumerJob) and job.plan.name == name]
-    next_due = min([job.next_tick for job in jobs if job.next_tick], default=None)
+    times = [job.next_tick for job in jobs if job.next_tick]
+    next_due = to_datetime(min(times)) if times else None
     return ScheduleStatus(name, next_due, sum(job.failure is not None for job in jobs))
 
 

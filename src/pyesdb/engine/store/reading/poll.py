@@ -67,6 +67,7 @@ def poll(reader: Reader, source: Source, clock: LogClock, query: q.Poll) -> q.Po
                 is_cut = read.before is not None and read.before <= last_state.position
                 scanned, has_more = page.scanned_to, is_cut or not page.is_done
     times = [moment for moment in (next_due, next_late) if moment is not None]
+    deferred_until = None if times else next_deferred
     if next_deferred is not None:
         times.append(min(next_deferred, now + _LONGEST_WAIT_US))
     return q.PollResult(
@@ -80,6 +81,7 @@ def poll(reader: Reader, source: Source, clock: LogClock, query: q.Poll) -> q.Po
         full=free_slots <= 0,
         idle=not (rows or events or has_more or is_deferred_due) and free_slots > 0,
         wait_s=clock.wait_us(now, min(times)) / 1_000_000 if times else None,
+        deferred_until=deferred_until,
     )
 
 
