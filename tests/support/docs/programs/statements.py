@@ -187,7 +187,7 @@ def many_stores(store):
     with raises(pyesdb.StoreRemoved):
         store.append("s", NewEvent("E"))
     assert db.recover_store(store.id, as_="earlier").version("s") == 0
-    db.remove_store(store.id, purge=True)
+    db.remove_store(store.id, purge=True, with_copies=False)
     audit = [event.type for event in db.audit(store_id=store.id)]
     assert (audit.count("StoreCreated"), audit[-1]) == (2, "StoreErased")
     assert "StoreRemoved" in audit
