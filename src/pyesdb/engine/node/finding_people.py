@@ -10,13 +10,7 @@ from difflib import SequenceMatcher
 from functools import partial
 from itertools import product
 
-from pyesdb.engine.node.redaction import (
-    RedactionPlan,
-    collect_scalars,
-    find_long_values,
-    has_word,
-    to_searchable,
-)
+from pyesdb.engine.node.redaction import RedactionPlan
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.poll import events_at
 from pyesdb.engine.store.reading.progress import head
@@ -33,6 +27,7 @@ from pyesdb.model.formats.encoding import payload_value
 from pyesdb.model.near_misses import ends_early
 from pyesdb.model.redaction import DATA, PersonalFields, is_replaced, redact
 from pyesdb.model.selectors import any_stream
+from pyesdb.model.value_search import collect_scalars, find_long_values, has_word, to_searchable
 
 _SPAN = 20_000
 """One query searches this many positions."""

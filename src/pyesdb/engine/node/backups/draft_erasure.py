@@ -20,7 +20,6 @@ from pyesdb.engine.machine.erasures import EVENT, PERSON, PERSON_STREAM, STREAM,
 from pyesdb.engine.machine.redaction import redact_events
 from pyesdb.engine.machine.state import ACTIVE, DELETED, TOMBSTONED
 from pyesdb.engine.machine.subscriptions import Subscription, find_by_number
-from pyesdb.engine.node.redaction import find_long_values, has_word, to_searchable
 from pyesdb.engine.sqlite import backup, cipher, files
 from pyesdb.engine.store import leftovers
 from pyesdb.engine.store.reader import Reader, open_file
@@ -34,6 +33,7 @@ from pyesdb.model.errors import ConflictError, RequestError
 from pyesdb.model.formats.encoding import payload_key
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.redaction import Replacements, redact
+from pyesdb.model.value_search import find_long_values, has_word, to_searchable
 from pyesdb.runtime.telemetry.clock import now_us
 
 Records = dict[tuple[int, int, int], Erasure]
