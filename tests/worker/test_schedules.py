@@ -24,12 +24,14 @@ from pyesdb.model.calls import validation
 from pyesdb.model.ticks import ScheduledTick, append_tick, to_series
 from pyesdb.operations.cleanup import find_idle_stores
 from pyesdb.projections import Projection
+from pyesdb.server.access.rights import Identity
 from pyesdb.testing import FrozenClock, frozen_clock
 from pyesdb.worker import ScheduleStatus, Tick, Worker, scan
 from pyesdb.worker.consumers import turns
 from pyesdb.worker.jobs.stores import TenantStores
 from tests.support.cluster.served import Served
 from tests.support.scale.fixtures import not_replayed  # noqa: F401  (files are replaced)
+from tests.support.server.tools import serving
 from tests.support.summaries import close_stores, is_quiet, run_until_quiet
 from tests.support.waiting import equals, reaches, until
 from tests.support.worker.harness import Harness, result_of
@@ -312,6 +314,17 @@ def test_a_server_without_schedules_is_named(rig: Harness, monkeypatch: pytest.M
 
 
 @pytest.mark.slow
+def test_a_schedule_needs_only_the_rights_of_a_consumer(local: Harness, clock: FrozenClock) -> None:
+    local.db.create_store("t-a")
+    clock.set(january(2))
+    identity = Identity("worker", ("t-*",), frozenset({"read", "write"}))
+    with serving(local.db, authenticate=lambda _: identity) as server:
+        ticks = Ticks(Harness(local.db, server.url(), local.folder, is_async=False))
+        assert ticks.run(after=january(1, 0)) == [1, 2]
+        assert ticks.declare().next_ticks("billing") == {"t-a": january(3)}
+
+
+@pytest.mark.slow
 def test_a_cluster_runs_a_schedule_after_its_upgrade(
     served: Served, tmp_path: Path, clock: FrozenClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -573,7 +586,6 @@ def test_all_tenants_get_each_tick_once(
         with local.running(first), other.running(second):
             for goal in range(len(calls), call_count + 1, count):  # each wait has a time limit
                 local.until(lambda goal=goal: len(calls) >= goal)
-        declare().run_until_idle(timeout=600)
 
     declare().run_until_idle(timeout=600)
     clock.move(days=1)
@@ -584,6 +596,7 @@ def test_all_tenants_get_each_tick_once(
     assert len(calls) == len(set(calls)) == 3 * count
     local.db.restore_backup(backup, replace=True)
     run_two_workers(3 * count + 2)
+    declare().run_until_idle(timeout=600)  # it would get any further tick
     assert len(calls) == 3 * count + 2
     assert Counter(store_id for store_id, _ in set(calls)) == dict.fromkeys(store_ids, 3)
     assert len({effect_id for _, effect_id in calls}) == 3 * count
