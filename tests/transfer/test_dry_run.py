@@ -127,3 +127,13 @@ def test_a_limit_of_a_template_is_found_before_any_store_exists(
         with pytest.raises(pyesdb.RequestError, match="store 'b'"):
             import_tenants(db, io.BytesIO(table.encode()), template="small", **options)
         assert list(db.list_stores()) == ["default"]
+
+
+@pytest.mark.parametrize("dry_run", [False, True])
+def test_max_stores_is_checked_before_any_store_exists(dry_run: bool) -> None:
+    table = b"tenant,stream,type\na,s,T\nb,s,T\n"
+    with pyesdb.open(":memory:", config={"max_stores": 3}) as db:
+        with pytest.raises(pyesdb.LimitExceeded, match="max_stores"):
+            import_tenants(db, io.BytesIO(table + b"c,s,T\n"), store_by="tenant", dry_run=dry_run)
+        assert list(db.list_stores()) == ["default"]
+        assert import_tenants(db, io.BytesIO(table), store_by="tenant", dry_run=dry_run).events == 2

@@ -59,7 +59,7 @@ def get_no_id() -> UUID:
     return NO_ID
 
 
-class Item(NamedTuple):
+class Item(msgspec.Struct, frozen=True, gc=False):
     """An event of a file as a JSON object, with its line or its number.
 
     `raw` identifies it, whatever the options are. It differs from `values` only for CSV. If an

@@ -7,7 +7,9 @@ failed batch, so the stored events are always a prefix. Grouping never changes t
 
 from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime, timedelta
-from typing import NamedTuple, Protocol
+from typing import Protocol
+
+import msgspec
 
 import pyesdb
 from pyesdb.runtime.telemetry.tracing import untraced
@@ -32,7 +34,7 @@ _SUBSCRIBED_WARNING = (
 )
 
 
-class BatchPart(NamedTuple):
+class BatchPart(msgspec.Struct, gc=False):
     """The arguments of one `Append`."""
 
     stream: str | None
@@ -122,15 +124,15 @@ class ImportBatch:
     def appends(self) -> list[pyesdb.Append]:
         """Return the batch as appends for `append_many`."""
         return [
-            pyesdb.Append(stream, events, first_version=first, created=created)
-            for stream, events, first, created in self.parts()
+            pyesdb.Append(p.stream, p.events, first_version=p.first_version, created=p.created)
+            for p in self.parts()
         ]
 
     def parts(self) -> list[BatchPart]:
         """Join the consecutive events that can share an append."""
         parts: list[BatchPart] = []
         last = None
-        for item in self._flatten():
+        for item in self._events if self.count == len(self._events) else self._flatten():
             created = item.created if self._keep_created else None
             if last is not None and last.stream == item.stream and last.created == created:
                 last.events.append(item.event)

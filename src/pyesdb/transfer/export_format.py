@@ -189,18 +189,26 @@ def line_to_event(line: Line, id_: UUID, *, recorded: bool = False) -> pyesdb.Ne
         raise pyesdb.InvalidEvent("An event has data or data_base64, not both.")
     else:
         data = line.data_base64
-    create_event = pyesdb.NewEvent._as_stored if recorded else pyesdb.NewEvent
-    return create_event(
-        line.type,
-        data,
-        metadata=line.metadata or None,
-        tags=line.tags,
-        id=id_,
-        time=line.time,
-        content_type=content_type,
+    metadata, tags, time = line.metadata or None, line.tags or (), line.time
+    try:
+        return pyesdb.NewEvent(
+            line.type,
+            data,
+            metadata=metadata,
+            tags=tags,
+            id=id_,
+            time=time,
+            content_type=content_type,
+        )
+    except pyesdb.InvalidEvent:
+        if not recorded:
+            raise
+    return pyesdb.NewEvent._as_stored(
+        line.type, data, content_type, metadata=metadata, tags=tags, id=id_, time=time
     )
 
 
+@lru_cache(maxsize=64)
 def is_json(content_type: str) -> bool:
     """True if data of this type is written as JSON, not as text.
 

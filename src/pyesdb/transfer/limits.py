@@ -2,10 +2,11 @@
 
 # pyright: reportPrivateUsage=false
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from datetime import timedelta
 
 import pyesdb
+from pyesdb.model.calls.administration import ListStores
 from pyesdb.model.calls.browsing import StreamRow, StreamRows
 from pyesdb.transfer.created import read_clock
 from pyesdb.transfer.engine import BatchPart
@@ -68,8 +69,8 @@ class Limits:
         self._streams = _TargetStreams(store, stats.streams, needs_all=self._counts_streams)
         self._new_streams: set[str] = set()
 
-    def add(self, parts: Sequence[BatchPart], size: int) -> None:
-        """Count a batch, which has at most `size` bytes. Raises what the store would."""
+    def add(self, parts: Sequence[BatchPart], count: int, size: int) -> None:
+        """Count a batch of `count` events and at most `size` bytes. Raises what the store would."""
         if self._is_frozen:
             raise pyesdb.StoreFrozen(f"Store {self._store_id!r} is frozen. Nothing was stored.")
         config = self._config
@@ -80,8 +81,10 @@ class Limits:
             stored_bytes = sum(count_stored_bytes(part.events) for part in parts)
             self._bytes += stored_bytes
             self._check("max_append_bytes", config.max_append_bytes, stored_bytes)
-        for part in parts:
-            self._add_part(part)
+        if self._stats.streams or self._counts_streams or self._max_age is not None:
+            for part in parts:
+                self._add_part(part)
+        self._events += count
         self._check("max_events", config.max_events, self._events)
         self._check("max_bytes", config.max_bytes, self._bytes)
         if self._new_streams:
@@ -89,7 +92,6 @@ class Limits:
             self._check("max_streams", config.max_streams, streams)
 
     def _add_part(self, part: BatchPart) -> None:
-        self._events += len(part.events)
         name = part.stream or EVENTS
         stream = self._streams.get(name)
         max_age = self._max_age
@@ -119,6 +121,11 @@ class Limits:
                 value=value,
                 setting=setting,
             )
+
+
+def check_room(db: pyesdb.Database, store_ids: Collection[str]) -> None:
+    """Raise LimitExceeded if `max_stores` does not allow these new stores."""
+    db._administer(ListStores(min(store_ids), None, system=False, exact=True, room=len(store_ids)))
 
 
 def _count_bytes(event: pyesdb.NewEvent) -> int:

@@ -89,6 +89,8 @@ class OrderCheck:
         """Check the next row. Raises InvalidEvent."""
         store = row.tenant if self._layout.store_by else None
         version, position = row.numbers.version, row.numbers.position
+        if version is position is row.tenant is None and not self._keep_created:
+            return
         if self._layout.ignores_version:
             version = None
             row = row._replace(numbers=Numbers(None, position, row.numbers.fields))

@@ -9,6 +9,7 @@ from base64 import b64encode
 from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC, datetime
 from itertools import islice
+from operator import attrgetter
 from typing import IO
 
 import msgspec
@@ -26,9 +27,14 @@ _OVERHEAD_BYTES = 32
 
 Record = tuple[str, bytes, int | None, str | None, bytes, bytes, tuple[str, ...]]
 """The fields of a `NewEvent`, which need no second validation."""
-_SavedParts = list[tuple[str | None, list[Record], int | None, datetime | None]]
+_SavedPart = tuple[str | None, list[Record], int | None, datetime | None]
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(_SavedParts).decode
+_decode = msgspec.msgpack.Decoder(list[_SavedPart]).decode
+_get_record = attrgetter("_record")
+
+
+def _to_saved(part: BatchPart) -> _SavedPart:
+    return part.stream, [*map(_get_record, part.events)], part.first_version, part.created
 
 
 class _SavedBatch(msgspec.Struct):
@@ -66,12 +72,12 @@ class Plan:
         limits = None
         for batch in transfer.read_batches():
             parts = batch.parts()
-            saved = _encode([(s, [e._record for e in events], v, c) for s, events, v, c in parts])
+            saved = _encode([_to_saved(part) for part in parts])
             if not self.events and self._is_duplicate(parts):
                 self._duplicates += batch.count
             else:
                 limits = limits or Limits(transfer.store, transfer.info, store_id)
-                limits.add(parts, len(saved) + _OVERHEAD_BYTES)
+                limits.add(parts, batch.count, len(saved) + _OVERHEAD_BYTES)
                 self._add_previews(parts)
                 self.events += batch.count
                 self._position = batch.position

@@ -56,7 +56,9 @@ class RepeatedIds:
             if self._file is None:
                 self._file = sqlite3.connect("")
                 self._file.execute("CREATE TABLE event (key INTEGER PRIMARY KEY, content)")
-            self._file.executemany("INSERT INTO event VALUES (?, ?)", sorted(self._newest.items()))
+            keys = sorted(self._newest)
+            rows = zip(keys, map(self._newest.get, keys), strict=True)
+            self._file.executemany("INSERT INTO event VALUES (?, ?)", rows)
         except sqlite3.Error as error:
             raise OSError(f"A temporary file cannot be written: {error}") from error
         self._newest.clear()

@@ -29,6 +29,7 @@ from pyesdb.transfer.importing import (
     open_events,
 )
 from pyesdb.transfer.layout import Layout, to_store_id
+from pyesdb.transfer.limits import check_room
 from pyesdb.transfer.plan import PREVIEW_EVENTS, Plan
 from pyesdb.transfer.reading import InputLines, open_input
 from pyesdb.transfer.repeats import StoredEventCheck
@@ -136,7 +137,8 @@ def import_tenants(
             imported_to = max(imported_to, db.store(store_id).tracked(f"{name}:position") or 0)
         _refuse_gap(name, rows, layout, imported_to)
         stand_in = None
-        if len(existing) < len(rows.tenants):
+        if new_stores := rows.tenants.keys() - existing:
+            check_room(db, new_stores)
             limits = _read_limits(db, template)
             stand_in = stack.enter_context(pyesdb.open(":memory:")).create_store("new", **limits)
         spool = stack.enter_context(open_spool())

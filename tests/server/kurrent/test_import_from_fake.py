@@ -130,7 +130,7 @@ def test_interrupted_imports_catch_up_with_a_source_that_keeps_changing(
         is_disturbed = True
         for _ in range(3):
             with suppress(Killed):
-                run(store, batch=5)
+                run(store, batch=5, in_use=True)
         is_disturbed = False
         assert run(store, batch=5).differing == 0
         assert_equal(old, store, streams)
@@ -312,7 +312,7 @@ def test_every_run_reports_the_streams_that_differ(old: FakeKurrent, store: pyes
     store.truncate_stream("emptied", before_version=3)
     old.set_metadata("revealed", {})
     old.set_metadata("undeleted", {})
-    done = run(store, skip_streams=["skipped"])
+    done = run(store, skip_streams=["skipped"], in_use=True)
     assert done.warnings[:-1] == (
         "Stream 'ahead' differs: it ends at revision 2 in KurrentDB, but at 3 here.",
         "Stream 'emptied' differs: it ends at revision 2 in KurrentDB, but is empty here.",
@@ -320,4 +320,6 @@ def test_every_run_reports_the_streams_that_differ(old: FakeKurrent, store: pyes
         "Stream 'undeleted' differs: it ends at revision 2 in KurrentDB, but is empty here.",
     )
     assert done.differing == 4
-    assert run(store).warnings[:3] == done.warnings[:3]
+    assert run(store, in_use=True).warnings[:3] == done.warnings[:3]
+    with pytest.raises(transfer.SourceConflict, match=r"Stream 'ahead' differs.+--in-use"):
+        run(store)

@@ -15,6 +15,7 @@ from itertools import chain
 from typing import TYPE_CHECKING
 
 import pyesdb
+from pyesdb.model.error_text import named
 from pyesdb.model.formats.encoding import JsonDict
 from pyesdb.model.kurrent_events import new_event
 from pyesdb.runtime.telemetry.tracing import untraced
@@ -46,6 +47,11 @@ _GAP_WARNING = (
     "the middle of a stream. Streams that have such a gap"
 )
 _WARNINGS_MAX = 100
+_DIFFERENCE = "Stream "
+_DIFFERING_REMEDY = (
+    "If KurrentDB is still in use, add --in-use (in_use=True). Otherwise repeat the import, and if "
+    "a difference remains, import into a new store."
+)
 
 
 def import_kurrentdb(
@@ -55,6 +61,7 @@ def import_kurrentdb(
     source_id: str | None = None,
     skip_streams: Collection[str] = (),
     compare: bool = True,
+    in_use: bool = False,
     batch: int = engine.BATCH,
     on_progress: Callable[[int, int], None] | None = None,
 ) -> ImportResult:
@@ -69,15 +76,16 @@ def import_kurrentdb(
         address: A connection string of KurrentDB.
         source_id: The name under which the store tracks its progress, by default "kurrentdb".
         skip_streams: The streams to leave out.
-        compare: Finally compare the revisions of every stream with the source, and report
-            differences in the result's `differing` and `warnings`.
+        compare: Finally compare the revisions of every stream with the source.
+        in_use: Programs still write to the source, so a difference is no error. The result's
+            `differing` and `warnings` report it.
         batch: The maximum number of events in one transaction.
         on_progress: Called with (position, head) of the source.
 
     Raises:
         SourceUnavailable: KurrentDB cannot be read.
         AccessDenied: KurrentDB refuses the login (`Unauthenticated`), or the user lacks a right.
-        SourceConflict: The store has imported another database.
+        SourceConflict: The store has imported another database, or streams differ at the end.
         TargetChanged: Another program has written to an imported stream.
         TrackingConflict: Another import is running.
         RequestError: The store refuses an event, with LimitExceeded, InvalidEvent or
@@ -89,9 +97,18 @@ def import_kurrentdb(
     store = store.plain()
     name = positions.SOURCE if source_id is None else source_id
     with closing(KurrentSource(address)) as source:
-        return _Import(store, source, name, frozenset(skip_streams), batch).run(
+        result = _Import(store, source, name, frozenset(skip_streams), batch).run(
             on_progress, compare=compare
         )
+    if result.differing and not in_use:
+        examples = [text for text in result.warnings if text.startswith(_DIFFERENCE)][:3]
+        raise SourceConflict(
+            f"The import has stored its events, but streams differ from KurrentDB: "
+            f"{result.differing:,}. {' '.join(examples)} " + named("has_remedy", _DIFFERING_REMEDY),
+            source=name,
+            position=result.position,
+        )
+    return result
 
 
 class _Import:
@@ -165,7 +182,7 @@ class _Import:
             if difference := _compare_stream(self._store, self._source, self._name, stream):
                 count += 1
                 if count <= _WARNINGS_MAX:
-                    warnings.append(f"Stream {stream!r} differs: {difference} here.")
+                    warnings.append(f"{_DIFFERENCE}{stream!r} differs: {difference} here.")
         if count:
             warnings.append(
                 f"Streams that differ from KurrentDB: {count:,}. Stop the writers, and repeat the "
