@@ -80,6 +80,15 @@ def test_the_purge_of_a_copy_leaves_its_source_and_its_siblings(
         db.remove_store("acme", purge=True)
 
 
+def test_a_namesake_from_another_database_is_no_copy(db: Any, tmp_path: Path) -> None:
+    with pyesdb.open(":memory:") as other:
+        other.create_store("acme").append("s", NewEvent("Joined", {"name": "Bob"}))
+        other.backup_store("acme", tmp_path / "backup")
+    db.restore_backup(tmp_path / "backup", as_="acme-eu")
+    db.remove_store("acme", purge=True, with_copies=True)
+    assert list_ids(db) == (["acme-eu"], [])
+
+
 def test_a_tenant_that_was_set_back_needs_no_choice(db: Any, tmp_path: Path) -> None:
     db.backup_store("acme", tmp_path / "backup")
     db.restore_backup(tmp_path / "backup", replace=True)

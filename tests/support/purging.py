@@ -1,4 +1,6 @@
-"""Purges that do not wait for every confirmation."""
+"""Purges and erasures that do not wait for every confirmation."""
+
+from typing import Any
 
 import pytest
 
@@ -21,3 +23,12 @@ def confirm_for_simulated_nodes(patch: pytest.MonkeyPatch) -> None:
 def begin_purge(db: pyesdb.Database, store_id: str, *, missing_ok: bool = False) -> None:
     """Record a purge that keeps all copies, and erase the answering node's files."""
     backend_of(db).administer(a.PurgeStore(store_id, missing_ok, purge=True, with_copies=False))
+
+
+def erase_person(store: Any, person: str, **options: Any) -> None:
+    """Erase a person, also on a simulated log. Only real nodes erase their logs."""
+    try:
+        store.erase_person(person, reason="t 7", **options)
+    except pyesdb.Unavailable as error:
+        if "A node has not confirmed" not in str(error):
+            raise

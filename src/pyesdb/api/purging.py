@@ -28,7 +28,10 @@ async def _confirm(backend: Backend, store_id: str) -> None:
     kept_by_backup = not await _is_confirmed(backend, a.FinishBackupErasure(store_id))
     reasons: list[str] = []
     if kept_by_cluster:
-        reasons.append("A node has not confirmed that. All members must run, and no other node.")
+        reasons.append(
+            "A node has not confirmed that. Backups, copies and restores must have ended. In a "
+            "cluster, all members must run, and no other node."
+        )
     if kept_by_backup:
         reasons += await _explain_bucket(backend, store_id)
     if reasons:

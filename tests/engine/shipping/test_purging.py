@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+import shlex
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -15,8 +17,8 @@ import pytest
 
 import pyesdb
 from pyesdb import operations, select
-from pyesdb.engine.node import reconcile
-from pyesdb.engine.node.catalog import purge_fence
+from pyesdb.engine.node import reconcile, staging
+from pyesdb.engine.node.catalog import catalog
 from pyesdb.engine.node.lifecycle import stores
 from tests.support.cli.fixtures import Shell
 from tests.support.clock import Clock
@@ -103,13 +105,20 @@ def purge_at_step(site: Site, restore: Callable[[Progress], object], number: int
     purges: list[Future[None]] = []
     may_continue, restorer = threading.Event(), threading.current_thread()
     run_locked = reconcile.run_locked
+    wait_for_drafts = staging.wait_for_drafts
+    append_together = catalog.append_together
+
+    def purge() -> None:
+        site.db.remove_store("acme", purge=True, with_copies=True)
+        drafts = [path for path in (site.data / "drafts").iterdir() if path.is_dir()]
+        assert not drafts, steps[number - 1]
 
     def step(name: str) -> None:
         if threading.current_thread() is not restorer:
             return
         steps.append(name)
         if len(steps) == number:
-            purges.append(pool.submit(site.db.remove_store, "acme", purge=True, with_copies=True))
+            purges.append(pool.submit(purge))
             purges[0].add_done_callback(lambda _: may_continue.set())
             assert may_continue.wait(60)
 
@@ -118,10 +127,20 @@ def purge_at_step(site: Site, restore: Callable[[Progress], object], number: int
             may_continue.set()
         return run_locked(*arguments)
 
+    def wait(*arguments: Any) -> bool:
+        may_continue.set()
+        return wait_for_drafts(*arguments)
+
+    def append(*arguments: Any) -> int:
+        if any("draft" in data for *_, data in arguments[1]):
+            step("checked")
+        return append_together(*arguments)
+
     with ThreadPoolExecutor(1) as pool, pytest.MonkeyPatch.context() as patch:
         patch.setattr(reconcile, "hook", step)
         patch.setattr(reconcile, "run_locked", lock)
-        after_each_call(patch, purge_fence, "check", lambda: step("checked"))
+        patch.setattr(staging, "wait_for_drafts", wait)
+        patch.setattr(catalog, "append_together", append)
         with suppress(pyesdb.PyesdbError):
             restore(lambda _, __: step("progress"))
         if not purges:
@@ -138,6 +157,7 @@ def purge_at_step(site: Site, restore: Callable[[Progress], object], number: int
         ("set-back", "trash"),
         ("other id", "expired"),
         ("file", "expired"),
+        ("file", "purged"),
     ],
 )
 def test_a_purge_at_each_step_of_a_running_restore_wins(
@@ -154,6 +174,8 @@ def test_a_purge_at_each_step_of_a_running_restore_wins(
                 site.shipper.ship()
             if state == "expired":
                 site.db.erase_from_trash("acme", keep_backups=True)
+            if state == "purged":
+                site.db.erase_from_trash("acme")
             step = purge_at_step(site, partial(RESTORES[kind], site, file), number)
             if not step:
                 break
@@ -198,6 +220,59 @@ def test_a_purge_fails_if_it_cannot_outlast_a_restore(
     monkeypatch.setattr(reconcile, "hook", purge)
     operations.restore_store(site.db, "acme", replace=True)
     site.db.remove_store("acme", purge=True)
+    assert not find_needle(site)
+
+
+def test_a_purge_fails_while_a_copy_has_temporary_files(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site.write("acme", "needle")
+
+    def purge(step: str) -> None:
+        if step == "draft filled":
+            with pytest.raises(pyesdb.ErasureUnconfirmed, match="copies and restores"):
+                site.db.remove_store("acme", purge=True)
+
+    monkeypatch.setattr(staging, "WAIT_S", 0)
+    monkeypatch.setattr(reconcile, "hook", purge)
+    with pytest.raises(pyesdb.ConflictError, match="purged meanwhile"):
+        site.db.copy_store("acme", "ticket")
+    site.db.remove_store("acme", purge=True)
+    assert not find_needle(site)
+
+
+@pytest.mark.parametrize("change", ["stop", "new url"])
+def test_the_command_in_the_error_finishes_a_purge_after_a_change_of_the_url(
+    site: Site, change: str
+) -> None:
+    site.write("acme", "needle")
+    site.shipper.close()
+    if change == "stop":
+        operations.stop_shipping(site.db)
+    else:
+        operations.ship(site.db, site.url + "-2")
+    site.write("later", "a", ship=False)
+    site.db.remove_store("later", purge=True)
+    with pytest.raises(pyesdb.ErasureUnconfirmed) as caught:
+        site.db.remove_store("acme", purge=True)
+    command = re.findall("`pyesdb (.*?)`", str(caught.value))[0]
+    Shell(site.data)(*shlex.split(command), "--yes")
+    site.db.remove_store("acme", purge=True)
+    assert not find_needle(site)
+
+
+def test_the_next_tenant_from_a_template_keeps_no_backup_or_erasure_of_the_previous_one(
+    site: Site,
+) -> None:
+    site.write("template", "seed")
+    site.db.copy_store("template", "acme")
+    first = site.write("acme", "needle")
+    site.db.remove_store("acme")
+    site.clock.move(seconds=10)
+    site.db.copy_store("template", "acme").tombstone_stream("seed")
+    site.write("acme", "b")
+    assert site.restored("acme", first) == ["seed", "needle"]
+    Shell(site.data)("store", "erase", "acme")
     assert not find_needle(site)
 
 

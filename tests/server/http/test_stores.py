@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from base64 import b64encode
+from collections.abc import Iterator
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
@@ -11,6 +12,7 @@ from typing import Any
 import pytest
 
 from pyesdb import NewEvent
+from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.lifecycle import listing
 from tests.support.server.api import Api, Shop, api, messages, ok, positions, problem, shop
 from tests.support.server.http import http_client
@@ -131,6 +133,23 @@ def test_an_upload_replaces_only_a_store_of_the_same_history(api: Api, shop: Sho
     api.db.create_store("foreign")
     response = api.client.put("/stores/foreign/backup?replace=true", content=file)
     problem(response, 409, "conflict_error")
+
+
+def test_a_purge_ends_a_restore_that_is_still_being_uploaded(api: Api) -> None:
+    store = api.db.create_store("leaving")
+    for _ in range(2):
+        store.append("s", NewEvent("E", os.urandom(900_000)))
+    file = api.client.get("/stores/leaving/backup").content
+
+    def upload() -> Iterator[bytes]:
+        yield file[:-1]
+        until(lambda: any(drafts.glob("*/backup")))
+        api.db.remove_store("leaving", purge=True)
+        yield file[-1:]
+
+    drafts = node_of(api.db).layout.drafts
+    until(lambda: not any(drafts.glob("*/backup")))
+    problem(api.client.put("/stores/back/backup", content=upload()), 409, "conflict_error")
 
 
 def test_jobs_respond_with_or_without_progress_events(api: Api, shop: Shop) -> None:

@@ -246,11 +246,10 @@ def _repeat_last_erasures(node: Context, record: c.Record, draft: Path) -> None:
     """A replaced store accepts erasures until its seal, which follows the restore's last check."""
     keys = node.keys.of(record.store_id)
     for removed in node.catalog.trash(record.store_id):
-        is_same_append = removed.removal + 1 == record.incarnation
-        if not (is_same_append and ancestors.are_related(removed.histories, record.continues)):
+        if not (record.is_replacement and removed.removal + 1 == record.incarnation):
             continue
         with importing():
-            from pyesdb.engine.node.backups import draft_erasure
+            from pyesdb.engine.store.offline import draft_erasure
 
         try:
             later = draft_erasure.read_file(trash_folder(node, removed) / "store.db", keys)

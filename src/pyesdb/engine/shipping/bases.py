@@ -108,7 +108,7 @@ def write_base(
     """Upload a base backup. It takes effect once a pack records the returned change."""
     began, record, key = monotonic(), order.store.record, order.store.read_key()
     meter = meter or BaseProgress()
-    with staging.new_draft(node) as draft, map_errors(draft.folder):
+    with staging.new_draft(node, record.store_id) as draft, map_errors(draft.folder):
         now, store_time, erased = _back_up(node, order, draft.file, check_running, meter)
         time = max(now, store_time, order.after + 1)
         size = draft.file.stat().st_size

@@ -238,12 +238,21 @@ def _probe(folder: BackupFolder) -> list[str]:
         return []
     try:
         bucket = open_bucket(folder.url, folder.database)
-        obstacles = list(probe(bucket, _ERASER).warnings)
-        if not obstacles and objects.VERSIONED in bucket.names(objects.LOG):
+        findings = probe(bucket, _ERASER)
+        obstacles = list(findings.warnings)
+        steps = (
+            "Delete all noncurrent versions in that folder. Then confirm that by deleting its "
+            f"object {objects.VERSIONED}."
+        )
+        if findings.keeps_deleted:
+            obstacles.append(
+                f"No erasure in {_to_path(folder)} is confirmed while versioning is on, even after "
+                f"the versions have expired. To get a confirmation, suspend versioning. {steps}"
+            )
+        elif not obstacles and objects.VERSIONED in bucket.names(objects.LOG):
             obstacles.append(
                 f"The backup {_to_path(folder)} has had versioning, so older versions may have the "
-                "data. Delete all noncurrent versions in that folder. Then confirm that by "
-                f"deleting its object {objects.VERSIONED}."
+                f"data. {steps}"
             )
         return obstacles
     except PyesdbError as error:

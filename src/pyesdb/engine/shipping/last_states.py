@@ -20,6 +20,11 @@ class LastState(NamedTuple):
     erased: int
     """The time of the store's last erasure. The base shows it even after a gap."""
 
+    @property
+    def store_id(self) -> str:
+        """The store's last id."""
+        return self.view.index.stores[self.incarnation].descriptions[-1].store_id
+
 
 class LastStates:
     """The last states of the stores that have had an erasure, by each of their ids."""

@@ -1,4 +1,4 @@
--- Repeat later erasures in a draft that no other process uses (node.backups.draft_erasure).
+-- Repeat later erasures in a draft that no other process uses (store.offline.draft_erasure).
 -- These statements may scan whole tables, because they run once per restore.
 
 -- name: all_erasures

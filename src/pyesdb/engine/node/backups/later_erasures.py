@@ -1,38 +1,34 @@
 """Finds the erasures that a restore must repeat, and refuses it if their records are lost.
 
-The records come from the live and the removed stores that share the backup's history, and have its
-id or the target's id. Other copies do not count, because a test copy may have been anonymized.
+The records come from the live and the removed stores of the same tenant that have the backup's id
+or the target's id. Other copies do not count, because a test copy may have been anonymized.
 """
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 from pathlib import Path
 
 import msgspec
 
 from pyesdb.engine.node import reconcile, staging
-from pyesdb.engine.node.backups import draft_erasure
-from pyesdb.engine.node.backups.draft_erasure import Erasures
 from pyesdb.engine.node.catalog import ancestors
 from pyesdb.engine.node.catalog import catalog as c
+from pyesdb.engine.node.catalog.streams import read_events, read_histories
 from pyesdb.engine.node.erasure_audit import RECORDED
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replicas.files import catch_up, pin_replica
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.cipher import Keys
 from pyesdb.engine.sqlite.statements import statement
-from pyesdb.engine.store.offline import unpacking
+from pyesdb.engine.store.offline import draft_erasure, unpacking
+from pyesdb.engine.store.offline.draft_erasure import Erasures
 from pyesdb.engine.store.reader import open_file
-from pyesdb.engine.store.reading.read import AllRead
-from pyesdb.model.calls import queries as q
 from pyesdb.model.console_records import ACTION_PREFIX
 from pyesdb.model.continuous_backup import ErasureCounts, Undo
 from pyesdb.model.durations import LAST_US, to_datetime
 from pyesdb.model.erasures import ERASURES_SINCE
 from pyesdb.model.error_text import named
 from pyesdb.model.errors import ConflictError, Corrupt, PyesdbError
-from pyesdb.model.events import RecordedEvent
 from pyesdb.model.refusals import not_upgraded_error
-from pyesdb.model.selectors import select
 from pyesdb.runtime.telemetry.log import backup_logger as logger
 
 _ATTACHED = "later_erasures"
@@ -60,17 +56,36 @@ def detach(path: Path, keys: Keys) -> Erasures:
 
 
 def collect(
-    node: Node, ids: Collection[str], histories: ancestors.Ancestors, *, skip: int = 0
+    node: Node,
+    histories: ancestors.Ancestors,
+    source_ids: Collection[str],
+    target: str,
+    *,
+    replaced: int = 0,
+    skip: int = 0,
 ) -> Erasures:
-    """Read the records of the related stores with these ids, except the incarnation `skip`."""
+    """Read the records of a tenant's stores with these ids, except the incarnation `skip`.
+
+    The incarnation `replaced`, which the caller has chosen, counts if it shares any history.
+    """
+    later = Erasures()
+    related: set[int] = set()
+    ids = {*source_ids, target}
+    keys = {entry.key for entry in histories}
     # Read the audit first, so that a concurrent erasure does not look like a lost one.
-    later = Erasures(
-        needed=max((_read_audit(node, id_, histories, skip) for id_ in ids), default=0)
-    )
+    for store_id in ids:
+        for incarnation, others in read_histories(node.system, store_id).items():
+            if store_id not in source_ids and node.catalog.is_erased(incarnation):
+                continue  # the id of an erased copy may serve for one test after another
+            is_replaced = incarnation == replaced and any(entry.key in keys for entry in others)
+            if is_replaced or ancestors.is_same_tenant(others, histories):
+                related.add(incarnation)
+        related.discard(skip)
+        later.needed = max(later.needed, _read_audit(node, store_id, related))
     stores = [record for id_ in ids for record in node.catalog.trash(id_)]
     stores += [record for id_ in ids if (record := node.catalog.get(id_)) and record.ready]
     for record in sorted(stores, key=lambda record: record.incarnation):
-        if record.incarnation == skip or not ancestors.are_related(record.histories, histories):
+        if record.incarnation not in related:
             continue
         try:
             later.add(read_store(node, record))
@@ -87,7 +102,7 @@ def read_store(node: Node, record: c.Record) -> Erasures:
     path = reconcile.trash_folder(node, record) / "store.db"
     if node.replication is None or path.exists():
         return draft_erasure.read_file(path, keys)
-    with staging.new_draft(node) as draft:
+    with staging.new_draft(node, record.store_id) as draft:
         node.replication.fetch_removed(record.store_id, record.incarnation, 0, draft.file)
         unpacking.unpack(draft.file, node.replica_keys.find(record), record.key)
         return draft_erasure.read_file(draft.file, keys)
@@ -104,30 +119,13 @@ def _read_live(node: Node, record: c.Record) -> Erasures:
             node.reconciler.recheck(record.store_id)
 
 
-def _read_audit(node: Node, store_id: str, histories: ancestors.Ancestors, skip: int) -> int:
-    """Return the time of the last erasure in a related store with an id, even an expired one."""
-    related = {history.incarnation for history in histories}
-    for event in read_events(node, c.store_stream(store_id)):
+def _read_audit(node: Node, store_id: str, incarnations: Collection[int]) -> int:
+    """Return the time of the last erasure in any of an id's incarnations, even an expired one."""
+    for event in read_events(node.system, ACTION_PREFIX + store_id):
         data = event.json()
-        if ancestors.are_related(ancestors.from_fields(data.get("record", data)), histories):
-            related.add(event.position if event.type == c.CREATED else data["incarnation"])
-    related.discard(skip)
-    for event in read_events(node, ACTION_PREFIX + store_id):
-        data = event.json()
-        if data.get(RECORDED) and data["incarnation"] in related:
+        if data.get(RECORDED) and data["incarnation"] in incarnations:
             return data[RECORDED]
     return 0
-
-
-def read_events(node: Node, stream: str) -> Iterator[RecordedEvent]:
-    """Yield the events of a stream in the catalog, the newest first."""
-    read = AllRead(
-        node.system, q.ReadAll(select=select.stream(stream), backwards=True, system=True)
-    )
-    events = read.open()
-    while events:
-        yield from events
-        events = read.next_page()
 
 
 def repeat(

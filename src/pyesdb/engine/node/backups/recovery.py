@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from pyesdb.engine.node import reconcile, staging, trash
-from pyesdb.engine.node.backups import draft_erasure, later_erasures
+from pyesdb.engine.node.backups import later_erasures
 from pyesdb.engine.node.backups.backup import find_in_trash, write_trash_backup
 from pyesdb.engine.node.backups.restore import restore_backup
 from pyesdb.engine.node.catalog import first_event
@@ -16,7 +16,7 @@ from pyesdb.engine.node.catalog.catalog import Record
 from pyesdb.engine.node.lifecycle import stores
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.engine.node.node import Node
-from pyesdb.engine.store.offline import commit
+from pyesdb.engine.store.offline import commit, draft_erasure
 from pyesdb.model.calls.administration import RecoverStore, RestoreBackup
 from pyesdb.model.errors import PyesdbError, Unavailable
 
@@ -30,7 +30,7 @@ def recover_store(context: RequestContext, request: RecoverStore) -> str:
         return stores.recover_store(context, request)
     if not stores.is_id_free(node, target, context.default):
         raise stores.target_taken_error(target, context.default)
-    with staging.new_draft(node) as draft:
+    with staging.new_draft(node, record.store_id) as draft:
         _write_backup(node, record, draft.file)
         restore = RestoreBackup(
             draft.file, target, record.frozen, undo_erasures=request.undo_erasures
@@ -42,8 +42,10 @@ def recover_store(context: RequestContext, request: RecoverStore) -> str:
 
 
 def _lacks_records(node: Node, record: Record, request: RecoverStore) -> bool:
-    ids = {record.store_id, request.as_ or record.store_id}
-    later = later_erasures.collect(node, ids, record.histories, skip=record.incarnation)
+    target = request.as_ or record.store_id
+    later = later_erasures.collect(
+        node, record.histories, [record.store_id], target, skip=record.incarnation
+    )
     if not (later.known or later.needed):
         return False
     try:

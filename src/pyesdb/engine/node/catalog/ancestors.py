@@ -28,13 +28,15 @@ ANCESTORS_MAX = 16
 _Position = Annotated[int, msgspec.Meta(ge=0, le=POSITION_MAX)]
 
 
-class Ancestor(msgspec.Struct, frozen=True):
+class Ancestor(msgspec.Struct, frozen=True, omit_defaults=True):
     """The stored form of a `SharedHistory`. It is validated, because clients upload backups."""
 
     store_id: Annotated[str, msgspec.Meta(max_length=63)]
     incarnation: _Position
     created: Annotated[int, msgspec.Meta(ge=0, le=LAST_US)]
     position: _Position
+    is_relative: bool = False
+    """True if the events came from a common ancestor, and not from this store: `add_relatives`."""
 
     @property
     def key(self) -> tuple[int, int]:
@@ -89,9 +91,21 @@ def read_draft(path: Path, keys: Keys, source_id: str) -> Ancestors:
     return _cut((*from_meta_rows(meta), source), position)[-ANCESTORS_MAX:]
 
 
-def are_related(histories: Ancestors, others: Ancestors) -> bool:
-    """Whether two stores share a history."""
-    return not {entry.key for entry in histories}.isdisjoint(entry.key for entry in others)
+def drop_relatives(ancestors: Ancestors) -> Ancestors:
+    """Return only the stores that the events came from."""
+    return tuple(entry for entry in ancestors if not entry.is_relative)
+
+
+def is_same_tenant(histories: Ancestors, others: Ancestors) -> bool:
+    """Whether two stores share a history that has had the id of either. Each ends with itself.
+
+    A common source under a third id is not enough, because it may be the template of all tenants.
+    """
+    ids = {entry.store_id for entry in (*histories[-1:], *others[-1:])}
+    first = drop_relatives(histories)
+    second = drop_relatives(others)
+    shared = {entry.key for entry in first} & {entry.key for entry in second}
+    return any(entry.key in shared and entry.store_id in ids for entry in (*first, *second))
 
 
 def add_relatives(ancestors: Ancestors, relatives: Ancestors) -> Ancestors:
@@ -103,7 +117,7 @@ def add_relatives(ancestors: Ancestors, relatives: Ancestors) -> Ancestors:
     shared = [min(own[entry.key], entry.position) for entry in relatives if entry.key in own]
     if not shared:
         return ancestors
-    others = tuple(entry for entry in relatives if entry.key not in own)
+    others = tuple(replace(entry, is_relative=True) for entry in relatives if entry.key not in own)
     return (*ancestors, *_cut(others, max(shared))[-ANCESTORS_MAX // 2 :])[-ANCESTORS_MAX:]
 
 
