@@ -31,6 +31,9 @@ CHANGED_FACTS = [
     "command work: --allow-cascade",
     *(f"pyesdb.{name}.rebuild: allow_cascade" for name in _REBUILDERS),
     *(f"pyesdb.{name}.rebuild: allow_cascade=False" for name in _REBUILDERS),
+    # a file that may be escaped is refused until the caller decides
+    "pyesdb.transfer.import_events: escaped=False",
+    "pyesdb.transfer.import_tenants: escaped=False",
     # outdated rows are rebuilt by default
     "pyesdb.projections.AsyncProjection: auto_rebuild=False",
     "pyesdb.projections.Projection: auto_rebuild=False",
@@ -45,6 +48,7 @@ CHANGED_FACTS = [
 """Both lists have what has changed on purpose. CHANGELOG.md gives the upgrade step of each."""
 UNDOCUMENTED = re.compile(
     r"Projection(\.|: )(check_auto_rebuild|peers|removes_one_store|reset_hook|unattended|warned_)"
+    r"|Export(\.|: )after_storing"
 )
 """Members that only other packages of PyESDB have used, and that the manual has never listed."""
 PRINT_FACTS = """
