@@ -17,9 +17,9 @@ from tests.support.stress.tools import stress_seconds
 from tests.support.worker.seeded.releases.scenario import KILLS, ReleaseScenario, plan_rounds
 from tests.support.worker.seeded.sites import ClusterSite, ServerSite, Site
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900 + stress_seconds())]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800 + stress_seconds())]
 
-PLAN_S = 30
+PLAN_S = 45
 """About how long the rounds take that have each change once."""
 
 
