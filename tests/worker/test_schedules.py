@@ -26,6 +26,7 @@ from pyesdb.operations.cleanup import find_idle_stores
 from pyesdb.projections import Projection
 from pyesdb.server.access.rights import Identity
 from pyesdb.testing import FrozenClock, frozen_clock
+from pyesdb.transfer import SourceConflict, copy_events, import_tenants
 from pyesdb.worker import ScheduleStatus, Tick, Worker, scan
 from pyesdb.worker.consumers import turns
 from pyesdb.worker.jobs.stores import TenantStores
@@ -475,6 +476,32 @@ def test_whatever_selects_everything_gets_no_tick(local: Harness, clock: FrozenC
     assert local.handled == [("t-a", position) for position in positions]
     assert list(store.streams()) == ["s"]
     assert worker.behind("all") == worker.behind("notes") == []
+
+
+def test_an_import_of_old_times_names_the_schedule_that_came_first(
+    local: Harness, clock: FrozenClock
+) -> None:
+    source = local.db.create_store("source")
+    source.append("s", NewEvent("E"))
+    clock.move(days=2)
+    _, store = start(local)
+    with pytest.raises(pyesdb.RequestError, match=r"schedule 'billing'.*no worker serves"):
+        copy_events(source, store, keep_created=True)
+
+
+def test_a_store_with_only_ticks_is_free_for_an_imported_tenant(
+    local: Harness, tmp_path: Path
+) -> None:
+    _, store = start(local)
+    (table := tmp_path / "events.csv").write_text("tenant,stream,type\na,s,E\n")
+    import_tenants(local.db, table, store_by="tenant", prefix="t-")
+    assert [event.type for event in store.read_all()] == ["E"]
+    used = local.db.create_store("t-b")
+    Ticks(local).run()
+    used.append("s", NewEvent("E"))
+    table.write_text("tenant,stream,type\nb,s,E\n")
+    with pytest.raises(SourceConflict, match="is in use"):
+        import_tenants(local.db, table, store_by="tenant", prefix="t-")
 
 
 def test_a_copy_of_an_earlier_state_gets_the_ticks_since_then(

@@ -12,6 +12,7 @@ from typing import Protocol
 import msgspec
 
 import pyesdb
+from pyesdb.model.names import SCHEDULE_PREFIX
 from pyesdb.runtime.telemetry.tracing import untraced
 from pyesdb.transfer import export_format
 from pyesdb.transfer.created import CreatedTimes, read_clock
@@ -207,7 +208,15 @@ class _Dating:
 
     def __init__(self, store: pyesdb.Store, *, keep_created: bool) -> None:
         self._store, self._keep_created = store, keep_created
-        newest = store.read_all(backwards=True, limit=1).first() if keep_created else None
+        newest = None
+        if keep_created:
+            newest = store.read_all(backwards=True, limit=1, system=True).first()
+        self._remedy = "Move the older events first, into a new store."
+        if newest and newest.stream.startswith(SCHEDULE_PREFIX):
+            self._remedy = (
+                f"The schedule {newest.stream.removeprefix(SCHEDULE_PREFIX)!r} has appended that "
+                "event. Use a new store that no worker serves yet."
+            )
         self.times = CreatedTimes(newest.created if newest else None)
         self._yesterday = read_clock() - timedelta(days=1)
         self.redated = 0
@@ -220,7 +229,7 @@ class _Dating:
             raise pyesdb.RequestError(
                 f"An event of {event.created} cannot keep its `created`, because store "
                 f"{self._store.id!r} has an event of {self.times.last}, and `created` never "
-                "decreases. Move the older events first, into a new store."
+                f"decreases. {self._remedy}"
             )
         return event if created == event.created else event._replace(created=created)
 

@@ -10,13 +10,14 @@ from contextlib import ExitStack, contextmanager
 from datetime import tzinfo
 from functools import partial
 from hashlib import blake2b
-from itertools import chain, islice
+from itertools import chain, islice, takewhile
 from typing import Any, Literal
 
 from msgspec.structs import replace
 
 import pyesdb
 from pyesdb.model.error_text import named
+from pyesdb.model.names import SCHEDULE_PREFIX
 from pyesdb.transfer import engine, export_format
 from pyesdb.transfer.cells import Row
 from pyesdb.transfer.csv_and_json import HeaderlessFile, derive_event_id
@@ -238,7 +239,7 @@ def _check_owner(store: pyesdb.Store, tenant: Tenant) -> bool:
     """Return True for the tenant's store, and False for an unused one. Raises SourceConflict."""
     head = store.read_all(backwards=True, limit=1, consistency="linearizable").head
     owner = store.tracked(_OWNER)
-    if owner != _digest_name(tenant) and (owner or head):
+    if owner != _digest_name(tenant) and (owner or not _has_only_ticks(store, head)):
         raise SourceConflict(
             f"Store {store.id!r} is in use, but no import has assigned it to the tenant "
             f"{tenant.name!r}. " + named("has_remedy", "Use another prefix, or remove the store."),
@@ -246,6 +247,13 @@ def _check_owner(store: pyesdb.Store, tenant: Tenant) -> bool:
             position=head,
         )
     return owner is not None
+
+
+def _has_only_ticks(store: pyesdb.Store, head: int) -> bool:
+    """Whether a store is unused, although a worker's schedules may have appended to it."""
+    with store.read_all(before=head + 1, system=True) as events:
+        ticks = takewhile(lambda event: event.stream.startswith(SCHEDULE_PREFIX), events)
+        return sum(1 for _ in ticks) == head
 
 
 def _refuse_gap(name: str, rows: RowsByTenant, layout: Layout, imported_to: int) -> None:
