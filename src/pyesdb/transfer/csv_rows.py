@@ -51,7 +51,7 @@ def find_header(lines: InputLines, first: bytes, is_known: Callable[[list[str]],
         text = lines.decode(line)
         for delimiter in _DELIMITERS:
             try:
-                fields = next(csv.reader([text], delimiter=delimiter, skipinitialspace=True), [])
+                fields = next(csv.reader([text], delimiter=delimiter, skipinitialspace=True))
             except csv.Error:
                 break
             if sum(map(bool, fields)) > COLUMNS_MAX:
