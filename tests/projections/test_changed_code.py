@@ -2,8 +2,11 @@
 
 import json
 import sqlite3
+import time
+import uuid
 from collections.abc import Callable
 from contextlib import closing
+from functools import partial
 from typing import Any
 
 import pytest
@@ -12,8 +15,9 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.projections import AsyncProjection, HandlersChanged, Projection, ProjectionGap
 from pyesdb.projections.checkpoints import code_trial
+from pyesdb.projections.one_store import check
 from tests.support.projections.kits import Kit
-from tests.support.projections.owning import declare_orders, on
+from tests.support.projections.owning import declare, declare_orders, on, place
 from tests.support.waiting import equals
 from tests.support.worker.harness import Harness, result_of
 from tests.worker.conftest import command, local, rig
@@ -23,6 +27,11 @@ __all__ = ["command", "local", "rig"]
 TABLE = """CREATE TABLE IF NOT EXISTS sales
     (id INTEGER PRIMARY KEY AUTOINCREMENT, shop TEXT, position INT, amount INT)"""
 INSERT = "INSERT INTO sales (shop, position, amount) VALUES (?, ?, ?)"
+
+
+@pytest.fixture(autouse=True)
+def no_pause(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(check, "CLOCK_TICK_S", 0.0)
 
 
 class Calls:
@@ -309,7 +318,7 @@ def test_two_differing_stores_stop_the_stores_that_cannot_be_checked(
     shops.sell()
     CALLS.stores.clear()
     shops.deploy_until_stopped(in_cents, shops.ids)
-    assert sorted(CALLS.stores) == ["t-1", "t-2"]
+    assert sorted(CALLS.stores) == ["t-1", "t-1", "t-2", "t-2"]  # a difference needs two replays
     assert shops.totals() == [4, 1, 1, 4]
 
 
@@ -346,6 +355,83 @@ def test_a_running_worker_reports_the_stop_and_continues_once_it_is_accepted(
         assert shops.release(in_cents).accept_loss("sales") == shops.ids
         local.until(lambda: equals(shops.totals(), [101] * 3))
         local.until(lambda: equals(worker.status().losses, ()))
+
+
+def test_a_process_with_another_digest_reports_and_accepts_the_stop(local: Harness) -> None:
+    def on_host(host: str) -> Any:
+        return partial(lambda _, tx, event: in_cents(tx, event), host)
+
+    shops = open_shops(local)
+    shops.sell()
+    shops.deploy_until_stopped(on_host("worker"), shops.ids)
+    operator = shops.release(on_host("laptop"))
+    local.until(lambda: equals(list_losses(operator), dict.fromkeys(shops.ids, "code")))
+    assert operator.accept_loss("sales") == shops.ids
+    shops.deploy(on_host("worker"))
+    assert shops.totals() == [101] * 3
+
+
+def test_corrected_handlers_end_the_stop_for_later_releases(local: Harness) -> None:
+    shops = open_shops(local)
+    shops.deploy_until_stopped(in_cents, shops.ids)
+    shops.deploy(refactored)
+    assert list_losses(shops.release(partial(refactored))) == {}
+
+
+# -- values that the events do not give, in columns that `generated` lacks
+
+UNSTABLE: dict[str, tuple[str, Callable[[], object]]] = {
+    "time": ("INT", time.time_ns),
+    "random key": ("TEXT PRIMARY KEY", lambda: uuid.uuid4().hex),
+    "rowid": ("INTEGER PRIMARY KEY", lambda: None),
+}
+
+
+def deploy_stamped(shops: Shops, kind: str, factor: float) -> None:
+    """The factors 1 and 1.0 give other digests, but the same amounts."""
+    column, new_value = UNSTABLE[kind]
+    sales = Projection("sales")
+    table = f"CREATE TABLE IF NOT EXISTS sales (stamp {column}, shop TEXT, amount INT)"
+    sales.setup(lambda tx: tx.execute(table))
+    sales.owns("sales", store="shop")
+
+    @sales.on("Sold")
+    def sold(tx: Any, event: Any) -> None:
+        values = new_value(), event.store, event.json()["euros"] * factor
+        tx.execute("INSERT INTO sales VALUES (?, ?, ?)", values)
+
+    worker = shops.rig.worker()
+    worker.projection(sales, into=shops.path)
+    worker.run_until_idle()
+
+
+@pytest.mark.parametrize("kind", UNSTABLE)
+def test_unstable_values_stop_no_refactoring_and_hide_no_change(local: Harness, kind: str) -> None:
+    shops = Shops(local)
+    shops.sell(count=6)
+    deploy_stamped(shops, kind, 1)
+    before = shops.rows()
+    shops.sell()
+    deploy_stamped(shops, kind, 1.0)
+    assert before < shops.rows()
+    assert shops.totals() == [7, 7, 7]
+    with pytest.raises(HandlersChanged):
+        deploy_stamped(shops, kind, 100)
+
+
+@pytest.mark.slow
+@on("sqlite", "psycopg", "async-psycopg-pool")
+def test_a_default_of_the_current_time_stops_no_refactoring(
+    kit: Kit, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(check, "CLOCK_TICK_S", 1.0)
+    kit.change("CREATE TABLE orders (shop TEXT, at TIMESTAMP DEFAULT CURRENT_TIMESTAMP)")
+    for text in "VALUES (:shop)", "SELECT :shop":
+        projection = declare(kit, f"INSERT INTO orders (shop) {text}")
+        projection.owns("orders", store="shop")
+        place(kit, projection)
+        kit.change("UPDATE orders SET at = '2020-01-01'")
+    assert kit.rows("SELECT count(*) FROM orders") == [(8,)]
 
 
 # -- without a worker

@@ -102,6 +102,16 @@ def test_forget_spares_the_new_holder_of_a_number(kit: Kit) -> None:
     assert list_invoices(kit) == [1, 2]
 
 
+def test_forget_deletes_the_rows_of_the_new_holder_of_a_number(lite: Kit) -> None:
+    start_numbered(lite, {"s": 1, "s2": 2}, f"{BILL} AND slug <> 's'")
+    lite.change("UPDATE tenants SET slug = 's3' WHERE id = 1")
+    restarted = declare(lite, BILL)
+    restarted.owns("invoices", store="tenant_id", value={"s2": 2, "s3": 1}.__getitem__)
+    place(lite, restarted, store_ids="s3")
+    assert restarted.forget("s3", lite.target)
+    assert list_invoices(lite) == [2]
+
+
 # -- rows that the declaration does not find
 
 
@@ -149,6 +159,49 @@ def test_correct_handlers_need_not_leave_a_row(kit: Kit, statements: tuple[str, 
     projection.owns("orders", store="shop")
     place(kit, projection)
     assert kit.rows("SELECT position FROM pyesdb_checkpoint") == [(2,), (2,)]
+
+
+ITEMS = "CREATE TABLE items (order_id TEXT REFERENCES orders, n INTEGER)"
+
+
+@DATABASES
+def test_a_row_may_get_its_parent_in_a_later_batch(kit: Kit) -> None:
+    create(kit, ORDERS, ITEMS)
+    projection = declare(
+        kit,
+        "INSERT INTO items SELECT NULL, 1 WHERE :n = 1",
+        "INSERT INTO orders SELECT :id, :shop, 2 WHERE :n = 2",
+        "UPDATE items SET order_id = :id WHERE order_id IS NULL AND :n = 2",
+        batch=1,
+    )
+    projection.owns("orders", store="shop")
+    projection.owns("items", store="order.shop")
+    place(kit, projection)
+    assert kit.rows("SELECT order_id FROM items ORDER BY 1") == [("s/2",), ("s2/2",)]
+
+
+@DATABASES
+def test_a_batch_may_not_insert_rows_whose_parent_has_another_value(kit: Kit) -> None:
+    create(kit, ORDERS, ITEMS, "INSERT INTO orders VALUES ('1', 'acme', 0)")
+    projection = declare(kit, "INSERT INTO items VALUES ('1', 0)")
+    projection.owns("items", store="order.shop")
+    with pytest.raises(pyesdb.RequestError, match="table items that lack the value"):
+        place(kit, projection)
+
+
+def test_a_row_that_awaits_its_parent_blocks_no_other_purge(lite: Kit, status: Any) -> None:
+    create(lite, ORDERS, ITEMS, LINES)
+    projection = declare(
+        lite, ADD_LINE, "INSERT INTO orders SELECT :id, :shop, 0 WHERE :shop = 's'"
+    )
+    projection.owns("lines", store="shop")
+    projection.owns("orders", store="shop")
+    projection.owns("items", store="order.shop")
+    place(lite, projection)
+    lite.change("INSERT INTO items VALUES ('s/3', 0)")
+    lite.db.remove_store("s2", purge=True)
+    assert status(projection).code == 0
+    assert lite.rows("SELECT DISTINCT shop FROM lines") == [("s",)]
 
 
 # -- a path whose end is gone

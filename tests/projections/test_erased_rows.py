@@ -7,9 +7,10 @@ from typing import Any
 
 import pytest
 
-from pyesdb import NewEvent, select
+from pyesdb import DeadlineExceeded, NewEvent, select
 from pyesdb.projections import AsyncProjection, Projection, RebuildRefused
-from pyesdb.projections.one_store import following, projector
+from pyesdb.projections.one_store import projector
+from tests.support.clock import Clock
 from tests.support.waiting import equals
 from tests.support.worker.harness import Harness, result_of
 from tests.worker.conftest import command, local, rig
@@ -18,6 +19,7 @@ __all__ = ["command", "local", "rig"]
 
 TABLE = """CREATE TABLE IF NOT EXISTS people
     (id INTEGER PRIMARY KEY AUTOINCREMENT, shop TEXT, name TEXT)"""
+POSITIONS = "SELECT position FROM pyesdb_checkpoint"
 
 
 def register(tx: Any, event: Any) -> None:
@@ -236,10 +238,96 @@ def test_catch_up_follows_erasures(local: Harness) -> None:
 def test_an_idle_run_follows_a_redaction(local: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(projector, "IDLE_S", 0.01)
     monkeypatch.setattr(projector, "IDLE_MAX_S", 0.01)
-    monkeypatch.setattr(following, "ERASURES_S", 0.0)
     club = Club(local)
     with local.running(club.people.projector(club.store, club.path)):
         club.join("dan")
         local.until(lambda: "dan" in club.names())
         club.redact("ada")
         local.until(lambda: equals(club.names(), ["-", "bob", "cy", "dan"]))
+
+
+def test_a_batch_of_a_run_notices_an_erasure(
+    local: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(projector, "IDLE_S", 1e4)
+    monkeypatch.setattr(projector, "IDLE_MAX_S", 1e4)
+    club = Club(local)
+    with local.running(club.people.projector(club.store, club.path)):
+        club.join("dan")
+        local.until(lambda: "dan" in club.names())
+        club.redact("ada")
+        club.join("eve")
+        local.until(lambda: equals(club.names(), ["-", "bob", "cy", "dan", "eve"]))
+
+
+@pytest.mark.parametrize("erasure", ["redaction", "person"])
+def test_wait_for_waits_for_the_rebuild_after_an_erasure(local: Harness, erasure: str) -> None:
+    club = Club(local)
+    if erasure == "person":
+        club.store.erase_person("ada", streams=["ada"], reason="request 1")
+    else:
+        club.redact("ada")
+    with pytest.raises(DeadlineExceeded, match="outdated"):
+        club.people.wait_for(club.store, club.path, 3, timeout=0)
+    with local.running(club.worker):
+        club.people.wait_for(club.store, club.path, 3, timeout=60)
+        assert "ada" not in club.names()
+
+
+@pytest.mark.parametrize("cause", ["archived", "refused", "manual", "old worker"])
+def test_wait_for_awaits_no_rebuild_that_will_not_come(local: Harness, cause: str) -> None:
+    club = Club(local, auto_rebuild=cause != "manual")
+    if cause in ("archived", "refused"):
+        club.archive("bob")
+    if cause != "archived":
+        club.redact("ada")
+    if cause == "refused":
+        club.work()
+    if cause == "old worker":
+        club.query("UPDATE pyesdb_checkpoint SET losses = NULL")
+    club.people.wait_for(club.store, club.path, 3, timeout=0)
+    assert club.losses() != []
+
+
+def test_an_erasure_before_the_first_selected_event_changes_nothing(local: Harness) -> None:
+    club = Club(local, select=select.stream("dan"))
+    with local.running(club.worker):
+        for name in "ada", "bob":  # the second turn begins after the first erasure's poll
+            club.redact(name)
+            club.join(name)
+            position = club.store.stats().position
+            local.until(lambda position=position: equals(club.query(POSITIONS), [position]))
+        club.redact("cy")
+        club.join("dan")
+        local.until(lambda: equals(club.names(), ["dan"]))
+        assert (club.losses(), club.ids()) == ([], [1])
+
+
+@pytest.mark.parametrize("is_before_restore", [False, True])
+def test_an_erasure_counts_after_a_restore_on_a_clock_that_has_stepped_back(
+    clock: Clock, local: Harness, is_before_restore: bool
+) -> None:
+    club = Club(local)
+    local.db.backup_store("t-1", backup := local.folder / "backup")
+    clock.move(hours=2)
+    club.redact("ada")
+    club.work()
+    clock.move(hours=-1)
+    if is_before_restore:
+        club.redact("bob")
+    local.db.restore_backup(backup, replace=True)
+    if not is_before_restore:
+        club.work()
+        club.store = local.db.store("t-1")
+        club.redact("bob")
+    assert club.work() == ["-", "-", "cy"]
+
+
+def test_a_person_whose_events_had_expired_excuses_no_archived_stream(local: Harness) -> None:
+    club = Club(local)
+    club.store.delete_stream("ada")
+    club.store.scavenge()
+    club.worker.rebuild("people", accept_loss=True)
+    club.archive("bob")
+    club.store.erase_person("ada", streams=["ada"], reason="request 1")
+    assert (club.work(), club.losses()) == (["bob", "cy"], ["outdated"])

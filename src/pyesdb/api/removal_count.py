@@ -14,6 +14,8 @@ class RemovalCount:
         """How many of these belonged to the streams of erased people."""
         self.erasures: ErasureTimes | None = None
         """The last erasures before the first fetch. All fetched events reflect them."""
+        self.latest_erasures: ErasureTimes | None = None
+        """The same, before the last fetch."""
         self.last_selected = 0
         """No removed event after this position was selected, as far as the follower has read."""
         self._gaps: list[tuple[int, int]] = []
@@ -24,6 +26,7 @@ class RemovalCount:
         assert removed is not None  # the query had `counts_removed`
         self.total = removed.total
         self.erased = removed.erased
+        self.latest_erasures = removed.erasures
         if self.erasures is None:
             self.erasures = removed.erasures
         if removed.gaps:

@@ -39,6 +39,10 @@ class ErasureTimes(msgspec.Struct, frozen=True, array_like=True, gc=False):
     archived: int = 0
     """The removal of other erased streams, which may have been archived on purpose."""
 
+    def is_after(self, other: "ErasureTimes") -> bool:
+        """Whether an erasure of either kind is later than the other's."""
+        return self.changed > other.changed or self.archived > other.archived
+
 
 def digest_name(name: str | int) -> bytes:
     """Hash a person's id or a stream's name. The number 7 and the text "7" are the same id."""

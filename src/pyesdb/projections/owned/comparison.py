@@ -157,6 +157,14 @@ class Comparison:
         missing, extra, changed = map(int, rows[0][:3])
         return TableDifferences(missing, extra, changed, [self._to_example(r[3:]) for r in rows])
 
+    async def hash_replayed(self) -> dict[str, int]:
+        """After `compare`: return a hash of each column's replayed values, in any order."""
+        rows = await self._model.fetch_all(f"SELECT * FROM {self._copy} WHERE side = {_REPLAYED}")
+        return {
+            column.name: sum(hash(repr(row[index])) for row in rows)
+            for index, column in enumerate(self._key + self._others, start=1)
+        }
+
     def _build_query(self) -> str:
         """Pair the rows by their key. Rows with the same key are numbered, and paired in order.
 

@@ -22,13 +22,15 @@ may complete the row, or insert its parent."""
 class SqliteStrays:
     """Observes a replay with temporary triggers."""
 
-    def __init__(self, rows: OwnedRows) -> None:
+    def __init__(self, rows: OwnedRows, *, is_check: bool = False) -> None:
+        self._is_check = is_check
         self._rows = rows
         self._model = rows.model
         self._tables = [t for t in rows.tables if not t.info.is_virtual]
         self._triggers: list[str] = []
         self.with_assigned_keys: list[OwnedTable] = []
-        """After `finish`: the referenced tables in which SQLite has assigned a primary key."""
+        """After `finish`: the tables in which SQLite has assigned a primary key. Only a check
+        observes those that nothing refers to."""
 
     async def start(self) -> None:
         """Call this before the replay."""
@@ -39,7 +41,7 @@ class SqliteStrays:
             insert = "INSERT INTO pyesdb_owned (number, value) VALUES (:number, :value)"
             await model.execute(insert, number=table.number, value=table.value)
             triggers = _list_triggers(table) if table.column is not None else []
-            if any(reference.parent is table for reference in self._rows.references):
+            if self._is_check or any(ref.parent is table for ref in self._rows.references):
                 triggers += _list_key_triggers(table)
             for time, condition, action in triggers:
                 name = f"pyesdb_stray_{len(self._triggers)}"

@@ -54,7 +54,7 @@ async def resolve_recorded_rows(
     taken = {
         pair
         for other in others
-        if other.release.store != checkpoint.store_id
+        if other.history.began > row.history.began
         for pair in other.losses.values
     }
     values = {

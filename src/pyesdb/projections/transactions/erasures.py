@@ -30,9 +30,7 @@ def find_erasures(
 
 def has_new_erasure(row: CheckpointRow, times: ErasureTimes) -> bool:
     """Whether the rows may have erased data, and the checkpoint does not record that yet."""
-    known = row.losses.erasures
-    is_later = times.changed > known.changed or times.archived > known.archived
-    return is_later and row.handled.position > 0
+    return times.is_after(row.losses.erasures) and row.handled.position > 0
 
 
 def add_erasures(declared: BaseProjection, row: CheckpointRow, times: ErasureTimes) -> Losses:

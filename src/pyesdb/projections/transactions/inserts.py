@@ -60,7 +60,9 @@ class InsertCheck:
     async def finish(self, losses: Losses) -> Losses:
         """Return the checkpoint's new record, which is stored. Raises RequestError."""
         filled = await self._rows.find_filled()
-        if stray := await self._find_stray([t for t in self._unproven if t not in filled]):
+        stray = await self._find_stray([t for t in self._unproven if t not in filled])
+        # a row without a parent may get it from a later event
+        if stray and not await self._rows.has_orphans(stray, counts_nulls=True):
             raise pyesdb.RequestError(
                 f"A batch of projection {self._checkpoint.name!r} was rolled back. It writes rows "
                 f"of table {stray.listed} that lack the value {stray.value!r:.60} of store "

@@ -126,12 +126,12 @@ def repeat(path: Path, keys: cipher.Keys, later: Erasures, *, undo: Undo = False
         repeated = [record for key, record in missing.items() if key not in undone]
         changes = [*unfinished, *_select_new(tx, repeated)]
         counts = ErasureCounts(_count(changes), _count(_select_new(tx, undone.values())))
+        tx.set_meta(erasures.RECORDED_AT, max(known, own.known))  # first, for `mark_types`
         for record in unfinished:
             _remove_events(tx, record)
         _apply(tx, repeated)
         if changes:
             _erase_names(tx)
-        tx.set_meta(erasures.RECORDED_AT, max(known, own.known))
         erasures.write(tx, [erasures.find(tx, key) for key in undone])
         if undone or later.needed > max(later.known, own.known):
             erasures.mark_types(tx, [ANY_TYPE], is_archived=False)  # rows may lack what returns
