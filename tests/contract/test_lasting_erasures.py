@@ -9,6 +9,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
+from tests.support.purging import erase_person
 
 FIELDS = [{"type": "Issued", "person": "customer", "personal": {"email": ""}}]
 
@@ -23,11 +24,7 @@ def invoice(db: Any, name: str) -> None:
 
 
 def erase(db: Any, person: str, *streams: str) -> None:
-    try:
-        db.store("shop").erase_person(person, streams=streams, fields=FIELDS, reason="t 7")
-    except pyesdb.Unavailable as error:  # only real nodes erase their logs, and confirm that
-        if "A node has not confirmed" not in str(error):
-            raise
+    erase_person(db.store("shop"), person, streams=streams, fields=FIELDS)
 
 
 def erase_ada(db: Any) -> None:

@@ -242,10 +242,15 @@ def test_a_bucket_with_versioning_causes_a_warning_and_no_erasure_is_confirmed(
     fake_s3.versioned = True
     answer = shell("store", "remove", "b", "--purge", "--yes", "--json", code=1)
     assert (answer.documents[0]["kept_by_backup"], "versioning" in answer.err) == (True, True)
+    assert "suspend versioning" in " ".join(answer.err.split())
     shell("backup", "erase", "c", "--yes", code=1)
     assert "versioning" in shell("backup", "ship", fake_s3.url, "--once").err
     assert "versioning" in shell("backup", "status").err
     assert not operations.erase_earlier_backup(None, "c", fake_s3.url)
+    fake_s3.versioned = False
+    (mark,) = [name for name in fake_s3.objects if name.endswith("/log/versioned")]
+    del fake_s3.objects[mark]
+    shell("store", "remove", "b", "--purge", "--yes")
 
 
 @pytest.mark.parametrize("since", ["the start", "a later round", "deletions were denied"])

@@ -198,6 +198,18 @@ def test_a_release_is_upgraded_node_by_node_under_load(cluster: Mixed) -> None:
 
 
 @pytest.mark.long
+def test_a_purge_works_during_a_rolling_upgrade(cluster: Mixed) -> None:
+    cluster.run(LATEST, "bc")
+    cluster.run("today", "a")
+    with pyesdb.open(cluster.url("a"), timeout=60) as db:
+        db.create_store("acme").append("s", NewEvent("Registered"))
+        db.copy_store("acme", "ticket")
+        for _ in range(2):
+            db.remove_store("acme", purge=True, with_copies=True)
+        assert (db.list_stores().keys() & {"acme", "ticket"}, db.trash()) == (set(), [])
+
+
+@pytest.mark.long
 def test_erasures_keep_their_old_rules_until_the_upgrade(cluster: Mixed, start: Start) -> None:
     cluster.run("today", "abc")
     with pyesdb.open(cluster.url("a"), timeout=60) as db:
