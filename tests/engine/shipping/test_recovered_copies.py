@@ -1,0 +1,53 @@
+"""A store that was recovered under another id shares no later erasure with its earlier id."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+import pytest
+
+from pyesdb import operations
+from tests.support.shipping import Site
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def before(site: Site) -> datetime:
+    """A time at which the store "acme" has the streams "ada" and "bob"."""
+    site.write("acme", "ada")
+    return site.write("acme", "bob")
+
+
+def tombstone(site: Site, store_id: str, stream: str) -> None:
+    site.clock.move(seconds=10)
+    site.db.store(store_id).tombstone_stream(stream)
+    site.shipper.ship()
+
+
+def recover_as_copy(site: Site) -> None:
+    site.clock.move(seconds=10)
+    site.db.recover_store("acme", as_="copy")
+    site.shipper.ship()
+
+
+@pytest.mark.parametrize(("erasing", "other"), [("acme", "copy"), ("copy", "acme")])
+def test_a_lost_disk_does_not_carry_an_erasure_to_the_other_store(
+    site: Site, before: datetime, erasing: str, other: str
+) -> None:
+    site.clock.move(seconds=10)
+    operations.restore_store(site.db, "acme", at=before, replace=True)
+    site.shipper.ship()
+    recover_as_copy(site)
+    tombstone(site, erasing, "ada")
+    assert site.restored(other) == ["ada", "bob"]
+    assert site.restored(erasing) == site.restored(erasing, before) == ["bob"]
+
+
+def test_each_id_keeps_the_erasures_up_to_its_end(site: Site, before: datetime) -> None:
+    tombstone(site, "acme", "ada")
+    site.db.remove_store("acme")
+    recover_as_copy(site)
+    tombstone(site, "copy", "bob")
+    assert site.restored("acme", before) == ["bob"]
+    assert site.restored("copy", before) == []
