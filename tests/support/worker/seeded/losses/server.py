@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -17,6 +17,26 @@ from tests.support.worker.processes import ServerProcess, WorkerProcess, to_url,
 from tests.support.worker.seeded.losses.application import PREFIX
 
 MAIN = "tests.support.worker.seeded.losses.main:worker"
+
+
+def wait_until_shipped(db: pyesdb.Database, directories: Sequence[Path]) -> None:
+    """Wait until the bucket has a base of each store, and all changes of these nodes so far."""
+    now = now_us()
+
+    def is_complete(directory: Path) -> bool:
+        path = directory / FILE_NAME
+        if not path.exists():
+            return False
+        return msgspec.json.decode(path.read_bytes(), type=Report).complete_until > now
+
+    def is_shipped() -> bool:
+        if not all(map(is_complete, directories)):
+            return False
+        windows = operations.backup_windows(db)
+        based = {window.store_id for window in windows if window.since and not window.removed}
+        return based.issuperset(db.list_stores())
+
+    wait_for(is_shipped, lambda: f"not shipped: {operations.backup_status(db)}")
 
 
 class BackedUpServer(ServerProcess):
@@ -55,19 +75,7 @@ class BackedUpServer(ServerProcess):
         return WorkerProcess(self.folder, half, MAIN, variables)
 
     def wait_until_shipped(self) -> None:
-        """Wait until the bucket has a base of each store, and all changes so far."""
-        now, path = now_us(), self.data / FILE_NAME
-
-        def is_shipped() -> bool:
-            if not path.exists():
-                return False
-            if msgspec.json.decode(path.read_bytes(), type=Report).complete_until <= now:
-                return False
-            windows = operations.backup_windows(self.db)
-            based = {window.store_id for window in windows if window.since and not window.removed}
-            return based.issuperset(self.db.list_stores())
-
-        wait_for(is_shipped, lambda: f"not shipped: {operations.backup_status(self.db)}")
+        wait_until_shipped(self.db, [self.data])
 
     @contextmanager
     def losing_disk(self) -> Iterator[None]:
