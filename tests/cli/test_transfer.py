@@ -35,7 +35,7 @@ def positions(path: Path) -> list[int]:
     return [json.loads(line)["position"] for line in path.read_bytes().splitlines()[1:-1]]
 
 
-def test_an_import_prints_its_logged_warnings(shell: Shell, tmp_path: Path) -> None:
+def test_an_import_prints_its_warnings_once(shell: Shell, tmp_path: Path) -> None:
     content = "position,stream,type,version\n1,a,T,1\n3,a,T,1\n2,b,T,1\n"
     warning = "2 comes after 3"
     file = tmp_path / "table"
@@ -144,7 +144,7 @@ def test_an_unsorted_dump_or_a_damaged_one_stores_nothing(shell: Shell, tmp_path
     assert unsorted["next"] == "sort the file, then import it"
     file.write_text(f"{start}x,a,T,{{}}\n", "utf-8")
     damaged = shell("import", str(file), "--json", code=2).error
-    assert "the import continues after them" in damaged["message"]
+    assert "line 3: seq_id must be an integer" in damaged["message"]
     assert damaged["next"].endswith("then repeat the import")
 
 

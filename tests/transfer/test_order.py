@@ -90,12 +90,11 @@ def test_the_first_advice_keeps_the_order_of_the_file(
 
 
 @pytest.mark.filterwarnings("error")
-def test_a_file_without_versions_may_be_sorted_by_stream(
-    store: pyesdb.Store, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_file_without_versions_may_be_sorted_by_stream(store: pyesdb.Store) -> None:
     text = b"position,stream,type,version\n1,a,T,1\n3,a,T,1\n2,b,T,1\n"
-    assert import_events(store, io.BytesIO(text), ignore_columns=["version"]).events == 3
-    assert "position 2 comes after 3" in caplog.text
+    result = import_events(store, io.BytesIO(text), ignore_columns=["version"])
+    assert result.events == 3
+    assert "position 2 comes after 3" in result.warnings[0]
 
 
 def test_an_ignored_schema_version_leaves_the_named_version_checked(store: pyesdb.Store) -> None:

@@ -4,7 +4,6 @@ Only what is certainly wrong is refused. Global numbers are often assigned befor
 blocks, so they count only where the versions do not decide.
 """
 
-import logging
 import sqlite3
 import warnings
 from collections import defaultdict
@@ -18,8 +17,6 @@ from pyesdb.model.error_text import named
 from pyesdb.transfer.cells import Numbers, Row
 from pyesdb.transfer.created import CreatedTimes
 from pyesdb.transfer.layout import Layout
-
-logger = logging.getLogger("pyesdb")
 
 _STREAMS_IN_MEMORY = 200_000
 _WITHOUT_VERSIONS = "stream", "position", "position"
@@ -79,7 +76,7 @@ class OrderCheck:
         self._times = defaultdict[str | None, CreatedTimes](CreatedTimes)
         self._has_warned = not warns
         self.warnings: tuple[str, ...] = ()
-        """For the import's result. They are also logged at once, because the import may fail."""
+        """For the import's result."""
 
     def close(self) -> None:
         """Delete the temporary file."""
@@ -120,7 +117,6 @@ class OrderCheck:
             "keeps the order of the file."
         )
         # No UserWarning, because a correct file may be sorted by stream.
-        logger.warning("%s", warning)
         self.warnings = (warning,)
 
     def _check_stream(self, row: Row, line: int, store: str | None) -> None:
