@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from pyesdb.engine.node.backups import later_erasures
+from pyesdb.engine.store.offline import draft_erasure
 from pyesdb.model.continuous_backup import ErasureCounts
 from tests.support.options import chosen
 from tests.support.s3 import s3, s3_port  # noqa: F401
@@ -75,7 +75,7 @@ def test_erasures_last_through_seeded_steps(
 def test_the_scenario_fails_if_restores_repeat_no_erasure(
     run: Run, monkeypatch: pytest.MonkeyPatch, erasure: str
 ) -> None:
-    monkeypatch.setattr(later_erasures, "repeat", lambda *_, **__: ErasureCounts())
+    monkeypatch.setattr(draft_erasure, "repeat", lambda *_, **__: ErasureCounts())
     with pytest.raises(AssertionError, match=r"finish, .*the reads of t-. differ"):
         run("1", [erasure, "finish"], "directory")
 

@@ -166,7 +166,8 @@ class ErasureScenario:
         tenant.erase_person(person)
 
     def _redact(self, tenant: Tenant) -> None:
-        value = self._random.choice([event.value for event in tenant.events if event.value])
+        values = [event.value for event in tenant.events if event.value]
+        value = self._random.choice(values[:5])  # most moments have the oldest events
         self._notes.append(value)
         selector = select.payload({"value": value})
         self._call(
