@@ -239,6 +239,10 @@ def db(
     data_dir.chmod(0o700)
     if params.get("store") == "replicated":
         replicate(request.getfixturevalue("monkeypatch"))
+    if params.get("face") in CLUSTER:
+        from tests.support.purging import confirm_for_simulated_nodes
+
+        confirm_for_simulated_nodes(request.getfixturevalue("monkeypatch"))
     if params.get("store") == "created":
         return open_db(data_dir, durability="os", config={"memory_budget_bytes": "10MB"})
     return open_db(data_dir, durability="os")

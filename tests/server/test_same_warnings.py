@@ -346,14 +346,12 @@ def test_http_refuses_a_unix_time_as_a_position(interfaces: Interfaces) -> None:
     assert {(one.status_code, "Unix time" in one.text) for one in answers} == {(400, True)}
 
 
-def test_the_server_logs_the_copies_in_the_trash(
-    interfaces: Interfaces, caplog: pytest.LogCaptureFixture
-) -> None:
-    interfaces.db.create_store("shop")
-    interfaces.db.remove_store("shop")
-    interfaces.db.create_store("shop")
-    (warning,) = interfaces.client.post("/stores/shop/scavenge").json()["warnings"]
-    assert caplog.messages.count(warning) == 1
+def test_a_scavenge_names_a_selective_copy(interfaces: Interfaces) -> None:
+    interfaces.db.create_store("shop").append("s", pyesdb.NewEvent("E"))
+    interfaces.db.copy_store("shop", "part", select=pyesdb.select.stream("s"))
+    response = interfaces.client.post("/stores/shop/scavenge")
+    (warning,) = response.json()["warnings"]
+    assert "Store part shares events" in warning
 
 
 def test_the_check_for_warnings_adds_no_refusal_to_the_audit(interfaces: Interfaces) -> None:
