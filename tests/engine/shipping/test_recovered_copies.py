@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from datetime import datetime
 
 import pytest
 
+import pyesdb
 from pyesdb import operations
 from tests.support.shipping import Site
 
@@ -51,3 +53,18 @@ def test_each_id_keeps_the_erasures_up_to_its_end(site: Site, before: datetime) 
     tombstone(site, "copy", "bob")
     assert site.restored("acme", before) == ["bob"]
     assert site.restored("copy", before) == []
+
+
+@pytest.mark.parametrize(("purged", "left"), [("acme", set()), ("copy", {"acme"})])
+def test_a_purge_knows_the_copy_and_its_source_after_a_lost_disk(
+    site: Site, before: datetime, purged: str, left: set[str]
+) -> None:
+    site.clock.move(seconds=10)
+    operations.restore_store(site.db, "acme", at=before, replace=True)
+    site.shipper.ship()
+    recover_as_copy(site)
+    with pyesdb.open(":memory:") as db:
+        assert not operations.restore_database(db, site.url).errors
+        with suppress(pyesdb.ErasureUnconfirmed):  # the earlier backup still has the stores
+            db.remove_store(purged, purge=True, with_copies=True)
+        assert db.list_stores().keys() & {"acme", "copy"} == left

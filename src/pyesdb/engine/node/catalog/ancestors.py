@@ -6,7 +6,7 @@ file, so every backup and every bucket has it, whichever release has written the
 Invariant: an entry claims only positions at which both stores were given the same event.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
@@ -16,6 +16,8 @@ from msgspec.structs import replace
 
 from pyesdb.engine.machine.state import load_last_state
 from pyesdb.engine.sqlite.cipher import Keys
+from pyesdb.engine.sqlite.files import edit_staging
+from pyesdb.engine.sqlite.statements import statement
 from pyesdb.engine.store.reader import open_file
 from pyesdb.model.durations import LAST_US, to_datetime
 from pyesdb.model.limits import POSITION_MAX
@@ -89,6 +91,18 @@ def read_draft(path: Path, keys: Keys, source_id: str) -> Ancestors:
     except msgspec.ValidationError:  # the file does not say which history it has
         return ()
     return _cut((*from_meta_rows(meta), source), position)[-ANCESTORS_MAX:]
+
+
+def add_earlier_ids(path: Path, keys: Keys, store_ids: Sequence[str]) -> None:
+    """Record in a draft that its store has had these ids, so that their purges find it."""
+    histories = read_draft(path, keys, "")
+    if not histories:
+        return
+    own = histories[-1]
+    ancestors = *histories[:-1], *(replace(own, store_id=store_id) for store_id in store_ids)
+    with edit_staging(path, keys) as connection:
+        for row in to_meta_rows(own.created, ancestors).items():
+            connection.execute(statement("set_meta"), row)
 
 
 def drop_relatives(ancestors: Ancestors) -> Ancestors:
