@@ -295,6 +295,21 @@ def test_changed_handlers_stop_until_the_version_is_raised(
     assert shops.totals() == [200] * 5
 
 
+def test_a_changed_method_that_a_handler_calls_stops_the_stores(local: Harness) -> None:
+    class Sales:
+        def convert(self, euros: int) -> int:
+            return euros
+
+        def sold(self, tx: Any, event: Any) -> None:
+            tx.execute(INSERT, (event.store, event.position, self.convert(event.json()["euros"])))
+
+    shops = open_shops(local)
+    shops.deploy(Sales().sold)
+    Sales.convert = lambda self, euros: euros * 100
+    with pytest.raises(HandlersChanged):
+        shops.deploy(Sales().sold)
+
+
 def test_an_edited_row_stops_only_its_store_until_a_rebuild(local: Harness) -> None:
     shops = open_shops(local)
     shops.query("UPDATE sales SET amount = 9 WHERE shop = 't-1'")

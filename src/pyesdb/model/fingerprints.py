@@ -195,6 +195,15 @@ class _HelperDescriber(_Describer):
             else:
                 yield from self._describe_members(value, function.__code__.co_names)
 
+    def _describe_object(self, owner: object) -> str:
+        """Add the methods and constants of its classes, which a method reaches through `self`."""
+        texts = [super()._describe_object(owner)]
+        cls = owner if isinstance(owner, type) else type(owner)
+        for base in filter(self._is_own, cls.__mro__):
+            names = sorted(name for name in vars(base) if name[:2] != "__")
+            texts += self._describe_members(base, names)
+        return self._join(texts)
+
     def _describe_members(self, owner: object, names: Iterable[str]) -> Iterator[str]:
         for member in map(vars(owner).get, names):
             if isinstance(member, (staticmethod, classmethod)):
