@@ -74,7 +74,8 @@ def value_of(message: list[Any]) -> Any:
     value = decode(message[2]) if message[2] else None
     match value:
         case {"bytes": int(freed), "held_by": _}:  # of a scavenge; it depends on the file's format
-            return value | {"bytes": freed > 0}
+            # earlier clients read a missing `kept_by_trash` as false
+            return {"kept_by_trash": False} | value | {"bytes": freed > 0}
         case _:
             return value
 

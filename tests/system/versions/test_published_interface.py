@@ -47,7 +47,8 @@ CHANGED_FACTS = [
 ]
 """Both lists have what has changed on purpose. CHANGELOG.md gives the upgrade step of each."""
 UNDOCUMENTED = re.compile(
-    r"Projection(\.|: )(check_auto_rebuild|peers|removes_one_store|reset_hook|unattended|warned_)"
+    r"Projection(\.|: )(check_auto_rebuild|class_names|peers|removes_one_store|reset_hook)"
+    r"|Projection(\.|: )(unattended|warned_)"
     r"|Export(\.|: )after_storing"
 )
 """Members that only other packages of PyESDB have used, and that the manual has never listed."""
