@@ -74,7 +74,7 @@ def redact(
     dry_run: bool,
     yes: bool,
 ) -> None:
-    """Replace values inside stored events. This cannot be undone.
+    """Replace values inside stored events. Only a restore can undo this.
 
     A PATH has dots between its keys, and * matches every key or element. The store needs the
     setting allow_redaction. Afterwards, `pyesdb store scavenge --rewrite` erases the old bytes.

@@ -64,7 +64,7 @@ async def redact(visit: Visit) -> ActionForm:
         Field("missing_ok", "Allow a path that no event has (missing_ok)", kind="checkbox"),
         Field("elsewhere_ok", "Allow a value to stay elsewhere (elsewhere_ok)", kind="checkbox"),
     ]  # fmt: skip
-    about = "This replaces values by their paths, and cannot be undone. You see a preview first."
+    about = "This replaces values by their paths. Only a restore undoes it. You see a preview."
     if not (await visit.store.info()).config.allow_redaction:
         about = "This store does not allow redaction yet. Turn on allow_redaction in its settings."
     title = f"Redact the event at position {event.position:,}?"
