@@ -261,7 +261,7 @@ def test_a_cursor_of_another_history_is_refused(db: Any, own_store: Any) -> None
     db.copy_store(own_store.id, "other")
     with pytest.raises(pyesdb.HistoryChanged, match="another history"):
         db.store("other").follow(after=cursor)
-    db.remove_store(own_store.id, purge=True)
+    db.remove_store(own_store.id, purge=True, with_copies=False)
     db.create_store(own_store.id)
     with pytest.raises(pyesdb.HistoryChanged):
         db.store(own_store.id).follow(after=cursor)
