@@ -12,6 +12,7 @@ from pyesdb.cli import exits, failures
 from tests.support.cli.fixtures import Shell, run_here
 
 FAMILIES = {
+    pyesdb.ErasureUnconfirmed: 1,
     pyesdb.RequestError: 2,
     pyesdb.NotFound: 3,
     pyesdb.ConflictError: 4,
