@@ -38,13 +38,16 @@ class Club:
         for name in "ada", "bob", "cy":
             self.join(name)
         self.store.append("log", NewEvent("Noted", {"text": "secret"}))
-        self.people = (AsyncProjection if rig.is_async else Projection)("people", **options)
+        self.deploy(*types, **options)
+        self.work()
+
+    def deploy(self, *types: str, name: str = "people", **options: Any) -> None:
+        self.people = (AsyncProjection if self.rig.is_async else Projection)(name, **options)
         self.people.setup(lambda tx: tx.execute(TABLE))
         self.people.owns("people", store="shop", generated=["id"])
         self.people.on(*types)(register)
-        self.worker = rig.worker()
+        self.worker = self.rig.worker()
         self.worker.projection(self.people, into=self.path)
-        self.work()
 
     def join(self, name: str) -> None:
         self.store.append(name, NewEvent("Joined", {"name": f"dear {name}"}))
@@ -331,3 +334,54 @@ def test_a_person_whose_events_had_expired_excuses_no_archived_stream(local: Har
     club.archive("bob")
     club.store.erase_person("ada", streams=["ada"], reason="request 1")
     assert (club.work(), club.losses()) == (["bob", "cy"], ["outdated"])
+
+
+@pytest.mark.parametrize("cause", ["scavenge", "handler", "scavenge and version"])
+def test_a_refusal_after_an_erasure_first_names_the_way_that_drops_the_values(
+    local: Harness, cause: str
+) -> None:
+    club = Club(local)
+    if cause != "handler":
+        club.store.delete_stream("bob")
+        club.store.scavenge()
+    club.redact("ada", None if cause == "handler" else "-")
+    if cause == "scavenge and version":
+        club.deploy("Joined", version=1)
+        with pytest.raises(RebuildRefused):
+            club.work()
+    else:
+        club.work()
+    [entry] = club.worker.behind("people")
+    assert "may still have erased values" in entry.error
+    rebuild = entry.error.index("--rebuild people --store t-1 --accept-loss")
+    assert rebuild < entry.error.index("by hand") < entry.error.index("--accept-loss people")
+
+
+def test_accepting_an_erasure_says_that_the_values_may_remain(
+    local: Harness, command: Callable[..., Any], caplog: pytest.LogCaptureFixture
+) -> None:
+    club = Club(local)
+    club.store.delete_stream("bob")
+    club.store.scavenge()
+    club.redact("ada")
+    club.work()
+    caplog.clear()
+    accepted = command(club.worker, "--accept-loss", "people", "--yes")
+    assert (accepted.code, club.losses()) == (0, [])
+    assert "may still have erased values, which" in accepted.err + caplog.text
+
+
+@pytest.mark.parametrize("erasure", ["archived", "redacted"])
+def test_accepting_another_loss_leaves_an_erasure_reported(local: Harness, erasure: str) -> None:
+    club = Club(local)
+    club.archive("bob")
+    if erasure == "redacted":
+        club.redact("ada")
+    club.work()
+    club.query(
+        "UPDATE pyesdb_checkpoint SET losses = json_set(losses, '$.scavenged', json('[1,2]'))"
+    )
+    assert club.worker.accept_loss("people") == ["t-1"]
+    assert club.losses() == ["erased"]
+    assert club.worker.accept_loss("people") == ["t-1"]
+    assert club.losses() == []

@@ -7,10 +7,8 @@ from msgspec.structs import replace
 import pyesdb
 from pyesdb.model.erasures import ErasureTimes, find_erasure_times
 from pyesdb.projections.checkpoints.checkpoint import CheckpointRow
-from pyesdb.projections.checkpoints.losses import NEVER_ERASED, Losses
+from pyesdb.projections.checkpoints.losses import NEVER_ERASED, WAS_ERASED, Losses
 from pyesdb.projections.declaration import BaseProjection
-
-WAS_ERASED = "The rows may have data that was erased from the store, so they need a rebuild."
 
 
 def find_erasures(
@@ -45,7 +43,7 @@ def add_erasures(declared: BaseProjection, row: CheckpointRow, times: ErasureTim
     is_changed = times.changed > known.changed
     is_automatic = declared.auto_rebuild and declared.can_rebuild
     if is_changed and is_automatic:
-        losses = replace(losses, outdated=losses.outdated or WAS_ERASED, refusal="")
+        losses = losses.with_outdated(WAS_ERASED)
     if times.archived > known.archived or (is_changed and not is_automatic):
         losses = replace(losses, has_erased_data=True)
     latest = ErasureTimes(max(times.changed, known.changed), max(times.archived, known.archived))
