@@ -385,3 +385,36 @@ def test_accepting_another_loss_leaves_an_erasure_reported(local: Harness, erasu
     assert club.losses() == ["erased"]
     assert club.worker.accept_loss("people") == ["t-1"]
     assert club.losses() == []
+
+
+@pytest.mark.parametrize("way", ["worker", "running worker", "catch_up"])
+def test_the_rows_of_a_removed_handler_follow_an_erasure(local: Harness, way: str) -> None:
+    club = Club(local, types=("Joined", "Noted"))
+    club.deploy("Noted")
+    assert club.work() == ["ada", "bob", "cy"]
+    if way == "running worker":
+        with local.running(club.worker):
+            club.store.append("log", NewEvent("Noted", {}))
+            local.until(lambda: equals(club.query(POSITIONS), [5]))
+            club.redact("ada")
+            local.until(lambda: equals(club.names(), []))
+    else:
+        club.redact("ada")
+        assert club.losses() == ["outdated"]
+        club.work() if way == "worker" else club.people.catch_up(club.store, club.path)
+    assert (club.names(), club.losses()) == ([], [])
+    club.redact("bob")  # the rebuilt rows have nothing of that handler
+    assert club.losses() == []
+
+
+def test_kept_rows_of_a_removed_handler_follow_an_erasure(local: Harness) -> None:
+    club = Club(local)
+    club.store.delete_stream("log")
+    club.store.scavenge()
+    club.deploy("Noted", version=1)
+    with pytest.raises(RebuildRefused):
+        club.work()
+    club.worker.accept_loss("people")
+    assert (club.work(), club.losses()) == (["ada", "bob", "cy"], [])
+    club.redact("ada")
+    assert club.losses() == ["outdated"]

@@ -43,4 +43,4 @@ async def keep_rows(
         await checkpoint.record_failure(None)
     await Marker(checkpoint.model).notify_workers([declared.name, *replaced])
     await record_successor(declared, checkpoint, is_asked=True)
-    return row
+    return replace(row, losses=replace(row.losses, kept=build.builders))
