@@ -54,12 +54,15 @@ def setting(name: str, value: Any) -> str:
     return json.dumps(value, ensure_ascii=False)
 
 
-def describe_read_models(store_id: str) -> str:
+def describe_read_models(store_id: str, *, lacks_events: bool = False) -> str:
     """Say how to remove erased data from the read models, which these commands do not know."""
-    return (
-        "Read models keep the old data until you run `pyesdb work MODULE:WORKER --rebuild NAME "
-        f"--store {store_id}`."
-    )
+    command = f"pyesdb work MODULE:WORKER --rebuild NAME --store {store_id}"
+    if lacks_events:  # a plain rebuild is refused
+        return (
+            f"Read models keep the old data until you run `{command} --accept-loss`, which may "
+            "lower their totals."
+        )
+    return f"Read models keep the old data until you run `{command}`."
 
 
 def format_cell(value: object) -> str:
