@@ -273,6 +273,18 @@ def test_scavenged_stores_do_not_count(local: Harness) -> None:
     assert shops.totals() == [2, 2]
 
 
+@pytest.mark.parametrize("is_rebuilt", [False, True])
+def test_a_redacted_store_counts_once_it_is_rebuilt(local: Harness, is_rebuilt: bool) -> None:
+    store = local.db.create_store("t-0", allow_redaction=True)
+    shops = open_shops(local, 1)
+    store.redact(pyesdb.select.stream("sales"), data={"euros": 2}, reason="request 1")
+    if is_rebuilt:
+        shops.deploy(in_euros)
+        shops.deploy_until_stopped(in_cents, ["t-0"])
+    else:
+        assert shops.release(in_euros).check("sales", store_id="t-0")[0].lacks_events
+
+
 # -- other rows
 
 

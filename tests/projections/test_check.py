@@ -180,7 +180,7 @@ def test_the_result_says_if_removed_data_may_explain_it(lite: Kit, way: str) -> 
     assert "Scavenged or redacted" in check(lite, projection).describe()
     lite.rebuild(projection, accept_loss=True)
     result = check(lite, projection)
-    assert (result.ok, result.lacks_events) == (True, way == "redact")
+    assert (result.ok, result.lacks_events) == (True, False)
 
 
 # -- without a result
