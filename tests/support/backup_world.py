@@ -116,6 +116,8 @@ class World:
         """The moments at which the bucket was claimed to be up to date."""
         self.promised: set[tuple[int, datetime]] = set()
         """The incarnations and times that a window has shown, and that nothing has erased."""
+        self.redacted_at: dict[str, datetime] = {}
+        """By text. A restore to an earlier time repeats these redactions."""
 
     def close(self) -> None:
         self.db.close()
@@ -243,6 +245,7 @@ class World:
         events = [event for event in store.read("s") if event.data != REDACTED.encode()]
         event = self.random.choice(events)
         store.redact(event.position, whole_data=REDACTED.encode(), reason="test")
+        self.redacted_at[event.data.decode()] = self.clock.now
         if self.random.random() < 0.7:  # otherwise the scavenge causes a gap
             self.ship()
             self.clock.move(seconds=1)
@@ -260,12 +263,11 @@ class World:
         (window,) = [w for w in operations.backup_windows(self.db) if w.incarnation == incarnation]
         covered = [moment for moment in self.shipped if covers(window, moment.time)]
         moment = self.random.choice(covered or self.shipped[-1:])  # it ends at the last change
-        current = texts_in(self.db.store(store_id))
         self.db.remove_store(store_id)
-        restored = operations.restore_store(self.db, store_id, at=moment.time)
-        assert content_of(self.db, store_id) == moment.stores[store_id]
-        if set(moment.stores[store_id].texts) - set(current):
-            assert any("redact" in warning.lower() for warning in restored.warnings)
+        operations.restore_store(self.db, store_id, at=moment.time)
+        then = moment.stores[store_id]
+        texts = [REDACTED if text in self.redacted_at else text for text in then.texts]
+        assert content_of(self.db, store_id) == then._replace(texts=texts)
 
     def purge(self) -> None:
         store_id = self.pick_store()
@@ -397,7 +399,14 @@ class World:
         operations.restore_store(
             self.scratch, store_id, at=time, as_=target, url=self.url, database=source
         )
-        assert texts_in(self.scratch.store(target)) == expected.texts
+        for found, text in zip(texts_in(self.scratch.store(target)), expected.texts, strict=True):
+            assert found in self.list_restorable(text), (found, text)
+
+    def list_restorable(self, text: str) -> list[str]:
+        """What the bucket may give for a text. It may lack a redaction until the next claim."""
+        if text not in self.redacted_at:
+            return [text]
+        return [REDACTED] if self.redacted_at[text] <= self.shipped[-1].time else [text, REDACTED]
 
     def check_ageing(self) -> None:
         """After the window and a week, the folder has no text that a live store has lost."""

@@ -15,6 +15,7 @@ from pyesdb.operations.backup_catalog import identity_of
 from pyesdb.operations.cluster import describe
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster.serving import Cluster, wait_until_healthy
+from tests.support.purging import begin_purge
 from tests.support.shipping import bucket_content, journal_content, texts_in
 from tests.support.waiting import equals, until
 
@@ -53,7 +54,7 @@ def test_the_other_nodes_continue_the_continuous_backup_for_a_killed_node(
         until(
             lambda: sum(w.until > between for w in operations.backup_windows(url) if w.until) >= 5
         )
-        db.remove_store("purged", purge=True)
+        begin_purge(db, "purged")  # the killed node cannot confirm it
         until(lambda: operations.finish_backup_erasure(db, "purged"))
         assert not operations.restore_store(db, ids[1], at=datetime.now(UTC), as_="now").warnings
         operations.restore_store(db, ids[0], at=between, as_="earlier")

@@ -25,9 +25,15 @@ def change(db: Any, random: Random) -> None:
                 node.system, c.store_stream(store_id), record.version, c.UPDATED, data
             )
 
+    def remove() -> None:
+        if random.random() < 0.2:
+            db.remove_store(store_id, purge=True, with_copies=False)
+        else:
+            db.remove_store(store_id)
+
     changes = [
         *[lambda: db.create_store(store_id, template=template)] * 2,
-        *[lambda: db.remove_store(store_id, purge=random.random() < 0.2)] * 2,
+        *[remove] * 2,
         lambda: db.recover_store(store_id, as_=random.choice(IDS)),
         lambda: db.update_store(store_id, template=template),
         set_replicas,

@@ -522,7 +522,7 @@ def test_a_restore_requests_objects_concurrently_and_each_only_once(
 # -- processes
 
 FORK = """
-import gc, os, sys, pyesdb
+import contextlib, gc, os, sys, pyesdb
 from pyesdb import operations
 from pyesdb.engine.shipping.bucket import open_bucket
 
@@ -544,7 +544,8 @@ def use_bucket():
     del bucket  # closing its connection would disturb the parent
     gc.collect()
     with pyesdb.open(data) as db:
-        begin_purge(db, "acme")
+        with contextlib.suppress(pyesdb.ErasureUnconfirmed):
+            db.remove_store("acme", purge=True)
         return is_right and not operations.finish_backup_erasure(db, "acme")
 
 url, data = sys.argv[1:]
