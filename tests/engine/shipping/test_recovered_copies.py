@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from contextlib import suppress
 from datetime import datetime
+from pathlib import Path
 
 import pytest
 
 import pyesdb
 from pyesdb import operations
+from pyesdb.api.sync.database import backend_of
 from tests.support.shipping import Site
 
 pytestmark = pytest.mark.slow
@@ -68,3 +70,26 @@ def test_a_purge_knows_the_copy_and_its_source_after_a_lost_disk(
         with suppress(pyesdb.ErasureUnconfirmed):  # the earlier backup still has the stores
             db.remove_store(purged, purge=True, with_copies=True)
         assert db.list_stores().keys() & {"acme", "copy"} == left
+
+
+def test_a_store_that_was_in_a_lost_trash_is_found_in_the_earlier_backup(
+    site: Site, before: datetime, tmp_path: Path
+) -> None:
+    site.db.remove_store("acme")
+    site.write("other", "eve")
+    earlier = backend_of(site.db).identity
+    site.clock.move(seconds=10)
+    with pyesdb.open(tmp_path / "new") as db:
+        assert not operations.restore_database(db, site.url).errors
+        operations.ship(db, site.url)
+        with pytest.raises(pyesdb.StoreNotFound, match=r"no store 'acne'\.$"):
+            operations.restore_store(db, "acne")
+        with pytest.raises(pyesdb.StoreNotFound, match=r"earlier backup has it.* --at"):
+            operations.restore_store(db, "acme")
+        with pytest.raises(pyesdb.StoreNotFound):
+            db.remove_store("acne", purge=True)
+        command = f"pyesdb backup erase acme --from .* --database {earlier}"
+        with pytest.raises(pyesdb.ErasureUnconfirmed, match=command):
+            db.remove_store("acme", purge=True)
+        assert operations.erase_earlier_backup(db, "acme", site.url, database=earlier)
+        db.remove_store("acme", purge=True)

@@ -190,7 +190,7 @@ def _has_expired_store(node: Node, store_id: str) -> bool:
 
 def _describe_copies(node: Node, store_id: str) -> list[str]:
     """Describe each other folder that may have a store of an id. Raises if the listing fails."""
-    copies = _find_previous_copies(node, store_id)
+    copies = find_previous_copies(node, store_id)
     texts: list[str] = []
     for folder, id_ in copies:
         remedy = (
@@ -268,7 +268,7 @@ def _describe_copy(node: Node) -> str:
     )
 
 
-def _find_previous_copies(node: Node, store_id: str) -> list[tuple[BackupFolder, str]]:
+def find_previous_copies(node: Node, store_id: str) -> list[tuple[BackupFolder, str]]:
     """Like `lineage.find_previous_copies`, but check the folders at the database's own URL.
 
     For other URLs, this process may lack the credentials, or see another machine's disk.
