@@ -71,4 +71,5 @@ def test_erase_person_does_what_its_preview_showed(
     assert shell(*line, "--elsewhere-ok", "--reason", "7", "--json").documents[0]["removed"] == 1
     (event,) = shell("read", "--all", "--json").documents
     assert event["data"] == {"id": 7, "email": ""}
+    assert "no fields are declared" in shell(*line[:4], "--reason", "7").out
     shell("erase-person", "8", "--stream", "customer-8", "--reason", "8", code=3)

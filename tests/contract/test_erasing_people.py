@@ -422,3 +422,71 @@ def test_a_stopped_consumer_that_has_handled_the_person_keeps_nothing(shop: Any)
     shop.save_subscription("all", select.event_type("Registered", "Issued"), after=1)
     shop.save_subscription("others", select.stream("customer-c2"))
     assert shop.erase_person(**ADA).removed == 1
+
+
+# -- values in other events
+
+MAIL = "Ada.Zoë@example.org"
+
+
+def open_mail_shop(db: Any, other_address: str = "bob@example.org") -> Any:
+    store = db.create_store("shop")
+    for id_, email in ("c1", MAIL), ("c2", other_address):
+        store.append(f"customer-{id_}", NewEvent("Registered", {"email": email}))
+        store.append(f"customer-{id_}", NewEvent("Mailed", {"from": "shop@example.org"}))
+        store.append(
+            f"bill-of-{id_}", NewEvent("Issued", {"customer": {"id": id_, "email": email}})
+        )
+    return store
+
+
+@pytest.mark.parametrize(
+    ("arguments", "stream"),
+    [
+        ({"streams": [], "fields": FIELDS}, "customer-c1"),
+        ({"streams": ["customer-cl"], "fields": FIELDS}, "customer-c1"),
+        ({}, "bill-of-c1"),
+    ],
+)
+def test_a_forgotten_stream_or_declaration_is_refused(db: Any, arguments: Any, stream: str) -> None:
+    store = open_mail_shop(db)
+    before = texts(store)
+    for dry_run in True, False:
+        with pytest.raises(pyesdb.RequestError, match=f"stays in stream '{stream}'") as caught:
+            store.erase_person(**ADA | arguments, dry_run=dry_run)
+        assert "example.org" not in str(caught.value)
+    assert (texts(store), store.exists("customer-c1")) == (before, True)
+    store.erase_person(**ADA | arguments, elsewhere_ok=True)
+
+
+@pytest.mark.parametrize(
+    ("stream", "event"),
+    [
+        ("a", NewEvent("Noted", {"about": "c1", "text": f"Write to {MAIL.lower()}."})),
+        ("a", NewEvent("Noted", {"to": MAIL}, tags=["customer:c1"])),
+        ("a", NewEvent("Noted", metadata={"user": "c1", "login": MAIL})),
+        (f"mail-{MAIL}", NewEvent("Noted", {"about": "c1"})),
+    ],
+)
+def test_an_address_is_found_in_each_part_of_an_event(db: Any, stream: str, event: Any) -> None:
+    store = open_mail_shop(db)
+    store.append(stream, event)
+    store.delete_stream(stream)
+    with pytest.raises(pyesdb.RequestError, match="position 7") as caught:
+        store.erase_person(**ADA, fields=FIELDS)
+    assert "example.org" not in str(caught.value)
+
+
+def test_all_declared_values_identify_a_person_without_an_address(shop: Any) -> None:
+    with pytest.raises(pyesdb.RequestError, match="stays in stream 'customer-c1'"):
+        shop.erase_person("c1", reason="asked")
+
+
+@pytest.mark.parametrize("other_address", ["bob@example.org", MAIL])
+def test_other_events_may_have_the_id_or_an_address_of_others(db: Any, other_address: str) -> None:
+    store = open_mail_shop(db, other_address)
+    store.append("order-1", NewEvent("Placed", {"customer": "c1"}))
+    store.append("order-1", NewEvent("Confirmed", {"customer": "c1", "from": "shop@example.org"}))
+    store.append("order-2", NewEvent("Confirmed", {"customer": "c11", "to": other_address}))
+    arguments = ADA | {"streams": ["customer-c1", "cart-c1"], "fields": FIELDS}
+    assert [store.erase_person(**arguments).removed for _ in range(2)] == [2, 0]

@@ -72,7 +72,8 @@ async def erase_person(
     """Check that the classes can read the new values, run the job, and name the other copies."""
     copies = await result_of(database.administer(ExplainOtherCopies(store_id, is_purge=False)))
     if any(entry.version for entry in job.fields):  # these fields come from classes
-        plan = await result_of(run(replace(job, dry_run=True), None))
+        preview = replace(job, dry_run=True, elsewhere_ok=True)  # only the job searches all events
+        plan = await result_of(run(preview, None))
         for position in plan.positions:
             for event in await result_of(read(q.EventsAt([position]))):
                 fields = people.select_person(job.fields, event, job.person)

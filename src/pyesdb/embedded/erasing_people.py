@@ -52,11 +52,12 @@ def erase_person(
     total = 2 * plan.end  # the search is the first half
     plan.search(lambda position: on_step(position, total))
     plan.check_complete()
+    check_cancelled = partial(on_step, plan.end, total)
+    plan.check_other_events(lambda _: check_cancelled())
     _check_allowed(node, runtime, job, plan)
     result = _describe(node, runtime, plan)
     if job.dry_run:
         return result
-    check_cancelled = partial(on_step, plan.end, total)
     with ExitStack() as stack:
         awaiting.ensure_shipper(node, stack)  # or the scavenge would leave a gap in the backup
         redacted = _write_records(node, runtime, job, plan, check_cancelled)

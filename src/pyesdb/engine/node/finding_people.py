@@ -1,13 +1,14 @@
 """Plans the erasure of a person: finds their events, and refuses an erasure that leaves data.
 
-This module only reads. SQLite searches the events of the declared types for the text of the id, so
-Python decodes few events of other people.
+This module only reads. SQLite searches the events for the text of the id, so Python decodes few
+events of other people.
 """
 
+import json
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from difflib import SequenceMatcher
-from functools import partial
+from functools import cache, partial
 from itertools import product
 
 from pyesdb.engine.node.redaction import RedactionPlan
@@ -35,6 +36,9 @@ _EVENTS = 64
 """At most this many events are loaded at once, because each may be a megabyte."""
 _SIMILARITY = 0.9
 """Two names are this similar if one has a typo. "OrderPaid" and "OrderPlaced" have 0.8."""
+_ADDRESS = re.compile(r"(?<![\w.+-])[\w.+-]+@[\w-]+(?:\.[\w-]+)+")
+_Query = Callable[[int, Reader], list[int]]
+"""Lists positions in the span past a position."""
 
 
 class ErasurePlan:
@@ -51,6 +55,8 @@ class ErasurePlan:
         """One redaction for each combination of declarations, by their indexes."""
         self._values: set[str] = set()
         """The person's declared values."""
+        self._undeclared: dict[str, str] = {}
+        """The other email addresses in the person's streams, each with its first event's type."""
 
     @property
     def redactions(self) -> list[RedactionPlan]:
@@ -66,7 +72,9 @@ class ErasurePlan:
             self._add_own(read.begin())
             while not read.is_done:
                 self._add_own(read.next_piece())
-        for event in self._read_candidates(on_position):
+        types = sorted({entry.type for entry in job.fields})
+        queries = [partial(_list_positions, type_, _to_patterns(job.person)) for type_ in types]
+        for event in self._read_candidates(queries, on_position):
             if event.stream in self.streams:
                 continue
             if fields := people.select_person(job.fields, event, job.person):
@@ -91,19 +99,73 @@ class ErasurePlan:
         if self._values and not job.keep_snapshots:
             self._runtime.ask(self._check_snapshots)
 
+    def check_other_events(self, on_position: Callable[[int], None]) -> None:
+        """Raise RequestError if a stream or a declaration was forgotten, as far as values show."""
+        job = self._job
+        declared = set(_ADDRESS.findall("\n".join(self._values)))
+        addresses = {*declared, *self._undeclared} - {job.person.casefold()}
+        if job.elsewhere_ok or not (addresses or self._values):
+            return
+        is_shared = cache(partial(self._is_shared, on_position))
+        query = partial(_list_leftovers, job.person, addresses | self._values)
+        skipped = {entry.type for entry in job.fields if job.missing_ok}
+        for event in self._read_candidates([query], on_position):
+            text = self._to_undeclared_text(event)
+            if event.stream in self.streams or event.type in skipped or not self._has_id(text):
+                continue
+            found = {address for address in addresses if has_word(text, address)}
+            has_all = self._values and all(has_word(text, value) for value in self._values)
+            if has_all or found & declared or not all(map(is_shared, found)):
+                name = event.stream.casefold()
+                is_personal = any(value in name for value in addresses | self._values)
+                place = "another stream" if is_personal else f"stream {event.stream!r}"
+                raise RequestError(
+                    f"A personal value stays in {place}, in the event {event.type!r} at position "
+                    f"{event.position:,}. Nothing was changed. Name that stream, declare the "
+                    "event's personal fields, or pass "
+                    + named("elsewhere_ok", "elsewhere_ok")
+                    + "."
+                )
+
+    def _is_shared(self, on_position: Callable[[int], None], address: str) -> bool:
+        """Whether others have an undeclared address in the same role, such as a shop's sender."""
+        patterns = f"%{_to_unescaped(address)}%", "*", "*"
+        query = partial(_list_positions, self._undeclared[address], patterns)
+        events = self._read_candidates([query], on_position)
+        texts = (self._to_undeclared_text(e) for e in events if e.stream not in self.streams)
+        return any(has_word(text, address) and not self._has_id(text) for text in texts)
+
+    def _has_id(self, text: str) -> bool:
+        person = self._job.person.casefold()
+        return has_word(text, person) or person in map(people.normalize_id, text.split("\n"))
+
+    def _to_undeclared_text(self, event: RecordedEvent) -> str:
+        """Join an event's values and names, without the declared fields of any person."""
+        declared = people.select_version(self._job.fields, event)
+        blanks = dict.fromkeys(people.merge_replacements(declared), b"null")
+        contents = event.data, raw_metadata(event)
+        contents = (redact(*contents, blanks) or contents)[:2]
+        ids = [people.read_id(people.decode(event.data), entry.person) for entry in declared]
+        texts = *map(to_searchable, contents), *ids, event.stream, *event.tags
+        return "\n".join(texts).casefold()
+
     def _add_own(self, events: list[RecordedEvent]) -> None:
         for event in events:
             self.streams[event.stream] += 1
             fields = people.select_person(self._job.fields, event, self._job.person)
             self._values |= self._find_values(event, fields)
+            if b"@" in event.data:
+                for address in _ADDRESS.findall(self._to_undeclared_text(event)):
+                    self._undeclared.setdefault(address, event.type)
 
-    def _read_candidates(self, on_position: Callable[[int], None]) -> Iterator[RecordedEvent]:
-        """Yield the events that may have the id."""
-        types = {entry.type for entry in self._job.fields}
-        for after in range(self._after, self.end, _SPAN) if types else ():
+    def _read_candidates(
+        self, queries: Sequence[_Query], on_position: Callable[[int], None]
+    ) -> Iterator[RecordedEvent]:
+        """Yield the events that the queries find."""
+        for after in range(self._after, self.end, _SPAN) if queries else ():
             on_position(after)
-            for type_ in sorted(types):
-                rows = self._runtime.ask(partial(_list_positions, type_, after, self._job.person))
+            for query in queries:
+                rows = self._runtime.ask(partial(query, after))
                 for start in range(0, len(rows), _EVENTS):
                     positions = rows[start : start + _EVENTS]
                     read = partial(events_at, source=self._runtime, positions=positions)
@@ -214,9 +276,21 @@ def _lacks_path(event: RecordedEvent, document: object, entry: PersonalFields) -
     return not (is_redacted or ends_early(event.data, entry.person))
 
 
-def _list_positions(type_: str, after: int, person: str, reader: Reader) -> list[int]:
-    rows = reader.all("positions_with_text", type_, after, after + _SPAN, *_to_patterns(person))
+def _list_positions(type_: str, patterns: Sequence[str], after: int, reader: Reader) -> list[int]:
+    rows = reader.all("positions_with_text", type_, after, after + _SPAN, *patterns)
     return [position for (position,) in rows]
+
+
+def _list_leftovers(person: str, values: set[str], after: int, reader: Reader) -> list[int]:
+    text = person[:8] if people.UUID_TEXT.fullmatch(person) else _to_unescaped(person)
+    patterns = json.dumps([f"%{_to_unescaped(value)}%" for value in values])
+    rows = reader.all("positions_with_id_and_value", after, after + _SPAN, f"%{text}%", patterns)
+    return [position for (position,) in rows]
+
+
+def _to_unescaped(text: str) -> str:
+    """Return the longest part of a text that no JSON encoder escapes."""
+    return max(re.findall("[0-9A-Za-z_.:@-]+", text), key=len, default="")
 
 
 def _to_patterns(person: str) -> tuple[str, str, str]:
@@ -225,6 +299,6 @@ def _to_patterns(person: str) -> tuple[str, str, str]:
         return f"%{person[:8]}%", "*", "*"
     if re.fullmatch("-?[0-9.]+", person):  # a number, with or without quotes
         return f"%{person}%", f"*{person}[^0-9]*", f"*[^0-9A-Za-z]{person}[^0-9]*"
-    unescaped = max(re.findall("[0-9A-Za-z_.:@-]+", person), key=len, default="")
+    unescaped = _to_unescaped(person)
     end = '"' if unescaped == person else ""  # an encoder may have escaped any other character
     return f"%{unescaped}{end}%", "*", "*"

@@ -123,6 +123,14 @@ SELECT position FROM event WHERE type = (SELECT id FROM type WHERE name = ?1)
         OR CAST(data AS TEXT) LIKE ?4 AND CAST(data AS TEXT) GLOB ?5 AND CAST(data AS TEXT) GLOB ?6)
 ORDER BY position;
 
+-- name: positions_with_id_and_value
+SELECT e.position FROM event e CROSS JOIN stream s ON s.id = e.stream
+WHERE e.position > ?1 AND e.position <= ?2
+    AND (CAST(e.data AS TEXT) LIKE ?3 OR s.name LIKE ?3
+        OR CAST(e.metadata AS TEXT) LIKE ?3 OR CAST(e.tags AS TEXT) LIKE ?3)
+    AND EXISTS (SELECT 1 FROM json_each(?4) WHERE s.name || e.tags || e.metadata || e.data LIKE value)
+ORDER BY e.position;
+
 -- name: only_states
 SELECT n.stream, n.source, n.version, n.data, n.metadata
 FROM snapshot n CROSS JOIN stream s ON s.name = n.stream WHERE s.first > 0;
