@@ -107,4 +107,4 @@ def test_a_version_has_the_paths_of_the_next_one_unless_it_has_no_personal_data(
     with pyesdb.open(":memory:", types=pickle.loads(pickle.dumps(types))) as db:
         events = [NewEvent("Booked", data, metadata={"schema_version": n}) for n in (1, 2, 3)]
         db.store().plain().append("a", events)
-        assert db.store().erase_person("c1", reason="asked").positions == (2, 3)
+        assert db.store().erase_person("c1", reason="asked", elsewhere_ok=True).positions == (2, 3)
