@@ -18,6 +18,7 @@ from prometheus_client.parser import text_string_to_metric_families
 import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.model.losses import REBUILDABLE, LossKind
+from pyesdb.projections import Projection
 from pyesdb.worker import probes
 from pyesdb.worker.reports import reporting
 from tests.support.cli.fixtures import run_here
@@ -40,6 +41,18 @@ class Payment:
     cents: int = 0
 
 
+def count_twice() -> Projection:
+    """The harness's projection under the same version, with a handler that gives other rows."""
+    counts = Projection("counts")
+    counts.owns("counts", store="store")
+
+    @counts.on("E")
+    def count(tx: Any, event: Any) -> None:
+        tx.execute("INSERT INTO counts VALUES (?, 2, ?)", (event.store, event.position))
+
+    return counts
+
+
 class Shop(Harness):
     """A server with the store t-1, whose projection and consumer have handled one event."""
 
@@ -52,12 +65,12 @@ class Shop(Harness):
         db.create_store("t-1").append("s", NewEvent("E"))
         self.release().run_until_idle()
 
-    def release(self, *further_names: str, **options: Any) -> Any:
+    def release(self, *further_names: str, projection: Any = None, **options: Any) -> Any:
         types = pyesdb.EventTypes()
         for name in (*further_names, "Paid"):
             types.add(Payment, name=name)
         worker = self.worker(name="billing", types=types)
-        worker.projection(self.projection(**options), into=self.into)
+        worker.projection(projection or self.projection(**options), into=self.into)
         worker.consumer("receipts", Payment)(self.note)
         return worker
 
@@ -76,6 +89,11 @@ class Shop(Harness):
                 self.release().run_until_idle()
                 self.db.remove_store("t-1")
                 self.db.restore_backup(self.folder / "backup")
+            case "code":
+                return self.release(projection=count_twice())
+            case "erased":
+                store.tombstone_stream("s")
+                store.scavenge()
             case "outdated":
                 return self.release(version=1, auto_rebuild=False)
             case "scavenged":
@@ -151,9 +169,10 @@ def test_a_loss_shows_everywhere_until_its_remedy_has_run(
 ) -> None:
     refuse_version_7(monkeypatch)  # or the worker would queue the skipped events
     worker, name = shop.cause(kind), "receipts" if kind == "skipped" else "counts"
-    remedy = f"--rebuild {name} --outdated" if kind in REBUILDABLE else f"--accept-loss {name}"
+    is_rebuilt = kind in REBUILDABLE - {"code", "erased"}
+    remedy = f"--rebuild {name} --outdated" if is_rebuilt else f"--accept-loss {name}"
     options = remedy if kind in REBUILDABLE else f"{remedy} --store t-1"
-    command = f"pyesdb work MODULE:NAME {'--status' if kind == 'outdated' else options}"
+    command = f"pyesdb work MODULE:NAME {'--status' if kind in ('outdated', 'erased') else options}"
     monkeypatch.setattr(sys, "path", [*sys.path])  # the command extends it
     monkeypatch.setitem(sys.modules, "shop", SimpleNamespace(worker=worker))
     with probes.serving(worker, "127.0.0.1", 0) as port, shop.running(worker):
@@ -165,7 +184,7 @@ def test_a_loss_shows_everywhere_until_its_remedy_has_run(
         if name == "counts":
             (row,) = shop.get("projections")
             assert row["loss"] == {"kind": kind, "remedy": loss["remedy"]}
-            state = "outdated" if kind in ("table", "scavenged") else "failing"
+            state = "outdated" if kind in ("table", "scavenged", "erased") else "failing"
             # The failure may follow the loss in the next report.
             shop.until(lambda: equals(shop.get("projections")[0]["state"], state))
         for metrics in shop.http.get("/metrics").text, probe(port, "/metrics")[1]:
@@ -180,7 +199,7 @@ def test_a_loss_shows_everywhere_until_its_remedy_has_run(
     assert shop.list_losses() == [loss]  # the worker has ended
     with probes.serving(worker, "127.0.0.1", 0) as port, shop.running(worker):
         shop.until(lambda: worker.status().losses)
-        confirmation = [] if kind in REBUILDABLE else ["--yes"]
+        confirmation = [] if is_rebuilt else ["--yes"]
         assert run_here("work", "shop:worker", *shlex.split(options), *confirmation).code == 0
         shop.until(lambda: not worker.status().losses and not shop.list_losses())
         shop.until(lambda: equals(shop.get("projections")[0]["state"], "current"))

@@ -37,7 +37,7 @@ Heads = Callable[[set[str]], Mapping[str, int]]
 """Returns the last position of each of these stores, if it is known."""
 FindToken = Callable[[str], TokenRecord | None]
 
-_STOPPING_LOSSES = REBUILDABLE - ACCEPTABLE
+_STOPPING_LOSSES = (REBUILDABLE - ACCEPTABLE) | {"code"}
 _RANKS: dict[m.ProjectionState, int] = {
     state: rank for rank, state in enumerate(get_args(m.ProjectionState))
 }
