@@ -102,6 +102,63 @@ def test_an_interrupted_unsorted_dump_must_be_finished(
     assert sorted(numbers(store)) == list(range(1, 13))
 
 
+@pytest.mark.parametrize("is_interrupted", [False, True])
+def test_a_dump_in_the_order_of_its_streams_can_be_repeated(
+    store: pyesdb.Store, load: Load, kind: str, is_interrupted: bool
+) -> None:
+    """Its new rows come before old rows of other streams."""
+    load(rows(kind, 1, 5))
+    dump = sorted(rows(kind, 1, 7), key=lambda row: row["stream"])
+    if is_interrupted:
+        with pytest.raises(KeyboardInterrupt):
+            load(dump, batch=1, on_progress=interrupt)
+    load(dump)
+    assert load(dump).events == 0
+    assert numbers(store) == list(range(1, 8))
+
+
+@pytest.mark.parametrize("dump", [rows, unsorted])
+def test_an_earlier_dump_that_has_grown_cannot_overtake_an_interrupted_one(
+    store: pyesdb.Store, load: Load, kind: str, dump: Callable[[str, int, int], Rows]
+) -> None:
+    load(dump(kind, 1, 4))
+    with pytest.raises(KeyboardInterrupt):
+        load(unsorted(kind, 4, 10), batch=2, on_progress=interrupt)
+    with pytest.raises(SourceConflict, match="Finish it first"):
+        load(dump(kind, 1, 4) + rows(kind, 5, 12))
+    load(unsorted(kind, 4, 10))
+    load(dump(kind, 1, 4) + unsorted(kind, 5, 10) + rows(kind, 11, 12))
+    assert sorted(numbers(store)) == list(range(1, 13))
+
+
+def pick(kind: str, *positions: int) -> Rows:
+    return [row for position in positions for row in rows(kind, position, position)]
+
+
+def test_a_dump_with_the_same_first_row_cannot_continue_an_interrupted_one(
+    store: pyesdb.Store, load: Load, kind: str
+) -> None:
+    load(rows(kind, 1, 3))
+    with pytest.raises(KeyboardInterrupt):
+        load(pick(kind, 1, 4, 2, 3, 5), batch=1, on_progress=interrupt)
+    with pytest.raises(SourceConflict, match="Finish it first"):
+        load(rows(kind, 1, 6))
+    load(pick(kind, 1, 4, 2, 3, 5, 6))
+    assert numbers(store) == list(range(1, 7))
+
+
+def test_only_a_file_that_has_grown_may_add_a_lower_position(
+    store: pyesdb.Store, load: Load, kind: str
+) -> None:
+    load(pick(kind, 3, 1))
+    load(pick(kind, 3, 1, 2))
+    load(pick(kind, 4))
+    with pytest.raises(SourceConflict, match="another order"):
+        load(pick(kind, 3, 1, 4, 2, 5))
+    load(pick(kind, 4, 5))
+    assert numbers(store) == [3, 1, 2, 4, 5]
+
+
 def test_equal_rows_are_all_stored(store: pyesdb.Store, load: Load, kind: str) -> None:
     for bounds in (1, 4), (5, 6), (6, 9), (1, 10):
         load(rows(kind, *bounds, stream="s", data=0))

@@ -7,6 +7,7 @@ Invariant: a row is skipped only after it was looked up in the store.
 """
 
 from collections.abc import Iterator
+from hashlib import blake2b
 from uuid import UUID
 
 import pyesdb
@@ -29,6 +30,38 @@ _OTHER_TABLE = "If it is another table, give it its own source name with --sourc
 
 class Unsorted(Exception):
     """The positions of a dump do not increase. Read it again as an unsorted one."""
+
+
+class _RowOrder:
+    """Proves that a file is the one whose rows were counted, or that it has only grown since.
+
+    A file is named by its first row, which dumps in different orders may share.
+    """
+
+    def __init__(self, store: pyesdb.Store, mark: str) -> None:
+        self._store = store
+        self._mark = mark
+        self._digest = blake2b(digest_size=16)
+        self._earlier_name: str | None = None
+        self.rows_name = f"{mark}:rows"
+        self.earlier_rows = store.tracked(self.rows_name) or 0
+        self.rows = 0
+
+    @property
+    def name(self) -> str:
+        """The tracking name for the positions that were added, in their order."""
+        return f"{self._mark}:{self._digest.hexdigest()}"
+
+    def add(self, position: int) -> None:
+        self._digest.update(b"%d," % position)
+        self.rows += 1
+        if self.rows == self.earlier_rows:
+            self._earlier_name = self.name
+
+    def read_begun(self) -> int:
+        """Return the highest position of the import that this file continues, or 0."""
+        names = filter(None, (self.name, self._earlier_name))
+        return max(self._store.tracked(name) or 0 for name in names)
 
 
 class TableDump:
@@ -57,6 +90,9 @@ class TableDump:
             self.names = (file_name,) if source_id and self._count else names
         self._id_source = source_id or file.names[0]
         self._mark = to_table_mark(file, source_id)
+        self._overlap_to = store.tracked(f"{self._mark}:overlap") or 0
+        """Other dumps have stored this file's rows up to here, wherever they are in the file."""
+        self._order = _RowOrder(store, self._mark)
         self._highest = 0
         self.skipped = 0
         self._untracked_ids = (
@@ -84,6 +120,7 @@ class TableDump:
         )
         lowest = POSITION_MAX
         counted_to = 0
+        has_late_rows = False
         for item, row in self._file.rows(self._id_source if self._is_counted else None):
             if row is None:
                 continue
@@ -92,24 +129,32 @@ class TableDump:
                 raise Unsorted
             lowest = min(lowest, position)
             self._highest = max(self._highest, position)
-            if not (self._is_counted or row.own_id):
+            if self._is_counted:
+                self._order.add(position)
+            elif not row.own_id:
                 row = self._derive_id(row, position)
             if item.position <= self._count:
                 counted_to = self._highest
             elif self._is_new(row, counted_to):
+                has_late_rows = has_late_rows or position <= self._cursor
                 number = item.position if self._is_counted else position
                 yield SourceEvent(number, row.stream, row.event, item.size, None, row.recorded)
                 continue
+            elif position <= self._cursor:
+                self._overlap_to = max(self._overlap_to, position)
             by_content = self._is_counted or position <= self._unsorted_to
             lookup.add(item.position, row, item.size, by_content=by_content)
             self.skipped += 1
         lookup.finish()
         self._refuse_gap(lowest)
         self._refuse_unfinished()
+        if has_late_rows:
+            self._refuse_other_order()
 
     def _is_new(self, row: Row, counted_to: int) -> bool:
         """Up to `counted_to`, the cursor only stands for the earlier rows of this file."""
-        if counted_to < self._cursor and (row.numbers.position or 0) <= self._cursor:
+        stored_to = self._cursor if counted_to < self._cursor else self._overlap_to
+        if stored_to and (row.numbers.position or 0) <= stored_to:
             return False
         return not (self._untracked_ids and row.event.id in self._untracked_ids)
 
@@ -131,14 +176,26 @@ class TableDump:
     def begin(self) -> None:
         """Mark this file before its first batch is stored."""
         if self._is_counted:
+            self._advance(f"{self._mark}:overlap", self._overlap_to)
+            self._advance(self._order.name, max(self._highest, 1))
+            self._advance(self._order.rows_name, self._order.rows)
             self._advance(f"{self._table}:begun", self._highest)
         self._advance(self._mark, 1)
 
     def _refuse_unfinished(self) -> None:
         """An interrupted dump that is tracked by its rows has stored rows past the cursors."""
-        is_unfinished = (self._store.tracked(f"{self._table}:begun") or 0) > self._cursor
-        if is_unfinished and not (self._count or self._store.tracked(self._mark)):
+        begun = self._store.tracked(f"{self._table}:begun") or 0
+        if begun > self._cursor and begun > self._order.read_begun():
             raise self._conflict("the import of another dump was interrupted", "Finish it first.")
+
+    def _refuse_other_order(self) -> None:
+        """A row below the cursor is certainly new only if it was added to the counted file."""
+        if self._order.earlier_rows and not self._order.read_begun():
+            column = self._file.position_column
+            raise self._conflict(
+                "this dump has the imported rows in another order",
+                f"Dump the rows with {column} >= {self._cursor}. {_OTHER_TABLE}",
+            )
 
     def on_stored(self, position: int) -> None:
         """Let the next dump continue after this one."""
