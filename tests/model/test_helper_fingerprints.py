@@ -21,7 +21,7 @@ def describe(monkeypatch: pytest.MonkeyPatch, money: str, imports: str, expressi
     handlers = f"{imports}\ndef handle(amount): return {expression}"
     for name, source in ("shop_money", money), ("shop_handlers", handlers):
         monkeypatch.setitem(sys.modules, name, ModuleType(name))
-        exec(source, vars(sys.modules[name]))  # noqa: S102
+        exec(source, vars(sys.modules[name]))
     return describe_with_helpers(sys.modules["shop_handlers"].handle, ())
 
 

@@ -198,7 +198,7 @@ def test_a_rebuild_that_would_drop_other_rows_leaves_a_red_status(local: Harness
     club = Club(local)
     club.store.delete_stream("bob")
     club.store.scavenge()
-    assert club.losses() == []  # an ordinary scavenge is no erasure
+    assert club.losses() == []  # an ordinary scavenge is not an erasure
     club.redact("ada")
     club.join("dan")
     assert club.work() == ["ada", "bob", "cy", "dan"]

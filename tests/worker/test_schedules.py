@@ -264,7 +264,7 @@ def test_the_command_fails_while_a_tick_is_retried(
     clock.set(january(1))
     with store.consume("billing") as consumer:
         event = consumer.get(timeout=60)
-        assert command(ticks.declare(), "--status").code == 0  # a first attempt is no failure
+        assert command(ticks.declare(), "--status").code == 0  # a first attempt does not count
         consumer.nack(event, reason="The provider is down.", delay=60)
     result = command(ticks.declare(), "--status")
     assert (result.code, "and fails in 1 store" in result.out) == (1, True)

@@ -102,7 +102,7 @@ class Codec:
             stored_version = self._read_version(event, metadata)
             if stored_version < self.version:
                 return self._upcast(event, stored_version)
-        decode = self._decode  # Python calls a local faster than an attribute that is no method
+        decode = self._decode  # calling a local name is faster than calling an attribute
         mirror = self._mirror
         try:
             body = decode(event.data)

@@ -202,7 +202,7 @@ class ErasurePlan:
         return RedactionPlan(self._runtime, redaction, limit, optional)
 
     def _find_values(self, event: RecordedEvent, fields: list[PersonalFields]) -> set[str]:
-        """Return the values of these fields that may identify somebody, without the id."""
+        """Return the values of these fields that may identify a person, without the id."""
         result = redact(event.data, raw_metadata(event), people.merge_replacements(fields))
         old_values = result.old_values if result else []
         values = {value for _, old in old_values for value in find_long_values(old)}

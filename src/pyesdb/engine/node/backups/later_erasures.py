@@ -83,7 +83,8 @@ def collect(
         related.discard(skip)
         later.needed = max(later.needed, _read_audit(node, store_id, related))
     stores = [record for id_ in ids for record in node.catalog.trash(id_)]
-    stores += [record for id_ in ids if (record := node.catalog.get(id_)) and record.ready]
+    live = map(node.catalog.get, ids)
+    stores += [record for record in live if record and record.ready]
     for record in sorted(stores, key=lambda record: record.incarnation):
         if record.incarnation not in related:
             continue
