@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 from collections.abc import Callable
 from pathlib import Path
@@ -13,6 +14,10 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.transfer import ImportResult, SourceConflict, import_events
+from pyesdb.transfer.csv_and_json import HeaderlessFile
+from pyesdb.transfer.importing import open_events
+from pyesdb.transfer.layout import Layout
+from pyesdb.transfer.reading import open_input
 
 Rows = list[dict[str, Any]]
 Load = Callable[..., ImportResult]
@@ -238,3 +243,51 @@ def test_the_rows_of_two_stores_get_different_ids(
     (file := tmp_path / "other").write_text(json.dumps(rows("neither", 1, 1, data=2)[0]))
     import_events(other := shared.create_store("other"), file)
     assert [event.id for event in store.read_all()] != [event.id for event in other.read_all()]
+
+
+def load_as_release_060(store: pyesdb.Store, table: Rows, *, is_finished: bool) -> None:
+    """Count the file's rows, and record the table's cursor and the head only at the end."""
+    dump = io.BytesIO("\n".join(map(json.dumps, table)).encode())
+    last = store.tracked("import-table:last") or 0
+    with open_input(dump, None) as opened:
+        file = open_events(opened.open(), Layout())
+        assert isinstance(file, HeaderlessFile)
+        for item, row in file.rows(file.names[0]):
+            if row and (row.numbers.position or 0) > last:
+                store.append(row.stream, row.event, tracking=(file.names[0], item.position))
+    if is_finished:
+        last, head = table[-1]["position"], store.read_all(backwards=True, limit=1).head
+        store.append(None, [], tracking=(f"import-table:last:{last}", head << 24))
+        store.append(None, [], tracking=("import-table:last", last))
+
+
+@pytest.mark.parametrize("first", [1, 2, 4])
+def test_a_dump_that_060_has_left_interrupted_must_be_finished(
+    store: pyesdb.Store, load: Load, kind: str, first: int
+) -> None:
+    load_as_release_060(store, rows(kind, 1, 3), is_finished=True)
+    store.append("s-1", NewEvent("Own"))
+    load_as_release_060(store, rows(kind, 3, 5), is_finished=False)
+    with pytest.raises(SourceConflict, match="Finish it first"):
+        load(rows(kind, first, 10))
+    assert load(rows(kind, 3, 9)).events == 4
+    assert load(rows(kind, first, 10)).events == 1
+    assert numbers(store) == list(range(1, 11))
+
+
+def test_a_first_dump_that_060_has_left_interrupted_must_be_finished(
+    store: pyesdb.Store, load: Load, kind: str
+) -> None:
+    load_as_release_060(store, rows(kind, 2, 4), is_finished=False)
+    with pytest.raises(SourceConflict, match="Finish it first"):
+        load(rows(kind, 1, 9))
+    assert load(rows(kind, 2, 9)).events == 5
+
+
+def test_a_dump_that_060_has_finished_is_continued_despite_equal_events(
+    store: pyesdb.Store, load: Load, kind: str
+) -> None:
+    table = rows(kind, 1, 6, stream="s", data=0)
+    load_as_release_060(store, table[:3], is_finished=True)
+    store.append("s", NewEvent("T", b"0"))
+    assert load(table[2:]).events == 3

@@ -8,6 +8,7 @@ Invariant: a row is skipped only after it was looked up in the store.
 
 from collections.abc import Iterator
 from hashlib import blake2b
+from itertools import takewhile
 from uuid import UUID
 
 import pyesdb
@@ -16,6 +17,7 @@ from pyesdb.transfer import export_format
 from pyesdb.transfer.cells import Row
 from pyesdb.transfer.csv_and_json import HeaderlessFile, derive_event_id, normalise_json
 from pyesdb.transfer.errors import SourceConflict
+from pyesdb.transfer.matching import is_same
 from pyesdb.transfer.repeats import (
     StoredEventCheck,
     find_stored_start,
@@ -64,6 +66,36 @@ class _RowOrder:
         return max(self._store.tracked(name) or 0 for name in names)
 
 
+class _UnmarkedImport:
+    """Finds the rows of an import that 0.6.0 has left interrupted, because it set no mark.
+
+    They follow the head that its last finished import has recorded. Each stream has a prefix of its
+    rows, so it is enough to look for the first new one.
+    """
+
+    _HEAD_SHIFT = 24
+
+    def __init__(self, store: pyesdb.Store, cursor: int, source_id: str | None) -> None:
+        self._store = store
+        end = store.tracked(f"import-table:last:{cursor}") or 0
+        self._head = end >> self._HEAD_SHIFT
+        self._streams: set[str] = set()
+        if source_id is None and (end or not cursor):
+            self._streams = {event.stream for event in store.read_all(after=self._head)}
+
+    def has_stored(self, row: Row) -> bool:
+        stream = row.stream or export_format.EVENTS
+        if stream not in self._streams:
+            return False
+        self._streams.remove(stream)
+        with self._store.read(stream, backwards=True, missing_ok=True) as events:
+            for event in takewhile(lambda event: event.position > self._head, events):
+                is_imported = event.id == row.event.id if row.own_id else event.id.version == 5
+                if is_imported and is_same(row, event):
+                    return True
+        return False
+
+
 class TableDump:
     """One dump as an event source."""
 
@@ -76,6 +108,7 @@ class TableDump:
     ) -> None:
         self._store = store
         self._file = file
+        self._source_id = source_id
         self._table = source_id or "table"
         self._sorted_name = f"{self._table}:position"
         self._unsorted_name = f"{source_id}:last" if source_id else "import-table:last"
@@ -118,6 +151,7 @@ class TableDump:
         lookup = StoredEventCheck(
             self._store, self._to_row_error, keeps_created=self._file.keeps_created
         )
+        unmarked = _UnmarkedImport(self._store, self._cursor, self._source_id)
         lowest = POSITION_MAX
         counted_to = 0
         has_late_rows = False
@@ -136,6 +170,11 @@ class TableDump:
             if item.position <= self._count:
                 counted_to = self._highest
             elif self._is_new(row, counted_to):
+                if counted_to <= self._cursor and unmarked.has_stored(row):
+                    raise self._conflict(
+                        f"the interrupted import of another dump has stored row {item.position}",
+                        f"Finish it first, by repeating it with its file. {_OTHER_TABLE}",
+                    )
                 has_late_rows = has_late_rows or position <= self._cursor
                 number = item.position if self._is_counted else position
                 yield SourceEvent(number, row.stream, row.event, item.size, None, row.recorded)
