@@ -198,7 +198,7 @@ def test_a_small_buffer_changes_neither_the_order_nor_the_commits(
         database, rows(*range(1, 60)), template="small", on_progress=lambda a, b: seen.append(a / b)
     )
     assert contents(database) == {"tenant-a": [*range(2, 60, 2)], "tenant-b": [*range(1, 60, 2)]}
-    assert database.store("tenant-a").verify().entries == 2
+    assert database.store("tenant-a").verify().entries == 4  # the owner, two marks, one batch
     assert database.store("tenant-a").info().template == "small"
     assert (seen, seen[-1]) == (sorted(seen), 1)
 
@@ -295,3 +295,36 @@ def test_a_conflict_in_the_last_store_leaves_the_first_unchanged(database: pyesd
     with pytest.raises(SourceConflict):
         load(database, rows(1, payload={"n": 0}) + rows(2, 4))
     assert contents(database) == {"tenant-a": [2], "tenant-b": [1]}
+
+
+@pytest.mark.parametrize("stored", [2, 3])
+@pytest.mark.parametrize("later", [(6, 7), (7,)])
+def test_a_later_dump_cannot_pass_the_rows_that_an_interruption_has_left(
+    database: pyesdb.Database, stored: int, later: tuple[int, ...]
+) -> None:
+    def interrupt(*_: int) -> None:
+        if sum(map(len, contents(database).values())) == stored:
+            raise KeyboardInterrupt
+
+    table = rows(1, 2, 3, 5, 6)
+    with pytest.raises(KeyboardInterrupt):
+        load(database, table, batch=1, on_progress=interrupt)
+    with pytest.raises(SourceConflict, match=r"'tenant-b' was interrupted.+Finish it first"):
+        load(database, rows(*later))
+    assert load(database, table).events == 5 - stored
+    load(database, rows(6, 7))
+    assert contents(database) == {"tenant-a": [2, 6], "tenant-b": [1, 3, 5, 7]}
+
+
+def test_an_interrupted_later_dump_can_be_repeated(database: pyesdb.Database) -> None:
+    def interrupt(*_: int) -> None:
+        if 8 in contents(database)["tenant-a"]:
+            raise KeyboardInterrupt
+
+    load(database, rows(1, 2, 4, 6))
+    with pytest.raises(KeyboardInterrupt):
+        load(database, rows(6, 7, 8), on_progress=interrupt)
+    with pytest.raises(SourceConflict, match="Finish it first"):
+        load(database, rows(8, 9))
+    load(database, rows(6, 7, 8, 9))
+    assert contents(database) == {"tenant-a": [2, 4, 6, 8], "tenant-b": [1, 7, 9]}

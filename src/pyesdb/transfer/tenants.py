@@ -37,10 +37,12 @@ from pyesdb.transfer.repeats import StoredEventCheck
 from pyesdb.transfer.results import ImportedStore, ImportResult
 from pyesdb.transfer.sources import SkippedEvent, SourceEvent
 from pyesdb.transfer.spool import open_spool
+from pyesdb.transfer.table import POSITION_MAX
 from pyesdb.transfer.tenant_rows import RowsByTenant, Tenant
 
 _OWNER = "import-tenant"
 """A store tracks a digest of its tenant's name under this name."""
+_STOPPED = "The import stopped at store {!r}, and continues if you repeat it."
 
 
 def import_tenants(
@@ -133,8 +135,10 @@ def import_tenants(
             )
         existing = db.list_stores().keys() & rows.tenants.keys()
         imported_to = 0
+        start = min((t.first_numbers.position or 0 for t in rows.tenants.values()), default=0)
         for store_id in sorted(existing):
             _check_owner(db.store(store_id), rows.tenants[store_id])
+            _refuse_unfinished(db.store(store_id), name, start)
             imported_to = max(imported_to, db.store(store_id).tracked(f"{name}:position") or 0)
         _refuse_gap(name, rows, layout, imported_to)
         stand_in = None
@@ -155,7 +159,8 @@ def import_tenants(
         if dry_run:
             results = {store_id: plan.predict() for store_id, plan in plans.items()}
         else:
-            results = _fill_stores(db, plans, rows, existing, template, progress)
+            _begin_stores(db, plans, rows, existing, template, name)
+            results = _fill_stores(plans, progress)
     result = add_findings(_sum_up(name, rows, results, existing), file)
     return replace(result, dry_run=dry_run)
 
@@ -170,14 +175,34 @@ def _read_limits(db: pyesdb.Database, template: str | None) -> dict[str, Any]:
     return {key: value for key, value in settings.items() if key.startswith("max_")}
 
 
-def _fill_stores(
+def _begin_stores(
     db: pyesdb.Database,
     plans: Mapping[str, Plan],
     rows: RowsByTenant,
     existing: Collection[str],
     template: str | None,
-    progress: Progress,
-) -> dict[str, ImportResult]:
+    name: str,
+) -> None:
+    """Create all stores, and mark the positions that each expects, before any gets an event."""
+    for store_id, plan in plans.items():
+        with _adding_note(_STOPPED.format(store_id)):
+            if store_id not in existing:
+                store = db.create_store(store_id, exist_ok=True, template=template)
+                plan.transfer.replace_stand_in(store.plain())
+            store, tenant = plan.transfer.store, rows.tenants[store_id]
+            if not _check_owner(store, tenant):
+                store.append(None, [], tracking=(_OWNER, _digest_name(tenant)))
+            if plan.events and (first := tenant.first_numbers.position):
+                _advance(store, f"{name}:from", first)
+                _advance(store, f"{name}:to", tenant.last_position or first)
+
+
+def _advance(store: pyesdb.Store, name: str, position: int) -> None:
+    if (store.tracked(name) or 0) < position < POSITION_MAX:
+        store.append(None, [], tracking=(name, position))
+
+
+def _fill_stores(plans: Mapping[str, Plan], progress: Progress) -> dict[str, ImportResult]:
     results: dict[str, ImportResult] = {}
     total = sum(plan.events for plan in plans.values())
     stored = 0
@@ -186,14 +211,7 @@ def _fill_stores(
         progress.on_stored(stored + events * done // batches, total)
 
     for store_id, plan in plans.items():
-        note = f"The import stopped at store {store_id!r}, and continues if you repeat it."
-        with _adding_note(note):
-            if store_id not in existing:
-                store = db.create_store(store_id, exist_ok=True, template=template)
-                plan.transfer.replace_stand_in(store.plain())
-            store, tenant = plan.transfer.store, rows.tenants[store_id]
-            if not _check_owner(store, tenant):
-                store.append(None, [], tracking=(_OWNER, _digest_name(tenant)))
+        with _adding_note(_STOPPED.format(store_id)):
             results[store_id] = plan.run(partial(report, plan.events))
         report(plan.events, 1, 1)
         stored += plan.events
@@ -254,6 +272,21 @@ def _has_only_ticks(store: pyesdb.Store, head: int) -> bool:
     with store.read_all(before=head + 1, system=True) as events:
         ticks = takewhile(lambda event: event.stream.startswith(SCHEDULE_PREFIX), events)
         return sum(1 for _ in ticks) == head
+
+
+def _refuse_unfinished(store: pyesdb.Store, name: str, start: int) -> None:
+    """Refuse a dump that begins after a row that an interrupted import has not stored."""
+    cursor = store.tracked(f"{name}:position") or 0
+    if cursor >= (store.tracked(f"{name}:to") or 0) or store.tracked(f"{name}:rows"):
+        return
+    if start > max(cursor + 1, store.tracked(f"{name}:from") or 0):
+        raise SourceConflict(
+            f"An import into store {store.id!r} was interrupted, and this file begins too late to "
+            "have the missing rows. Nothing was stored. "
+            + named("has_remedy", "Finish it first, by repeating it with its file."),
+            source=name,
+            position=cursor,
+        )
 
 
 def _refuse_gap(name: str, rows: RowsByTenant, layout: Layout, imported_to: int) -> None:
