@@ -291,3 +291,15 @@ def test_a_dump_that_060_has_finished_is_continued_despite_equal_events(
     load_as_release_060(store, table[:3], is_finished=True)
     store.append("s", NewEvent("T", b"0"))
     assert load(table[2:]).events == 3
+
+
+@pytest.mark.parametrize("dump", [rows, unsorted])
+@pytest.mark.parametrize("first", [2, 5])
+def test_a_repeated_id_in_the_last_row_is_not_stored_by_the_next_dump(
+    store: pyesdb.Store, load: Load, dump: Callable[..., Rows], first: int
+) -> None:
+    table = dump("id", 1, 4) + rows("id", 1, 1, position=5) + rows("id", 6, 6)
+    load(table[:5])
+    assert load(table[first - 1 :]).events == 1
+    assert load(table).events == 0
+    assert sorted(numbers(store)) == [1, 2, 3, 4, 6]

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from itertools import accumulate
 from typing import Any
+from uuid import UUID
 
 import pytest
 
@@ -328,3 +329,14 @@ def test_an_interrupted_later_dump_can_be_repeated(database: pyesdb.Database) ->
         load(database, rows(8, 9))
     load(database, rows(6, 7, 8, 9))
     assert contents(database) == {"tenant-a": [2, 4, 6, 8], "tenant-b": [1, 7, 9]}
+
+
+def test_a_repeated_id_in_a_tenants_last_row_is_not_stored_by_the_next_dump(
+    database: pyesdb.Database,
+) -> None:
+    table = [row | {"uuid": str(UUID(int=row["id"]))} for row in rows(1, 2, 3, 6, 7)]
+    table.insert(3, table[0] | {"id": 5})
+    columns = COLUMNS | {"position": "id", "id": "uuid"}
+    for dump in table[:4], table[2:]:
+        load(database, dump, columns=columns, ignore_columns=["published", "version"])
+    assert contents(database) == {"tenant-a": [2, 6], "tenant-b": [1, 3, 7]}

@@ -238,8 +238,9 @@ class TableDump:
 
     def on_stored(self, position: int) -> None:
         """Let the next dump continue after this one."""
-        if self._is_counted and self._highest > self._cursor:
-            self._advance(self._unsorted_name, self._highest)
+        highest = max([self._highest, *self._file.repeated_to.values()])
+        if highest > self._cursor:
+            self._advance(self._unsorted_name if self._is_counted else self._sorted_name, highest)
 
     def _advance(self, name: str, position: int) -> None:
         if (self._store.tracked(name) or 0) < position < POSITION_MAX:

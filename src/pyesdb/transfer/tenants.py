@@ -161,6 +161,7 @@ def import_tenants(
         else:
             _begin_stores(db, plans, rows, existing, template, name)
             results = _fill_stores(plans, progress)
+            _pass_repeats(plans, rows, file, f"{name}:position")
     result = add_findings(_sum_up(name, rows, results, existing), file)
     return replace(result, dry_run=dry_run)
 
@@ -217,6 +218,16 @@ def _fill_stores(plans: Mapping[str, Plan], progress: Progress) -> dict[str, Imp
         stored += plan.events
     progress.on_stored(1, 1)
     return results
+
+
+def _pass_repeats(
+    plans: Mapping[str, Plan], rows: RowsByTenant, file: HeaderlessFile, cursor: str
+) -> None:
+    """Move the cursors past repeats, which a later dump may have without their first rows."""
+    for store_id, plan in plans.items():
+        position = file.repeated_to.get(rows.tenants[store_id].name)
+        if position and plan.transfer.store.tracked(cursor):
+            _advance(plan.transfer.store, cursor, position)
 
 
 def _read_file(
