@@ -32,7 +32,7 @@ def prepare(directory: Path, operation: str) -> None:
         db.create_store("kept", exist_ok=True)
         db.save_template("t", max_streams=5)
         for name in ("x", "x", "y"):  # what is there, then what is in the trash
-            db.remove_store(name, purge=True, missing_ok=True)
+            db.remove_store(name, purge=True, missing_ok=True, with_copies=False)
         if operation in TRASH:
             db.create_store("x").append("s", NewEvent("Older"))
             db.remove_store("x")
