@@ -110,7 +110,7 @@ def test_the_status_says_why_a_copy_fails(source: Source, monkeypatch: pytest.Mo
     replica = Mock(replicas=ReplicaStates(), replication=source.peers)
     replica.replica_keys.find.return_value = None
     new_draft = staging.new_draft
-    monkeypatch.setattr(staging, "new_draft", lambda _: new_draft(node))
+    monkeypatch.setattr(staging, "new_draft", lambda _, *rest: new_draft(node, *rest))
     monkeypatch.setattr(replica_files, "run_locked", Mock())
 
     def download() -> None:

@@ -30,7 +30,9 @@ def body_of(method: Callable[..., object]) -> str:
     assert isinstance(definition, ast.FunctionDef | ast.AsyncFunctionDef)
     statements = definition.body[1:] if ast.get_docstring(definition) else definition.body
     text = "\n".join(map(ast.unparse, statements))
-    return ast.unparse(ast.parse(re.sub(r"\b(await|async) |Async|Sync|(?<!is)_async\b", "", text)))
+    text = re.sub(r"\b(await|async) |Async|Sync|(?<!is)_async\b", "", text)
+    text = text.replace("return finish(", "return (")  # the sync API's `await`
+    return ast.unparse(ast.parse(text))
 
 
 @pytest.mark.parametrize("name", DIFFERENT)
