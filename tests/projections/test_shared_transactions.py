@@ -335,7 +335,7 @@ def test_a_cancelled_turn_leaves_no_lock_and_no_partial_batch(workers: Workers) 
         return task.cancelled()
 
     assert kit.call(run_and_cancel)
-    workers.new().finish(*changes)
+    workers.new(workers.calling(cancel)).finish(*changes)  # other handlers would start a check
     assert kit.totals() == dict.fromkeys("ab", (3, 3))
 
 
