@@ -81,7 +81,7 @@ def test_known_progress_is_discarded_after_a_newer_report() -> None:
     schedule = started("a")
     tenant = take(schedule).tenant
     tenant.progress = tenant.report_count, Reached(7, 3)
-    assert tenant.current_progress() == (7, 3)
+    assert tenant.current_progress() == Reached(7, 3)
     tenant.entry = 8  # the replica lags
     assert tenant.current_progress() is None
     report(schedule, "a")
