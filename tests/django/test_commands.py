@@ -94,12 +94,12 @@ assert (os.waitpid(pid, 0)[1], store.version("s")) == (0, 0)""")
 
 @in_both
 @pytest.mark.parametrize(
-    "register",
-    ["orders.on('E')", "worker.consumer('c', select.everything)"],
+    ("register", "store"),  # a consumer must not write the rows that the projection owns
+    [("orders.on('E')", "tenant-a"), ("worker.consumer('c', select.everything)", "")],
     ids=["projection", "consumer"],
 )
 def test_a_child_forked_in_a_handler_leaves_the_connection_to_its_parent(
-    project: Project, register: str
+    project: Project, register: str, store: str
 ) -> None:
     project.configure("DATABASES['default']['OPTIONS'].pop('init_command', '')  # use a journal")
     project.shell(f"""
@@ -110,11 +110,11 @@ call_command("migrate")
 
 @{register}
 def fork(_, event):
-    Order.objects.create(id="before", total=1)
+    Order.objects.create(id="before", store={store!r}, total=1)
     if not (pid := os.fork()):
         sys.exit()
     os.waitpid(pid, 0)
-    Order.objects.create(id="after", total=1)
+    Order.objects.create(id="after", store={store!r}, total=1)
 
 database().create_store("tenant-a").append("s", NewEvent("E"))
 worker.run_until_idle(timeout=100)
