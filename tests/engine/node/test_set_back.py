@@ -67,8 +67,8 @@ def test_a_replacement_needs_no_room_for_another_store(data_dir: Path, backup: P
 
 
 @pytest.fixture
-def unrecorded(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Redact as before format 7: without a record."""
+def without_records(unrecorded: None, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Redact as before format 7. A replay would write the records."""
     monkeypatch.setattr(erasure_audit, "ERASURES_SINCE", 99)
     monkeypatch.setattr(erasures, "is_recording", lambda _: False)
 
@@ -91,7 +91,7 @@ def test_a_tombstone_between_the_swap_and_the_seal_is_repeated(
         assert (names(db), db.store("shop").verify().problems) == ([], ())
 
 
-@pytest.mark.usefixtures("unrecorded")
+@pytest.mark.usefixtures("without_records")
 def test_only_a_backup_from_before_an_unrecorded_redaction_is_refused(
     data_dir: Path, backup: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -112,7 +112,7 @@ def test_only_a_backup_from_before_an_unrecorded_redaction_is_refused(
         assert names(db) == ["Ada"]
 
 
-@pytest.mark.usefixtures("unrecorded")
+@pytest.mark.usefixtures("without_records")
 def test_a_redaction_just_before_the_swap_is_not_undone(
     data_dir: Path, backup: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -147,7 +147,7 @@ def test_a_redaction_just_after_the_swap_fails(
         db.store("shop").redact(1, data={"name": "***"}, reason="ticket 7")
 
 
-@pytest.mark.usefixtures("unrecorded")
+@pytest.mark.usefixtures("without_records")
 def test_a_wrong_clock_of_the_catalog_refuses_no_backup(
     data_dir: Path, backup: Path, clock: Clock
 ) -> None:
@@ -161,7 +161,7 @@ def test_a_wrong_clock_of_the_catalog_refuses_no_backup(
         assert names(db) == ["***", "Bob"]
 
 
-@pytest.mark.usefixtures("unrecorded")
+@pytest.mark.usefixtures("without_records")
 def test_the_redaction_of_a_later_incarnation_is_not_undone(data_dir: Path, backup: Path) -> None:
     with pyesdb.open(data_dir) as db:
         db.restore_backup(backup, replace=True).redact(1, data={"name": "***"}, reason="ticket 7")
@@ -169,7 +169,7 @@ def test_the_redaction_of_a_later_incarnation_is_not_undone(data_dir: Path, back
             db.restore_backup(backup, replace=True)
 
 
-@pytest.mark.usefixtures("unrecorded")
+@pytest.mark.usefixtures("without_records")
 def test_a_backup_from_the_middle_of_a_redaction_is_refused(
     data_dir: Path, backup: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
