@@ -80,8 +80,11 @@ _CAUSES = {
 
 
 def status_of(error: Exception) -> int:
-    """The HTTP status of a failed request; 0 if there was no answer."""
-    match = re.search(r"status(?: code)?: ([0-9]{3})", str(error))
+    """The HTTP status of a failed request; 0 if there was no answer.
+
+    Azure accepts each batch of deletions, and reports the status of a failed part as its code.
+    """
+    match = re.search(r"(?:status(?: code)?|\(code): ([0-9]{3})\b", str(error))
     return int(match[1]) if match else 0
 
 
@@ -141,12 +144,13 @@ def _quote_cause(details: str) -> str:
 def _classify(error: Exception, label: str, action: str) -> PyesdbError:
     details, status = str(error), status_of(error)
     # A refused deletion has the status 200, and a code for each object.
-    match = re.search(r"<Code>(\w+)</Code>|\(code: (\w+)\)", details)
+    match = re.search(r"<Code>(\w+)</Code>|\(code: ([A-Za-z]\w*)\)", details)
     code = (match[1] or match[2]) if match else ""
     facts = " ".join(str(fact) for fact in (status, code) if fact)
     reason = facts and f" ({facts})"
     is_denial = type(error).__name__ in ("PermissionDeniedError", "UnauthenticatedError")
     is_denial |= status in (401, 403) or code.startswith(("AccessDenied", "BlobImmutable"))
+    is_denial |= status == 409 and "is immutable" in details  # a part of a batch has no such code
     if re.search(_MALFORMED_KEY, details):
         return InvalidConfig(
             label + " has a malformed account key or SAS token. Copy it again, without quotes."
