@@ -5,5 +5,12 @@
 # or PYESDB_RESTORE_IF_EMPTY=true, the restore comes first, and brings back the earlier tokens.
 set -eu
 umask 077
-exec pyesdb serve --host 0.0.0.0 --insecure --log json \
-    --admin-token-file "$(dirname "$PYESDB_DATA_DIR")/admin.token" "$@"
+# A default applies only if the caller omits its option, because pyesdb refuses a second value.
+options=" $* "
+omits() { case $options in *" $1 "* | *" $1="*) return 1 ;; esac; }
+if omits --host; then set -- --host 0.0.0.0 "$@"; fi
+if omits --log; then set -- --log json "$@"; fi
+if omits --admin-token-file; then
+    set -- --admin-token-file "$(dirname "$PYESDB_DATA_DIR")/admin.token" "$@"
+fi
+exec pyesdb serve --insecure "$@"

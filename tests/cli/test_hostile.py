@@ -44,7 +44,8 @@ def test_bad_input_creates_no_directory(shell: Shell, line: str) -> None:
 def test_an_empty_argument_is_not_taken_for_the_default(shell: Shell, option: str) -> None:
     """`--store "$TENANT"`: what belongs to a tenant never lands in the default store."""
     shell("append", "s", "T", "1")
-    answer = run_here("--data", str(shell.data), "append", "s", "T", "2", option, "")
+    target = () if option == "--data" else ("--data", str(shell.data))
+    answer = run_here(*target, "append", "s", "T", "2", option, "")
     assert answer.code == 2
     assert "The value is empty" in answer.err
     assert len(shell("read", "s").lines) == 1

@@ -82,9 +82,7 @@ def test_the_store_option_selects_the_store_to_read(filled: Shell) -> None:
 def test_options_may_come_before_the_command(filled: Shell) -> None:
     filled("store", "create", "other")
     assert filled("--store", "other", "--json", "read", "--all").documents == []
-    assert (
-        len(filled("--json", "--store", "other", "read", "--all", "--store", "default").lines) == 6
-    )
+    assert len(filled("--json", "--store", "default", "read", "--all").lines) == 6
 
 
 def test_a_missing_stream_is_an_error(filled: Shell) -> None:

@@ -399,14 +399,10 @@ def test_a_store_option_before_the_command_is_ignored_with_a_warning(
         edit(local, store_id)
     check = "--check", "counts", "--json"
 
-    answer = command(worker, *check, "--all", before=["--store", "t-a"])
-    assert [document["store"] for document in answer.documents] == list(STORES)
-    assert "--store t-a is ignored" in answer.err
-
-    answer = command(worker, *check, "--store", "t-b", before=["--store", "t-a"])
-    assert [document["store"] for document in answer.documents] == ["t-b"]
-    assert "--store t-a is ignored" in answer.err
+    for others in ["--all"], ["--store", "t-b"]:
+        answer = command(worker, *check, *others, before=["--store", "t-a"])
+        assert (answer.code, answer.out) == (2, "")
+        assert "Put --store after `work`" in answer.err
 
     answer = command(worker, *check, "--store", "t-a", before=["--store", "t-a"])
     assert [document["store"] for document in answer.documents] == ["t-a"]
-    assert "ignored" not in answer.err

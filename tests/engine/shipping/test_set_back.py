@@ -191,15 +191,6 @@ def test_the_command_explains_a_time_before_the_requested_one(site: Site) -> Non
         assert "no change from then until the requested time" in answer.out
 
 
-def test_a_repeated_store_option_warns(site: Site) -> None:
-    site.write("acme", "first")
-    for command in ["streams"], ["store", "restore", "--as", "copy", "--dry-run"]:
-        words = *command, "--store", "acme", "--data", str(site.data)
-        assert "ignores" not in run_here("--store", "acme", *words).err
-        answer = run_here("--store", "a", *command, "--store", "b", *words[len(command) :])
-        assert (answer.code, "uses acme, and ignores a, b." in answer.err) == (0, True)
-
-
 def test_the_command_says_how_to_allow_redaction(site: Site) -> None:
     site.write("acme", "first")
     with pytest.raises(pyesdb.InvalidConfig, match="Set its setting") as caught:

@@ -34,7 +34,8 @@ def address(folder: Path) -> Iterator[str]:
     for _, *arguments in steps:
         output = subprocess.check_output([*COMMAND, *arguments], cwd=folder, text=True)
     options = [str(folder / word) if (folder / word).exists() else word for word in serve[2:]]
-    with served(folder / "shop-data", *options, "--port", "0") as (url, _):
+    options[options.index("--port") + 1] = "0"
+    with served(folder / "shop-data", *options) as (url, _):
         first = re.findall(r"kurrentdb://[^`\s]+", page)[0]
         first = first.replace(":2113", re.findall(r":\d+", url)[-1])
         yield first.replace("tlsCaFile=", f"tlsCaFile={folder}/").replace("TOKEN", output.strip())

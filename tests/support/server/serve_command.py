@@ -19,7 +19,8 @@ SERVE = ["serve", f"--processes={chosen.processes}"] if chosen.processes > 1 els
 @contextmanager
 def served(data: Path, *options: str) -> Iterator[tuple[str, subprocess.Popen[str]]]:
     """`pyesdb serve` in a process of its own, and its address."""
-    command = [*COMMAND, *SERVE, "--port", "0", "--data", str(data), *options]
+    port = () if "--port" in options else ("--port", "0")
+    command = [*COMMAND, *SERVE, *port, "--data", str(data), *options]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
         try:

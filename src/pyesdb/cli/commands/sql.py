@@ -91,7 +91,10 @@ def sql(
     if statement == "-":
         raw = sys.stdin.buffer.read(_STDIN_BYTES)
         statement = to_utf8(raw).decode(errors="surrogateescape")
-    query = build_query(statement, dict(map(_parse_parameter, pairs)) or (), max_rows, cpu_time)
+    parameters = dict(map(_parse_parameter, pairs))
+    if len(parameters) < len(set(pairs)):
+        raise click.UsageError("A name is given twice in --param. Specify one value for each name.")
+    query = build_query(statement, parameters or (), max_rows, cpu_time)
     with closing(_Printer(as_csv=as_csv)) as printer, database(read_only=True) as db:
 
         def run(store_id: str | None) -> pyesdb.SqlResult:

@@ -1,13 +1,11 @@
 """The common options (--data or --url, --store, --config, --json), and one per store setting.
 
-Common options may precede or follow the command name. If one is repeated, the last value wins.
-A repeated --store also gets a warning, because it looks like a list of stores.
+Common options may precede or follow the command name.
 """
 
 import importlib.util
 import json
 import os
-import warnings
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -51,26 +49,6 @@ def _save_option(context: click.Context, parameter: click.Parameter, value: obje
         )
     if value and parameter.name:
         setattr(context.ensure_object(Settings), parameter.name, value)
-
-
-def take_last_store(context: click.Context, _: click.Parameter, ids: tuple[str, ...]) -> str | None:
-    """Return the last value of --store, and warn of the others. An alias may have a default."""
-    if not ids:
-        return None
-    store_ids = dict.fromkeys([context.ensure_object(Settings).store, *ids])
-    ignored = [store_id for store_id in store_ids if store_id and store_id != ids[-1]]
-    if ignored and ids[-1] and not context.resilient_parsing:
-        message = (
-            f"This command takes one --store. It uses {ids[-1]}, and ignores {', '.join(ignored)}."
-        )
-        warnings.showwarning(message, RuntimeWarning, "", 0)  # no filter may make it an error
-    return ids[-1]
-
-
-def _on_store_option(
-    context: click.Context, parameter: click.Parameter, ids: tuple[str, ...]
-) -> None:
-    _save_option(context, parameter, take_last_store(context, parameter, ids))
 
 
 def _on_data_option(context: click.Context, parameter: click.Parameter, value: str | None) -> None:
@@ -170,8 +148,6 @@ store_option = _option(
     "--store",
     metavar="ID",
     help="The event store, if not the default store.",
-    multiple=True,
-    callback=_on_store_option,
     shell_complete=complete_ids,
 )
 config_option = _option(
