@@ -7,10 +7,8 @@ import math
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager, suppress
 from functools import partial
-from http.client import HTTPConnection
-from http.server import BaseHTTPRequestHandler, SimpleHTTPRequestHandler, ThreadingHTTPServer
+from http.server import SimpleHTTPRequestHandler
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlencode
@@ -23,6 +21,7 @@ from pyesdb.server.console.app import load_pages
 from pyesdb.server.console.routes import ACTIONS, PAGES
 from tests.support.server.chromium import DESKTOP, PHONE, Tab, chromium, tab
 from tests.support.server.http import HttpServer
+from tests.support.server.reverse_proxy import proxy, second_server
 from tests.support.waiting import until
 from tests.support.worker.harness import Harness
 
@@ -33,7 +32,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 Check = Callable[[str, str], None]
 """Waits for an element with a text, and then examines the whole page."""
-PREFIX = "/tools/events"
 MARKUP = "\"'></textarea></title><blink>{{7*7}}&amp;<img/src=x>"
 DATA = '{"price": 1.10, "serial": 12345678901234567890123}'
 
@@ -66,16 +64,6 @@ def user(logged_in: Tab) -> Iterator[Tab]:
         other.close()
     logged_in.page.goto("about:blank")
     logged_in.check_faults()
-
-
-@contextmanager
-def second_server(handler: Callable[..., BaseHTTPRequestHandler]) -> Iterator[int]:
-    with ThreadingHTTPServer(("127.0.0.1", 0), handler) as other:
-        threading.Thread(target=other.serve_forever, args=(0.05,), daemon=True).start()
-        try:
-            yield other.server_port
-        finally:
-            other.shutdown()
 
 
 def park(store: pyesdb.Store, name: str, reason: str) -> None:
@@ -179,26 +167,11 @@ def test_the_console_works_without_javascript(
 def test_the_console_works_on_a_phone_in_dark_mode_under_a_path_prefix(
     browser: Browser, server: HttpServer, db: pyesdb.Database
 ) -> None:
-    class Proxy(BaseHTTPRequestHandler):
-        def do_GET(self) -> None:
-            body = self.rfile.read(int(self.headers.get("content-length", 0)))
-            headers = {**self.headers, "X-Forwarded-Prefix": PREFIX}
-            # The browser drops its poll when it leaves a page.
-            with closing(HTTPConnection("127.0.0.1", server.port)) as behind, suppress(OSError):
-                behind.request(self.command, self.path.removeprefix(PREFIX), body, headers)
-                response = behind.getresponse()
-                self.send_response_only(response.status)
-                for name, value in response.getheaders():
-                    self.send_header(name, value)
-                self.end_headers()
-                self.wfile.write(response.read())
-
-        do_POST = do_GET  # noqa: N815
-
-    with second_server(Proxy) as port:
-        root = f"http://127.0.0.1:{port}{PREFIX}"
-        with tab(browser, root, viewport=PHONE, color_scheme="dark") as user:
-            visit(user, server.token, db, "phone", axe=True)
+    with (
+        proxy(server.port) as root,
+        tab(browser, root, viewport=PHONE, color_scheme="dark") as user,
+    ):
+        visit(user, server.token, db, "phone", axe=True)
 
 
 # -- scripts

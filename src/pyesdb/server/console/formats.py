@@ -157,6 +157,11 @@ def moment(when: datetime, zone: tzinfo, *, exact: bool = False) -> str:
     return f"{date(when, zone)}, {local:%H:%M:%S}{fraction} {local:%Z}"
 
 
+def timestamp(when: datetime, zone: tzinfo) -> str:
+    """Format a time as an input that means the same for every user, and at any later time."""
+    return to_zone(when, zone).isoformat()
+
+
 def titles(curve: Curve, format_value: Callable[[float], str], zone: tzinfo) -> list[str]:
     """Return a tooltip with the time and value of each step of a curve. A gap gets ""."""
     step = timedelta(seconds=curve.step_s)

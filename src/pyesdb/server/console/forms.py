@@ -14,7 +14,7 @@ from pyesdb.model.calls.administration import DescribeStore
 from pyesdb.model.errors import AccessDenied, ConflictError, RequestError
 from pyesdb.server.access.tokens import check_browser
 from pyesdb.server.console.routes import ActionForm, ActionResult, Form, View
-from pyesdb.server.console.visit import Visit
+from pyesdb.server.console.visit import ZONE_FIELD, Visit, find_time_zone
 from pyesdb.server.gateway.bodies import iter_body_parts, read_body
 
 SMALL_FORM_BYTES = 16 << 10
@@ -119,6 +119,8 @@ async def read_form(visit: Visit) -> Form:
         raise RequestError(
             "The form has no idempotency key, so nothing was changed. Reload the page."
         )
+    if (zone := values.get(ZONE_FIELD)) and find_time_zone(zone) is None:
+        raise RequestError(f"The server does not know the time zone {zone!r:.60}. Use UTC.")
     # The key includes the values, so that an edited form counts as a new submission.
     sender = repr((visit.handle.identity.name, visit.handle.identity.digest, visit.here()))
     key = UUID(bytes=sha256(sender.encode() + body).digest()[:16], version=4)

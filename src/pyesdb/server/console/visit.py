@@ -30,6 +30,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 PAGE_ROWS = 50
 THEMES = ("system", "light", "dark")
+ZONE_FIELD = "time_zone"
+"""A form sends the zone that it showed, because another tab may have changed the cookies."""
 _NUMBER = re.compile(r"[0-9][0-9,]{0,24}")
 _BLANKS = "".join(filter(str.isspace, map(chr, range(0x3001)))) + "\u200b\u200e\u200f\u2060\ufeff"
 """White space, and the invisible characters that pasted text often contains."""
@@ -39,7 +41,8 @@ class InputValues:
     """Typed access to URL parameters or form fields. Invalid values raise RequestError."""
 
     def __init__(self, values: Mapping[str, str], zone: tzinfo) -> None:
-        self.values, self.zone = values, zone
+        self.values = values
+        self.zone = find_time_zone(self.text(ZONE_FIELD)) or zone
 
     def text(self, name: str) -> str:
         """Return a value as it was sent, or "" if it is missing."""
@@ -101,6 +104,8 @@ def parse_whole_number(text: str) -> int | None:
 
 def find_time_zone(name: str) -> tzinfo | None:
     """Return the time zone with an IANA name, or None if this machine does not know the name."""
+    if not name:
+        return None
     try:
         return UTC if name == "UTC" else ZoneInfo(name)
     except (KeyError, ValueError, OSError):
@@ -124,7 +129,9 @@ class Visit(InputValues):
     """Set once the user is authenticated, so only the login page lacks a handle."""
 
     def __init__(self, request: Request, cookies: Cookies, options: ServiceOptions) -> None:
-        zone = find_time_zone("".join(cookies.get("zone")) or "UTC")
+        self.browser_zone = request.cookies.get("pyesdb-browser-zone", "")
+        """Set by `times.js`. It applies unless the user has chosen another zone."""
+        zone = find_time_zone("".join(cookies.get("zone")) or self.browser_zone)
         super().__init__(dict(request.query_params), zone or UTC)
         self.request, self.cookies, self.options = request, cookies, options
         self.root = quote(request.scope.get("root_path", ""))

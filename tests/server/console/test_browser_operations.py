@@ -1,0 +1,87 @@
+"""An operator's work in Chromium: in New York, behind a proxy, and with a clock that tests move."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from datetime import datetime
+from typing import TYPE_CHECKING
+
+import pytest
+
+from pyesdb import operations
+from pyesdb.server.calls.shared import ServiceOptions
+from tests.support.server.chromium import Tab, chromium, tab
+from tests.support.server.reverse_proxy import proxy
+from tests.support.server.tools import Serving
+from tests.support.shipping import Site, site, texts_in
+
+if TYPE_CHECKING:
+    from playwright.sync_api import Browser
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+
+__all__ = ["site"]
+NEW_YORK = "America/New_York"
+"""Its clocks skip 02:00 to 03:00 on 14 March 2100, and repeat 01:00 to 02:00 on 7 November."""
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    with chromium() as found:
+        yield found
+
+
+@pytest.fixture
+def root(site: Site) -> Iterator[str]:
+    with closing(Serving(site.db, ServiceOptions({}))) as server, proxy(server.port) as address:
+        yield address
+
+
+@pytest.fixture
+def token(site: Site) -> str:
+    return operations.add_token(site.db, "ops", stores=["*"], may=["admin"], expires="never")
+
+
+@pytest.fixture
+def user(browser: Browser, root: str, token: str) -> Iterator[Tab]:
+    with tab(browser, root, timezone_id=NEW_YORK) as found:
+        yield found
+
+
+def write_at(site: Site, *times: str) -> None:
+    """Append an event at each time in UTC. Its text is the time of day."""
+    for time in times:
+        remaining = datetime.fromisoformat(f"{time}Z") - site.clock.now
+        site.clock.move(seconds=remaining.total_seconds() - 10)
+        site.write("acme", time[-5:])
+
+
+# -- time zones
+
+
+def test_a_form_keeps_its_zone_when_another_tab_chooses_utc(
+    site: Site, user: Tab, token: str
+) -> None:
+    write_at(site, "2100-01-05T14:00", "2100-01-05T19:00", "2100-01-05T19:05")
+    user.log_in(token)
+    user.open("/stores/acme/backups/restore")
+    user.see("#field-at-hint", NEW_YORK)
+    other = Tab(user.page.context.new_page(), user.root, by_keyboard=False)
+    other.open("/audit")
+    other.press("Theme and time zone")
+    other.press("UTC")
+    other.see("th", "When (UTC)")
+    user.fill("Time", "14:02")
+    user.press("Restore")
+    user.see(".sheet", "Restored acme as acme-before")
+    assert texts_in(site.db.store("acme-before")) == ["14:00", "19:00"]
+
+
+def test_a_first_page_without_a_login_is_shown_in_the_zone_of_the_browser(
+    site: Site, user: Tab, token: str
+) -> None:
+    write_at(site, "2100-01-05T19:00")
+    user.page.set_extra_http_headers({"Authorization": f"Bearer {token}"})
+    user.open("/stores/acme")
+    user.see("#event-1", "14:00:00")
