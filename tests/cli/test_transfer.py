@@ -191,7 +191,9 @@ def test_a_first_attempt_prints_the_command_that_works(shell: Shell, tmp_path: P
     answer = run_here(*shlex.split(command)[1:-1])
     assert answer.out == "2 events stored in 2 stores (source table)\n"
     assert "2 old events as created today" in answer.err
-    kept = run_here(*shlex.split(command)[1:], "--prefix", "kept-", "--json")
+    words = shlex.split(command)[1:]
+    words[words.index("--prefix") + 1] = "kept-"
+    kept = run_here(*words, "--json")
     assert [store["store_id"] for store in kept.documents[0]["stores"]] == ["kept-17", "kept-18"]
     assert "today" not in kept.err
     assert "delay" in kept.err
