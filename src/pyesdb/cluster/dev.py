@@ -24,7 +24,7 @@ from pyesdb.cluster.private_files import write_private
 from pyesdb.model.errors import Fault, InvalidTarget, RequestError
 from pyesdb.platform.files import is_system_entry
 from pyesdb.platform.processes import DETACHED
-from pyesdb.platform.signals import kill
+from pyesdb.platform.signals import SIGNAL_CHECK_S, kill
 from pyesdb.wire.local import is_loopback
 
 NAME = "local"
@@ -190,8 +190,8 @@ class LocalCluster:
             self._events.close()
 
     def _wait(self) -> Iterator[LocalNode]:
-        """Wait until a node becomes ready or exits, and yield the nodes that have exited."""
-        for key, _ in self._events.select():
+        """Wait briefly for a node to become ready or to exit. Yield the nodes that have exited."""
+        for key, _ in self._events.select(SIGNAL_CHECK_S):
             node: LocalNode = key.data
             assert node.process.stdout is not None
             if node.process.stdout.readline():  # a node prints its address when it is ready

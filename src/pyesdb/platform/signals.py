@@ -1,4 +1,4 @@
-"""Signals that stop or reload a process, and waits that Ctrl-C can interrupt."""
+"""Signals that stop or reload a process, and waits that they can interrupt."""
 
 import os
 import signal
@@ -19,7 +19,12 @@ else:
     HANGUP: tuple[signal.Signals, ...] = (signal.SIGHUP,)
     """SIGHUP, where the system has it."""
 
-_SLICE_S = 0.2
+SIGNAL_CHECK_S = 0.2 if sys.platform == "win32" else 1.0
+"""The longest wait of the main thread, which is the only thread that runs signal handlers.
+
+On Windows, no signal interrupts a wait for a lock or a thread. Elsewhere, a signal interrupts only
+the thread that receives it, and after a suspension that is whichever thread continues first.
+"""
 
 
 @contextmanager
@@ -63,13 +68,13 @@ def unwind_on_terminate() -> Generator[None]:
 def wait_interruptibly(wait: Callable[[float | None], object], timeout_s: float | None) -> bool:
     """Call `wait(timeout)`, which must return a true value unless it timed out.
 
-    On Windows no signal interrupts a wait for a lock or thread, so the wait is cut into slices.
+    The main thread's wait is cut into slices, so that it handles every signal.
     """
-    if sys.platform != "win32":
+    if threading.get_ident() != threading.main_thread().ident:
         return bool(wait(timeout_s))
     deadline = time.monotonic() + (float("inf") if timeout_s is None else timeout_s)
-    while (remaining_s := deadline - time.monotonic()) > _SLICE_S:
-        if wait(_SLICE_S):
+    while (remaining_s := deadline - time.monotonic()) > SIGNAL_CHECK_S:
+        if wait(SIGNAL_CHECK_S):
             return True
     return bool(wait(max(0.0, remaining_s)))
 
