@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import shutil
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -10,6 +12,9 @@ import pytest
 
 import pyesdb
 from pyesdb import operations
+from pyesdb.api.sync.database import backend_of
+from pyesdb.engine.node import directory
+from pyesdb.model.calls.administration import RestoreCatalog
 from tests.support.cli.fixtures import run_here
 from tests.support.server.guarded import is_open
 from tests.support.server.tools import serving
@@ -66,3 +71,47 @@ def test_a_server_still_requires_tokens_after_its_catalog_is_rebuilt(
     with pyesdb.open(data) as db:
         assert operations.tokens(db) == []
         assert is_open(db) is not had_token
+
+
+def add_and_remove_token(db: pyesdb.Database) -> None:
+    operations.add_token(db, "shop", stores=["*"], may=["read"])
+    operations.remove_token(db, "shop")
+
+
+def restore_guard(db: pyesdb.Database) -> None:
+    backend_of(db).administer(RestoreCatalog(guarded=True))
+
+
+@pytest.mark.parametrize("guard", [add_and_remove_token, restore_guard, None])
+@pytest.mark.parametrize("lost", ["stores/$system", "stores"])
+def test_a_database_stays_guarded_if_its_whole_catalog_is_lost(
+    tmp_path: Path, guard: Callable[[pyesdb.Database], None] | None, lost: str
+) -> None:
+    with pyesdb.open(data := tmp_path / "data", durability="os") as db:
+        if guard:
+            guard(db)
+    shutil.rmtree(data / lost)
+    if lost != "stores":  # without stores, an open begins a new catalog
+        assert operations.rebuild_catalog(data).guarded is bool(guard)
+    with pyesdb.open(data) as db:
+        assert is_open(db) is not bool(guard)
+
+
+def test_an_open_records_the_guard_of_an_earlier_release(tmp_path: Path) -> None:
+    with pyesdb.open(data := tmp_path / "data", durability="os") as db:
+        unguarded = json.loads((data / "pyesdb.json").read_text())
+        add_and_remove_token(db)
+    (data / "pyesdb.json").write_text(json.dumps(unguarded | {"format": 6}))
+    pyesdb.open(data).close()
+    shutil.rmtree(data / "stores" / "$system")
+    assert operations.rebuild_catalog(data).guarded
+
+
+def test_a_node_keeps_the_guard_of_the_directory_that_it_took_over(tmp_path: Path) -> None:
+    with pyesdb.open(data := tmp_path / "data", durability="os") as db:
+        add_and_remove_token(db)
+        database = backend_of(db).identity
+    directory.set_format(data, database, directory.CLUSTERED)
+    directory.create_for_node(data, database)
+    directory.set_format(data, database)  # the take-over is undone
+    assert directory.is_marked_guarded(data)

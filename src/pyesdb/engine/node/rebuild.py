@@ -171,7 +171,7 @@ class OldCatalog(msgspec.Struct, frozen=True):
     database: str | None
     """The database id in the file, which may be foreign; None if it is unreadable."""
     guarded: bool
-    """True if a readable event shows that the database has had an access token."""
+    """True if the database is known to have had an access token."""
     backup_folder: str
     """See `ShippingState.database`."""
 
@@ -264,7 +264,7 @@ class Rebuilt(msgspec.Struct, frozen=True):
     `left` lists the directories without a readable store, each with the reason. `kept` is the new
     path of the damaged catalog, or "" if it was lost. `lost` lists the stores whose newest settings
     were unreadable. Their template, tags, description, timeout and other settings that are not in
-    their own file may be missing or outdated. `guarded` is True if the old catalog had access
+    their own file may be missing or outdated. `guarded` is True if the database has had access
     tokens, so that servers still require one.
     """
 
@@ -334,6 +334,7 @@ def _rebuild(layout: Layout, marker: Marker, keyring: Keyring, backup: BackupFol
     identity: Identity = {"database": marker.database, "store": SYSTEM, "incarnation": 0}
     scan = survey_stores(layout, marker.database, keyring)
     old = salvage_catalog(layout.file(SYSTEM), keyring.of(SYSTEM), marker.database)
+    old = replace(old, guarded=old.guarded or marker.guarded)
     _refuse_intact_catalog(layout, identity, keyring, scan, old)
     _refuse_empty_rebuild(layout, marker, scan, old)
     stores = [  # an erased store counts as removed, even if its files were not moved yet

@@ -14,7 +14,7 @@ from pyesdb.engine.node.lifecycle import listing
 from pyesdb.engine.node.lifecycle.handlers import Handler
 from pyesdb.engine.node.lifecycle.settings import list_unsupported
 from pyesdb.engine.node.lifecycle.tokens import build_expiry_data, build_token_data
-from pyesdb.engine.node.node import Node
+from pyesdb.engine.node.node import Node, record_guard
 from pyesdb.model.calls.administration import (
     RestoreCatalog,
     RestoreExpiringTokens,
@@ -42,7 +42,8 @@ def restore_missing(node: Node, request: RestoreCatalog) -> None:
     while changes := list(_iter_missing_events(node, request)):
         with suppress(WrongExpectedVersion):  # another call has used one of the names meanwhile
             c.append_together(node.system, changes)
-            return
+            break
+    record_guard(node)
 
 
 def _iter_missing_events(node: Node, request: RestoreCatalog) -> Iterator[c.Change]:

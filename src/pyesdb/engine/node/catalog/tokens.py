@@ -9,6 +9,7 @@ expiry. An expired token still exists, so its name stays taken, and it can be re
 
 A database that has ever had a token is *guarded*: every server requires clients to present one. A
 restored or rebuilt catalog that has no token records this as TokenRequired in the stream `$access`.
+pyesdb.json has a copy of that fact, for a catalog that is lost.
 """
 
 from datetime import datetime

@@ -6,7 +6,7 @@ from datetime import datetime
 from pyesdb.engine.node.catalog import tokens as t
 from pyesdb.engine.node.catalog.catalog import NewData, append_change
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
-from pyesdb.engine.node.node import Node
+from pyesdb.engine.node.node import Node, record_guard
 from pyesdb.model.access import AccessToken, check_grant, check_token_name
 from pyesdb.model.calls import administration as a
 from pyesdb.model.catalog_summary import TokenDigest
@@ -125,6 +125,7 @@ def _change_token(
 ) -> None:
     check_token_name(name)
     append_change(node.system, t.token_stream(name), lambda: node.catalog.token(name), change)
+    record_guard(node)
 
 
 HANDLERS = (
