@@ -233,6 +233,9 @@ def resume(last_event_id: Annotated[str | None, Header()] = None) -> Start:
 async def feed(
     store: Tenant, after: Annotated[Start, Depends(resume)]
 ) -> AsyncIterator[ServerSentEvent]:
-    async with store.follow(select.event_type(OrderPlaced), after=after) as follower:
-        async for event in follower:
-            yield ServerSentEvent(data=event.json(), event=event.type, id=str(event.cursor))
+    try:
+        async with store.follow(select.event_type(OrderPlaced), after=after) as follower:
+            async for event in follower:
+                yield ServerSentEvent(data=event.json(), event=event.type, id=str(event.cursor))
+    except (pyesdb.HistoryChanged, pyesdb.StoreRemoved):
+        yield ServerSentEvent(data={}, event="reload", id="")  # "" clears the last id

@@ -5,7 +5,7 @@ import logging
 import os
 import sqlite3
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Annotated, Any, Literal
 from uuid import UUID
 
@@ -180,14 +180,20 @@ async def feed(
     last: Annotated[str | None, HeaderParameter(name="Last-Event-ID")] = None,
 ) -> ServerSentEvent:
     after: pyesdb.Cursor | Literal["end"] = pyesdb.Cursor.parse(last) if last else "end"
-    follower = await store.follow(select.event_type(OrderPlaced), after=after).__aenter__()
+    reload = ServerSentEventMessage(data="{}", event="reload", id="")  # "" clears the last id
+    try:
+        follower = await store.follow(select.event_type(OrderPlaced), after=after).__aenter__()
+    except pyesdb.HistoryChanged:
+        return ServerSentEvent([reload])
 
     async def messages() -> AsyncIterator[ServerSentEventMessage]:
-        async with follower:
-            async for event in follower:
-                yield ServerSentEventMessage(
-                    data=event.data.decode(), event=event.type, id=str(event.cursor)
-                )
+        with suppress(pyesdb.StoreRemoved):
+            async with follower:
+                async for event in follower:
+                    yield ServerSentEventMessage(
+                        data=event.data.decode(), event=event.type, id=str(event.cursor)
+                    )
+        yield reload
 
     return ServerSentEvent(messages())
 

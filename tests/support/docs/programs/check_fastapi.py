@@ -106,6 +106,20 @@ def test_a_request_that_waits_during_a_set_back_can_be_repeated():
         assert answer.json() == {"orders": 1, "amount": 5}
 
 
+def check_feed_after_a_set_back(shop, store_id):
+    """An open feed, and one that resumes, tell the browser to reload and to forget its last id."""
+    with pyesdb.open("shop-data") as db, httpx2.stream("GET", f"{shop}/feed", timeout=30) as feed:
+        db.backup_store(store_id, "feed.backup")
+        httpx2.post(f"{shop}/orders/9999", json={"total": 1}, timeout=30)
+        lines = feed.iter_lines()
+        last_id = next(line for line in lines if line.startswith("id: ")).removeprefix("id: ")
+        db.restore_backup("feed.backup", replace=True)
+        assert {"event: reload", "id: "} <= set(lines)
+    resumed = httpx2.get(f"{shop}/feed", headers={"Last-Event-ID": last_id}, timeout=30)
+    assert resumed.status_code == 200
+    assert {"event: reload", "id: ", "data: {}"} <= set(resumed.text.splitlines())
+
+
 def test_two_workers_lose_no_order():
 
     server = subprocess.Popen(
@@ -150,6 +164,7 @@ def test_two_workers_lose_no_order():
             assert [next(lines) for _ in range(placed)] == ["event: OrderPlaced"] * placed
         total = {"orders": placed, "amount": placed}
         wait_until(lambda: httpx2.get(f"{shop}/totals", timeout=60).json() == total)
+        check_feed_after_a_set_back(shop, "shop-initech")
     finally:
         server.send_signal(signal.SIGTERM)
         server.communicate(timeout=60)

@@ -80,6 +80,20 @@ def server():
         process.communicate(timeout=60)
 
 
+def check_feed_after_a_set_back(shop, store_id):
+    """An open feed, and one that resumes, tell the browser to reload and to forget its last id."""
+    with pyesdb.open("shop-data") as db, httpx.stream("GET", f"{shop}/feed", timeout=30) as feed:
+        db.backup_store(store_id, "feed.backup")
+        httpx.post(f"{shop}/orders/9999", json={"total": 1}, timeout=30)
+        lines = feed.iter_lines()
+        last_id = next(line for line in lines if line.startswith("id: ")).removeprefix("id: ")
+        db.restore_backup("feed.backup", replace=True)
+        assert {"event: reload", "id: "} <= set(lines)
+    resumed = httpx.get(f"{shop}/feed", headers={"Last-Event-ID": last_id}, timeout=30)
+    assert resumed.status_code == 200
+    assert {"event: reload", "id: ", "data: {}"} <= set(resumed.text.splitlines())
+
+
 def test_two_processes_lose_no_order():
     with ExitStack() as stack:
         one, two = (stack.enter_context(server()) for _ in range(2))
@@ -95,6 +109,8 @@ def test_two_processes_lose_no_order():
             assert [next(data) for _ in range(20)] == [f'data: {{"total":{n}}}' for n in range(20)]
         assert len(workers) == 2
         wait_until(lambda: total_of("tenant-globex") == sum(range(20)))
+        httpx.post(f"{one}/hooli", timeout=60)
+        check_feed_after_a_set_back(f"{one}/hooli", "tenant-hooli")
 
     with pyesdb.open("shop-data") as db:
         assert sum(1 for _ in db.store("tenant-globex").read_all()) == 20  # nothing is lost
