@@ -82,10 +82,10 @@ _LIMITS = {
     "SQL_TEXT_BYTES_MAX": ("text of an SQL statement", "InvalidSql"),
     "SQL_CPU_MAX_S": ("CPU time of an SQL statement without `cpu_time`", "DeadlineExceeded"),
     "SQL_MEMORY_BYTES_MAX": ("memory of an SQL statement", "InvalidSql"),
-    "SQL_ROWS_MAX": ("rows of an SQL result without `max_rows`", "truncated"),
+    "SQL_ROWS_MAX": ("rows of an SQL result without `max_rows`", "LimitExceeded"),
     "SQL_RAISED_ROWS_MAX": ("`max_rows` of an SQL statement", "RequestError"),
     "SQL_COLUMNS_MAX": ("columns of an SQL result", "InvalidSql"),
-    "SQL_RESULT_BYTES_MAX": ("size of an SQL result, and of one value", "truncated"),
+    "SQL_RESULT_BYTES_MAX": ("size of an SQL result, and of one value", "LimitExceeded"),
     "SQL_PROCESSES_MAX": ("SQL statements that a server runs at once", "calls wait"),
 }
 """What users meet: a setting's name, as LimitExceeded.setting has it, or words; and the error."""

@@ -54,9 +54,9 @@ def add_store_column(store_id: str, result: SqlResult) -> SqlResult:
     return replace(result, columns=("store", *result.columns), rows=rows)
 
 
-def check_complete(store_id: str, result: SqlResult) -> None:
-    """Raise LimitExceeded if a store has more rows than its result."""
-    if result.truncated:
+def check_complete(store_id: str, result: SqlResult, max_rows: int | None = None) -> SqlResult:
+    """Return the result. Raise LimitExceeded if it lacks rows, unless `max_rows` was passed."""
+    if result.truncated and max_rows is None:
         count = len(result.rows)
         raise e.LimitExceeded(
             f"The result of store {store_id} was cut short after {plural(count, 'row')}. Select "
@@ -66,6 +66,7 @@ def check_complete(store_id: str, result: SqlResult) -> None:
             value=count + 1,
             setting="max_rows",
         )
+    return result
 
 
 def iter_rows(store_id: str, result: SqlResult) -> Iterator[dict[str, Any]]:

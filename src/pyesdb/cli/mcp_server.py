@@ -25,6 +25,7 @@ from pyesdb.model.calls.queries import Query
 from pyesdb.model.error_text import to_message
 from pyesdb.model.formats.encoding import is_json
 from pyesdb.model.formats.json_text import escape_separators
+from pyesdb.model.limits import SQL_ROWS_MAX
 from pyesdb.model.selectors import parse_filters
 from pyesdb.model.sql import VIEWS, to_json_rows
 
@@ -213,7 +214,7 @@ class Tools:
         are ISO 8601 text in UTC. `parameters` has the values for `?`. The limits are 2 seconds and
         1,000 rows; if `truncated` is true, aggregate or narrow the statement.
         """
-        result = self._db.store(store or None).sql(sql, parameters)
+        result = self._db.store(store or None).sql(sql, parameters, max_rows=SQL_ROWS_MAX)
         columns = [name[:64] for name in result.columns]
         rows = _fit_items(
             to_json_rows(result), len(escape_separators(msgspec.json.encode(columns)))

@@ -37,8 +37,8 @@ _NEGATIVE_NUMBER = compile_lazily(r"-[0-9]+(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?")
 class SqlResult(msgspec.Struct, frozen=True):
     """The result of `Store.sql`. A value in a row is an int, a float, a str, bytes or None.
 
-    `truncated` is True if the statement had more rows than fit in one result. `head` is the store's
-    last position when the statement ran.
+    `truncated` is True if rows are missing, which happens only with `max_rows`. `head` is the
+    store's last position when the statement ran.
     """
 
     columns: tuple[str, ...]

@@ -6,11 +6,15 @@ import csv
 
 import pytest
 
-from tests.support.cli.fixtures import Shell, shell
+import pyesdb
+from pyesdb import operations
+from tests.support.cli.fixtures import Shell, run_here, shell
+from tests.support.server.tools import serving
 
 pytestmark = pytest.mark.slow
 
 __all__ = ["shell"]
+NUMBERS = "WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM r) SELECT n FROM r"
 
 
 @pytest.fixture(autouse=True)
@@ -35,14 +39,37 @@ def test_parameters_are_bound_and_rows_are_printed_as_json(shell: Shell) -> None
     assert found["rows"] == [[1, "NaN", "1", "[1]", {"base64": "/w=="}, "Infinity"]]
 
 
-@pytest.mark.filterwarnings("default")
-def test_a_truncated_result_has_a_warning(shell: Shell) -> None:
-    numbers = "WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM r) SELECT n FROM r"
-    answer = shell("sql", numbers, "--csv")
-    assert (len(answer.lines), "Only the first 1,000 rows" in answer.err) == (1001, True)
-    assert "--max-rows" in answer.err
-    too_large = shell("sql", f"SELECT zeroblob(1000000) FROM ({numbers})").err
-    assert ("smaller values" in too_large, "--max-rows" in too_large) == (True, False)
+@pytest.mark.parametrize("form", [["--csv"], []], ids=["csv", "table"])
+def test_a_report_has_all_rows(shell: Shell, form: list[str]) -> None:
+    answer = shell("sql", f"{NUMBERS} LIMIT 1500", *form)
+    assert (len(answer.lines), answer.err) == (1501, "")
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        (NUMBERS, "--csv", "--max-rows", "1200"),
+        (f"SELECT zeroblob(1000000) FROM ({NUMBERS})", "--json"),
+    ],
+    ids=["rows", "size"],
+)
+def test_a_report_that_would_lack_rows_fails(shell: Shell, words: tuple[str, ...]) -> None:
+    answer = shell("sql", *words, code=2)
+    assert (answer.out, "was cut short" in answer.err) == ("", True)
+
+
+def test_a_table_with_max_rows_says_that_rows_are_missing(shell: Shell) -> None:
+    answer = shell("sql", NUMBERS, "--max-rows", "2")
+    assert (len(answer.lines), "ends after 2 rows" in answer.err) == (3, True)
+
+
+def test_a_tenant_gets_a_whole_report_or_an_error(shell: Shell) -> None:
+    with pyesdb.open(shell.data) as db, serving(db) as server:
+        url = server.url(operations.add_token(db, "tenant", stores=["default"], may=["manage"]))
+        whole = run_here("sql", f"{NUMBERS} LIMIT 1000", "--csv", "--url", url)
+        partial = run_here("sql", f"{NUMBERS} LIMIT 1001", "--csv", "--url", url)
+    assert (whole.code, len(whole.lines)) == (0, 1001)
+    assert (partial.code, partial.out, "was cut short" in partial.err) == (2, "", True)
 
 
 def test_bad_input_is_a_usage_error(shell: Shell) -> None:

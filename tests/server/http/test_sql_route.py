@@ -63,6 +63,12 @@ def test_a_tenant_may_lower_a_limit(client: httpx.Client) -> None:
     assert (answer["rows"], answer["truncated"]) == ([[1]], True)
 
 
+def test_a_result_that_would_lack_rows_is_refused(client: httpx.Client) -> None:
+    numbers = "WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM r) SELECT n FROM r"
+    answer = client.post("/stores/mine/sql", json={"sql": numbers, "cpu_time": 2})
+    assert (answer.status_code, answer.json()["code"]) == (422, "limit_exceeded")
+
+
 def test_an_endless_statement_is_not_retryable(
     client: httpx.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -2,9 +2,9 @@
 
 import json
 import sys
-import warnings
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
+from functools import partial
 from typing import Any
 
 import click
@@ -59,7 +59,7 @@ class SqlRows(Document):
 @click.option(
     "--max-rows",
     type=click.IntRange(1, SQL_RAISED_ROWS_MAX),
-    help="The limit on each store's rows. Default: 1000.",
+    help="The limit on each store's rows. Default: 1000 for a table on a terminal, else all.",
 )
 @click.option("--cpu-time", type=DURATION, help="The limit on each store's CPU time. Default: 2s.")
 @common_options
@@ -76,10 +76,11 @@ def sql(
     """Run one SELECT on the views `events` and `streams`.
 
     If STATEMENT is -, it is read from stdin. Deleted events are not visible. On a server, the token
-    needs the right `manage`, or `admin` to raise a limit.
+    needs the right `manage`, or `admin` for more than 1,000 rows or 2 s.
 
     With --prefix or --tag, it runs in each store, and the first column is the store. The exit code
-    is then 1 if a store has failed or was cut short.
+    is then 1 if a store has failed or was cut short. Otherwise, only a table may lack rows without
+    an error: on a terminal, or with --max-rows.
     """
     settings = current()
     if as_csv and settings.json:
@@ -95,26 +96,26 @@ def sql(
     if len(parameters) < len(set(pairs)):
         raise click.UsageError("A name is given twice in --param. Specify one value for each name.")
     query = build_query(statement, parameters or (), max_rows, cpu_time)
+    is_table = not (as_csv or settings.json)
+    may_lack_rows = is_table and (max_rows is not None or sys.stdout.isatty())
     with closing(_Printer(as_csv=as_csv)) as printer, database(read_only=True) as db:
 
-        def run(store_id: str | None) -> pyesdb.SqlResult:
-            store = store_to_read(db) if store_id is None else db.store(store_id)
-            return store.sql(query.sql, query.parameters, max_rows=max_rows, cpu_time=cpu_time)
+        def run(store: pyesdb.Store) -> pyesdb.SqlResult:
+            ask = partial(store.sql, query.sql, query.parameters, cpu_time=cpu_time)
+            result = ask(max_rows=max_rows or SQL_ROWS_MAX)
+            if result.truncated and max_rows is None and not may_lack_rows:
+                with suppress(pyesdb.AccessDenied):  # only an administrator may raise the limit
+                    result = ask(max_rows=SQL_RAISED_ROWS_MAX)
+            return result
 
         if prefix or tags:
-            return _run_in_each(
-                list(db.list_stores(prefix=prefix, tags=tags or None)), run, printer
-            )
-        printer.add(result := run(settings.store))
+            store_ids = list(db.list_stores(prefix=prefix, tags=tags or None))
+            return _run_in_each(store_ids, lambda store_id: run(db.store(store_id)), printer)
+        store = store_to_read(db)
+        result = run(store)
+        printer.add(result if may_lack_rows else check_complete(store.id, result))
     if result.truncated:
-        is_row_limit = len(result.rows) == (max_rows or SQL_ROWS_MAX)
-        remedy = "raise --max-rows" if is_row_limit else "select smaller values"
-        warnings.warn(
-            f"Only the first {text.plural(len(result.rows), 'row')} fit in a result: aggregate, "
-            f"{remedy}, or run it again with `ORDER BY position`, and then continue after "
-            "the last position with `WHERE position > N`.",
-            stacklevel=1,
-        )
+        warn(f"The table ends after {text.plural(len(result.rows), 'row')}. The result has more.")
     return exits.OK
 
 

@@ -9,6 +9,7 @@ from starlette.responses import RedirectResponse, Response
 
 from pyesdb.model.calls import browsing as b
 from pyesdb.model.errors import PyesdbError
+from pyesdb.model.limits import SQL_ROWS_MAX
 from pyesdb.model.sql import VIEWS, SqlResult, to_csv_lines, to_json_rows
 from pyesdb.server.console import payloads
 from pyesdb.server.console.forms import check_started_here, decode_form
@@ -54,7 +55,7 @@ async def _build_examples(visit: Visit) -> dict[str, str]:
 async def _run_statement(visit: Visit, statement: str) -> SqlResult:
     """Run a statement. After a link from another site, the user must first press "Run"."""
     check_started_here(visit)
-    return await visit.store.sql(statement)
+    return await visit.store.sql(statement, max_rows=SQL_ROWS_MAX)
 
 
 async def _read_statement(visit: Visit) -> str:

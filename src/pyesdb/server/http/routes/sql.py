@@ -5,9 +5,9 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
-from pyesdb.api.sql import build_query, default_timeout
+from pyesdb.api.sql import build_query, check_complete, default_timeout
 from pyesdb.model import limits
-from pyesdb.model.errors import DeadlineExceeded, InvalidSql
+from pyesdb.model.errors import DeadlineExceeded, InvalidSql, LimitExceeded
 from pyesdb.model.sql import to_json_rows
 from pyesdb.server.http.fields import Reading, Strict, doc
 from pyesdb.server.http.problems import set_status
@@ -47,7 +47,7 @@ class SqlRows(msgspec.Struct):
 
     columns: tuple[str, ...]
     rows: list[list[_Scalar | SqlBytes]]
-    truncated: Annotated[bool, doc("True if the statement had more rows than fit in an answer.")]
+    truncated: Annotated[bool, doc("True if rows are missing, which needs `max_rows`.")]
     head: Annotated[int, doc("The store's last position when the statement ran.")]
 
 
@@ -55,14 +55,15 @@ class SqlRows(msgspec.Struct):
     "POST",
     f"{STORE}/sql",
     right="manage",
-    errors=[InvalidSql, (DeadlineExceeded, 422)],
+    errors=[InvalidSql, LimitExceeded, (DeadlineExceeded, 422)],
     writes=False,
 )
 async def run_sql(request: Request, query: Reading, body: SqlStatement) -> SqlRows:
     """Run one read-only SQL statement.
 
     Deleted, truncated and expired events are not visible. A statement that exceeds its CPU time
-    gets `deadline_exceeded` with status 422, because a retry would fail too.
+    gets `deadline_exceeded` with status 422, because a retry would fail too. Without `max_rows`, a
+    result of more than 1,000 rows or 4 MiB gets `limit_exceeded`.
     """
     statement = build_query(body.sql, body.parameters, body.max_rows, body.cpu_time)
     request.timeout = request.timeout or default_timeout(statement)
@@ -72,4 +73,5 @@ async def run_sql(request: Request, query: Reading, body: SqlStatement) -> SqlRo
         if not error.retryable:
             set_status(error, 422)
         raise
+    check_complete(request.store_id, result, body.max_rows)
     return SqlRows(result.columns, to_json_rows(result), result.truncated, result.head)
