@@ -94,7 +94,7 @@ def _measure_restore(db: Database, bucket: str, events: int, erasures: int) -> F
     before = datetime.now(UTC)
     for number in range(erasures // 2):
         erased.tombstone_stream(f"customer-c{number}")
-    last = list(erased.read_all(backwards=True, limit=erasures // 2))
+    last = list(erased.read_all(backwards=True, limit=erasures // 2, hidden=True))
     erased.redact([event.position for event in last], data={"email": ""}, reason="asked")
     plain.append("later", InvoiceIssued("c0", "", 0))
     operations.ship(db, bucket)
@@ -103,7 +103,7 @@ def _measure_restore(db: Database, bucket: str, events: int, erasures: int) -> F
         def restore(number: int) -> None:
             name = f"{source.id}-{number}"
             operations.restore_store(db, source.id, at=before, as_=name)
-            [event] = db.store(name).read_all(backwards=True, limit=1)
+            [event] = db.store(name).read_all(backwards=True, limit=1, hidden=True)
             if bool(event.body.email) != has_email:
                 raise ValueError(f"The restore {name} has the wrong value: {event.body}")
 

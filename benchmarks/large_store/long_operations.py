@@ -83,7 +83,7 @@ def measure(folder: Path, only: Collection[str] = ()) -> Iterator[tuple[str, Cos
         store = db.store()
         operations: dict[str, Callable[[], object]] = {
             SHORT_CALLS: lambda: [call() for call in shop.build_short_calls(store).values()],
-            READ: lambda: sum(1 for _ in store.read_all()),
+            READ: lambda: sum(1 for _ in store.read_all(hidden=True)),
             "count by type in SQL": partial(
                 store.sql, "SELECT type, count(*) FROM events GROUP BY type", cpu_time=120
             ),

@@ -169,7 +169,7 @@ def test_hidden_events_stay_hidden_in_a_copy_of_selected_events(db: Any, source:
     source.delete_stream("b")
     source.set_stream_metadata("a", max_age=3600, max_count=3, custom={"x": 1})
     split = db.copy_store("source", "split", select=select.everything)
-    assert types(split.read_all()) == ["A2", "A2", "C"]
+    assert types(split.read_all(hidden=True)) == ["A2", "A2", "C"]
     info = split.stream_info("a")
     assert (info.max_age, info.max_count, info.custom) == (timedelta(hours=1), 3, {"x": 1})
     assert split.verify().ok
@@ -204,7 +204,7 @@ def test_limits_of_the_source_do_not_stop_a_copy(db: Any) -> None:
     for name, chosen in (("clone", None), ("split", select.everything)):
         copy = db.copy_store("source", name, select=chosen)
         assert len(everything(copy)) == 20
-        assert positions(copy.read_all(select=select.payload({"n": 7}))) == [8]
+        assert positions(copy.read_all(select=select.payload({"n": 7}), hidden=True)) == [8]
         assert copy.verify().ok
         with pytest.raises(pyesdb.LimitExceeded):
             copy.append("s", new_events(1))
@@ -252,10 +252,10 @@ def test_a_store_can_be_copied_while_others_write(
         real(self, events)
 
     source.append("big", new_events(200, "Big"))
-    before = [same(event) for event in source.read_all()]
+    before = [same(event) for event in source.read_all(hidden=True)]
     monkeypatch.setattr(extract._CopyBuilder, "add", add)
     split = db.copy_store("source", "split", select=select.everything)
-    assert [same(event) for event in split.read_all()] == before
+    assert [same(event) for event in split.read_all(hidden=True)] == before
 
 
 @pytest.mark.not_on(

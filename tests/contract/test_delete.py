@@ -76,8 +76,14 @@ def test_truncate_hides_at_once_and_only_in_the_stream(store: Any) -> None:
     assert versions(store.read("s")) == [3, 4]
     assert versions(store.read("s", from_version=0)) == [3, 4]
     assert versions(store.read("s", backwards=True)) == [4, 3]
-    assert positions(store.read_all()) == [1, 2, 3, 4, 5]
-    assert positions(store.read_all(select=select.event_type("Happened"))) == [1, 2, 3, 4, 5]
+    assert positions(store.read_all(hidden=True)) == [1, 2, 3, 4, 5]
+    assert positions(store.read_all(select=select.event_type("Happened"), hidden=True)) == [
+        1,
+        2,
+        3,
+        4,
+        5,
+    ]
 
 
 def test_truncate_never_reveals_events_that_it_has_hidden(store: Any) -> None:
@@ -105,10 +111,10 @@ def test_deleted_events_stay_in_read_all_until_a_scavenge(store: Any) -> None:
     store.append("s", new_events(2))
     store.append("t", one())
     store.delete_stream("s")
-    assert positions(store.read_all()) == [1, 2, 3]
+    assert positions(store.read_all(hidden=True)) == [1, 2, 3]
     result = store.scavenge()
     assert result.events == 2
-    assert positions(store.read_all()) == [3]
+    assert positions(store.read_all(hidden=True)) == [3]
 
 
 def test_positions_and_versions_are_not_reused_after_a_scavenge(store: Any) -> None:
@@ -118,11 +124,11 @@ def test_positions_and_versions_are_not_reused_after_a_scavenge(store: Any) -> N
     store.delete_stream("b")
     store.tombstone_stream("c")
     assert store.scavenge().events == 8
-    assert positions(store.read_all()) == [3]
+    assert positions(store.read_all(hidden=True)) == [3]
     assert head(store) == 9
     assert store.append("a", one()).position == 10
     assert store.append("b", one()).version == 3
-    assert positions(store.read_all()) == [3, 10, 11]
+    assert positions(store.read_all(hidden=True)) == [3, 10, 11]
 
 
 def test_kept_events_are_unchanged_after_a_partial_scavenge_and_further_appends(store: Any) -> None:
@@ -142,7 +148,7 @@ def test_kept_events_are_unchanged_after_a_partial_scavenge_and_further_appends(
     for n in range(10):
         assert store.append(f"s{n}", one("After")).version == 10
     assert everything(store)[: len(kept)] == kept
-    assert positions(store.read_all(after=100)) == list(range(101, 111))
+    assert positions(store.read_all(after=100, hidden=True)) == list(range(101, 111))
     assert versions(store.read("s0")) == [5, 6, 7, 8, 9, 10]
     assert versions(store.read("s1")) == [10]
     assert versions(store.read("s3")) == list(range(11))
@@ -211,7 +217,7 @@ def test_selectors_do_not_find_scavenged_events(store: Any) -> None:
     store.delete_stream("s")
     store.scavenge()
     for selector in (select.tags("x"), select.event_type("Old"), select.pattern(stream="*")):
-        assert positions(store.read_all(select=selector)) == [4]
+        assert positions(store.read_all(select=selector, hidden=True)) == [4]
 
 
 @pytest.mark.parametrize(

@@ -75,7 +75,7 @@ def test_an_erased_customer_is_in_no_file(
     db.copy_store("shop", "fork", as_of=100)
     db.copy_store("shop", "split", select=select.everything)
     assert found(data_dir, tmp_path / "after.backup") == {}
-    assert len(shop.read_all().to_list()) == 600
+    assert len(shop.read_all(hidden=True).to_list()) == 600
     assert shop.verify().ok
     assert db.store("copy").verify().ok
 
@@ -117,7 +117,7 @@ def test_many_names_are_erased_in_several_steps(
     assert is_clean(shop.scavenge())
     assert found(data_dir) == {}
     assert [e.type for e in shop.read("stays")] == [f"Kept-{n}" for n in range(11)]
-    assert len(shop.read_all(select=select.tags("kept-10")).to_list()) == 1
+    assert len(shop.read_all(select=select.tags("kept-10"), hidden=True).to_list()) == 1
     assert shop.verify().ok
 
 
@@ -126,10 +126,10 @@ def test_a_scavenge_keeps_types_and_tags_that_other_streams_use(shop: Any) -> No
     shop.append("b", NewEvent("Shared", tags=["both"]))
     shop.delete_stream("a")
     shop.scavenge()
-    assert [e.stream for e in shop.read_all(select=select.tags("both"))] == ["b"]
+    assert [e.stream for e in shop.read_all(select=select.tags("both"), hidden=True)] == ["b"]
     assert [e.type for e in shop.read("b")] == ["Shared"]
     shop.append("c", NewEvent("New", tags=["mine", "newer"]))
-    assert [e.stream for e in shop.read_all(select=select.tags("mine"))] == ["c"]
+    assert [e.stream for e in shop.read_all(select=select.tags("mine"), hidden=True)] == ["c"]
     assert shop.verify().ok
 
 

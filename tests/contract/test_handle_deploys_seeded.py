@@ -115,7 +115,7 @@ class History:
         number = self.random.randint(1, 999)
         interval = self.random.choice([None, 1, 2])
         hidden = self.count_hidden()
-        head = self.store.read_all(limit=1, backwards=True).first()
+        head = self.store.read_all(limit=1, backwards=True, hidden=True).first()
 
         def decide(state: list[int]) -> object:
             self.check(state)
@@ -130,7 +130,7 @@ class History:
                 assert not all(release.can_read(field) for field, _ in self.events)
             else:
                 assert (self.has_limit, bool(interval), release.has_version) == (True, True, False)
-            assert self.store.read_all(limit=1, backwards=True).first() == head
+            assert self.store.read_all(limit=1, backwards=True, hidden=True).first() == head
             self.seen[type(error).__name__] += 1
         else:
             self.events.append((field, number))

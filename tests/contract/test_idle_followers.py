@@ -31,7 +31,9 @@ def test_each_kind_of_selector_is_woken_across_deletions_and_redactions(db: Any)
 
         def append(stream: str | None, event: NewEvent) -> None:
             store.append(stream, event)
-            stored = [[e.position for e in store.read_all(select=each)] for each in SELECTORS]
+            stored = [
+                [e.position for e in store.read_all(select=each, hidden=True)] for each in SELECTORS
+            ]
             until(lambda: equals([[e.position for e in events] for events in received], stored))
 
         append("other", NewEvent("Noted"))

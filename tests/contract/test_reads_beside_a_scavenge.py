@@ -38,14 +38,14 @@ def overtaken(db: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
 
 
 def test_events_that_are_removed_meanwhile_are_left_out(overtaken: Any) -> None:
-    assert [(e.stream, e.type) for e in overtaken.read_all()] == [("stays", "Kept")]
+    assert [(e.stream, e.type) for e in overtaken.read_all(hidden=True)] == [("stays", "Kept")]
     assert overtaken.verify().ok
 
 
 def test_events_appended_to_a_scavenged_stream_are_read_with_its_name(overtaken: Any) -> None:
-    assert len(overtaken.read_all().to_list()) == 1
+    assert len(overtaken.read_all(hidden=True).to_list()) == 1
     overtaken.append("gone", [NewEvent("Last"), NewEvent("First")])
-    seen = [(e.stream, e.type, e.version) for e in overtaken.read_all()]
+    seen = [(e.stream, e.type, e.version) for e in overtaken.read_all(hidden=True)]
     assert seen == [("stays", "Kept", 0), ("gone", "Last", 2), ("gone", "First", 3)]
 
 

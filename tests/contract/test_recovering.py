@@ -38,8 +38,8 @@ def test_a_recovery_restores_the_same_events_without_duplicates(shop: Any) -> No
     assert shop.recover_stream("s") == RecoveryResult("s", 4, 0, 0, 0, 0, False)
 
     assert list(shop.read("s")) == list(shop.read_all(hidden=False)) == events
-    assert list(shop.read_all(select=select.tags("course"))) == events
-    assert list(shop.read_all(select=select.payload({"n": 2}))) == events[2:3]
+    assert list(shop.read_all(select=select.tags("course"), hidden=True)) == events
+    assert list(shop.read_all(select=select.payload({"n": 2}), hidden=True)) == events[2:3]
     assert (shop.stats().events, shop.stats().position) == (stats.events, stats.position)
     info = shop.stream_info("s")
     assert (info.state, info.count, info.custom, info.revision) == (
@@ -123,7 +123,7 @@ def test_the_refusal_explains_that_retention_has_hidden_the_events(shop: Any) ->
     shop.set_stream_metadata("s", max_count=None)
     with pytest.raises(pyesdb.StreamNotRecoverable, match=r"max_count.*Until a scavenge"):
         shop.recover_stream("s")
-    assert len(shop.read_all(select=select.stream("s")).to_list()) == 4
+    assert len(shop.read_all(select=select.stream("s"), hidden=True).to_list()) == 4
 
 
 def test_a_recovery_removes_the_kurrentdb_truncation_marker(shop: Any) -> None:

@@ -37,21 +37,24 @@ def fill_and_scavenge(shop: Any) -> None:
 
 def test_a_redaction_changes_only_the_given_values(shop: Any) -> None:
     fill_and_scavenge(shop)
-    before = list(shop.read_all())
+    before = list(shop.read_all(hidden=True))
 
     result = shop.redact(ADA, metadata={"by": None, "typo": 0}, missing_ok=True, **MASK)
 
     assert (result.events, result.selected) == (2, 2)
     assert result.paths == {"data.customer.email": 2, "metadata.by": 1, "metadata.typo": 0}
-    after = list(shop.read_all())
+    after = list(shop.read_all(hidden=True))
     for name in "id", "type", "tags", "stream", "version", "position", "created":
         assert [getattr(event, name) for event in after] == [getattr(e, name) for e in before]
     assert (after[0], after[3], after[0].redacted) == (before[0], before[3], ())
     assert after[1].data == result.preview[0].data == invoice("***").data
     assert after[1].redacted == ("data.customer.email", "metadata.by")
     assert after[1].metadata == {"by": None, "n": 1, "$redacted": list(after[1].redacted)}
-    assert list(shop.read_all(select=select.payload({"customer.email": "***"}))) == after[1:3]
-    assert not list(shop.read_all(select=ADA))
+    assert (
+        list(shop.read_all(select=select.payload({"customer.email": "***"}), hidden=True))
+        == after[1:3]
+    )
+    assert not list(shop.read_all(select=ADA, hidden=True))
     assert shop.verify().ok
 
 
@@ -68,7 +71,7 @@ def test_hidden_events_are_redacted_and_audited(db: Any, shop: Any) -> None:
     shop.append("a", [invoice(), invoice()])
     shop.delete_stream("a")
     preview = shop.redact([2, 1, 2, 99], data=MASK["data"], dry_run=True)
-    assert (preview.events, len(list(shop.read_all(select=ADA)))) == (2, 2)
+    assert (preview.events, len(list(shop.read_all(select=ADA, hidden=True)))) == (2, 2)
     assert shop.redact([1, 2], **MASK) == preview
     assert shop.redact([1, 2], **MASK).events == 0
     entries = [event for event in db.audit(store_id="shop") if event.type.startswith("Redaction")]

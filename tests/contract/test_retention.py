@@ -50,7 +50,7 @@ def test_append_enforces_max_count(store: Any) -> None:
         info = store.stream_info("s")
         assert (info.first_version, info.version) == (max(0, n - 2), n)
         assert info.count == min(n + 1, 3)
-    assert positions(store.read_all()) == list(range(1, 9))
+    assert positions(store.read_all(hidden=True)) == list(range(1, 9))
 
 
 def test_one_big_append_keeps_only_the_last_events(store: Any) -> None:
@@ -75,7 +75,7 @@ def test_scavenge_reclaims_the_events_that_max_count_hid(store: Any) -> None:
     store.set_stream_metadata("s", max_count=2)
     store.append("s", new_events(5))
     assert store.scavenge().events == 4
-    assert positions(store.read_all()) == [5, 6]
+    assert positions(store.read_all(hidden=True)) == [5, 6]
     assert store.append("s", one()).version == 6
 
 

@@ -48,5 +48,5 @@ def test_a_stream_that_is_hidden_during_a_copy_gets_no_hole(two: Two) -> None:
         a.truncate_stream("x", before_version=3)
 
     copy_events(a, b, batch=200, keep_versions=True, on_progress=hide)
-    runs = groupby(event.stream for event in b.read_all())
+    runs = groupby(event.stream for event in b.read_all(hidden=True))
     assert [(name, len(list(run))) for name, run in runs] == [("x", 1), ("y", 5000), ("x", 2)]

@@ -113,7 +113,7 @@ def test_old_events_expire_by_their_real_age(tmp_path: Path) -> None:
         import_events(store, table(THEN, datetime.now(UTC)), keep_created=True)
         store.set_stream_metadata("s", max_age=timedelta(days=30))
         store.scavenge()
-        assert [event.version for event in store.read_all()] == [1]
+        assert [event.version for event in store.read_all(hidden=True)] == [1]
 
 
 def test_a_store_that_was_just_imported_is_not_idle() -> None:

@@ -96,7 +96,7 @@ def test_a_stream_that_refuses_its_event_is_found_first(
     table = io.BytesIO(f"stream,type,time\n{rows}".encode())
     with pytest.raises(pyesdb.PyesdbError, match=f"{obstacle}.+Nothing was stored"):
         import_events(store, table, keep_created=True, batch=1, dry_run=dry_run)
-    assert store.read_all().head == 1
+    assert store.read_all(hidden=True).head == 1
 
 
 def test_the_calls_do_not_depend_on_the_streams(

@@ -54,7 +54,7 @@ def unsorted(kind: str, first: int, last: int) -> Rows:
 
 
 def numbers(store: pyesdb.Store) -> list[int]:
-    return [event.json() for event in store.read_all() if event.type == "T"]
+    return [event.json() for event in store.read_all(hidden=True) if event.type == "T"]
 
 
 def interrupt(*_: int) -> None:
@@ -256,7 +256,10 @@ def load_as_release_060(store: pyesdb.Store, table: Rows, *, is_finished: bool) 
             if row and (row.numbers.position or 0) > last:
                 store.append(row.stream, row.event, tracking=(file.names[0], item.position))
     if is_finished:
-        last, head = table[-1]["position"], store.read_all(backwards=True, limit=1).head
+        last, head = (
+            table[-1]["position"],
+            store.read_all(backwards=True, limit=1, hidden=True).head,
+        )
         store.append(None, [], tracking=(f"import-table:last:{last}", head << 24))
         store.append(None, [], tracking=("import-table:last", last))
 

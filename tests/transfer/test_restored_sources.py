@@ -43,7 +43,7 @@ class Archive:
 
     @property
     def letters(self) -> str:
-        return "".join(event.json() for event in self.store.read_all())
+        return "".join(event.json() for event in self.store.read_all(hidden=True))
 
 
 @pytest.fixture(params=["copy", "export"])

@@ -70,7 +70,9 @@ def load(db: pyesdb.Database, table: Rows, **options: Any) -> ImportResult:
 
 def contents(db: pyesdb.Database) -> dict[str, list[int]]:
     ids = set(db.list_stores()) - {"default"}
-    return {id_: [event.json()["n"] for event in db.store(id_).read_all()] for id_ in ids}
+    return {
+        id_: [event.json()["n"] for event in db.store(id_).read_all(hidden=True)] for id_ in ids
+    }
 
 
 FORMS = {

@@ -258,7 +258,7 @@ def test_each_projection_holds_its_own_types_from_its_own_checkpoint(local: Harn
     run("any type", select.stream("other"))
     hide_one_of_each_type()
     assert scavenge(store) == (3, ("a", "any type", "b"))
-    assert [event.position for event in store.read_all()] == [1, 4, 5, 7, 8, 9]
+    assert [event.position for event in store.read_all(hidden=True)] == [1, 4, 5, 7, 8, 9]
     assert store.subscriptions() == []
 
 

@@ -51,7 +51,7 @@ def create_shop(db: pyesdb.Database) -> pyesdb.Store:
 
 
 def stored(store: pyesdb.Store) -> list[int]:
-    return [event.position for event in store.read_all()]
+    return [event.position for event in store.read_all(hidden=True)]
 
 
 def on_pause(monkeypatch: pytest.MonkeyPatch, action: Any) -> None:

@@ -52,7 +52,7 @@ def reopen(directory: str, round_: str, began: float) -> dict[str, object]:
     opening = time.monotonic()
     with pyesdb.open(directory) as database:
         store = database.store()
-        newest = store.read_all(backwards=True, limit=1).first()
+        newest = store.read_all(backwards=True, limit=1, hidden=True).first()
         store.append(f"after-{round_}", pyesdb.NewEvent("E", BODIES[0]))
         appended = time.monotonic()
         found = {

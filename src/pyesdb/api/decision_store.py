@@ -62,6 +62,7 @@ class DecisionStore(Protocol):
         before: int | None = None,
         as_of: int | datetime | None = None,
         select: Selector | None = None,
+        hidden: bool = False,
     ) -> _Events | _AsyncEvents: ...
 
 

@@ -11,7 +11,8 @@ from collections.abc import Callable, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Protocol
 
-from msgspec import UNSET, UnsetType
+from msgspec import UNSET
+from msgspec.structs import replace
 
 from pyesdb.api import requests
 from pyesdb.api.backend import AsyncStoreBackend, RunningStore, StoreBackend
@@ -20,6 +21,7 @@ from pyesdb.model.calls import queries as q
 from pyesdb.model.erasures import ErasureTimes
 from pyesdb.model.errors import HistoryChanged
 from pyesdb.model.events import RecordedEvent
+from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.name_hashes import Hashes, hash_selector
 from pyesdb.model.results import StoreInfo
 from pyesdb.model.selectors import Selector
@@ -60,6 +62,18 @@ async def find_start(
     return start, head
 
 
+def find_shows_after(after: object, head: int, *, hidden: bool | None) -> int:
+    """Return the position up to which a follower leaves out hidden events.
+
+    By default, a follower that resumes gets all events, because it may have acted on the earlier
+    events of a stream. So does a new follower from its start on, however far it lags.
+    """
+    if hidden is None:
+        is_new = after == 0 or isinstance(after, datetime)
+        return head if is_new else 0
+    return 0 if hidden else POSITION_MAX
+
+
 class FollowState:
     """A follower's state. Not thread-safe. If `after` is None, the follower starts at `head`."""
 
@@ -71,7 +85,7 @@ class FollowState:
         head: int,
         *,
         system: bool,
-        hidden: bool | UnsetType = UNSET,
+        shows_after: int = 0,
     ) -> None:
         from pyesdb.api.server_outage import OutageLogger
 
@@ -81,7 +95,10 @@ class FollowState:
         """Set at the first wait, if the follower can skip the events that lack these names."""
         self._selector = selector
         self._system = system
-        self._hidden = hidden
+        self._shows_after = shows_after
+        """Hidden events are left out up to this position."""
+        self._is_hiding = False
+        """Whether the last query leaves out hidden events."""
         self._scanned = head if after is None else after
         self._skipped = 0
         """Apart from `_scanned`, because another thread may read `position` during a fetch."""
@@ -161,15 +178,21 @@ class FollowState:
 
         Only `put` advances the position, so a failed query is repeated for the same range.
         """
-        options = self._system, self._page_size, self._hidden
+        after = self.scanned
+        self._is_hiding = after < self._shows_after
+        options = self._system, self._page_size, False if self._is_hiding else UNSET
         counts_removed = UNSET if self.removals is None else True
-        query = q.Examine(self.scanned, self._selector, *options, counts_removed)
+        query = q.Examine(after, self._selector, *options, counts_removed)
         return query, self.store.changes.failures
 
     def put(self, examined: q.Examined, failures: int) -> None:
         """Record a query's result, which may be empty even if more events follow (`is_behind`)."""
         self.store.changes.head.on_read(examined.position)
         self.outage.on_answer()
+        if self._is_hiding and examined.scanned > self._shows_after:
+            # The next query examines the later positions again, with their hidden events.
+            events = [event for event in examined.events if event.position <= self._shows_after]
+            examined = replace(examined, events=events, scanned=self._shows_after)
         if self.removals is not None:
             self.removals.add(examined)
         # Make no calls below, so that no signal handler can interrupt these assignments.

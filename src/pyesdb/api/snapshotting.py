@@ -171,7 +171,9 @@ class SnapshotWriter(Generic[S]):
                 fold.add_next(event)
 
         after = 0 if base is None else decided.loaded_after
-        await for_each(self._store.read_all(after=after, select=select.stream(self._stream)), add)
+        await for_each(
+            self._store.read_all(after=after, select=select.stream(self._stream), hidden=True), add
+        )
         if fold.loaded_count != len(versions) or fold.has_gap(version):
             raise e.NotFound("A part of the stream's history was removed after the decision.")
         return fold

@@ -67,7 +67,7 @@ class StateLoader(Generic[S]):
         target = self._call.target
         if not isinstance(target, str):
             fold = Fold(self._call.decider, None)
-            events = self._store.read_all(select=target)
+            events = self._store.read_all(select=target, hidden=True)
             await for_each(events, fold.add_selected)
             return fold, events.head
         for _ in range(LOADS):
@@ -85,7 +85,9 @@ class StateLoader(Generic[S]):
         target = self._call.target
         fold = Fold(self._call.decider, None)
         if not isinstance(target, str):
-            await for_each(store.read_all(select=target, as_of=as_of), fold.add_selected)
+            await for_each(
+                store.read_all(select=target, as_of=as_of, hidden=True), fold.add_selected
+            )
             return fold, fold.position
         await for_each(store.read(target, as_of=as_of, missing_ok=True), fold.add_next)
         first_version = 0

@@ -44,13 +44,14 @@ class PyesdbApplicationRecorder(PyesdbAggregateRecorder, ApplicationRecorder):
             before=None if stop is None else max(0, stop + 1),
             select=_to_selector(topics),
             limit=limit,
+            hidden=True,
         )
         return [self.streams.notification(event) for event in events]
 
     @translate_errors
     def max_notification_id(self) -> int | None:
         """Return the last position, or None if there is no event."""
-        last = self.store.read_all(backwards=True, limit=1).first()
+        last = self.store.read_all(backwards=True, limit=1, hidden=True).first()
         return None if last is None else last.position
 
     @translate_errors
@@ -69,7 +70,9 @@ class PyesdbSubscription(Subscription[PyesdbApplicationRecorder]):
         self, recorder: PyesdbApplicationRecorder, gt: int | None = None, topics: Sequence[str] = ()
     ) -> None:
         super().__init__(recorder=recorder, gt=gt, topics=topics)
-        self._follower = recorder.store.follow(_to_selector(topics), after=max(0, gt or 0))
+        self._follower = recorder.store.follow(
+            _to_selector(topics), after=max(0, gt or 0), hidden=True
+        )
         self._stopped = False
         self._pending_event: RecordedEvent | None = None
         """An event from the follower that could not be converted to a notification."""

@@ -57,7 +57,9 @@ class PyesdbDCBRecorder(PyesdbRecorder, DCBRecorder):
         self, query: DCBQuery | None = None, *, after: int | None = None, limit: int | None = None
     ) -> PyesdbDCBReadResponse:
         """Read the events past `after` that match the query. The end is fixed at the call."""
-        events = self.store.read_all(after=max(0, after or 0), select=selector(query), limit=limit)
+        events = self.store.read_all(
+            after=max(0, after or 0), select=selector(query), limit=limit, hidden=True
+        )
         if limit is None:
             return PyesdbDCBReadResponse(iter(events), events.head or None)
         page = events.to_list()
@@ -100,7 +102,9 @@ class PyesdbDCBSubscription(DCBSubscription[PyesdbDCBRecorder]):
         self, recorder: PyesdbDCBRecorder, query: DCBQuery | None = None, after: int | None = None
     ) -> None:
         super().__init__(recorder=recorder, query=query, after=after)
-        self._follower = recorder.store.follow(selector(query), after=max(0, after or 0))
+        self._follower = recorder.store.follow(
+            selector(query), after=max(0, after or 0), hidden=True
+        )
 
     def stop(self) -> None:
         """End the iteration, now or after the current event."""

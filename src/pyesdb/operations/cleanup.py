@@ -88,7 +88,7 @@ def read_write_time(db: pyesdb.Database, info: pyesdb.StoreInfo) -> datetime:
         return last_events[0].created if last_events else info.created
     store = db.store(info.store_id)
     head = store.stats().position
-    for event in store.read_all(before=head + 1, backwards=True, system=True):
+    for event in store.read_all(before=head + 1, backwards=True, system=True, hidden=True):
         if event.position != head:
             break
         if not event.stream.startswith(SCHEDULE_PREFIX):

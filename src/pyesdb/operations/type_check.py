@@ -88,7 +88,7 @@ def check_types(
         seen: set[_Key] = set()
         try:
             store = db.store(id_).plain()  # a sample selects each name of a class by itself
-            for event in _iter_sample(store) if is_sample else store.read_all():
+            for event in _iter_sample(store) if is_sample else store.read_all(hidden=True):
                 count += 1
                 for key in _find_problems(event, resolved):
                     row = problems.get(key) or TypeProblem(*key, 0, 0, id_, event.position)
@@ -107,23 +107,27 @@ def check_types(
 
 
 def _iter_sample(store: pyesdb.Store) -> Iterator[pyesdb.RecordedEvent]:
-    newest = store.read_all(backwards=True, limit=1).first()
+    newest = store.read_all(backwards=True, limit=1, hidden=True).first()
     if newest is None:
         return
     if newest.position <= SMALL_STORE:
-        yield from store.read_all()
+        yield from store.read_all(hidden=True)
         return
     for name in _iter_type_names(store):
         select = pyesdb.select.event_type(name)
-        events = store.read_all(select=select, limit=AT_EACH_END).to_list()
+        events = store.read_all(select=select, limit=AT_EACH_END, hidden=True).to_list()
         if len(events) == AT_EACH_END:
             first = events[-1].position
-            last = store.read_all(select=select, after=first, limit=AT_EACH_END, backwards=True)
+            last = store.read_all(
+                select=select, after=first, limit=AT_EACH_END, backwards=True, hidden=True
+            )
             events += last.to_list()
             end = events[-1].position
             for step in range(1, BETWEEN + 1) if end > first else ():
                 after = first + (end - first) * step // (BETWEEN + 1)
-                events += store.read_all(select=select, after=after, before=end, limit=1)
+                events += store.read_all(
+                    select=select, after=after, before=end, limit=1, hidden=True
+                )
         yield from dict.fromkeys(events)
 
 

@@ -28,7 +28,7 @@ class Pusher:
         name: str,
         endpoint: Endpoint,
         *,
-        hidden: bool = True,
+        hidden: bool | None = None,
         stop_on_gone: bool = False,
     ) -> None:
         self._store, self._name, self._endpoint = store, name, endpoint

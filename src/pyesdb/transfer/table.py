@@ -81,7 +81,9 @@ class _UnmarkedImport:
         self._head = end >> self._HEAD_SHIFT
         self._streams: set[str] = set()
         if source_id is None and (end or not cursor):
-            self._streams = {event.stream for event in store.read_all(after=self._head)}
+            self._streams = {
+                event.stream for event in store.read_all(after=self._head, hidden=True)
+            }
 
     def has_stored(self, row: Row) -> bool:
         stream = row.stream or export_format.EVENTS

@@ -155,7 +155,7 @@ def test_a_worker_on_another_node_holds_a_scavenge_also_while_that_node_is_down(
             assert (held.events, held.held_by_projections) == (1, ("counts",))
             assert (held.erased, held.kept_by_cluster) == (False, False)
             with pyesdb.open(running.cluster.url("b"), timeout=60) as through_b:
-                events = through_b.store("held").read_all(consistency="linearizable")
+                events = through_b.store("held").read_all(consistency="linearizable", hidden=True)
                 assert [event.stream for event in events] == ["unseen"]
             running.kill("c")
             unseen = store.scavenge()

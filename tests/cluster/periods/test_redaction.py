@@ -109,7 +109,9 @@ def test_no_file_of_any_node_has_the_address(
     def check(name: str) -> list[pyesdb.RecordedEvent]:
         with pyesdb.open(cluster.url(name), timeout=120) as local:
             replica, masked = local.store("shop"), select.payload(MASK["data"])
-            redacted = list(replica.read_all(select=masked, consistency="linearizable"))
+            redacted = list(
+                replica.read_all(select=masked, consistency="linearizable", hidden=True)
+            )
             verified = replica.verify()
             assert (verified.ok, verified.events) == (True, events + appended.result())
             return redacted

@@ -27,7 +27,7 @@ from tests.support.shipping import after_each_call
 
 
 def names(db: pyesdb.Database) -> list[str]:
-    return [event.json()["name"] for event in db.store("shop").read_all()]
+    return [event.json()["name"] for event in db.store("shop").read_all(hidden=True)]
 
 
 @pytest.fixture

@@ -59,7 +59,7 @@ class Site:
         stats, info, mails = store.stats(), store.info(), store.subscription_info("mails")
         if summary is None:
             return False
-        newest = {event.type: event for event in store.read_all(system=True)}
+        newest = {event.type: event for event in store.read_all(system=True, hidden=True)}
         assert summary.last_ids == {event.position: event.id.bytes for event in newest.values()}
         assert (summary.position, summary.removed) == (
             stats.position,

@@ -75,7 +75,7 @@ def total(store: pyesdb.Store) -> int:
 
 
 def numbers(store: pyesdb.Store) -> list[int]:
-    return [event.json()["n"] for event in store.read_all()]
+    return [event.json()["n"] for event in store.read_all(hidden=True)]
 
 
 EXPECTED = [number for number in range(30) for _ in range(2)]

@@ -69,7 +69,7 @@ def test_system_events_and_hidden_events_are_left_out(
     done = run(store)
     assert (done.events, done.hidden, done.position) == (5, 8, old.log[-1].commit_position)
     assert_equal(old, store, streams)
-    assert len(list(store.read_all())) == 5
+    assert len(list(store.read_all(hidden=True))) == 5
     info = store.stream_info("cut")
     assert (info.max_age.total_seconds(), info.custom) == (60, {"$tb": 2, "rate": 1.5})
     assert "have one: 1, such as 'cut'" in done.warnings[0]

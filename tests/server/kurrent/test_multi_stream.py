@@ -22,7 +22,7 @@ def record(stream: str, data: bytes = b"{}", **more: Any) -> Any:
 
 
 def places(store: pyesdb.Store) -> list[tuple[str, int]]:
-    return [(stored.stream, stored.version) for stored in store.read_all()]
+    return [(stored.stream, stored.version) for stored in store.read_all(hidden=True)]
 
 
 def test_a_multi_stream_append_is_atomic(client: Any, native: pyesdb.Store) -> None:

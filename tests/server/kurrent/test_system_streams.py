@@ -64,5 +64,5 @@ def test_a_stream_with_only_metadata_exists(client: Any, native: Any) -> None:
     client.multi_append_to_stream(parts[:2])
     client.delete_stream("d", current_version=exists)
     client.tombstone_stream("e", current_version=exists)
-    assert [stored.stream for stored in native.read_all()] == ["a", "b", "c"]
+    assert [stored.stream for stored in native.read_all(hidden=True)] == ["a", "b", "c"]
     assert native.stream_info("e").state == "tombstoned"

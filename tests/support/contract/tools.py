@@ -40,7 +40,7 @@ def named(case: Any) -> str:
 
 def head(store: Any) -> int:
     """The position of the last event of the store, 0 when there is none."""
-    with store.read_all(limit=None) as events:
+    with store.read_all(limit=None, hidden=True) as events:
         return events.head
 
 
@@ -48,7 +48,7 @@ def everything(store: Any) -> list[tuple[Any, ...]]:
     """All there is in a store, in a form that can be compared."""
     return [
         (e.position, e.stream, e.version, e.id, e.type, e.data, dict(e.metadata), e.tags, e.created)
-        for e in store.read_all(system=True)
+        for e in store.read_all(system=True, hidden=True)
     ]
 
 

@@ -61,7 +61,7 @@ def number(version: Any) -> int:
 
 def one(store: pyesdb.Store) -> dict[str, Any]:
     """All of one store."""
-    with store.read_all(system=True) as events:
+    with store.read_all(system=True, hidden=True) as events:
         everything = [event(e) for e in events]
         head = events.head
     outcome = store.outcome(UUID(int=1000))
@@ -71,8 +71,12 @@ def one(store: pyesdb.Store) -> dict[str, Any]:
         "streams": {name: stream(store, name) for name in STREAMS},
         "versions": {name: number(store.version(name)) for name in STREAMS},
         "names": list(store.streams(system=True)),
-        "by tag": [e.position for e in store.read_all(select=select.tags("customer-1"))],
-        "by type": [e.position for e in store.read_all(select=select.event_type("Placed", "L"))],
+        "by tag": [
+            e.position for e in store.read_all(select=select.tags("customer-1"), hidden=True)
+        ],
+        "by type": [
+            e.position for e in store.read_all(select=select.event_type("Placed", "L"), hidden=True)
+        ],
         "tracked": store.tracked("feed"),
         "outcome": isinstance(outcome, pyesdb.AppendManyResult)
         and [[r.stream, r.version, r.position, r.count] for r in outcome.results],
@@ -86,7 +90,7 @@ def one(store: pyesdb.Store) -> dict[str, Any]:
 
 def consumers(store: pyesdb.Store) -> list[Any]:
     """Its subscriptions with what is parked, and a query that an index of payloads answers."""
-    found = store.read_all(select=select.payload({"text": "Zürich", "n": 10}))
+    found = store.read_all(select=select.payload({"text": "Zürich", "n": 10}), hidden=True)
     return [
         [e.position for e in found],
         *(

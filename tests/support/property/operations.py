@@ -136,14 +136,14 @@ class Performer:
 
     def read_all(self, op: Op) -> Any:
         chosen = None if op["select"] is None else selector(op["select"])
-        with self._store(op).read_all(select=chosen, **op["range"]) as events:
+        with self._store(op).read_all(select=chosen, **op["range"], hidden=True) as events:
             found = list(events)
         created = [event.created for event in found]
         assert created == sorted(created, reverse=op["range"].get("backwards", False))
         return [told(event) for event in found]
 
     def head(self, op: Op) -> Any:
-        with self._store(op).read_all() as events:
+        with self._store(op).read_all(hidden=True) as events:
             return events.head
 
     def version(self, op: Op) -> Any:

@@ -38,9 +38,9 @@ def conversation(db: Any) -> list[Any]:
     said.append([result.version, result.position, result.duplicate])
     failing(lambda: store.append("order-1", NewEvent("Paid"), expected=7))
     said += [[e.position, e.type, e.json(), list(e.tags)] for e in store.read("order-1")]
-    said += [event.position for event in store.read_all(select=select.tags("eu"))]
+    said += [event.position for event in store.read_all(select=select.tags("eu"), hidden=True)]
     failing(lambda: store.read("nobody"))
-    with store.follow() as follower:
+    with store.follow(hidden=True) as follower:
         said.append(follower.get(0).version)
     store.save_subscription("invoices", select.event_type("Placed"))
     with store.consume("invoices") as consumer:

@@ -28,20 +28,22 @@ def prepare(directory: Path) -> list[bytes]:
                 f"other-{number % 3}", [NewEvent("Seen", {"n": number, "p": "x" * 400})] * 9
             )
         store.delete_stream("ada")
-        return [event.data for event in store.read_all() if event.stream != "ada"]
+        return [event.data for event in store.read_all(hidden=True) if event.stream != "ada"]
 
 
 def check(directory: Path, wanted: list[bytes]) -> bool:
     """Everything that is to stay is there, and verifiable; whether the rest was gone already."""
     with pyesdb.open(directory, durability="os") as db:
         store = db.store("x")
-        assert [event.data for event in store.read_all() if event.stream != "ada"] == wanted
+        assert [
+            event.data for event in store.read_all(hidden=True) if event.stream != "ada"
+        ] == wanted
         assert store.verify().problems == ()
         done = not found(directory, marker=MARKER)
         result = store.scavenge()
         assert result.erased
         assert found(directory, marker=MARKER) == {}
-        assert [event.data for event in store.read_all()] == wanted
+        assert [event.data for event in store.read_all(hidden=True)] == wanted
         assert store.verify().problems == ()
         assert list((directory / "drafts").iterdir()) == []
         assert store.append("ada", NewEvent("Back")).version == 20 * ROUNDS

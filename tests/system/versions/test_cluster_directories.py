@@ -220,7 +220,7 @@ def test_erasures_keep_their_old_rules_until_the_upgrade(cluster: Mixed, start: 
         process(f"db = open({cluster.url('a')!r}, timeout=60); store = db.store('shop')")
         assert process("store.redact(1, data={'name': '', 'nick': ''}, reason='7').events") == 1
         process("store.tombstone_stream('bob'); store.scavenge(rewrite=True); db.close()")
-        assert [event.json()["name"] for event in store.read_all()] == ["", "eve"]
+        assert [event.json()["name"] for event in store.read_all(hidden=True)] == ["", "eve"]
         with pytest.raises(pyesdb.PyesdbError, match="cluster upgrade"):
             store.erase_person("eve", streams=["eve"], reason="7")
         assert store.exists("eve")

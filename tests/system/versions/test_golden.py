@@ -124,7 +124,7 @@ def test_appends_continue_at_the_end_of_each_fixture(golden: tuple[Path, dict[st
         with pytest.raises(pyesdb.StoreNotFound, match="trash"):
             db.store("removed").version("s")
         made = db.create_store("removed")
-        assert list(made.read_all()) == []
+        assert list(made.read_all(hidden=True)) == []
     for name in seen["content"]:  # the first write has migrated the file
         with closing(files.open_reader(base / "stores" / name / "store.db")) as connection:
             assert formats.format_of(connection) == formats.FORMAT

@@ -14,7 +14,7 @@ from pyesdb.api.aio.consumer import AsyncConsumer, has_task_ended
 from pyesdb.api.backend import AsyncStoreBackend
 from pyesdb.api.consuming.claims import Redelivery, Steps
 from pyesdb.api.consuming.consumer import ConsumerSteps
-from pyesdb.api.requests import check_hidden
+from pyesdb.api.requests import check_optional_hidden
 from pyesdb.model.calls import queries as q
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import Ended
@@ -42,14 +42,14 @@ class Batch(NamedTuple):
 
 
 async def claim_batch(
-    store: AsyncStoreBackend, name: str, limit: int, wait_s: float, *, hidden: bool = True
+    store: AsyncStoreBackend, name: str, limit: int, wait_s: float, *, hidden: bool | None = None
 ) -> Batch | None:
     """Claim up to `limit` events. Return None if there is none within `wait_s` seconds.
 
     After an error or a cancellation, the claimed events are released, without counting an attempt.
     """
     steps = _BatchSteps(store, name, await store.ask(q.SubscriptionToConsume(name)), limit, wait_s)
-    steps.hidden = check_hidden(hidden)
+    steps.hidden = check_optional_hidden(hidden)
 
     async def start() -> ConsumerSteps:
         return steps

@@ -170,8 +170,8 @@ class ClaimSender:
         self.in_flight = in_flight
         self.background = BackgroundSender(store, number, in_flight, on_answer)
         self.page = ClaimSizer()
-        self.hidden: bool | UnsetType = UNSET
-        """If False, hidden events count as handled, and are not delivered."""
+        self.hidden: bool | None = True
+        """If False, hidden events count as handled. For None, see `Poll.hides_history`."""
         self.shows_after: int | UnsetType = UNSET
         """If set, `hidden` applies only up to this position, and not to redeliveries."""
         self.cursor = self.scanned = cursor
@@ -273,7 +273,7 @@ class ClaimSender:
         positions = [position for position, _, _ in redeliveries]
         events: dict[int, RecordedEvent] = {}
         unread: list[int] = sorted(positions)
-        hidden = self.hidden if self.shows_after is UNSET else UNSET
+        hidden = False if self.hidden is False and self.shows_after is UNSET else UNSET
         while unread:
             page: list[RecordedEvent] = yield Ask(q.EventsAt(unread, hidden))
             if not page:

@@ -54,7 +54,9 @@ def _check_options(
     "--as-of", type=AsOf(), metavar="WHEN", help="Read the store as it was at a position or a time."
 )
 @click.option(
-    "--no-hidden", is_flag=True, help="With --all: no deleted, truncated or expired events."
+    "--hidden/--no-hidden",
+    default=None,
+    help="With --all: include deleted, truncated and expired events. [default: no]",
 )
 @common_options
 def read(
@@ -67,7 +69,7 @@ def read(
     limit: int | None,
     backwards: bool,
     as_of: int | datetime | None,
-    no_hidden: bool,
+    hidden: bool | None,
 ) -> None:
     """Print the events of a STREAM, or of the store (--all).
 
@@ -81,7 +83,7 @@ def read(
         "--after with a position": position,
         "--before": before,
     }
-    all_options["--no-hidden"] = no_hidden or None
+    all_options["--hidden" if hidden else "--no-hidden"] = hidden
     _check_options(name, everything, stream_options, all_options)
     common: Options = {"limit": limit, "backwards": backwards, "as_of": as_of}
     with database(read_only=True) as db:
@@ -90,7 +92,7 @@ def read(
             warn(*explain_position(as_of, store.stats().position))
         if name is None:
             events = store.read_all(
-                after=after or 0, before=before, select=selector, hidden=not no_hidden, **common
+                after=after or 0, before=before, select=selector, hidden=bool(hidden), **common
             )
         else:
             events = store.read(
@@ -99,7 +101,7 @@ def read(
         show.print_events(events)
         if limit is None:  # with a limit, this search could take much longer than the read
             bounds: Options = {"after": after or 0, "before": before, "as_of": as_of}
-            warn_of_near_misses(store, selector, hidden=not no_hidden, **bounds)
+            warn_of_near_misses(store, selector, hidden=bool(hidden), **bounds)
 
 
 class StreamName(Document):

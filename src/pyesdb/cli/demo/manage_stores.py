@@ -41,11 +41,11 @@ def _race_for_gate(store: pyesdb.Store, gate: str, dispatchers: ThreadPoolExecut
     """Return the flights that got the gate. The append condition must admit only one."""
     start = Barrier(len(FLIGHTS))
     selector = select.tags(gate)
-    if previous_holder := _find_gate_holder(store.read_all(select=selector)):
+    if previous_holder := _find_gate_holder(store.read_all(select=selector, hidden=True)):
         store.append(None, NewEvent("GateReleased", {"flight": previous_holder}, tags=[gate]))
 
     def dispatch(flight: str) -> bool:
-        seen = store.read_all(select=selector)
+        seen = store.read_all(select=selector, hidden=True)
         holder = _find_gate_holder(seen)
         start.wait(timeout=60)
         if holder is not None:
@@ -107,7 +107,7 @@ def remove_an_airline(run: DemoRun) -> Step:
 
 
 def _read_head(db: pyesdb.Database, name: str) -> tuple[int, str]:
-    newest = db.store(name).read_all(backwards=True, limit=1).first()
+    newest = db.store(name).read_all(backwards=True, limit=1, hidden=True).first()
     return (newest.position, str(newest.id)) if newest else (0, "")
 
 

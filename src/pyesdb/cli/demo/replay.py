@@ -99,6 +99,6 @@ class Airline:
         appends = [pyesdb.Append(stream, events) for stream, events in streams.items()]
         last = store.append_many(appends, tracking=(self._source, self.done)).position or 0
         rows = {event.id: row for row, (_, event) in batch.items()}
-        for event in store.read_all(after=last - len(batch), before=last + 1):
+        for event in store.read_all(after=last - len(batch), before=last + 1, hidden=True):
             if event.type in (flights.SCHEDULED, flights.DEPARTED):
                 self._last_events[rows[event.id]] = event

@@ -152,7 +152,7 @@ def _check_same_demo(first: pyesdb.RecordedEvent, source: Source, *, live: bool)
 
 
 def _is_empty(db: pyesdb.Database, stores: Iterable[str]) -> bool:
-    return all(db.store(name).read_all(limit=1).first() is None for name in stores)
+    return all(db.store(name).read_all(limit=1, hidden=True).first() is None for name in stores)
 
 
 def count_source(path: Path) -> independent_count.ExpectedCounts:

@@ -11,6 +11,7 @@ from pyesdb.engine.machine.deliveries import Deliveries
 from pyesdb.engine.machine.refusals import refuse
 from pyesdb.engine.machine.subscriptions import (
     DUE,
+    HISTORY,
     NARROWED,
     NO_SUCCESSOR,
     RETIRED,
@@ -121,6 +122,8 @@ def _create(tx: Tx, command: c.SaveSubscription, rules: Rules) -> Done | Refused
     tx.set_meta("last_subscription", number)
     tx.run("add_subscription", *row, after, tx.now)
     _record_start(tx, number, after)
+    if tx.meta["machine"] >= c.HISTORY_SINCE and tx.state.position:
+        tx.set_meta(f"{HISTORY}{number}", tx.state.position)
     return Done(number)
 
 
@@ -203,7 +206,8 @@ def remove(tx: Tx, command: c.RemoveSubscription | c.RetireSubscription) -> Done
         subscriptions.retire(tx, [command.name, *previous_names], NO_SUCCESSOR)
     else:
         _drop_keys(tx, *[RETIRED + name for name in previous_names])
-    _drop_keys(tx, *[f"{prefix}{subscription.id}" for prefix in (START, NARROWED, _QUEUED)])
+    prefixes = START, HISTORY, NARROWED, _QUEUED
+    _drop_keys(tx, *[f"{prefix}{subscription.id}" for prefix in prefixes])
     tidy.drop_deliveries(tx, subscription.id)
     return Done(subscription.id)
 

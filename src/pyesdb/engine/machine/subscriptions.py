@@ -39,6 +39,9 @@ NO_SUCCESSOR = 0
 START = "subscription start "
 """The prefix of the `meta` keys for the position at which a subscription was created or last reset
 (version 7). The events up to there were left out on purpose."""
+HISTORY = "subscription history "
+"""The prefix of the `meta` keys for the store's head when a subscription was created (version 7).
+See `Poll.hides_history`."""
 NARROWED = "subscription narrowed "
 """The prefix of the `meta` keys for the cursor at which a replacement has dropped type names
 (version 7). It becomes the start at the next change of the selector, which may bring them back."""

@@ -118,6 +118,9 @@ SELECT version FROM stream_beginning WHERE stream = (SELECT id FROM stream WHERE
 SELECT (SELECT coalesce(max_age, max_count) FROM stream WHERE name = ?),
     (SELECT value FROM meta WHERE key = 'settings');
 
+-- name: any_hidden
+SELECT 1 FROM stream INDEXED BY stream_to_sweep WHERE first > swept LIMIT 1;
+
 -- name: first_versions
 SELECT id, first FROM stream WHERE first > 0 AND id IN (?);
 

@@ -17,7 +17,7 @@ from typing import Any
 import apsw
 import msgspec
 
-from pyesdb.engine.sqlite import files, formats
+from pyesdb.engine.sqlite import files, formats, time_collation
 from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.sqlite.statements import Row, statement
 from pyesdb.model import limits
@@ -215,12 +215,15 @@ def _read(path: Path, request: SqlRequest, columns: tuple[str, ...]) -> SqlResul
         if not (_STREAM.search(request.sql) and _SEARCH.search(request.sql)):
             views, definition = _in_position_order(views, definition)
         connection.execute(views)
-        connection.execute(definition.replace("CREATE VIEW", "CREATE TEMP VIEW", 1))
+        connection.execute(definition.replace("CREATE VIEW ", "CREATE TEMP VIEW plain_", 1))
+        time_collation.create_views(connection)
         if not request.identity.items() <= files.read_identity(connection).items():
             raise _file_changed_error(path)
         head = connection.execute(statement("head")).get
         _restrict_to_select(connection)
-        cursor = connection.execute(request.sql, request.parameters)
+        cursor = connection.execute(
+            time_collation.collate_extremes(request.sql), request.parameters
+        )
         rows, truncated = _fetch_rows(cursor, columns, request.max_rows)
     if is_unlocked and not files.is_unwritten(path):
         raise _file_changed_error(path)

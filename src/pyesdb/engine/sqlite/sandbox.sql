@@ -3,7 +3,9 @@
 
 -- name: sandbox_events
 -- This turns off the conversion of format 4. `text_if_json` serves all formats, and checks UTF-8.
-SELECT replace(sql, 'json_valid(CAST(e.data AS TEXT))', '0') FROM sqlite_schema WHERE name = 'events';
+-- Likewise, the view `event` below replaces the condition of format 7.
+SELECT replace(replace(sql, 'json_valid(CAST(e.data AS TEXT))', '0'), ' AND e.version >= s.first', '')
+FROM sqlite_schema WHERE name = 'events';
 
 -- name: sandbox_views
 -- SQLite may evaluate a user's condition before the WHERE clause of a view, and an error message can
@@ -28,4 +30,4 @@ INSERT INTO type
 SELECT id, name FROM main.type t WHERE EXISTS (SELECT 1 FROM event e WHERE e.type = t.id);
 -- An erased name is a digest that begins with a control character.
 CREATE TEMP VIEW stream AS SELECT id, name FROM main.stream WHERE name >= ' ';
-CREATE TEMP VIEW streams AS SELECT * FROM main.streams WHERE stream >= ' ';
+CREATE TEMP VIEW plain_streams AS SELECT * FROM main.streams WHERE stream >= ' ';

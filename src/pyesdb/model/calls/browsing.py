@@ -88,7 +88,7 @@ class Previews(Query[PreviewPage], frozen=True):
     first: int | None = None
     last: int | None = None
     hidden: bool = True
-    """Whether deleted, truncated and expired events are included, as they are in `read_all`."""
+    """Whether deleted, truncated and expired events are included."""
 
 
 class TextSearch(Query[PreviewPage], frozen=True):

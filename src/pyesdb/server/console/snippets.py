@@ -85,20 +85,26 @@ def read_snippets(visit: Visit) -> dict[str, str]:
     if stream and terms:  # only `read_all` takes a selector
         terms, stream = [filter_line.Term("stream", stream), *terms], ""
     parameters.pop("before" if stream else "to")
+    shows_hidden = visit.text("show") == "all" and not stream
     bounds = {name: value for name, value in parameters.items() if value is not None}
     bound_options = [
         (name, value.isoformat() if isinstance(value, datetime) else str(value))
         for name, value in bounds.items()
     ]
     options = _to_filter_options(terms)
-    snippets = {"Python": _build_python_read(visit, stream, terms, bounds)}
+    arguments = {**bounds, "hidden": True} if shows_hidden else bounds
+    snippets = {"Python": _build_python_read(visit, stream, terms, arguments)}
     if options is not None:
         words = [f"--{n.replace('_', '-')}={shlex.quote(v)}" for n, v in [*options, *bound_options]]
+        if shows_hidden:
+            words.append("--hidden")
         source = "--all" if not stream else shlex.quote(stream)
         command = _wrap_command(visit, NEXT_LINE.join([f"read {source} --backwards", *words]))
         if stream.startswith("-"):
             command = command.replace(f"read {source}", "read", 1) + f" -- {source}"
         snippets["Command line"] = command
+    if shows_hidden:
+        bound_options.append(("hidden", "true"))
     snippets["curl"] = _build_curl_read(visit, stream, terms, options, bound_options)
     return snippets
 

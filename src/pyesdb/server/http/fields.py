@@ -92,7 +92,7 @@ def add_warnings(answer: Any, warnings: Sequence[str]) -> Any:
     return msgspec.structs.replace(answer, warnings=(*warnings, *(answer.warnings or ())))
 
 
-Hidden = Annotated[bool, doc("False leaves out deleted, truncated and expired events.")]
+Hidden = Annotated[bool, doc("True includes deleted, truncated and expired events.")]
 
 
 class Parameters(Strict, kw_only=True):

@@ -24,7 +24,7 @@ def get_old_position(event: pyesdb.RecordedEvent, source: str) -> int | None:
 
 def read_head(store: pyesdb.Store) -> int:
     """Return the store's head, including every append acknowledged so far."""
-    return store.read_all(backwards=True, limit=1, consistency="linearizable").head
+    return store.read_all(backwards=True, limit=1, consistency="linearizable", hidden=True).head
 
 
 def read_imported_events(
@@ -36,7 +36,7 @@ def read_imported_events(
     backwards: bool = False,
 ) -> Iterator[tuple[pyesdb.RecordedEvent, int]]:
     """Return the imported events in a range of the store, each with its old position."""
-    with store.read_all(after=after, before=before, backwards=backwards) as events:
+    with store.read_all(after=after, before=before, backwards=backwards, hidden=True) as events:
         for event in events:
             if (old := get_old_position(event, source)) is not None:
                 yield event, old
@@ -44,7 +44,11 @@ def read_imported_events(
 
 def events_at(store: pyesdb.Store, source: str, old_position: int) -> list[pyesdb.RecordedEvent]:
     """Return the imported events that had this position in KurrentDB."""
-    return list(store.read_all(select=pyesdb.select.tags(to_position_tag(source, old_position))))
+    return list(
+        store.read_all(
+            select=pyesdb.select.tags(to_position_tag(source, old_position)), hidden=True
+        )
+    )
 
 
 def position_from_kurrentdb(

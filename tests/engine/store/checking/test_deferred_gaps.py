@@ -48,7 +48,9 @@ def test_a_scavenge_keeps_only_the_hidden_events_that_are_deferred(
             store.scavenge(rewrite=False)
             store.redact(select.event_type("A"), data={"n": round_}, reason="test")
 
-            versions = [event.version for event in store.read_all(select=select.stream("s"))]
+            versions = [
+                event.version for event in store.read_all(select=select.stream("s"), hidden=True)
+            ]
             assert versions == sorted({*deferred, *range(first, len(types))})
             assert store.version("s") == store.stream_info("s").version == len(types) - 1
             assert not store.verify().problems
@@ -84,4 +86,4 @@ def test_an_event_of_a_deleted_stream_is_not_deferred_after_a_new_append(tmp_pat
         store.truncate_stream("s", before_version=2)  # a truncated event keeps its deadline
         defer_all(store, "A")
         store.scavenge()
-        assert [event.version for event in store.read_all()] == [1]
+        assert [event.version for event in store.read_all(hidden=True)] == [1]

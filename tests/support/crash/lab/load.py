@@ -155,7 +155,9 @@ class Load:
     def tagged(self) -> None:
         """Behind what was seen of a tag nobody else may have stored an event with it (DCB)."""
         store, tag = self._store(), f"seat-{self._chance.randrange(4)}"
-        seen = self._db.store(store).read_all(select=select.tags(tag), backwards=True, limit=1)
+        seen = self._db.store(store).read_all(
+            select=select.tags(tag), backwards=True, limit=1, hidden=True
+        )
         stream = self._chance.choice([None, "booked"])
         self._appending("tagged", [(stream, 1)], store, a=seen.head, g=tag)
 

@@ -126,7 +126,7 @@ def contents(store: pyesdb.Store) -> Contents:
     """A store, read from its first position to its last."""
     found = Contents()
     created = None
-    for event in store.read_all():
+    for event in store.read_all(hidden=True):
         if created is not None and event.created < created:
             found.problems.append(f"`created` went back at {event.position}")
         created = event.created

@@ -51,7 +51,7 @@ def check(expected: Expected, directory: Path, chance: Random, looks: Counter[st
 
 
 def everything(store: pyesdb.Store) -> list[tuple[int, str, int, bytes]]:
-    return [(e.position, e.stream, e.version, e.data) for e in store.read_all()]
+    return [(e.position, e.stream, e.version, e.data) for e in store.read_all(hidden=True)]
 
 
 def looked_at(directory: Path, looks: Counter[str]) -> dict[str, list[tuple[int, str, int, bytes]]]:
@@ -147,7 +147,7 @@ class Store:
         self.found: dict[str, dict[int, Any]] = defaultdict(dict)
 
     def check(self) -> list[str]:
-        for event in self.store.read_all():
+        for event in self.store.read_all(hidden=True):
             self._sort_in(event)
         for command in self.content.commands.values():
             self._settle(command)

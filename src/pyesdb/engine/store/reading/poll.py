@@ -10,7 +10,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from pyesdb.engine.log.clock import LogClock
-from pyesdb.engine.machine.subscriptions import decode_rules
+from pyesdb.engine.machine.subscriptions import HISTORY, decode_rules
 from pyesdb.engine.sqlite.statements import Row
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.progress import state
@@ -52,7 +52,7 @@ def poll(reader: Reader, source: Source, clock: LogClock, query: q.Poll) -> q.Po
         has_more = False
         if free_slots > 0 and query.most > 0 and scanned < last_state.position:
             limit = min(query.most, free_slots, CLAIM_EVENTS_MAX)
-            read = _read_after(scanned, query)
+            read = _read_after(reader, scanned, query)
             same_connection = OneConnection(reader, source.origin, source.names)
             page = AllRead(same_connection, read, page=limit)
             events = page.begin()
@@ -85,10 +85,14 @@ def poll(reader: Reader, source: Source, clock: LogClock, query: q.Poll) -> q.Po
     )
 
 
-def _read_after(position: int, query: q.Poll) -> q.ReadAll:
+def _read_after(reader: Reader, position: int, query: q.Poll) -> q.ReadAll:
     """Return the read for the next events. It ends where the rule for hidden events changes."""
     is_schedule = query.select is not None and bool(find_schedule_stream(query.select.clauses))
     read = q.ReadAll(after=position, select=query.select, system=is_schedule, hidden=query.hidden)
+    if query.hides_history:
+        rows = reader.all("meta_value", f"{HISTORY}{query.number % GENERATION}")
+        if rows and position < rows[0][0]:
+            return replace(read, before=rows[0][0] + 1, hidden=False)
     if query.shows_after is UNSET:
         return read
     if position < query.shows_after:

@@ -117,6 +117,7 @@ def _build_query(visit: Visit) -> b.Previews:
         before=min([end for end in ends if end is not None], default=None),
         until_time=to_us(as_of) if isinstance(as_of, datetime) else None,
         limit=PAGE_ROWS,
+        hidden=visit.text("show") == "all",
     )
 
 

@@ -146,8 +146,12 @@ class ClaimRequest(Strict, kw_only=True):
         doc("How many seconds to wait for the first event, by default 0."),
     ] = 0
     hidden: Annotated[
-        bool, doc("If false, deleted, truncated and expired events count as handled.")
-    ] = True
+        bool | None,
+        doc(
+            "Whether deleted, truncated and expired events are delivered, or count as handled. By "
+            "default, only those stored after the subscription's creation are."
+        ),
+    ] = None
     settle: Annotated[Settlement | None, doc("Settle an earlier claim first.")] = None
 
 

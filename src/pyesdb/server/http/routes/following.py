@@ -30,7 +30,6 @@ from pyesdb.server.http.fields import (
     TIME_TEXT,
     WARNINGS_HEADER,
     CursorText,
-    Hidden,
     Number,
     Reading,
     Strict,
@@ -57,7 +56,13 @@ class FollowQuery(Reading):
         Number | Annotated[str, rule(anyOf=[_END_OR_CURSOR, TIME_TEXT])],
         doc("Begin after this position, cursor or past time. `end`: send only new events."),
     ] = 0
-    hidden: Hidden = True
+    hidden: Annotated[
+        bool | None,
+        doc(
+            "Whether deleted, truncated and expired events are sent. By default, a follower that "
+            "does not resume leaves out those stored before it began."
+        ),
+    ] = None
     format: Format = "json"
 
 

@@ -272,7 +272,10 @@ class ErasureScenario:
         visible = store.read_all(hidden=False, consistency="linearizable")
         events = [Event(event.stream, **event.json()) for event in visible]
         assert events == expected.events, f"{label} differ: {set(events) ^ set(expected.events)}"
-        hidden = {event.json()["value"] for event in store.read_all(consistency="linearizable")}
+        hidden = {
+            event.json()["value"]
+            for event in store.read_all(consistency="linearizable", hidden=True)
+        }
         forbidden = hidden & (expected.gone | expected.blanked)
         assert not forbidden, f"{label} have the hidden values {forbidden}"
         assert not store.verify().problems, label

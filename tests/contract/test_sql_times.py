@@ -1,0 +1,46 @@
+"""In SQL, the columns `created` and `time` compare as times, whatever the other value's form."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from typing import Any
+
+import pytest
+
+from pyesdb import NewEvent
+
+pytestmark = pytest.mark.slow
+
+CONDITIONS = {
+    "time > '2021-01-05 23:00'": "3",
+    "time >= '2021-01-05 23:00'": "2,3",
+    "'2021-01-05 23:00' > time": "1",
+    "time = '2021-01-05T23:00:00Z'": "2",
+    "time > '2021-01-05T18:00-05:00'": "3",
+    "time BETWEEN '2021-01-05 09:00' AND '2021-01-05 23:00'": "1,2",
+    "time > datetime('2021-01-06', '-1 hour')": "3",
+    "time > :moment": "3",
+    "time >= '2021-01-05' AND time < '2021-01-06'": "1,2,3",
+    "time > '2021-01' AND time LIKE '2021-01-05T23%'": "2,3",
+    "datetime(time) > '2021-01-05 22:00'": "2,3",
+    "created > datetime('now', '+1 hour')": None,
+    "created > datetime('now', '-1 hour')": "1,2,3",
+    "(SELECT min(e.time) < '2021-01-05 11:00' FROM events e)": "1,2,3",
+    "stream IN (SELECT stream FROM events GROUP BY 1 HAVING max(time) < '2021-01-05 23:00')": "1",
+    "stream IN (SELECT stream FROM streams WHERE created > datetime('now', '+1 hour'))": None,
+    "length('max(time)') = 9": "1,2,3",
+}
+
+
+def test_conditions_on_times_select_the_right_rows(store: Any) -> None:
+    for number, (hour, microsecond) in enumerate([(10, 0), (23, 0), (23, 500_000)]):
+        time = datetime(2021, 1, 5, hour, microsecond=microsecond, tzinfo=UTC)
+        store.append(f"s-{number}", NewEvent("Happened", time=time))
+    columns = [
+        f"(SELECT group_concat(position ORDER BY position) FROM events WHERE {condition})"
+        for condition in CONDITIONS
+    ]
+    result = store.sql(f"SELECT {', '.join(columns)}", {"moment": "2021-01-05 23:00"})
+    assert dict(zip(CONDITIONS, result.rows[0], strict=True)) == CONDITIONS
+    newest = store.sql("SELECT max(time) FROM events")
+    assert (newest.columns, newest.rows) == (("max(time)",), [("2021-01-05T23:00:00.500000Z",)])
