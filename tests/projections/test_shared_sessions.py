@@ -1,0 +1,140 @@
+"""The calls of an ORM session share their inserts, and give the rows of separate calls."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+from sqlalchemy import event, orm, text
+from sqlalchemy.exc import IntegrityError
+
+from pyesdb.projections import AsyncProjection, HandlerFailed, Projection
+from tests.projections.test_orms import SESSIONS, Total
+from tests.support.projections.fixtures import kit_of
+from tests.support.projections.kits import TABLE, Kit
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(params=SESSIONS)
+def kit(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Kit]:
+    made = kit_of(request.param, tmp_path, request)
+    yield made
+    made.close()
+
+
+def project(kit: Kit, steps: list[Any]) -> None:
+    """Call one step for each event, with the synchronous session and the event's position."""
+
+    def handle(tx: Any, one: Any) -> None:
+        steps[one.position - 1](tx, one.position)
+
+    async def handle_async(tx: Any, one: Any) -> None:
+        await tx.run_sync(handle, one)
+
+    projection: Any = (AsyncProjection if kit.is_async else Projection)("totals")
+    projection.setup(kit.hook(TABLE))
+    projection.owns("totals", store=None)
+    projection.on("Counted")(handle_async if kit.is_async else handle)
+    kit.append("a", *range(len(steps)))
+    kit.catch_up(projection)
+
+
+def add(session: orm.Session, position: int, count: int = 0) -> None:
+    session.add(Total(stream=str(position), n=position, c=count))
+
+
+COUNT = "SELECT count(*) FROM totals"
+
+
+def count_by_query(session: orm.Session, position: int) -> None:
+    add(session, position, session.query(Total).count())
+
+
+def count_by_text(session: orm.Session, position: int) -> None:
+    add(session, position, session.scalar(text(COUNT)))
+
+
+def count_by_bind(session: Any, position: int) -> None:
+    add(session, position, session.get_bind().exec_driver_sql(COUNT).scalar())
+
+
+def count_by_driver(session: orm.Session, position: int) -> None:
+    cursor = session.connection().connection.cursor()
+    cursor.execute(COUNT)
+    add(session, position, cursor.fetchall()[0][0])
+
+
+def count_and_commit(session: orm.Session, position: int) -> None:
+    count_by_text(session, position)
+    session.commit()
+
+
+def count_after_a_rollback(session: orm.Session, position: int) -> None:
+    for _ in range(2):
+        add(session, -position)
+        session.flush()
+        session.rollback()
+    count_by_text(session, position)
+
+
+def count_after_a_refused_row(session: orm.Session, position: int) -> None:
+    with suppress(IntegrityError), session.begin_nested():
+        add(session, 1)
+    count_by_text(session, position)
+
+
+COUNTS = [count_by_query, count_by_text, count_by_bind, count_by_driver, count_and_commit]
+COUNTS += [count_after_a_refused_row]
+
+
+@pytest.mark.parametrize("rollbacks", [[], [count_after_a_rollback]], ids=["plain", "rollback"])
+def test_each_call_sees_the_rows_of_all_earlier_ones(kit: Kit, rollbacks: list[Any]) -> None:
+    counts = (COUNTS + rollbacks) * 3
+    random.Random(7).shuffle(counts)
+    steps = [step for count in counts for step in (add, add, count)]
+    project(kit, steps)
+    assert kit.totals() == {
+        str(position): (position, 0 if step is add else position - 1)
+        for position, step in enumerate(steps, 1)
+    }
+
+
+def test_no_call_gets_an_object_of_an_earlier_one(kit: Kit) -> None:
+    def add_text(session: orm.Session, _: int) -> None:
+        session.add(Total(stream="1", n=1, c="1"))
+
+    def increase(session: orm.Session, _: int) -> None:
+        session.get_one(Total, "1").c = Total.c + 1
+
+    def double(session: orm.Session, _: int) -> None:
+        session.get_one(Total, "1").c *= 2
+
+    first = add_text if "sqlite" in kit.kind else lambda session, _: add(session, 1, 1)
+    project(kit, [first, double, increase, increase, double])
+    assert kit.totals() == {"1": (1, 8)}
+
+
+def test_a_later_call_cannot_catch_the_error_of_an_earlier_row(kit: Kit) -> None:
+    def ignore_errors(session: orm.Session, position: int) -> None:
+        with suppress(IntegrityError):
+            session.get(Total, "1")
+        add(session, position)
+
+    with pytest.raises(HandlerFailed, match="event 2"):
+        project(kit, [add, lambda session, _: add(session, 1), ignore_errors, add])
+    assert kit.totals() == {}
+
+
+def test_the_new_objects_before_the_last_call_are_inserted_together(kit: Kit) -> None:
+    engine, statements = kit.target.kw["bind"], list[str]()
+    engine = getattr(engine, "sync_engine", engine)
+    event.listen(engine, "before_cursor_execute", lambda *call: statements.append(call[2]))
+    project(kit, [add] * 200)
+    assert len(kit.totals()) == 200
+    assert sum("INSERT INTO totals" in statement for statement in statements) == 2
+    assert sum("SAVEPOINT" in statement for statement in statements) < 20
