@@ -32,6 +32,7 @@ class Model:
     def __init__(self) -> None:
         self.stores: dict[str, Life] = {}
         self.trash: list[tuple[str, Life]] = []
+        self.removed: set[str] = set()
         self.templates: dict[str, dict[str, Any]] = {}
         self.removed_templates: dict[str, dict[str, Any]] = {}
         self.kept: dict[tuple[int, str], Life] = {}
@@ -59,18 +60,14 @@ class Model:
         return id
 
     def remove(self, id: str, purge: bool) -> None:
-        there = id in self.stores
-        if there:
-            gone = self.stores.pop(id)
-            if purge:  # its earlier lives, too
-                self.trash = [found for found in self.trash if found[0] != id]
-            elif gone.settings.get("trash_keep") != 0:
-                self.trash.append((id, gone))
-        left = [found for found in self.trash if found[0] != id]
-        if not there and (not purge or left == self.trash):
+        gone = self.stores.pop(id, None)
+        if gone is None and not (purge and id in self.removed):
             raise RefusedError("store_not_found")
-        if purge:
-            self.trash = left
+        self.removed.add(id)
+        if purge:  # its earlier lives, too
+            self.trash = [found for found in self.trash if found[0] != id]
+        elif gone is not None and gone.settings.get("trash_keep") != 0:
+            self.trash.append((id, gone))
 
     def recover(self, id: str, target: str) -> str:
         mine = [found for found in self.trash if found[0] == id]

@@ -167,7 +167,7 @@ class Model:
         self.made = 0
         self.stores: dict[str, Store] = {"default": Store(0)}
         self.kept: dict[tuple[str, str], int] = {}
-        self.trash: set[str] = set()
+        self.removed: set[str] = set()
 
     def perform(self, op: Op, process: str = "") -> Answer:
         """What the operation answers in this process."""
@@ -393,13 +393,10 @@ class Model:
 
     def remove_store(self, op: Op) -> Answer:
         name = op["store"]
-        if name not in self.stores and not (op["purge"] and name in self.trash):
+        if name not in self.stores and not (op["purge"] and name in self.removed):
             raise RefusalError("store_not_found")
         self.stores.pop(name, None)
-        if op["purge"]:
-            self.trash.discard(name)
-        else:
-            self.trash.add(name)
+        self.removed.add(name)
 
     def list_stores(self, op: Op) -> Answer:
         return dict.fromkeys(sorted(self.stores), "running")
