@@ -130,10 +130,10 @@ def test_an_interrupted_create_or_remove_can_be_repeated(
     with pyesdb.open(data_dir, durability="os") as db:
 
         def remove(*, missing_ok: bool = False) -> None:
-            db.remove_store("x", missing_ok=missing_ok, purge=operation == "purge")
+            db.remove_store(f"x{step}", missing_ok=missing_ok, purge=operation == "purge")
 
         def create(*, exist_ok: bool = False) -> None:
-            db.create_store("x", exist_ok=exist_ok).append("s", NewEvent("E"))
+            db.create_store(f"x{step}", exist_ok=exist_ok).append("s", NewEvent("E"))
 
         step, went_on = 1, True
         while went_on:
@@ -145,9 +145,9 @@ def test_an_interrupted_create_or_remove_can_be_repeated(
             except KeyboardInterrupt:
                 pass
             helper(create, exist_ok=True)
-            assert helper(db.get_store_status, "x") == "running"
+            assert helper(db.get_store_status, f"x{step}") == "running"
             helper(remove)
-            assert "x" not in helper(db.list_stores)
+            assert f"x{step}" not in helper(db.list_stores)
             step += 53
 
 
