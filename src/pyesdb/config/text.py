@@ -34,7 +34,7 @@ Kind = Literal["duration", "size", "int", "bool", "list", "text"]
 _INT = compile_lazily(r"[+-]?[0-9]{1,20}")
 _SAMPLE_HEAD = """\
 # Settings for pyesdb.open(config="pyesdb.toml"), or the file that PYESDB_CONFIG names.
-# Remove the "#" in front of a line to use it. Durations: seconds, or "15min",
+# Remove the "#" in front of a line to use it. Durations: "90s", "15min",
 # "30d"; sizes: bytes, or "10MB".
 # Settings of stores apply to new stores; existing ones keep theirs.
 # The exception is raft_group, which also applies to a cluster's existing stores.
@@ -47,6 +47,8 @@ _EXAMPLES_BY_KIND = {
     "text": '""',
 }
 _EXAMPLES = {"backup_to": '"/srv/backups"', "replicas": "3"}
+LIFETIMES = ("max_age", "trash_keep", "backup_window")
+"""The settings after whose duration data is destroyed. Their text needs a clear unit."""
 _PRINTED_UNITS = ((86400, "d"), (3600, "h"), (60, "min"), (1, "s"))
 
 
@@ -79,6 +81,18 @@ def _parse_age(text: str) -> timedelta:
         with suppress(InvalidConfig):
             return timedelta(seconds=parse_duration(text, "it"))
     raise ValueError("Write a number and a unit from seconds to weeks: 10min ago, 2h ago, 30d ago.")
+
+
+def parse_lifetime(text: str, name: str) -> float:
+    """Parse a duration that a bare 7 or "6m" could make far too short. Raises InvalidConfig."""
+    value = text.strip()
+    if PLAIN_NUMBER.fullmatch(value) and float(value) > 0:
+        raise InvalidConfig(
+            f'{name} has no unit. Write "{value}d" for days, or "{value}s" for seconds.'
+        )
+    if problem := explain_ambiguous_unit(value):
+        raise InvalidConfig(f"{name} is unclear: {problem}")
+    return parse_duration(text, name)
 
 
 def parse_expiry(text: str, zone: tzinfo) -> Expiry:
@@ -154,6 +168,8 @@ def list_choices(name: str) -> tuple[str, ...]:
 def parse(name: str, text: str) -> object:
     """Parse a setting's text. A list is JSON or comma-separated. Raises InvalidConfig."""
     match KINDS[name]:
+        case "duration" if name in LIFETIMES:
+            return parse_lifetime(text, name)
         case "duration":
             return parse_duration(text, name)
         case "size":

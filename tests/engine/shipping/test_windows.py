@@ -48,7 +48,7 @@ def test_the_configured_backup_window_persists_across_runs(site: Site, step: str
     assert site.window("acme").since == first
 
 
-@pytest.mark.parametrize(("value", "shown"), [("3", "3s"), ("6m", "6min"), ("9d", "9d")])
+@pytest.mark.parametrize(("value", "shown"), [("3s", "3s"), ("360s", "6min"), ("9d", "9d")])
 def test_a_shorter_window_applies_after_a_day(site: Site, value: str, shown: str) -> None:
     first, shell = write_weeks(site, window=timedelta(days=90)), Shell(site.data)
     for _ in range(2):
@@ -64,7 +64,7 @@ def test_a_mistyped_window_can_be_corrected_before_it_applies(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, shell = write_weeks(site, window=timedelta(days=90)), Shell(site.data)
-    monkeypatch.setenv("PYESDB_BACKUP_WINDOW", "90")
+    monkeypatch.setenv("PYESDB_BACKUP_WINDOW", "90s")
     shell("backup", "ship", site.url, "--once")
     assert "shrinks" in shell("backup", "status").err
     assert any("shrinks" in each.what for each in operations.doctor(site.data, environ={}).findings)

@@ -14,7 +14,7 @@ from pyesdb.cli.options.values import parse_json, split_object
 from pyesdb.cli.output import show
 from pyesdb.cli.output import text as formats
 from pyesdb.cli.output.documents import Document
-from pyesdb.model.durations import parse_duration
+from pyesdb.config.text import parse_lifetime
 from pyesdb.model.results import stored_metadata
 from pyesdb.model.summaries import describe_recovery
 from pyesdb.model.views import view_of
@@ -133,7 +133,7 @@ def metadata(
     """Set the retention of STREAM. Options not given stay unchanged; none clears a value."""
     changes: dict[str, Any] = {}
     if max_age is not None:
-        changes["max_age"] = None if max_age == "none" else parse_duration(max_age, "--max-age")
+        changes["max_age"] = None if max_age == "none" else parse_lifetime(max_age, "--max-age")
     if max_count is not None:
         changes["max_count"] = None if max_count == "none" else parse_json(max_count, "--max-count")
     if custom is not None:
