@@ -85,3 +85,24 @@ def test_a_first_page_without_a_login_is_shown_in_the_zone_of_the_browser(
     user.page.set_extra_http_headers({"Authorization": f"Bearer {token}"})
     user.open("/stores/acme")
     user.see("#event-1", "14:00:00")
+
+
+@pytest.mark.parametrize("typed", ["14:02", "3min ago"])
+def test_a_colleague_in_another_zone_sees_the_same_events_as_of_a_time(
+    site: Site, browser: Browser, user: Tab, token: str, typed: str
+) -> None:
+    write_at(site, "2100-01-05T04:00", "2100-01-05T19:00", "2100-01-05T19:05")
+    user.log_in(token)
+    user.open("/stores/acme")
+    user.press("As of now")
+    user.fill("Show the store as it was at", typed)
+    user.press("Show")
+    user.see("button", "As of 2100-01-05T14:02:00-05:00")
+    site.clock.move(hours=6)
+    with tab(browser, user.root, timezone_id="Asia/Tokyo") as colleague:
+        colleague.log_in(token)
+        colleague.page.goto(user.page.url)
+        colleague.see("button", "As of 2100-01-06T04:02:00+09:00")
+        for each in user, colleague:
+            rows = each.page.locator("tr[data-row]").all()
+            assert [row.get_attribute("id") for row in rows] == ["event-2", "event-1"]
