@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 from contextlib import closing
 from datetime import datetime
@@ -106,3 +107,60 @@ def test_a_colleague_in_another_zone_sees_the_same_events_as_of_a_time(
         for each in user, colleague:
             rows = each.page.locator("tr[data-row]").all()
             assert [row.get_attribute("id") for row in rows] == ["event-2", "event-1"]
+
+
+# -- an ended session
+
+
+def fill_in_event(user: Tab, data: str) -> None:
+    user.fill("Stream", "order-1")
+    user.fill("Type", "Placed")
+    user.fill("Data", data)
+
+
+@pytest.mark.parametrize("has_scripts", [True, False], ids=["dialog", "without-scripts"])
+def test_a_form_returns_with_its_input_after_the_session_has_ended(
+    site: Site, browser: Browser, root: str, token: str, has_scripts: bool
+) -> None:
+    store, data = site.db.create_store("acme"), '{\n\t"note": "\\"><b>é &amp; +"\n}'
+    with tab(browser, root, java_script_enabled=has_scripts) as user:
+        user.log_in(token)
+        user.open("/stores/acme")
+        user.press("Append")
+        user.see(".sheet")
+        fill_in_event(user, data)
+        site.clock.move(hours=13)
+        user.press("Append")
+        user.see(".sheet .error", "Your session has ended, so nothing was stored.")
+        user.fill("Access token", "mistyped")
+        user.press("Log in")
+        user.see(".sheet .error", "token")
+        user.fill("Access token", token)
+        user.press("Log in")
+        user.see(".sheet .error", "Nothing was stored")
+        assert (user.see("#field-data").input_value(), store.stats().events) == (data, 0)
+        assert token not in user.page.content()
+        user.press("Append")
+        user.see("#event-1", "Placed")
+    assert [event.json() for event in store.read_all()] == [json.loads(data)]
+
+
+def test_a_long_input_stays_in_its_dialog_after_the_session_has_ended(
+    site: Site, user: Tab, token: str
+) -> None:
+    store, text = site.db.create_store("acme"), "x" * 30_000
+    user.log_in(token)
+    user.open("/stores/acme")
+    user.press("Append")
+    user.see(".sheet")
+    fill_in_event(user, json.dumps(text))
+    token = operations.rotate_token(site.db, "ops")
+    user.press("Append")
+    user.see(".sheet .error", "nothing was stored")
+    with user.page.context.expect_page() as opened:
+        user.press("Log in")
+    Tab(opened.value, user.root, by_keyboard=False).log_in(token)
+    assert store.stats().events == 0
+    user.press("Append")
+    user.see("#event-1", "Placed")
+    assert [event.json() for event in store.read_all()] == [text]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from starlette.responses import RedirectResponse, Response
@@ -26,6 +27,10 @@ _RECORD_S = 5.0
 """How long a logout waits for a majority of the nodes."""
 _REASON_S = 60
 """How long the login form shows why a session has ended."""
+UNSENT = "unsent"
+"""Marks a form that has passed through the login. An action shows it again, and does not run."""
+_UNSENT_BYTES_MAX = forms.SMALL_FORM_BYTES - 1024
+"""Leaves room for the token in the login form."""
 
 
 async def authenticate(handles: HandlePool, logouts: Logouts, visit: Visit) -> None:
@@ -59,10 +64,31 @@ def redirect_to_login(visit: Visit, error: Unauthenticated) -> Response:
     )
 
 
+async def refuse_form(visit: Visit, cause: Unauthenticated) -> Response:
+    """Answer a form that was sent without a session. The login form carries its values."""
+    visit.cookies.delete("session")
+    error = Unauthenticated(f"Your session has ended, so nothing was stored. {cause}".strip())
+    view, unsent = View("error.html", error=error), None
+    if visit.options.authenticate is None:  # otherwise the enclosing application handles login
+        with suppress(PyesdbError):  # the form is too large
+            if not visit.request.headers.get("content-type", "").startswith("multipart/"):
+                unsent = forms.decode_form(await read_body(visit.request.scope, _UNSENT_BYTES_MAX))
+        view = View("login.html", error=error, unsent=unsent, next_url=visit.here())
+    response = await render(visit, view, 403, frame=None)
+    if not unsent:
+        response.headers["console-keep-form"] = "1"
+    return response
+
+
 async def log_in(handles: HandlePool, logouts: Logouts, visit: Visit) -> Response:
     """Show the login form, or start a session for a submitted token or a login link."""
+    fields: dict[str, str] = {}
     try:
-        digest = await _read_token_digest(visit)
+        if visit.request.method == "POST":
+            fields = forms.decode_form(await read_body(visit.request.scope, forms.SMALL_FORM_BYTES))
+            digest = digest_of(fields.pop("token", "").strip())
+        else:
+            digest = _redeem_link(visit)
         if digest is None:
             return await render(visit, View("login.html", error=_take_end_reason(visit)))
         identity = await handles.identify(visit.request.scope, digest)
@@ -75,9 +101,10 @@ async def log_in(handles: HandlePool, logouts: Logouts, visit: Visit) -> Respons
             )
     except PyesdbError as error:
         status = 503 if isinstance(error, Unavailable) else 403
-        return await render(visit, View("login.html", error=error), status)
+        return await render(visit, View("login.html", error=error, unsent=fields), status)
     visit.cookies.set("session", [digest.hex(), secrets.token_hex(8)], SESSION_S)
-    return RedirectResponse(visit.local(visit.text("next")), 303)
+    # After 307, the browser sends the same fields to the address of the unsent form.
+    return RedirectResponse(visit.local(visit.text("next")), 307 if UNSENT in fields else 303)
 
 
 def _take_end_reason(visit: Visit) -> Unauthenticated | None:
@@ -88,10 +115,7 @@ def _take_end_reason(visit: Visit) -> Unauthenticated | None:
     return Unauthenticated(reason[0]) if reason else None
 
 
-async def _read_token_digest(visit: Visit) -> bytes | None:
-    if visit.request.method == "POST":
-        fields = forms.decode_form(await read_body(visit.request.scope, forms.SMALL_FORM_BYTES))
-        return digest_of(fields.get("token", "").strip())
+def _redeem_link(visit: Visit) -> bytes | None:
     if visit.request.method != "GET" or not visit.text("code"):
         return None
     link = visit.options.login_link

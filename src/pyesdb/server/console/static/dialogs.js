@@ -48,7 +48,13 @@ dialog.addEventListener("submit", async (event) => {
   try {
     const body = form.getAttribute("enctype") ? new FormData(form) : fieldsOf(form, event.submitter);
     const { page, response } = await fetchWithProgress(one(".buttons", form), actionOf(form), { method: "POST", body });
-    const sheet = !response.redirected && one(".sheet", page);
+    const notice = one("[data-logged-out]", form);
+    if (notice && response.headers.has("Console-Keep-Form")) {
+      notice.hidden = false; // the login form cannot carry a file, or a long text
+      return;
+    }
+    // After a login, a redirect leads to the unsent form.
+    const sheet = !(response.redirected && response.ok) && one(".sheet", page);
     if (sheet) {
       open(sheet);
       return;
