@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import json
+import threading
 from collections.abc import Iterator
 from contextlib import closing
 from datetime import datetime
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
 
-from pyesdb import operations
+import pyesdb
+from pyesdb import operations, select
 from pyesdb.server.calls.shared import ServiceOptions
-from tests.support.server.chromium import Tab, chromium, tab
+from tests.support.server.chromium import PHONE, Tab, chromium, tab
 from tests.support.server.reverse_proxy import proxy
 from tests.support.server.tools import Serving
 from tests.support.shipping import Site, site, texts_in
+from tests.support.worker.harness import Harness
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser
@@ -164,3 +168,34 @@ def test_a_long_input_stays_in_its_dialog_after_the_session_has_ended(
     user.press("Append")
     user.see("#event-1", "Placed")
     assert [event.json() for event in store.read_all()] == [text]
+
+
+# -- the first page
+
+
+def test_the_first_page_names_the_error_of_a_failing_consumer(
+    site: Site, user: Tab, token: str, tmp_path: Path
+) -> None:
+    site.write("acme", "first")
+    store, is_back = site.db.store("acme"), threading.Event()
+    store.save_subscription("idle", select.everything)
+    harness = Harness(site.db, site.db, tmp_path, is_async=False)
+    worker = harness.worker(prefix="acme")
+
+    @worker.consumer("mail", select.everything)
+    def send(_: pyesdb.Store, event: pyesdb.DeliveredEvent) -> None:
+        if not is_back.is_set():
+            raise ConnectionError("smtp://ann:s3cret@mail refused <b>us</b>")
+
+    site.clock.move(minutes=12)
+    user.log_in(token)
+    with harness.running(worker):
+        item = user.see(".attention li", "mail in acme fails, and is 12 min behind.")
+        error = "ConnectionError: smtp://***@mail refused <b>us</b>"
+        assert item.locator("code").inner_text() == error
+        user.see(".attention li", "idle in acme is 12 min behind.")
+        user.page.set_viewport_size(PHONE)
+        assert (item.locator("code").is_visible(), user.overflow()) == (True, [])
+        is_back.set()
+        site.clock.move(minutes=10)
+        user.page.get_by_text("ConnectionError").wait_for(state="detached")

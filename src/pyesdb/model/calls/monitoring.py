@@ -38,6 +38,7 @@ class Attention(msgspec.Struct, frozen=True):
     - "parked": a subscription has `value` parked events; `detail` is the last reason.
     - "limit": a store uses `value` of `limit`; `detail` names the setting.
     - "behind": a subscription lags by `value` seconds; its position last moved at `since`.
+      `detail` is the error of an event that is being retried.
     """
 
     kind: Literal["failed", "nodes", "process", "rejected", "disk", "parked", "limit", "behind"]
@@ -412,6 +413,8 @@ class SubscriptionSample(msgspec.Struct, frozen=True, gc=False):
     waiting_since: datetime | None
     last_reason: str
     blocked: int = 0
+    retry_reason: str = ""
+    """Why the first event that is being retried has failed."""
 
 
 class StoreSample(msgspec.Struct, frozen=True):

@@ -28,6 +28,7 @@ class SampledSubscription:
     lag_s: float
     last_reason: str
     blocked: int
+    retry_reason: str
     moved_at: datetime | None = None
     """When a sample first showed the subscription at this position."""
     attention: list[Attention] = field(default_factory=list[Attention])
@@ -105,8 +106,9 @@ class SampledStore:
             since = details.waiting_since.timestamp() if details.waiting_since else inf
             lag_s, self.lags_from = max(0.0, now - since), min(self.lags_from, since)
             subscription = subscriptions[counts.name] = SampledSubscription(
-                counts, details.position, lag_s, details.last_reason, details.blocked
-            )
+                counts, details.position, lag_s, details.last_reason, details.blocked,
+                details.retry_reason,
+            )  # fmt: skip
             previous = self.subscriptions.get(counts.name)
             if previous is not None and previous.position == subscription.position:
                 subscription.moved_at = previous.moved_at
@@ -126,5 +128,6 @@ def _find_problems(store_id: str, sampled: SampledSubscription, now: float) -> l
     if sampled.lag_s >= BEHIND_S:
         is_stuck = sampled.moved_at is not None and now - sampled.moved_at.timestamp() >= BEHIND_S
         since = sampled.moved_at if is_stuck else None
-        problems.append(Attention("behind", store_id, name, int(sampled.lag_s), since=since))
+        lag_s = int(sampled.lag_s)
+        problems.append(Attention("behind", store_id, name, lag_s, 0, sampled.retry_reason, since))
     return problems

@@ -98,5 +98,7 @@ class SummaryCache:
 
 def _drop_reasons(facts: StoreFacts) -> StoreFacts:
     """A reason may quote personal data, so it is kept out of the file."""
-    subscriptions = tuple(replace(each, last_reason="") for each in facts.sample.subscriptions)
+    subscriptions = tuple(
+        replace(each, last_reason="", retry_reason="") for each in facts.sample.subscriptions
+    )
     return replace(facts, sample=replace(facts.sample, subscriptions=subscriptions))
