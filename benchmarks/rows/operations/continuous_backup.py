@@ -82,6 +82,7 @@ def _paused_server(folder: Path, stores: int, *settings: str) -> Generator[tuple
 
 def _compare_appends(plan: Plan, count: str, cases: Cases) -> None:
     folder, stores, round_s = plan.folder / count, stores_of(plan, count), ROUND_S * plan.seconds
+    (folder / WITH / "bucket").mkdir(parents=True, exist_ok=True)
     backup = f"PYESDB_BACKUP_TO={_url(folder / WITH)}", f"PYESDB_BACKUP_ROUND={round_s}"
     with ExitStack() as stack:
         servers = {

@@ -8,7 +8,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Generator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -19,6 +19,7 @@ import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.backups import journals
+from pyesdb.engine.shipping.shipper import Shipper
 from tests.support.cli.fixtures import run_here
 from tests.support.server.serve_command import SERVE
 from tests.support.shipping import journal_content, texts_in
@@ -77,20 +78,44 @@ def test_a_server_ships_for_all_processes_and_restores_a_store(url: str) -> None
     assert restored(url) == ["last"]
 
 
-def test_a_server_warns_at_its_start_only_if_nothing_ships(
+def list_served(*options: str) -> set[str]:
+    """Start a server, and stop it. Return the ids of its stores."""
+    with running(*SERVE, "--port", "0", "--insecure", *options) as process:
+        assert process.stdout is not None
+        with pyesdb.open(json.loads(process.stdout.readline())["url"]) as db:
+            return set(db.list_stores()) - {"default"}
+
+
+def test_a_server_does_not_start_without_its_backup_until_that_is_turned_off(url: str) -> None:
+    assert list_served("--backup-to", url) == {"acme"}
+    with pyesdb.open("data") as db:
+        db.create_store("former")
+        db.remove_store("former", purge=True)  # it runs a shipper of its own
+    for options in (), ("--backup-to", "backups"):
+        command = [sys.executable, "-m", "pyesdb.cli", *SERVE, "--data", "data", "--port", "0"]
+        done = subprocess.run(
+            [*command, *options], check=False, capture_output=True, text=True, timeout=60
+        )
+        assert done.returncode == 2
+        assert all(text in done.stderr for text in (url, "--backup-to", "pyesdb backup stop"))
+    assert run_here("backup", "stop", "--data", "data").code == 0
+    assert list_served() == {"acme"}
+
+
+def test_a_server_starts_and_restarts_if_cron_ships_its_directory(
     url: str, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    def has_warning(*options: str) -> bool:
-        with running(*SERVE, "--port", "0", *options) as process:
-            assert process.stdout is not None
-            assert process.stdout.readline()
-        return "does not ship" in capfd.readouterr().err
+    list_served("--backup-to", url)
+    for _ in range(2):
+        assert run_here("backup", "ship", url, "--once", "--data", "data").code == 0
+        assert list_served() == {"acme"}
+    assert "does not ship" not in capfd.readouterr().err
 
-    assert has_warning()
-    assert not has_warning("--backup-to", url)
-    with running("backup", "ship", url), pyesdb.open("data") as db:
-        until(lambda: journals.has_shipper(node_of(db)))
-        assert not has_warning()
+
+def test_a_server_starts_beside_a_running_shipper(url: str) -> None:
+    list_served("--backup-to", url)
+    with pyesdb.open("data") as db, closing(Shipper(node_of(db), url)):
+        assert list_served() == {"acme"}
 
 
 def test_the_shipper_prints_a_failure_while_it_runs(
@@ -148,7 +173,7 @@ def test_a_server_restores_before_it_serves_and_continues_the_backup(url: str) -
     options = "--port", "0", "--insecure", "--backup-to", url, "--admin-token-file", "token"
     expected, tokens = list[str](), set[str]()
     for text in "abc":
-        with running(*SERVE, *options, "--restore-if-empty") as process:
+        with running(*SERVE, *options) as process:
             assert process.stdout is not None
             address = json.loads(process.stdout.readline())["url"]
             tokens.add(token := Path("token").read_text().strip())
@@ -160,12 +185,18 @@ def test_a_server_restores_before_it_serves_and_continues_the_backup(url: str) -
     assert len(tokens) == 1
 
 
-def test_a_server_that_starts_empty_without_restore_if_empty_warns(
-    url: str, capfd: pytest.CaptureFixture[str]
+def test_a_server_starts_empty_beside_a_backup_only_if_it_is_told_to(
+    url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shutil.rmtree("data")
-    with running(*SERVE, "--port", "0", "--insecure", "--backup-to", url) as process:
-        assert process.stdout is not None
-        page = json.loads(process.stdout.readline())["url"].replace("pyesdb:", "http:")
-        until(lambda: "has started with an empty database" in httpx.get(page, timeout=60).text)
-    assert "--restore-if-empty" in capfd.readouterr().err
+    assert list_served("--backup-to", url, "--no-restore-if-empty") == set()
+    monkeypatch.setenv("PYESDB_RESTORE_IF_EMPTY", "false")
+    assert list_served("--backup-to", url) == set()
+    assert list_served("--backup-to", url, "--restore-if-empty") == {"acme"}
+
+
+def test_a_new_server_starts_and_restarts_with_an_empty_bucket(url: str, tmp_path: Path) -> None:
+    shutil.rmtree("data")
+    (bucket := tmp_path / "new-bucket").mkdir()
+    for _ in range(2):
+        assert list_served("--backup-to", bucket.as_uri()) == set()

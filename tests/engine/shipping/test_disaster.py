@@ -209,8 +209,26 @@ def test_a_failed_restore_suggests_starting_without_it_only_if_stores_were_resto
     site.objects("*.base.*", "zeta")[0].unlink()
     for url, has_stores in (site.url + "-unmounted", False), (site.url, True):
         with pytest.raises(pyesdb.PyesdbError):
-            FirstStart(True, url, None, None).prepare(new_disk())
-        assert ("start without --restore-if-empty" in caplog.messages[-1]) == has_stores
+            FirstStart(None, url, None, None).prepare(new_disk())
+        assert ("serve only the stores that are restored" in caplog.messages[-1]) == has_stores
+
+
+@pytest.mark.parametrize("backup_to", ["", "backups", "{}", "{}-staging"])
+def test_a_server_resumes_an_unfinished_restore_wherever_it_backs_up(
+    site: Site, new_disk: NewDisk, backup_to: str
+) -> None:
+    interrupt_restore(site, db := new_disk())
+    FirstStart(None, backup_to.format(site.url), None, None).prepare(db)
+    assert texts_in(db.store("zeta")) == ["z"]
+
+
+def test_a_server_that_was_told_to_serve_a_part_never_resumes_the_restore(
+    site: Site, new_disk: NewDisk
+) -> None:
+    interrupt_restore(site, db := new_disk())
+    for choice in False, None:
+        FirstStart(choice, site.url, None, None).prepare(db)
+        assert "zeta" not in db.list_stores()
 
 
 def test_an_interrupted_restore_starts_again_if_the_database_is_still_empty(
@@ -316,7 +334,7 @@ def test_the_first_start_with_an_empty_bucket_warns_and_its_tokens_are_backed_up
         assert [token.name for token in operations.tokens(db)] == ["admin"]
 
 
-def test_an_empty_server_warns_and_can_still_be_restored(
+def test_an_empty_cluster_warns_and_can_still_be_restored(
     site: Site, new_disk: NewDisk, caplog: pytest.LogCaptureFixture
 ) -> None:
     db = new_disk()
@@ -339,7 +357,8 @@ def test_an_empty_server_warns_and_can_still_be_restored(
     [
         ("--restore-if-empty", "needs --backup-to"),
         ("--restore-if-empty --backup-to backups", "needs --backup-to"),
-        ("--database x", "needs --restore-if-empty"),
+        ("--database x", "--database needs"),
+        ("--database x --backup-to file:///unused --no-restore-if-empty", "--database needs"),
     ],
 )
 def test_serve_refuses_inconsistent_restore_options(

@@ -132,6 +132,7 @@ def test_a_kill_of_the_first_process_ends_even_a_paused_child(tmp_path: Path) ->
 def test_an_orderly_stop_ships_the_last_writes_of_all_processes(
     tmp_path: Path, number: int, receivers: list[int]
 ) -> None:
+    (tmp_path / "bucket").mkdir()
     bucket = (tmp_path / "bucket").as_uri()
     server = ServerGroup(tmp_path, 3, "--backup-to", bucket)
     server.variables["PYESDB_BACKUP_ROUND"] = "60"

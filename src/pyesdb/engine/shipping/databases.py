@@ -264,17 +264,14 @@ def _earlier_folder_error(source: str, reason: str) -> RequestError:
     )
 
 
-def describe_neighbour(own: BackupFolder, *, is_node: bool) -> str:
-    """Return a warning if an empty server's URL holds another database with data; otherwise ""."""
+def describe_neighbour(own: BackupFolder) -> str:
+    """Return a warning if an empty cluster's URL holds another database with data; else ""."""
     with suppress(PyesdbError):  # the credentials may reach only the database's own folder
         others = iter_folders(own.url, skip=own.database)
         if other := next((folder for folder in others if not folder.summary.empty), None):
-            remedy = "start the server with `--restore-if-empty` on an empty directory"
-            if is_node:
-                remedy = "run `pyesdb store restore --from URL` against this cluster"
             return (
                 f"{STARTED_EMPTY}, but its bucket has the backup of database {describe(other)}. "
-                f"If a disk was lost, {remedy}."
+                "If a disk was lost, run `pyesdb store restore --from URL` against this cluster."
             )
     return ""
 

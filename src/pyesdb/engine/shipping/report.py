@@ -52,6 +52,8 @@ class Report(msgspec.Struct, frozen=True):
     """The folder's name after a take-back. A rebuilt catalog recovers this name and `url`."""
     uploads: dict[int, float] = {}
     """See `MeasureUploads`."""
+    is_server: bool = False
+    """Whether the shipper was a server. An extra run, as for a purge, keeps the previous value."""
 
     @property
     def usual_interval(self) -> int:
