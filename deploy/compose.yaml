@@ -12,7 +12,6 @@ services:
     #   PYESDB_PROCESSES: "4"  # to use four cores
     #   # Continuous backup, and the restore after a lost volume. Add the bucket's credentials.
     #   PYESDB_BACKUP_TO: s3://bucket/shop
-    #   PYESDB_RESTORE_IF_EMPTY: "true"
     ports:
       - 127.0.0.1:2115:2115
     volumes:

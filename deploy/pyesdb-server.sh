@@ -1,8 +1,8 @@
 #!/bin/sh
 # pyesdb-server [OPTION...]: runs a single server in a container, without TLS.
 # Such a server would admit every client while its database has no token. So it first adds an
-# administrator's token, and writes it to admin.token beside the database. With --restore-if-empty
-# or PYESDB_RESTORE_IF_EMPTY=true, the restore comes first, and brings back the earlier tokens.
+# administrator's token, and writes it to admin.token beside the database. With a bucket in
+# PYESDB_BACKUP_TO, the restore of a lost volume comes first, and brings back the earlier tokens.
 set -eu
 umask 077
 # A default applies only if the caller omits its option, because pyesdb refuses a second value.

@@ -39,7 +39,6 @@ spec:
           #   - {name: PYESDB_PROCESSES, value: "4"}  # to use four cores; raise `resources` too
           #   # Continuous backup, and the restore after a lost volume. Add the bucket's credentials.
           #   - {name: PYESDB_BACKUP_TO, value: "s3://bucket/shop"}
-          #   - {name: PYESDB_RESTORE_IF_EMPTY, value: "true"}
           ports:
             - {name: clients, containerPort: 2115}
           startupProbe:
