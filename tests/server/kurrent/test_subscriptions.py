@@ -1,7 +1,9 @@
 """Catch-up subscriptions with the official Python client."""
 
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from itertools import islice
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -93,8 +95,52 @@ def test_a_subscription_to_all_gets_stored_and_new_events(
 
 
 def test_a_checkpoint_of_another_database_is_refused(client: Any) -> None:
-    with pytest.raises(errors.KurrentDBClientError, match="invalid position"):
+    with pytest.raises(errors.KurrentDBClientError, match=r"invalid position.*another database"):
         client.subscribe_to_all(commit_position=4711)
+
+
+@pytest.fixture
+def set_back(open_server: KurrentServer, native: pyesdb.Store, tmp_path: Path) -> Iterator[Any]:
+    """The store `native` after it has lost the revisions 2 and 3 of `a`, and the stream `late`."""
+    with open_server.open() as db:
+        fill(native, "a", 2)
+        fill(native, "deleted", 2)
+        native.delete_stream("deleted")
+        db.backup_store(native.id, tmp_path / "backup")
+        fill(native, "a", 2)
+        fill(native, "late", 1)
+        yield db.restore_backup(tmp_path / "backup", replace=True)
+
+
+@pytest.mark.usefixtures("set_back")
+def test_a_checkpoint_that_a_set_back_has_undone_is_refused_with_that_reason(client: Any) -> None:
+    for stream, revision in ("a", 2), ("a", 3), ("late", 0), ("$et-Happened", 7):
+        with pytest.raises(errors.KurrentDBClientError, match=f"{revision}. The store was set b"):
+            client.subscribe_to_stream(stream, stream_position=revision)
+    with pytest.raises(errors.KurrentDBClientError, match="was set back"):
+        client.subscribe_to_all(commit_position=7)
+    with pytest.raises(errors.KurrentDBClientError, match="was set back"):
+        client.create_subscription_to_all("group", commit_position=7)
+
+
+@pytest.mark.parametrize(
+    ("stream", "start", "versions"),
+    [
+        ("a", {}, [0, 1, 2]),
+        ("a", {"stream_position": 0}, [1, 2]),
+        ("a", {"stream_position": 1}, [2]),
+        ("a", {"from_end": True}, [2]),
+        ("deleted", {"stream_position": 1}, [2]),
+        ("late", {}, [0]),
+        ("late", {"from_end": True}, [0]),
+    ],
+)
+def test_a_checkpoint_from_before_a_set_back_continues(
+    client: Any, set_back: pyesdb.Store, stream: str, start: Any, versions: list[int]
+) -> None:
+    with client.subscribe_to_stream(stream, **start) as subscription:
+        fill(set_back, stream, 1)
+        assert take(subscription, len(versions)) == versions
 
 
 @pytest.mark.parametrize("by_prefix", [False, True])
