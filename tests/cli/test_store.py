@@ -162,9 +162,7 @@ def test_scavenge_reports_remaining_data_and_the_remedy(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("way", ["file", "bucket", "url", "copy"])
-def test_copying_or_restoring_a_store_with_subscriptions_warns_unless_it_is_frozen(
-    shell: Shell, way: str
-) -> None:
+def test_copying_or_restoring_a_store_with_subscriptions_freezes_it(shell: Shell, way: str) -> None:
     file, url = str(shell.data.parent / "acme.backup"), (shell.data.parent / "bucket").as_uri()
     command = {
         "file": ("restore", file, "--as"),
@@ -178,11 +176,11 @@ def test_copying_or_restoring_a_store_with_subscriptions_warns_unless_it_is_froz
     shell("sub", "create", "charges", "--store", "acme")
     shell("store", "backup", "acme", file)
     shell("backup", "ship", url, "--once")
-    assert "`pyesdb store freeze live`" in shell("store", *command, "live").err
-    assert "workers" not in shell("store", *command, "before", "--frozen").err
+    shell("store", *command, "live", "--no-frozen")
+    assert "is frozen" in shell("store", *command, "before").out
     states = {row["store"]: row["status"] for row in shell("store", "list", "--json").documents}
     assert (states["live"], states["before"]) == ("running", "frozen")
     if way != "copy":
         shell("store", "remove", "acme")
-        assert "workers" not in shell("store", *command, "acme").err
+        assert "is running" in shell("store", *command, "acme").out
     assert "needs PATH" in shell("store", "restore", "--from", url, "--frozen", code=2).err

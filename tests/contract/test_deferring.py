@@ -107,8 +107,8 @@ def test_a_copy_and_a_backup_keep_deferred_events(
         for event in taken(consumer, 2):
             consumer.defer(event, until=HOUR)
     db.backup_store(bookings.id, tmp_path / "backup")
-    restored = db.restore_backup(tmp_path / "backup", as_="restored")
-    cut = db.copy_store(bookings.id, "cut", as_of=1)
+    restored = db.restore_backup(tmp_path / "backup", as_="restored", frozen=False)
+    cut = db.copy_store(bookings.id, "cut", as_of=1, frozen=False)
     clock.move(hours=1)
     for store, wanted in (restored, [(1, 1), (2, 1)]), (cut, [(1, 1)]):
         with store.consume("sub") as consumer:
@@ -124,7 +124,7 @@ def test_a_deferred_event_is_delivered_in_a_copy_that_lacks_the_parked_event(
         consumer.defer(first, until=-HOUR)
         consumer.nack(second, "park")
         assert seen(consumer) == []
-    cut = db.copy_store(bookings.id, "cut", as_of=1)
+    cut = db.copy_store(bookings.id, "cut", as_of=1, frozen=False)
     cut.append("booking", one(data=2))
     with cut.consume("sub") as consumer:
         assert seen(consumer) == [(1, 1), (2, 1)]

@@ -1,4 +1,4 @@
-"""A restore or a copy with `frozen=True`, which keeps workers from repeating effects."""
+"""Restores and copies that start frozen, which keeps workers from repeating effects."""
 
 from __future__ import annotations
 
@@ -35,3 +35,68 @@ def test_a_copy_or_restore_can_be_created_frozen(db: Any, tmp_path: Path, way: s
         store.append("s", NewEvent("Paid"))
     db.thaw_store("before")
     assert store.append("s", NewEvent("Paid")).version == 1
+
+
+def create_copy(db: Any, folder: Path, way: str, **options: Any) -> Any:
+    if way == "restore":
+        db.backup_store("acme", folder / "acme.backup")
+        return db.restore_backup(folder / "acme.backup", as_="debug", **options)
+    if way == "selection":
+        options["select"] = select.stream("s")
+    if way == "fork":
+        options["as_of"] = 1
+    return db.copy_store("acme", "debug", **options)
+
+
+def create_served(db: Any) -> Any:
+    acme = db.create_store("acme")
+    acme.append("s", NewEvent("Placed"))
+    acme.save_subscription("payments", select.everything)
+    return acme
+
+
+WAYS = pytest.mark.parametrize("way", ["restore", "copy", "fork", "selection"])
+
+
+@WAYS
+def test_a_copy_of_a_store_with_subscriptions_is_frozen(db: Any, tmp_path: Path, way: str) -> None:
+    acme = create_served(db)
+    copy = create_copy(db, tmp_path, way)
+    with pytest.raises(pyesdb.StoreFrozen, match=r"thaw_store.*frozen=False"):
+        copy.append("s", NewEvent("Paid"))
+    acme.append("s", NewEvent("Paid"))
+    db.thaw_store("debug")
+    assert copy.append("s", NewEvent("Paid")).version == 1
+
+
+@WAYS
+def test_a_copy_is_live_on_request(db: Any, tmp_path: Path, way: str) -> None:
+    create_served(db)
+    assert create_copy(db, tmp_path, way, frozen=False).append("s", NewEvent("Paid")).version == 1
+
+
+@WAYS
+def test_a_copy_of_a_store_without_subscriptions_is_live(db: Any, tmp_path: Path, way: str) -> None:
+    create_served(db).remove_subscription("payments")
+    assert create_copy(db, tmp_path, way).append("s", NewEvent("Paid")).version == 1
+
+
+def test_a_store_that_keeps_its_id_is_live(db: Any, tmp_path: Path) -> None:
+    create_served(db)
+    db.backup_store("acme", tmp_path / "acme.backup")
+    db.restore_backup(tmp_path / "acme.backup", replace=True).append("s", NewEvent("Paid"))
+    db.remove_store("acme")
+    db.restore_backup(tmp_path / "acme.backup", as_="acme").append("s", NewEvent("Paid"))
+
+
+def test_a_store_that_is_recovered_under_another_id_is_live(db: Any) -> None:
+    create_served(db)
+    db.remove_store("acme")
+    assert db.recover_store("acme", as_="acme-2").append("s", NewEvent("Paid")).version == 1
+
+
+def test_a_live_copy_stays_live_if_it_is_set_back_to_its_source(db: Any, tmp_path: Path) -> None:
+    create_served(db)
+    create_copy(db, tmp_path, "restore", frozen=False)
+    copy = db.restore_backup(tmp_path / "acme.backup", as_="debug", replace=True)
+    assert copy.append("s", NewEvent("Paid")).version == 1

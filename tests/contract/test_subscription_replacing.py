@@ -50,7 +50,7 @@ def test_replacing_keeps_the_position_and_all_unacknowledged_events(
     assert [info.name for info in store.subscriptions()] == ["new"]
     assert store.verify().ok
     db.backup_store("shop", tmp_path / "backup")
-    db.restore_backup(tmp_path / "backup", as_="restored")
+    db.restore_backup(tmp_path / "backup", as_="restored", frozen=False)
     assert conflict(db.store("restored"), "old") == "new"
 
 

@@ -264,6 +264,7 @@ def test_a_copy_and_a_backup_have_the_subscriptions(db: Any, tmp_path: Any) -> N
         consumer.nack(consumer.get(0), "park", reason="bad")
     db.backup_store("one", tmp_path / "backup")
     for other in (db.copy_store("one", "two"), db.restore_backup(tmp_path / "backup", as_="three")):
+        db.thaw_store(other.id)
         assert other.subscription_info("sub").parked == 1
         assert other.replay_parked("sub") == 1
         with other.consume("sub") as consumer:

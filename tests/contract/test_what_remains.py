@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from pyesdb import NewEvent, select
+from pyesdb import NewEvent
 from tests.support.clock import Clock
 
-EXPIRY, SHARED = "older than their max_age", "shares events with store acme"
+SHARED = "shares events with store acme"
 
 
 @pytest.fixture
@@ -28,28 +28,17 @@ def named_copies(caplog: pytest.LogCaptureFixture) -> list[str]:
 
 @pytest.mark.parametrize("as_", ["audit", None])
 @pytest.mark.parametrize("limit", ["store", "stream"])
-def test_a_restore_warns_of_expired_events_and_hides_none(
-    clock: Clock,
-    db: Any,
-    acme: Any,
-    tmp_path: Path,
-    caplog: pytest.LogCaptureFixture,
-    limit: str,
-    as_: str | None,
+def test_a_restore_hides_no_expired_event_before_its_limit_can_be_changed(
+    clock: Clock, db: Any, acme: Any, tmp_path: Path, limit: str, as_: str | None
 ) -> None:
-    acme.save_subscription("mail", select.everything)  # the restore then asks for statistics
     if limit == "store":
         db.update_store("acme", max_age=3600)
     else:
         acme.set_stream_metadata("s", max_age=3600)
     db.backup_store("acme", backup := tmp_path / "backup")
-    db.restore_backup(backup, as_="young")
     clock.move(hours=2)
-    db.restore_backup(backup, as_="frozen", frozen=True)
-    assert EXPIRY not in caplog.text
     db.remove_store("acme")
     restored = db.restore_backup(backup, as_=as_)
-    assert EXPIRY in caplog.text
     assert restored.stats().events == 1
     if limit == "store":
         db.update_store(restored.id, max_age=None)

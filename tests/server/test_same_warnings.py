@@ -16,10 +16,8 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, operations, select
 from pyesdb.api import empty_selections
-from pyesdb.api.operation_warnings import check_new_copy, collect_warnings
-from pyesdb.api.sync.database import backend_of
+from pyesdb.api.operation_warnings import collect_warnings
 from pyesdb.embedded.database import node_of
-from pyesdb.runtime.concurrency.blocking import finish
 from pyesdb.server.http.routes import reading
 from tests.support.cli.fixtures import run_here
 from tests.support.operation_examples import EXAMPLES, Example
@@ -72,14 +70,17 @@ def of_store(route: str, command: str, call: Any, store: str = "ID", **http: Any
 
 
 BY_METHOD = {example.method: example for example in EXAMPLES}
-REPEATS, DELAYED = "repeat their deadlines", "from the stream's next append on"
+DELAYED = "from the stream's next append on"
 COPIES = "Store ID-a shares", "Store ID-b shares", "Store ID-c shares"
 _NAME, _PLAN = {"name": "mail"}, "/access/template?name=ID-plan"
 _EDIT = "/stores/STORE/settings/edit?name="
 CASES = (
     Case(BY_METHOD["backup_store"]),
-    Case(BY_METHOD["restore_backup"], (REPEATS,), ("/restore", {"id": "STORE", "frozen": ""})),
-    Case(copy("ID-a"), (REPEATS,), ("/stores/ID/copy", {"id": "ID-a", "frozen": ""})),
+    Case(BY_METHOD["restore_backup"], (), ("/restore", {"id": "STORE", "frozen": ""})),
+    Case(
+        copy("ID-a", "--no-frozen", frozen=False), (),
+        ("/stores/ID/copy", {"id": "ID-a", "frozen": ""}),
+    ),
     Case(copy("ID-b", "--frozen", frozen=True), (), ("/stores/ID/copy", {"id": "ID-b"})),
     Case(
         copy("ID-c", "--frozen --as-of 2024", frozen=True, as_of=2024),
@@ -283,34 +284,26 @@ def test_every_interface_warns_of_a_token_that_expires_soon(interfaces: Interfac
     assert interfaces.user.get("/access").one("#expiries").text == warning.replace("`", "")
 
 
-def test_a_restore_warns_only_if_the_store_is_a_copy_of_another(tmp_path: Path) -> None:
-    def count_warnings(file: str, store_id: str) -> int:
-        db.remove_store(store_id, missing_ok=True)
-        with collect_warnings() as warnings:
-            db.restore_backup(tmp_path / file, as_=store_id)
-        return len(warnings)
-
-    with pyesdb.open(tmp_path / "data", durability="os") as db:
-        prepare(db, "seed")
-        db.backup_store("seed", tmp_path / "seed")
-        assert [count_warnings("seed", "shop") for _ in range(2)] == [1, 1]
-        db.store("shop").append("own", NewEvent("T"))
-        db.backup_store("shop", tmp_path / "shop")
-        assert (count_warnings("shop", "shop"), count_warnings("seed", "seed")) == (0, 0)
-        db.copy_store("seed", "copy")
-        db.backup_store("copy", tmp_path / "copy")
-        assert count_warnings("copy", "copy") == 0
-        for store_id in "copy", "seed":  # as after an upload; "seed" continues only itself
-            with collect_warnings() as warnings:
-                finish(check_new_copy(backend_of(db), store_id))
-            assert warnings == []
+@pytest.mark.parametrize("interface", ["sync", "aio", "cli", "http"])
+def test_a_copy_is_frozen_by_default_in_every_interface(
+    interfaces: Interfaces, interface: str
+) -> None:
+    prepare(interfaces.db, "shop")
+    live = copy("ID-live", "--no-frozen", frozen=False)
+    for example in BY_METHOD["backup_store"], BY_METHOD["restore_backup"], copy("ID-copy"), live:
+        assert interfaces.run(interface, Case(example), "shop") == []
+    ids = "shop-restored", "shop-copy", "shop-live"
+    assert list(map(interfaces.db.get_store_status, ids)) == ["frozen", "frozen", "running"]
 
 
-def test_a_store_without_known_sources_is_not_called_a_copy(tmp_path: Path) -> None:
-    with pyesdb.open(tmp_path, durability="os") as db, collect_warnings() as warnings:
-        prepare(db, "shop")
-        finish(check_new_copy(backend_of(db), "shop"))
-    assert warnings == []
+def test_a_write_to_a_frozen_copy_names_both_ways_out(interfaces: Interfaces) -> None:
+    prepare(interfaces.db, "shop")
+    assert "is frozen" in run_here("store", "copy", "shop", "debug", "--url", interfaces.url).out
+    answer = run_here("sub", "remove", "mail", "--yes", "--store", "debug", "--url", interfaces.url)
+    assert "--no-frozen" in answer.err
+    assert "store thaw" in answer.err
+    response = interfaces.client.delete("/stores/debug/subscription", params=_NAME)
+    assert "frozen=false" in response.json()["detail"]
 
 
 def test_a_changed_limit_is_checked_without_listing_the_stores(

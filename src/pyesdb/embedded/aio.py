@@ -130,7 +130,6 @@ class AsyncEmbeddedDatabase:
         self.default = database.default
         self.check = database.check
         self.check_writable = database.check_writable
-        self.read_source_id = database.read_source_id
         self.warn_if_open = database.warn_if_open
         self.is_connected = True
         self.stores_changed = database.stores_changed

@@ -68,6 +68,11 @@ def check_bool(value: object, what: str) -> bool:
     return value
 
 
+def check_optional_bool(value: object, what: str) -> bool | None:
+    """Check that a value is a bool or None."""
+    return None if value is None else check_bool(value, what)
+
+
 def check_one_of(value: object, what: str, allowed: tuple[str, ...]) -> str:
     """Check that a value is one of the allowed strings."""
     if not isinstance(value, str) or value not in allowed:

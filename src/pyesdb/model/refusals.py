@@ -205,6 +205,7 @@ _TEXTS: dict[str, Callable[[Fields], str]] = {
     "store_frozen": lambda _: (
         "The store is frozen"
         + advice(": it is read-only until you call thaw_store().", "thaw_store")
+        + advice(" Copies with subscriptions start frozen, unless you pass frozen=False.", "live")
     ),
     "request_error": _describe_request_error,
     "snapshot_conflict": _describe_snapshot_conflict,

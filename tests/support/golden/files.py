@@ -143,7 +143,7 @@ def add_stores(db: pyesdb.Database) -> None:
     db.remove_store("removed")
     db.create_store("erased")
     db.remove_store("erased", purge=True)
-    db.copy_store("default", "copied", select=select.tags("t-1"))
+    db.copy_store("default", "copied", select=select.tags("t-1"), frozen=False)
     odd = db.create_store("odd")
     for content_type in ODD_TYPES:
         odd.append("s", [NewEvent("Odd", data, content_type=content_type) for data in ODD_DATA])

@@ -18,6 +18,9 @@ pytestmark = [pytest.mark.slow, pytest.mark.smoke]
 CHANGED_SIGNATURES = [
     # by default, a decider refuses a state whose only record is an outdated snapshot
     "Decider.__init__: complete=False",
+    # the copy of a store with subscriptions starts frozen by default
+    "Database.copy_store: frozen=False",
+    "Database.restore_backup: frozen=False",
     # a recovery from the trash repeats later erasures
     "ScavengeResult: kept_by_trash",
 ]
@@ -34,6 +37,8 @@ CHANGED_FACTS = [
     # a file that may be escaped is refused until the caller decides
     "pyesdb.transfer.import_events: escaped=False",
     "pyesdb.transfer.import_tenants: escaped=False",
+    # the copy of a store with subscriptions starts frozen by default
+    "pyesdb.operations.restore_store: frozen=False",
     # outdated rows are rebuilt by default
     "pyesdb.projections.AsyncProjection: auto_rebuild=False",
     "pyesdb.projections.Projection: auto_rebuild=False",

@@ -123,6 +123,7 @@ TERMS = {
     "exist_ok": ": choose another id",
     "update_store": ": use PATCH to change the settings of an existing store",
     "thaw_store": ": it is read-only until you POST /stores/{store}/thaw",
+    "live": ". Copies with subscriptions start frozen, unless you pass frozen=false",
     "max_stores": ". Remove a store with DELETE, or start the server with a higher max_stores",
     "give_key": ": start the server with its key",
     "new_handle": ": repeat the request",

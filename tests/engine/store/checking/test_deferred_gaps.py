@@ -56,7 +56,7 @@ def test_a_scavenge_keeps_only_the_hidden_events_that_are_deferred(
             assert not store.verify().problems
             if round_ % 2:
                 end = random.randint(1, len(types))
-                copy = db.copy_store("shop", f"copy-{round_}", as_of=end)
+                copy = db.copy_store("shop", f"copy-{round_}", as_of=end, frozen=False)
                 assert copy.append("s", NewEvent("C")).version == end
                 assert not copy.verify().problems
 

@@ -96,9 +96,9 @@ async def restore_to_time(visit: Visit) -> ActionForm:
     async def submit(form: Form) -> View:
         target = check_store_id(form.trimmed("id"))
         kind = a.RestoreToTimeFrozen if form.text("frozen") else a.RestoreToTime
-        request = kind(
-            visit.store_id, form.time("at"), target, bool(form.text("replace")), read_undo(form)
-        )
+        replace = bool(form.text("replace"))
+        undo = read_undo(form)
+        request = kind(visit.store_id, form.time("at"), target, replace, undo, not kind.FROZEN)
         try:
             with report_progress(visit) as report:
                 restored = await visit.handle.administer(request, report)

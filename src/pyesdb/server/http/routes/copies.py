@@ -24,7 +24,8 @@ from pyesdb.server.http.selectors import Select, to_selector
 
 routes = Routes("Stores")
 Frozen = Annotated[
-    bool, doc("Create the store frozen, so that workers do not repeat its deadlines and effects.")
+    bool | None,
+    doc("Whether the store starts frozen. By default, a copy of a store with subscriptions does."),
 ]
 
 
@@ -36,7 +37,7 @@ class Copy(Strict):
     as_of: Annotated[
         Number | Time | None, doc("Copy the events that were stored up to this position or time.")
     ] = None
-    frozen: Frozen = False
+    frozen: Frozen = None
 
 
 @routes.add(
@@ -53,7 +54,8 @@ async def copy_store(request: Request, body: Copy) -> Store:
     """
     selector = to_selector(body.select) if body.select else None
     kind = a.CopyStoreFrozen if body.frozen else a.CopyStore
-    await request.administer(kind(request.store_id, body.to, selector, body.as_of), body.to)
+    copy = kind(request.store_id, body.to, selector, body.as_of, body.frozen is False)
+    await request.administer(copy, body.to)
     return await describe_store(request, body.to)
 
 
@@ -161,7 +163,7 @@ async def download_backup(request: Request) -> Response:
 class RestoreQuery(UndoQuery):
     """The query of a restore."""
 
-    frozen: Frozen = False
+    frozen: Frozen = None
     replace: Annotated[
         bool, doc("Set the store with this id back to the backup, and move it to the trash.")
     ] = False
