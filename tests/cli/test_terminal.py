@@ -53,11 +53,11 @@ def test_a_terminal_says_what_a_replacement_undoes(shell: Shell) -> None:
     file = str(shell.data.with_name("acme.backup"))
     shell("store", "create", "acme", "--durability", "os")
     shell("store", "backup", "acme", file)
-    shell("store", "update", "acme", "--max-events", "7")
+    shell("store", "update", "acme", "--max-count", "7")
     words = ("store", "restore", file, "--replace", "--data", str(shell.data))
     code, text = at_a_terminal(*words, keys="n\n")
     assert (code, "consumers" in text) == (130, True)
-    assert "This undoes 0 events. The setting max_events goes back from 7 to none." in text
+    assert "This undoes 0 events. The setting max_count goes back from 7 to none." in text
     assert shell("store", "trash", "--json").documents == []
     code, text = at_a_terminal(*words, keys="y\n")
     assert (code, "acme is running" in text) == (0, True)

@@ -50,7 +50,7 @@ def test_the_old_store_stays_in_the_trash_for_a_day(
     new = db.restore_backup(backup, replace=True)
     assert new.append("customers", NewEvent("Joined", {"name": "Cy"})).version == 1
     assert names(db) == ["Ada", "Cy"]
-    assert db.get_store_config("shop").description == ""
+    assert db.get_store_config("shop").description == "later"
     assert "consumers repeat" in caplog.text
     with pytest.raises(pyesdb.StoreRemoved):
         old.append("customers", NewEvent("Late"))

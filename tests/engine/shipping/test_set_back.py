@@ -12,6 +12,7 @@ import pyesdb
 from pyesdb import operations
 from pyesdb.cli import failures
 from pyesdb.engine.node import reconcile
+from pyesdb.engine.shipping.shipper import Shipper
 from pyesdb.model.error_text import to_message
 from pyesdb.server.calls.shared import ServiceOptions
 from tests.support.cli.fixtures import Shell, run_here
@@ -53,6 +54,60 @@ def test_an_append_during_the_restore_reaches_the_bucket(
     assert set_back(site, times[0]) == ["first", "second"]
 
 
+def write_unshipped(site: Site) -> tuple[datetime, datetime]:
+    """Leave two events to the next run of `backup ship`. Returns the times of the first two."""
+    shipped = site.write("acme", "first")
+    site.shipper.close()
+    wanted = site.write("acme", "second", ship=False)
+    site.write("acme", "mistake", ship=False)
+    return shipped, wanted
+
+
+def test_a_set_back_ships_first(site: Site) -> None:
+    _, wanted = write_unshipped(site)
+    restored = operations.restore_store(site.db, "acme", at=wanted, replace=True)
+    assert (texts_in(site.db.store("acme")), restored.warnings) == (["first", "second"], ())
+
+
+@pytest.mark.parametrize("obstacle", ["url", "failure"])
+def test_a_set_back_that_cannot_ship_names_the_last_time(
+    site: Site, monkeypatch: pytest.MonkeyPatch, obstacle: str
+) -> None:
+    def fail(_: Shipper) -> None:
+        raise pyesdb.Unavailable("The bucket refuses uploads.")
+
+    shipped, wanted = write_unshipped(site)
+    monkeypatch.setattr(Shipper, "ship", fail)
+    url = site.url if obstacle == "url" else None
+    with pytest.raises(pyesdb.RequestError, match="could undo too much") as caught:
+        operations.restore_store(site.db, "acme", at=wanted, replace=True, url=url)
+    assert texts_in(site.db.store("acme")) == ["first", "second", "mistake"]
+    last = datetime.fromisoformat(str(caught.value).rpartition(" ")[2])
+    assert shipped <= last < wanted
+    operations.restore_store(site.db, "acme", at=last, replace=True, url=url)
+    assert texts_in(site.db.store("acme")) == ["first"]
+
+
+def test_a_dry_run_ships_nothing_and_names_the_command(site: Site) -> None:
+    _, wanted = write_unshipped(site)
+    words = "store", "restore", "--store", "acme", "--at", wanted.isoformat(), "--replace"
+    answer = run_here(*words, "--dry-run", "--data", str(site.data))
+    assert (answer.code != 0, "pyesdb backup ship" in answer.err) == (True, True)
+    assert run_here(*words, "--data", str(site.data)).code == 0
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_an_idle_store_is_set_back_to_a_time_after_the_last_round(
+    site: Site, *, is_removed: bool
+) -> None:
+    site.write("acme", "first")
+    if is_removed:
+        site.db.remove_store("acme")
+        site.shipper.ship()
+    site.clock.move(minutes=5)
+    assert set_back(site, site.clock.now) == ["first"]
+
+
 def test_a_redaction_does_not_end_the_undo(site: Site) -> None:
     site.db.create_store("acme", allow_redaction=True)
     early = site.write("acme", "name")
@@ -71,7 +126,7 @@ def test_the_command_counts_the_undone_events(site: Site, source: str, target: s
     early = site.write("acme", "first")
     site.db.backup_store("acme", file := site.data.with_name("acme.backup"))
     site.write("acme", "second")
-    site.db.update_store("acme", max_events=7)
+    site.db.update_store("acme", max_events=9, max_count=7)
     site.write("acme", "third")
     words = {
         "own bucket": ["--store", "acme", "--at", early.isoformat()],
@@ -84,9 +139,9 @@ def test_the_command_counts_the_undone_events(site: Site, source: str, target: s
         place = ["--url", url] if target == "server" else ["--data", str(site.data)]
         command = ["store", "restore", *words, "--replace", *place]
         (plan,) = run_here(*command, "--dry-run", "--json").documents
-        assert (plan["undone"], plan["settings"]) == (2, {"max_events": None})
+        assert (plan["undone"], plan["settings"]) == (2, {"max_count": None})
         answer = run_here(*command, "--dry-run")
-        assert "undoes 2 events. The setting max_events goes back from 7 to none." in answer.out
+        assert "undoes 2 events. The setting max_count goes back from 7 to none." in answer.out
         assert "consumers repeat" in answer.err
         assert site.db.trash() == []
         assert not list((site.data / "drafts").iterdir())

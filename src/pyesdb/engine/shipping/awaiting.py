@@ -1,5 +1,6 @@
 """Gets a store's newest entries into the bucket, also in a directory without a running shipper."""
 
+import math
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, closing
@@ -29,9 +30,17 @@ def ensure_shipper(node: Node, stack: ExitStack) -> None:
 
 
 def wait_for_entry(
-    node: Node, incarnation: int, entry: int, stack: ExitStack, check_cancelled: Callable[[], None]
+    node: Node,
+    incarnation: int,
+    entry: int,
+    stack: ExitStack,
+    check_cancelled: Callable[[], None],
+    until: float = math.inf,
 ) -> bool:
-    """Wait until the bucket, if there is one, has an entry. Return False on a timeout."""
+    """Wait until the bucket, if there is one, has an entry. Return False on a timeout.
+
+    It is also enough if the bucket has all of the store's entries up to the time `until`.
+    """
     folder = control.current_folder(node)
     if not folder.url:
         return True
@@ -42,7 +51,7 @@ def wait_for_entry(
     while True:
         journals.flush(node, incarnation)
         span = view.refresh().newest_span(incarnation)
-        if span is not None and span.end.seq >= entry:
+        if span is not None and (span.end.seq >= entry or span.until >= until):
             return True
         if time.monotonic() >= deadline:
             return False

@@ -125,7 +125,8 @@ async def restore_to_time(visit: Visit) -> ActionForm:
             *UNDO_FIELDS,
         ]
         about = (
-            "The store gets the events and settings of that time. The present store moves to the "
+            "The store gets the events of that time, but keeps its settings. The present store "
+            "moves to the "
             f"trash for at least a day. {REPLACEMENT_WARNING}"
         )
         title = f"Set {store_id} back to a time?"
