@@ -6,17 +6,19 @@ from datetime import datetime
 import pytest
 
 from pyesdb import operations
+from pyesdb.engine.shipping.shipper import Shipper
 from tests.support.cli.fixtures import Shell, run_here
 from tests.support.shipping import Site
 
 
 @pytest.mark.parametrize("state", ["idle", "unshipped", "pack lost", "removed"])
 def test_a_recent_time_gets_a_warning_only_if_changes_may_be_missing(
-    site: Site, state: str
+    site: Site, monkeypatch: pytest.MonkeyPatch, state: str
 ) -> None:
     site.write("acme", "first")
     site.write("acme", "second", ship=state != "unshipped")
     site.shipper.close()
+    monkeypatch.setattr(Shipper, "ship", lambda _: None)  # or the restore would ship first
     if state == "pack lost":
         site.objects("pack.*")[-1].unlink()
     if state == "removed":

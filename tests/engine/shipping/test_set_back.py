@@ -234,6 +234,8 @@ def test_a_time_between_two_quick_set_backs_warns(site: Site) -> None:
     assert gap[0] < between < gap[1]
     (warning,) = operations.restore_store(site.db, "acme", at=between, as_="between").warnings
     assert "was replaced or removed" in warning
+    with pytest.raises(pyesdb.RequestError, match="could undo too much"):
+        operations.restore_store(site.db, "acme", at=between, replace=True)
     assert operations.restore_store(site.db, "acme", at=late, as_="late").warnings == ()
 
 
