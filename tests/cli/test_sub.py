@@ -188,9 +188,9 @@ def test_the_help_shows_the_real_defaults(filled: Shell) -> None:
 
 def test_a_subscription_starts_after_a_time(filled: Shell) -> None:
     filled("sub", "create", "late", "--after", "end")
-    filled("sub", "reset", "late", "--after", "2000-01-31 12:00", "--yes")
+    filled("sub", "reset", "late", "--after", "2000-01-31 12:00Z", "--yes")
     assert status(filled, "late")["position"] == 0
-    filled("sub", "create", "early", "--after", "2999-01-31", code=2)
+    filled("sub", "create", "early", "--after", "2999-01-31T00:00Z", code=2)
 
 
 @pytest.mark.parametrize("end", ["end", "END", "End"])

@@ -73,7 +73,7 @@ def test_a_position_that_looks_like_a_year_prints_a_warning(shell: Shell) -> Non
 
 
 def test_the_time_option_sets_the_time_of_the_event(shell: Shell) -> None:
-    shell("append", "s", "T", "--time", "2024-01-02")
+    shell("append", "s", "T", "--time", "2024-01-02T00:00Z")
     (event,) = shell("read", "s", "--json").documents
     assert event["time"] == "2024-01-02T00:00:00+00:00"
     assert "Invalid time" in shell("append", "s", "T", "--time", "yesterday", code=2).err

@@ -52,11 +52,11 @@ LIFETIMES = ("max_age", "trash_keep", "backup_window")
 _PRINTED_UNITS = ((86400, "d"), (3600, "h"), (60, "min"), (1, "s"))
 
 
-def parse_time(text: str, zone: tzinfo = UTC) -> datetime:
+def parse_time(text: str, zone: tzinfo | None = None) -> datetime:
     """Parse the time in an option or a form, and return it in UTC. Raises RequestError.
 
     The text is a timestamp, a time of day ("9:05", "14:02 UTC"), "10min ago" or "now". `zone`
-    applies if the text names no time zone.
+    applies if the text names no time zone. If it is None, such a text is refused.
     """
     words, now = " ".join(text.lower().split()), to_datetime(now_us())
     try:
@@ -64,7 +64,14 @@ def parse_time(text: str, zone: tzinfo = UTC) -> datetime:
             return now
         if words.endswith(" ago"):
             return now - _parse_age(words.removesuffix(" ago"))
-        return parse_timestamp(text, zone, now).astimezone(UTC)
+        moment = parse_timestamp(text, zone, now)
+        if moment.tzinfo is not None:
+            return moment.astimezone(UTC)
+        written = moment.time() if moment.date() == now.date() else moment
+        cause = (
+            f"It has no time zone. Write {written.isoformat()}Z for UTC, or add the offset of your "
+            "local time instead of Z, such as -05:00."
+        )
     except ValueError as error:
         cause = str(error)
         if words.startswith(("yesterday", "today", "last ")):
@@ -95,7 +102,7 @@ def parse_lifetime(text: str, name: str) -> float:
     return parse_duration(text, name)
 
 
-def parse_expiry(text: str, zone: tzinfo) -> Expiry:
+def parse_expiry(text: str, zone: tzinfo | None) -> Expiry:
     """Parse "90d", "2013-01-31 12:00" (in `zone`) or "never". Raises RequestError."""
     value = text.strip()
     if value.lower() == "never":
