@@ -16,11 +16,11 @@ from tests.support.versions.fixtures import LATEST, Sources
 pytestmark = [pytest.mark.slow, pytest.mark.smoke]
 
 CHANGED_SIGNATURES = [
-    # by default, a decider refuses a state whose only record is an outdated snapshot
-    "Decider.__init__: complete=False",
     # the copy of a store with subscriptions starts frozen by default
     "Database.copy_store: frozen=False",
     "Database.restore_backup: frozen=False",
+    # by default, a decider refuses a state whose only record is an outdated snapshot
+    "Decider.__init__: complete=False",
     # a recovery from the trash repeats later erasures
     "ScavengeResult: kept_by_trash",
 ]
