@@ -28,6 +28,7 @@ def recover_store(context: RequestContext, request: RecoverStore) -> str:
     record = trash.find_trashed(node, request.store_id)
     if record is None or not _lacks_records(node, record, request):
         return stores.recover_store(context, request)
+    stores.check_own_past(context, record.store_id, record.histories[-1].key)
     if not stores.is_id_free(node, target, context.default):
         raise stores.target_taken_error(target, context.default)
     with staging.new_draft(node, record.store_id) as draft:

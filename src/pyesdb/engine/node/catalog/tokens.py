@@ -37,6 +37,8 @@ class TokenRecord(msgspec.Struct, frozen=True):
     created: int
     removed: bool = False
     expires: datetime | None = None
+    position: int = 0
+    """The position of the event that set the secret."""
 
 
 def token_stream(name: str) -> str:
@@ -59,6 +61,7 @@ def next_record(previous: TokenRecord | None, event: RecordedEvent) -> TokenReco
             data.get("calls_per_second"),
             created,
             expires=expires,
+            position=event.position,
         )
     if previous is None:
         return None
@@ -66,6 +69,11 @@ def next_record(previous: TokenRecord | None, event: RecordedEvent) -> TokenReco
         digest = bytes.fromhex(data["sha256"])
         expires = expires if "expires" in data else previous.expires
         return msgspec.structs.replace(
-            previous, version=event.version, digest=digest, created=created, expires=expires
+            previous,
+            version=event.version,
+            digest=digest,
+            created=created,
+            position=event.position,
+            expires=expires,
         )
     return msgspec.structs.replace(previous, version=event.version, removed=event.type == REMOVED)

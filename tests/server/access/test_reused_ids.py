@@ -1,0 +1,148 @@
+"""The tenants that have had one store id cannot reach each other's events."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from datetime import datetime
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import operations
+from pyesdb.operations.bucket_restore import plan_store
+from tests.support.server.http import http_client
+from tests.support.server.tools import serving
+from tests.support.shipping import Site, site, texts_in
+
+__all__ = ["site"]
+
+Step = Callable[[pyesdb.Database], object]
+REMOVALS: dict[str, Step] = {
+    "trashed": lambda db: db.remove_store("acme"),
+    "purged": lambda db: db.remove_store("acme", purge=True),
+    "renamed": lambda db: (db.remove_store("acme"), db.recover_store("acme", as_="left")),
+}
+
+
+def add_token(db: pyesdb.Database, name: str, *stores: str, **options: Any) -> str:
+    return operations.add_token(db, name, stores=stores, may=["manage"], **options)
+
+
+@pytest.fixture
+def local(tmp_path: Path) -> Iterator[pyesdb.Database]:
+    """A database whose store `acme` has the token `former`."""
+    with pyesdb.open(tmp_path / "data", durability="os") as db:
+        db.create_store("acme")
+        add_token(db, "former", "acme", "other")
+        yield db
+
+
+@pytest.mark.parametrize("remove", REMOVALS)
+@pytest.mark.parametrize("revoke", [operations.remove_token, operations.rotate_token])
+def test_an_id_is_not_used_again_while_its_former_token_is_valid(
+    local: pyesdb.Database, remove: str, revoke: Any
+) -> None:
+    REMOVALS[remove](local)
+    for exist_ok in False, True:
+        with pytest.raises(pyesdb.ConflictError, match=r"still valid \(former\)"):
+            local.create_store("acme", exist_ok=exist_ok)
+    assert "acme" not in local.list_stores()
+    revoke(local, "former")
+    local.create_store("acme")
+
+
+def test_patterns_and_later_or_expired_tokens_do_not_hold_an_id(site: Site) -> None:
+    add_token(site.db, "early", "unused")
+    site.db.create_store("unused")
+    site.db.create_store("acme")
+    add_token(site.db, "service", "acm?", "a*", "*", "acme-2")
+    add_token(site.db, "expiring", "acme", expires=60)
+    site.db.remove_store("acme")
+    add_token(site.db, "successor", "acme")
+    with pytest.raises(pyesdb.ConflictError, match=r"\(expiring\)"):
+        site.db.create_store("acme")
+    site.clock.move(seconds=61)
+    site.db.create_store("acme")
+
+
+def test_a_tenant_returns_with_its_token(local: pyesdb.Database, tmp_path: Path) -> None:
+    local.backup_store("acme", file := tmp_path / "backup")
+    local.copy_store("acme", "repaired")
+    steps: list[Step] = [
+        lambda db: db.recover_store("acme"),
+        lambda db: db.restore_backup(file),
+        lambda db: db.copy_store("repaired", "acme"),
+    ]
+    for bring_back in steps:
+        local.remove_store("acme")
+        bring_back(local)
+        assert local.create_store("acme", exist_ok=True).info().status == "running"
+
+
+@pytest.mark.slow
+def test_only_an_administrator_learns_the_name_of_the_former_token(local: pyesdb.Database) -> None:
+    local.remove_store("acme")
+    admin = operations.add_token(local, "ops", stores=["*"], may=["admin"])
+    with serving(local) as server:
+        for token, is_named in (add_token(local, "signup", "*"), False), (admin, True):
+            with http_client(server.port, token) as client:
+                response = client.put("/stores/acme")
+            assert (response.status_code, "former" in response.text) == (409, is_named)
+
+
+def list_reaches(at: datetime) -> list[Step]:
+    """The calls that reach the store that `acme` was at a time, and that is now in the trash."""
+    return [
+        lambda db: plan_store(db, "acme", at=at, as_="acme-a", url=None, database=None),
+        lambda db: operations.restore_store(db, "acme", at=at, as_="acme-a"),
+        lambda db: db.recover_store("acme", as_="acme-b"),
+    ]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_from_template", [False, True])
+def test_only_an_administrator_brings_back_the_former_tenant(
+    site: Site, is_from_template: bool
+) -> None:
+    def sign_up(text: str) -> datetime:
+        if is_from_template:
+            site.db.copy_store("template", "acme")
+        return site.write("acme", text)
+
+    site.db.create_store("template")
+    at = sign_up("former")
+    site.clock.move(seconds=10)
+    site.db.remove_store("acme")
+    sign_up("new")
+    admin = operations.add_token(site.db, "ops", stores=["*"], may=["admin"])
+    with serving(site.db) as server:
+        with pyesdb.open(server.url(add_token(site.db, "new", "acme*"))) as db:
+            for reach in list_reaches(at):
+                with pytest.raises(pyesdb.AccessDenied, match="was used again"):
+                    reach(db)
+            db.remove_store("acme")
+            db.recover_store("acme", as_="acme-moved")  # the former store is now the newest
+            with pytest.raises(pyesdb.AccessDenied, match="was used again"):
+                db.recover_store("acme")
+        with pyesdb.open(server.url(admin)) as db:
+            for reach in list_reaches(at):
+                reach(db)
+    assert [texts_in(site.db.store(id_)) for id_ in ("acme-a", "acme-b")] == [["former"]] * 2
+
+
+@pytest.mark.slow
+def test_a_tenant_reaches_the_stores_that_its_set_backs_have_replaced(site: Site) -> None:
+    first = site.write("acme", "first")
+    site.write("acme", "undone")
+    token = add_token(site.db, "own", "acme*")
+    with serving(site.db) as server, pyesdb.open(server.url(token)) as db:
+        operations.restore_store(db, "acme", at=first, replace=True)
+        at = site.write("acme", "second")
+        site.clock.move(seconds=10)
+        operations.restore_store(db, "acme", at=first, replace=True)
+        for reach in list_reaches(at):
+            reach(db)
+    assert texts_in(site.db.store("acme-a")) == texts_in(site.db.store("acme-b"))
+    assert texts_in(site.db.store("acme-a")) == ["first", "second"]
