@@ -14,7 +14,7 @@ import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.client.database import SyncRemoteDatabase
 from pyesdb.model.calls import administration as a
-from pyesdb.operations import back_up, backup_catalog, backup_schedule, restore_catalog
+from pyesdb.operations import back_up, backup_catalog, backup_schedule, backups, restore_catalog
 from pyesdb.operations.backup_schedule import BackupSchedule
 from tests.support.cli.fixtures import Answer, run_here
 from tests.support.server.guarded import is_open
@@ -180,6 +180,66 @@ def test_tokens_are_restored_from_the_newest_backup_round(
         back_up(later, folder)
     restore(folder)
     assert names(new) == ["later"]
+
+
+def restored_ids(folder: Path) -> set[str]:
+    with pyesdb.open(folder.parent / "new", durability="os") as db:
+        return set(db.list_stores()) - {"default"}
+
+
+@pytest.mark.parametrize("way", ["run", "schedule"])
+def test_a_removed_store_is_named_but_not_restored(database: Any, folder: Path, way: str) -> None:
+    schedule = BackupSchedule(database, folder, every_s=3600, keep=2)
+    run = schedule.back_up_due if way == "schedule" else lambda: back_up(database, folder)
+    for store_id in "acme", "former":
+        database.create_store(store_id)
+    run()
+    database.remove_store("former")
+    run()
+    add(database, "later")
+    backups.record_catalog(database, folder, always=False, lists_stores=False)
+    (path,) = (folder / "former").iterdir()
+    assert f"pyesdb store restore {path}" in restore(folder).err
+    assert restored_ids(folder) == {"acme"}
+    assert run_here("store", "restore", str(path), "--data", str(folder.parent / "new")).code == 0
+
+
+def test_a_former_tenant_does_not_return_under_a_reused_id(database: Any, folder: Path) -> None:
+    database.create_store("acme")
+    back_up(database, folder)
+    database.remove_store("acme")
+    database.create_store("acme")
+    backups.record_catalog(database, folder)  # the run ends before it reaches the new store
+    assert "acme is left out" in restore(folder).err
+    assert restored_ids(folder) == set()
+
+
+def test_stores_that_the_last_run_has_not_backed_up_are_restored(
+    database: Any, folder: Path, tmp_path: Path
+) -> None:
+    with pyesdb.open(tmp_path / "other", durability="os") as other:
+        other.create_store("foreign")
+        back_up(other, folder)
+    database.create_store("set-back").append("s", NewEvent("E"))
+    back_up(database, folder)
+    database.restore_backup(operations.newest_backups(folder)["set-back"], replace=True)
+    backups.record_catalog(database, folder)
+    database.create_store("later")
+    back_up(database, folder, stores=["later"])
+    assert "left out" not in restore(folder).err
+    assert restored_ids(folder) == {"foreign", "set-back", "later"}
+
+
+def test_a_run_that_sees_only_some_stores_leaves_out_none(database: Any, folder: Path) -> None:
+    for store_id in "acme", "globex":
+        database.create_store(store_id)
+    back_up(database, folder)
+    token = operations.add_token(database, "acme", stores=["acme"], may=["manage", "read"])
+    with serving(database) as server:
+        run = run_here("store", "backup", "--all", "--dir", str(folder), "--url", server.url(token))
+    assert run.code == 0
+    restore(folder)
+    assert restored_ids(folder) == {"acme", "globex"}
 
 
 def test_backups_without_a_catalog_record_are_restored(database: Any, folder: Path) -> None:

@@ -1,4 +1,4 @@
-"""Saves templates and token digests with each backup round, because store backups lack them.
+"""Saves templates, token digests and the list of stores with each backup round.
 
 Each database has a file of its own. A new server that backs up into the same directory before the
 restore must not overwrite the record that the restore needs.
@@ -29,12 +29,22 @@ VERSION = 2
 """A record of version 1 has the same layout, but no expiring tokens."""
 
 
+class StoreList(msgspec.Struct, frozen=True):
+    """The stores that existed at a time."""
+
+    time: datetime
+    incarnations: dict[str, list[int]]
+    """By store id: its incarnation, and those that it continues, whose backups are its own."""
+
+
 class CatalogRecord(msgspec.Struct, frozen=True):
     """The summary of a database's catalog at the time `written`, without its erasures."""
 
     database: str
     written: datetime
     catalog: CatalogSummary
+    stores: StoreList | None = None
+    """None before release 0.7.0, and if the run's token may not have seen all stores."""
 
 
 class _File(msgspec.Struct, frozen=True):
@@ -54,13 +64,33 @@ def summarize(db: pyesdb.Database) -> CatalogSummary:
     return backend_of(db).administer(SummarizeCatalog(knows_expiry=True))
 
 
+def list_stores(db: pyesdb.Database) -> StoreList:
+    """Return the stores that exist now."""
+    time = to_datetime(now_us())
+    incarnations = {
+        store_id: [store.incarnation for store in (info, *info.continues)]
+        for store_id, info in db.list_stores().items()
+    }
+    return StoreList(time, incarnations)
+
+
 def record_path(directory: Path, database: str) -> Path:
     """Return the path of a database's catalog record."""
     return directory / f"catalog.{quote(database, safe='')}.json"
 
 
-def write(directory: Path, database: str, summary: CatalogSummary, *, always: bool = True) -> None:
-    """Durably replace a database's record. Skip an unchanged record unless `always` is set."""
+def write(
+    directory: Path,
+    database: str,
+    summary: CatalogSummary,
+    stores: StoreList | None,
+    *,
+    always: bool,
+) -> None:
+    """Durably replace a database's record. Skip an unchanged record unless `always` is set.
+
+    Without `stores`, the recorded list stays.
+    """
     try:
         previous = read(directory, database)
     except pyesdb.Corrupt:
@@ -68,12 +98,22 @@ def write(directory: Path, database: str, summary: CatalogSummary, *, always: bo
     # A catalog that was lost and rebuilt has no record of earlier tokens.
     guarded = summary.guarded or (previous is not None and previous.catalog.guarded)
     catalog = replace(summary, guarded=guarded, erased={})
-    encode = msgspec.json.encode  # compared as JSON, which has no tuples
-    if not always and previous is not None and encode(previous.catalog) == encode(catalog):
+    if summary.tokens is None:  # only an administrator is known to see all stores
+        stores = None
+    elif stores is None and previous is not None:
+        stores = previous.stores
+    record = CatalogRecord(database, to_datetime(now_us()), catalog, stores)
+    if not always and previous is not None and _encode_facts(previous) == _encode_facts(record):
         return
-    body = msgspec.json.format(encode(CatalogRecord(database, to_datetime(now_us()), catalog)))
+    encode = msgspec.json.encode
+    body = msgspec.json.format(encode(record))
     content = encode(_File(VERSION, sha256(body).hexdigest(), msgspec.Raw(body))) + b"\n"
     _replace_file(record_path(directory, database), content)
+
+
+def _encode_facts(record: CatalogRecord) -> bytes:
+    """Encode a record without its times, for a comparison. JSON has no tuples."""
+    return msgspec.json.encode((record.catalog, record.stores and record.stores.incarnations))
 
 
 def _replace_file(path: Path, content: bytes) -> None:

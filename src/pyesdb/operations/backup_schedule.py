@@ -93,11 +93,11 @@ class BackupSchedule:
             logger.error("Backups of erased stores were not deleted: %s", error)
         return attempted_ids
 
-    def _record_catalog(self, *, always: bool) -> None:
+    def _record_catalog(self, *, always: bool, lists_stores: bool = True) -> None:
         """Record the catalog. After a failure, the next `back_up_due` tries again."""
         try:
             with self._record_lock:
-                record_catalog(self._db, self._directory, always=always)
+                record_catalog(self._db, self._directory, always=always, lists_stores=lists_stores)
         except (pyesdb.DatabaseClosed, pyesdb.Forked):
             raise
         except (pyesdb.PyesdbError, OSError) as error:
@@ -110,7 +110,8 @@ class BackupSchedule:
             try:
                 position = node_of(self._db).catalog.count()[1]
                 if position != recorded_position:
-                    self._record_catalog(always=False)
+                    # A list of all stores costs too much for each change.
+                    self._record_catalog(always=False, lists_stores=False)
                     recorded_position = position
             except (pyesdb.DatabaseClosed, pyesdb.Forked):
                 return

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, nullcontext
 from datetime import datetime
+from functools import cache, partial
 from pathlib import Path
 
 from msgspec import structs
@@ -19,7 +20,7 @@ from pyesdb.model.durations import to_datetime
 from pyesdb.model.names import SYSTEM, check_store_id
 from pyesdb.operations import backup_catalog
 from pyesdb.operations.backup_catalog import CatalogRecord
-from pyesdb.operations.backup_files import backups_in, list_ids, try_read_manifest
+from pyesdb.operations.backup_files import backups_in, list_ids, parse_start_time, try_read_manifest
 from pyesdb.operations.erased_backups import is_erased
 from pyesdb.operations.restore_all import OnProgress, RestoreReport
 from pyesdb.operations.taken_ids import WantedStore, check_unused
@@ -54,7 +55,7 @@ def _plan(path: Path, target: str, keys: Keyring | None) -> PlannedStore:
 
 
 class DirectorySource:
-    """A `restore_all.Source` with the newest backup of each store in a directory."""
+    """A `restore_all.Source` with the newest backup of each store that was not removed."""
 
     def __init__(self, db: pyesdb.Database, directory: Path, keys: Keyring | None) -> None:
         """Raises Corrupt for a damaged catalog record. Only a dry run uses `keys`."""
@@ -62,9 +63,10 @@ class DirectorySource:
         self._paths: dict[str, Path] = {}
         self._manifests: dict[Path, Manifest] = {}
         self._warnings: list[str] = []
+        self._read_record = cache(partial(backup_catalog.read, directory))
         for store_id in list_ids(directory):
             self._choose_backup(backups_in(directory, store_id))
-        self.store_ids, self.record = list(self._paths), self._find_newest_record(directory)
+        self.store_ids, self.record = list(self._paths), self._find_newest_record()
         self.report = RestoreReport(self.record.written if self.record else to_datetime(0))
         self.report.catalog.warnings += self._warnings
 
@@ -106,14 +108,27 @@ class DirectorySource:
         path = next((path for path in reversed(backups) if not self._is_unused(path)), backups[-1])
         manifest = try_read_manifest(path)
         if is_erased(path) or (manifest is not None and self._is_erased_here(manifest)):
-            self._warnings.append(
-                f"The store {path.parent.name} is left out, because it was erased. To bring it "
-                f"back, restore its file: pyesdb store restore {path}"
-            )
-            return
-        self._paths[path.parent.name] = path
-        if manifest is not None:  # otherwise its restore reports the damage
-            self._manifests[path] = manifest
+            self._leave_out(path, "it was erased")
+        elif manifest is not None and self._was_removed(path, manifest):
+            self._leave_out(path, "its database no longer had it at the last backup run")
+        else:
+            self._paths[path.parent.name] = path
+            if manifest is not None:  # otherwise its restore reports the damage
+                self._manifests[path] = manifest
+
+    def _leave_out(self, path: Path, reason: str) -> None:
+        self._warnings.append(
+            f"The store {path.parent.name} is left out, because {reason}. To bring it back, "
+            f"restore its file: pyesdb store restore {path}"
+        )
+
+    def _was_removed(self, path: Path, manifest: Manifest) -> bool:
+        """Whether a list of the store's own database is newer than the backup, and lacks it."""
+        record = self._read_record(manifest.database)
+        if record is None or record.stores is None:
+            return False
+        is_listed = manifest.incarnation in record.stores.incarnations.get(manifest.store_id, ())
+        return not is_listed and parse_start_time(path) <= record.stores.time.timestamp()
 
     def _is_unused(self, path: Path) -> bool:
         """True for a backup of the target's own default store without events."""
@@ -128,13 +143,13 @@ class DirectorySource:
         erased = self._target.erased.get(manifest.store_id, ())
         return manifest.database == self._backend.identity and manifest.incarnation in erased
 
-    def _find_newest_record(self, directory: Path) -> CatalogRecord | None:
+    def _find_newest_record(self) -> CatalogRecord | None:
         """Return the newest catalog record of the databases whose stores are restored.
 
         An empty record, or the target's own record, is used only if there is no other.
         """
         databases = sorted({manifest.database for manifest in self._manifests.values()})
-        records = [record for id_ in databases if (record := backup_catalog.read(directory, id_))]
+        records = [record for id_ in databases if (record := self._read_record(id_))]
         if not records:
             return None
 
