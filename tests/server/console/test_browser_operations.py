@@ -199,3 +199,23 @@ def test_the_first_page_names_the_error_of_a_failing_consumer(
         is_back.set()
         site.clock.move(minutes=10)
         user.page.get_by_text("ConnectionError").wait_for(state="detached")
+
+
+# -- messages
+
+
+def test_messages_speak_of_the_console_and_not_of_python(site: Site, user: Tab, token: str) -> None:
+    site.write("acme", "first")
+    site.db.freeze_store("acme")
+    user.log_in(token)
+    user.press("New store")
+    user.see("dialog .sheet")
+    user.fill("Id", "acme")
+    user.press("Create store")
+    assert user.see(".sheet .error bdi").inner_text().endswith(": choose another id.")
+    user.open("/stores/acme/append")
+    fill_in_event(user, "{}")
+    user.press("Append")
+    user.see(".sheet .error", "until you thaw it in its settings.")
+    user.open("/stores/other")
+    assert user.see(".error bdi").inner_text() == "There is no store 'other'."

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from pyesdb.engine.sqlite import cipher
+from pyesdb.model.error_text import named
 from pyesdb.model.errors import AccessDenied, PyesdbError
 from pyesdb.model.keys import Key
 from pyesdb.platform.mutexes import new_lock
@@ -86,8 +87,9 @@ class Keyring:
         key = self.for_new(store_id)
         if key is None:
             raise AccessDenied(
-                f"Store {store_id!r} must be encrypted, and no key was given for it: open the "
-                'database with config={"encryption": {...}}, then create the store again.'
+                f"Store {store_id!r} must be encrypted, and no key was given for it: "
+                + named("configure_key", 'open the database with config={"encryption": {...}}')
+                + ", then create the store again."
             )
         return key
 

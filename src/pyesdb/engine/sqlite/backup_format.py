@@ -135,8 +135,7 @@ def read_manifest(path: Path) -> Manifest:
         raise RequestError(f"There is no file {path}: check the path of the backup.")
     if is_open(path):  # reading the file would drop SQLite's locks
         raise RequestError(
-            f"{path} is not a backup, but the file of an open store: back the store up "
-            "(backup_store), or copy it (copy_store)."
+            f"{path} is not a backup, but the file of an open store: back the store up, or copy it."
         )
     with map_errors(path), path.open("rb") as file:
         return _parse_manifest(file, path)

@@ -12,7 +12,7 @@ from pathlib import Path
 import apsw
 
 from pyesdb.engine.sqlite.forking import has_inherited
-from pyesdb.model.error_text import Message, advice
+from pyesdb.model.error_text import Message, advice, named
 from pyesdb.model.errors import (
     AccessDenied,
     Corrupt,
@@ -95,7 +95,8 @@ def translate(error: BaseException, path: Path | str, system_errno: int = 0) -> 
         case apsw.CantOpenError() if file := _find_unreadable_file(path):
             return AccessDenied(f"{file} cannot be opened" + advice(": check its owner and mode."))
         case OSError(errno=30):
-            return AccessDenied(f"{path} is on a read-only file system: open with read_only=True.")
+            remedy = named("open_read_only", "open with read_only=True")
+            return AccessDenied(f"{path} is on a read-only file system: " + remedy + ".")
         case apsw.BusyError() | apsw.LockedError():
             return Unavailable(f"{path} is in use by another program ({error}): try again.")
         case apsw.IOError() | apsw.CantOpenError() | OSError() | MemoryError() | apsw.NoMemError():
@@ -114,7 +115,7 @@ def starting_writer_error(path: Path | str) -> Unavailable:
     """Build the error for a read-only connection whose writer is starting, or crashed then."""
     return Unavailable(
         f"{path} is being opened for writing by another process: try again. If the error "
-        "persists, open the database once without read_only."
+        "persists, " + named("open_writable", "open the database once without read_only") + "."
     )
 
 

@@ -16,6 +16,7 @@ from functools import partial
 
 from pyesdb.embedded.store import EmbeddedStore
 from pyesdb.model.calls import queries as q
+from pyesdb.model.error_text import named
 from pyesdb.model.errors import HistoryChanged, PyesdbError
 from pyesdb.model.raw_ids import is_stored_id
 from pyesdb.runtime.telemetry.log import server_logger as logger
@@ -91,6 +92,9 @@ def check_mark(store: EmbeddedStore, mark: m.Mark) -> None:
 
 def _replaced_error(store: EmbeddedStore, evidence: str) -> HistoryChanged:
     return HistoryChanged(
-        f"Store {store.store_id!r} was replaced by an older copy: {evidence}. This handle cannot "
-        "be used any more. Get a new handle with store(), and read the store again."
+        f"Store {store.store_id!r} was replaced by an older copy: {evidence}. "
+        + named(
+            "stale_handle", "This handle cannot be used any more. Get a new handle with store()"
+        )
+        + ", and read the store again."
     )

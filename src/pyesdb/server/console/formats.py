@@ -12,8 +12,10 @@ from pyesdb.model import token_expiry
 from pyesdb.model.calls.monitoring import Curve
 from pyesdb.model.durations import next_second as next_second  # noqa: PLC0414  (for templates)
 from pyesdb.model.durations import to_datetime
+from pyesdb.model.error_text import Message
 from pyesdb.model.wording import printable
 from pyesdb.runtime.telemetry import clock
+from pyesdb.server.console.terms import reword
 
 _TYPE_CHARACTERS_MAX = 24
 _SIZES = ("KiB", "MiB", "GiB", "TiB")
@@ -24,13 +26,13 @@ def to_printable(value: object) -> object:
     """Replace control and direction characters by escapes. Templates apply this to every value."""
     if isinstance(value, Markup) or not isinstance(value, (str, Exception)):
         return value
-    text = str(value)
+    text = reword(value) if isinstance(value, (Message, Exception)) else value
     return text if text.isprintable() else "\n".join(map(printable, text.split("\n")))
 
 
 def bdi(text: object) -> Markup:
     """Wrap user text in `<bdi>`, so that its writing direction does not affect adjacent text."""
-    return Markup("<bdi>{}</bdi>").format(to_printable(str(text)))
+    return Markup("<bdi>{}</bdi>").format(to_printable(text))
 
 
 def short_type(name: str) -> str:
@@ -47,9 +49,9 @@ def verbatim(text: object) -> Markup:
     return escape(str(text))
 
 
-def sentence(error: object) -> str:
-    """Return the message of an error with a capital letter and a full stop."""
-    text = str(error)
+def sentence(error: BaseException | str) -> str:
+    """Return a message in the console's terms, with a capital letter and a full stop."""
+    text = reword(error)
     if text.partition(" ")[0].isalpha():  # the name of a setting keeps its spelling
         text = text[0].upper() + text[1:]
     return text if text.endswith((".", "?")) else f"{text}."

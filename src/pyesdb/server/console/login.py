@@ -17,6 +17,7 @@ from pyesdb.server.console import forms
 from pyesdb.server.console.cookies import SESSION_S
 from pyesdb.server.console.rendering import render
 from pyesdb.server.console.routes import View
+from pyesdb.server.console.terms import reword
 from pyesdb.server.gateway.bodies import read_body
 
 if TYPE_CHECKING:
@@ -56,7 +57,7 @@ def _has_ended(handles: HandlePool, logouts: Logouts, token: str, session: str) 
 def redirect_to_login(visit: Visit, error: Unauthenticated) -> Response:
     """Redirect to the login form, which explains the logout and then returns to this page."""
     if visit.cookies.get("session"):
-        visit.cookies.set("ended", [str(error)], _REASON_S)
+        visit.cookies.set("ended", [reword(error)], _REASON_S)
         visit.cookies.delete("session")
     next_url = visit.here() if visit.request.method != "POST" else None
     return RedirectResponse(
@@ -67,7 +68,9 @@ def redirect_to_login(visit: Visit, error: Unauthenticated) -> Response:
 async def refuse_form(visit: Visit, cause: Unauthenticated) -> Response:
     """Answer a form that was sent without a session. The login form carries its values."""
     visit.cookies.delete("session")
-    error = Unauthenticated(f"Your session has ended, so nothing was stored. {cause}".strip())
+    error = Unauthenticated(
+        f"Your session has ended, so nothing was stored. {reword(cause)}".strip()
+    )
     view, unsent = View("error.html", error=error), None
     if visit.options.authenticate is None:  # otherwise the enclosing application handles login
         with suppress(PyesdbError):  # the form is too large

@@ -57,8 +57,11 @@ def _check_copies(
     names = abridge({copy.describe() for copy in shown}, 20)
     problem = f"Store {request.store_id!r} has copies under other ids: {names}. {state}"
     if request.with_copies is None:
-        choice = ". Pass with_copies=True to erase them too, or with_copies=False to keep them."
-        raise ConflictError(problem + advice(choice, "with_copies"))
+        choice = advice(
+            ". Pass with_copies=True to erase them too, or with_copies=False to keep them.",
+            "with_copies",
+        )
+        raise ConflictError(problem + choice)
     if shown != copies:
         raise AccessDenied(f"{problem}. Ask an administrator, or keep the copies.")
     for copy in copies:

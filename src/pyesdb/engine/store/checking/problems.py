@@ -23,19 +23,16 @@ COPY = (
     "new one, or restore the newest backup that verifies"
 )
 REINDEX = (
-    "the events are intact: rebuild their index, with update_store(store_id, indexed_payload=[]) "
-    "and then again with the paths"
+    "the events are intact: rebuild their index: clear the store's setting indexed_payload, and "
+    "then set its paths again"
 )
 COUNTERS = (
     "the events are intact, but counters and quotas are wrong: export the store and import it "
     "into a new one, or restore the newest backup that verifies"
 )
-FORGET = (
-    "the events are intact: delete the snapshot with delete_snapshot(); a new one is built from "
-    "the events"
-)
+FORGET = "the events are intact: delete the snapshot; a new one is built from the events"
 SUBSCRIPTION = (
-    "the events are intact: call reset_subscription() with the position its consumers have reached"
+    "the events are intact: reset the subscription to the position its consumers have reached"
 )
 IDENTITY = (
     "this is the file of another store: put the right file back, or restore a backup of this store"

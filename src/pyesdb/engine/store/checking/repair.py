@@ -32,6 +32,7 @@ from pyesdb.engine.store.checking.state import check_head, last_state
 from pyesdb.engine.store.checking.tables import TableCheck
 from pyesdb.engine.store.reader import Reader
 from pyesdb.model.commands import RecordSnapshot, with_digest
+from pyesdb.model.error_text import named
 from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.platform.forks import on_fork
 from pyesdb.platform.mutexes import new_lock
@@ -114,7 +115,9 @@ def _repair(path: Path, *, read_only: bool) -> PageVerdict:
     if read_only:
         raise Unavailable(
             f"{path} has pages without valid checksums, which another SQLite program or a power "
-            "cut can cause. To repair them, open the database once without read_only=True."
+            "cut can cause. To repair them, "
+            + named("open_writable", "open the database once without read_only=True")
+            + "."
         )
     mismatches = _exclude_pages_in_wal(path, mismatches)
     if not mismatches:

@@ -16,6 +16,7 @@ from pyesdb.engine.store.reading.connections import ReaderPool
 from pyesdb.engine.store.reading.progress import head
 from pyesdb.engine.store.reading.sql_process import SqlProcess, borrow_process
 from pyesdb.model.calls.queries import Sql, SqlWithLimits
+from pyesdb.model.error_text import named
 from pyesdb.model.errors import DeadlineExceeded, InvalidSql, PyesdbError, Unavailable, error_for
 from pyesdb.model.keys import Key
 from pyesdb.model.sql import SqlResult, check_limits, check_statement
@@ -87,7 +88,9 @@ def _explain_end(process: SqlProcess, cpu_s: float) -> PyesdbError:
         return DeadlineExceeded(
             f"The statement was stopped after {cpu_s:g} s of CPU time. Let it read fewer "
             "events: add a condition on `position`, `stream` or `type`. The owner of a directory "
-            "or an administrator can also raise the limit with `cpu_time` (--cpu-time).",
+            "or an administrator can also raise the limit with "
+            + named("cpu_time", "`cpu_time` (--cpu-time)")
+            + ".",
             retryable=False,
         )
     text = process.output[-2000:].decode(errors="replace")

@@ -11,6 +11,7 @@ from pyesdb.model.formats.json_text import explain_malformed
 from pyesdb.model.summaries import describe_erasure
 from pyesdb.server.console.pages.progress import report_progress
 from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, action
+from pyesdb.server.console.terms import CHECKBOXES
 from pyesdb.server.console.visit import Visit
 
 _FIELDS = [
@@ -25,9 +26,9 @@ _FIELDS = [
         rows=3,
         placeholder='[{"type": "Issued", "person": "buyer.id", "personal": {"buyer.email": ""}}]',
     ),
-    Field("keep_snapshots", "Keep snapshots that cannot be rebuilt", kind="checkbox"),
-    Field("missing_ok", "Allow events that lack a path (missing_ok)", kind="checkbox"),
-    Field("elsewhere_ok", "Allow a value to stay elsewhere (elsewhere_ok)", kind="checkbox"),
+    Field("keep_snapshots", CHECKBOXES["keep_snapshots"], kind="checkbox"),
+    Field("missing_ok", CHECKBOXES["allow_missing"], kind="checkbox"),
+    Field("elsewhere_ok", CHECKBOXES["elsewhere_ok"], kind="checkbox"),
 ]
 
 

@@ -13,6 +13,7 @@ from pyesdb.server.console import filter_line
 from pyesdb.server.console.pages.progress import report_progress
 from pyesdb.server.console.panel import read_event_at
 from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, action
+from pyesdb.server.console.terms import CHECKBOXES
 from pyesdb.server.console.visit import Visit
 
 
@@ -60,9 +61,9 @@ async def redact(visit: Visit) -> ActionForm:
             hint="Redacts all matching events instead of this one.", is_half=True,
         ),
         Field("reason", "Reason", required=True, hint="The audit keeps it, so name no person."),
-        Field("keep_snapshots", "Keep snapshots that cannot be rebuilt", kind="checkbox"),
-        Field("missing_ok", "Allow a path that no event has (missing_ok)", kind="checkbox"),
-        Field("elsewhere_ok", "Allow a value to stay elsewhere (elsewhere_ok)", kind="checkbox"),
+        Field("keep_snapshots", CHECKBOXES["keep_snapshots"], kind="checkbox"),
+        Field("missing_ok", CHECKBOXES["allow_missing"], kind="checkbox"),
+        Field("elsewhere_ok", CHECKBOXES["elsewhere_ok"], kind="checkbox"),
     ]  # fmt: skip
     about = "This replaces values by their paths. Only a restore undoes it. You see a preview."
     if not (await visit.store.info()).config.allow_redaction:

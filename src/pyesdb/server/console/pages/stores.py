@@ -118,7 +118,7 @@ async def restore_upload(visit: Visit) -> ActionForm:
                 undo=read_undo(form),
             )
         except (Corrupt, NewerFormat) as error:  # a proxy may replace a page with a status of 5xx
-            raise RequestError(str(error)) from None
+            raise RequestError(*error.args) from None
         address = visit.url("/stores/{store}", store=store_id)
         return ActionResult(f"Restored the backup as the store {store_id}.", address)
 

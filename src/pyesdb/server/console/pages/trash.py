@@ -140,7 +140,7 @@ async def purge_store(visit: Visit) -> ActionForm:
         except ErasureUnconfirmed as error:
             again = visit.url("/trash/purge", id=store_id, copies=choice)
             text = f"The purge of {store_id} is not finished."
-            return ActionResult(text, again, warnings=[str(error)])
+            return ActionResult(text, again, warnings=[formats.sentence(error)])
         erased = f"{store_id} and its copies" if with_copies else store_id
         return ActionResult(f"Purged {erased}.", visit.url("/"))
 
