@@ -133,7 +133,7 @@ def is_change(request: object) -> bool:
     """
     if isinstance(request, c.Base):
         return not isinstance(request, _DELIVERY)
-    return getattr(request, "CHANGES", False)
+    return getattr(request, "CHANGES", False) and not getattr(request, "IS_ROUTINE", False)
 
 
 def bookkeeping(
