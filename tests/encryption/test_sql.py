@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from pyesdb import NewEvent
+from pyesdb.engine.store.reading.sql_process import close_idle_processes
 from tests.support.encryption.fixtures import A, Open
 
 pytestmark = pytest.mark.encryption
@@ -16,6 +17,7 @@ pytestmark = pytest.mark.encryption
 def test_the_sql_process_gets_the_key_without_it_appearing_in_its_arguments(
     open_db: Open, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    close_idle_processes()
     started: list[Any] = []
     real = subprocess.Popen
     monkeypatch.setattr(

@@ -6,6 +6,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -13,6 +14,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.engine.store.reading import sql_process
+from pyesdb.platform.processes import CAN_FORK_SERVERS
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -52,16 +54,37 @@ def test_the_processes_do_not_grow_with_the_stores(
     database: pyesdb.Database, children: list[Any]
 ) -> None:
     assert [row["n"] for row in database.sql(COUNT, prefix="t")] == [1, 2, 3, 4, 5, 6]
-    assert len(children) == 2
+    assert len(children) == 1
 
 
-def test_another_statement_gets_another_process_and_leaves_none(
+def find_fork(child: Any) -> int:
+    (pid,) = Path(f"/proc/{child.pid}/task/{child.pid}/children").read_text("utf-8").split()
+    return int(pid)
+
+
+@pytest.mark.skipif(not CAN_FORK_SERVERS, reason="only Linux forks")
+def test_another_statement_gets_another_fork_of_the_same_process(
     database: pyesdb.Database, children: list[Any]
 ) -> None:
-    list(database.sql("SELECT ?", [1], prefix="t"))
-    for _ in range(2):
-        assert database.store("t1").sql("SELECT ?", [2]).rows == [(2,)]
-    assert [child.poll() is None for child in children] == [False, True, False, False]
+    forks: list[int] = []
+    calls = [("t1", "", 1), ("t1", "", 2), ("t2", "", 2), ("t1", "", 2), ("t1", "", 3)]
+    for store_id, comment, value in *calls, ("t1", "-- another text", 3):
+        assert database.store(store_id).sql(f"SELECT ? {comment}", [value]).rows == [(value,)]
+        forks.append(find_fork(children[0]))
+    assert len(children) == 1
+    assert [forks.index(pid) for pid in forks] == [0, 0, 2, 2, 4, 5]
+    sql_process.close_idle_processes()
+    assert not any(Path(f"/proc/{pid}").exists() for pid in forks)
+
+
+def test_without_forks_another_statement_gets_another_process(
+    database: pyesdb.Database, children: list[Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sql_process, "CAN_FORK_SERVERS", False)
+    monkeypatch.setattr(sql_process, "_IDLE_MAX", 2)
+    for value in 1, 2, 1, 3:
+        assert database.store("t1").sql(f"SELECT {value}").rows == [(value,)]
+    assert [child.poll() is None for child in children] == [True, False, True]
 
 
 def test_a_closed_database_leaves_no_process_or_thread(children: list[Any]) -> None:
@@ -128,6 +151,7 @@ def test_a_crash_fails_only_the_store_that_was_being_read(
     def crash_in_t3(process: Any, request: Any, check: Any) -> Any:
         if b"t3" in request.path.replace(b"\\", b"/").split(b"/"):
             children[-1].kill()
+            until(lambda: not process._reader.is_alive())
         return ask(process, request, check)
 
     monkeypatch.setattr(sql_process.SqlProcess, "ask", crash_in_t3)

@@ -30,6 +30,7 @@ ONE_SLOW_CALL = "SELECT instr(printf('%.*c', 4000000, 'a'), printf('%.*c', 20000
 
 @pytest.fixture
 def database(data_dir: Path) -> Iterator[pyesdb.Database]:
+    sql_process.close_idle_processes()
     with pyesdb.open(data_dir, durability="os", timeout=100) as db:
         yield db
 
@@ -45,6 +46,8 @@ def children(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Any]]:
         return child
 
     monkeypatch.setattr(sql_process, "_spawn_child", recording)
+    # Without idle processes, each statement starts one.
+    monkeypatch.setattr(sql_process._IdleProcesses, "put", lambda _, process: process.close())
     monkeypatch.setattr(limits, "SQL_CPU_MAX_S", 60.0)
     yield started
     for child in started:
@@ -52,7 +55,7 @@ def children(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Any]]:
 
 
 def killed(child: Any) -> bool:
-    return child.returncode == -signal.SIGKILL
+    return child.returncode in (-signal.SIGKILL, -signal.SIGTERM)
 
 
 @pytest.mark.parametrize("statement", [ENDLESS, ONE_SLOW_CALL], ids=["endless", "one call"])

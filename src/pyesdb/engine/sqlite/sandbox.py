@@ -1,13 +1,16 @@
 """The program that runs one user-supplied SQL statement, in a process of its own.
 
 `store.reading.sql_process` starts it. For each store, it sends a `SqlRequest` to stdin, and reads a
-`Reply` from stdout. Each request gets its own connection and its own CPU time.
+`Reply` from stdout. Each request gets its own connection and its own CPU time. On Linux, a fork
+answers the requests. `RENEW` replaces it by one that has seen no statement and no store.
 
 Invariants:
 - A statement reads only the views `events` and `streams`, and no hidden event.
 - The process changes no file, and its memory and CPU time are limited even if its parent is gone.
 """
 
+import io
+import os
 import re
 import sys
 from contextlib import closing
@@ -25,11 +28,12 @@ from pyesdb.model.errors import InvalidSql, PyesdbError, Unavailable
 from pyesdb.model.formats.encoding import is_json
 from pyesdb.model.keys import Key
 from pyesdb.model.sql import VIEWS, Parameters, SqlResult
-from pyesdb.platform.processes import limit_cpu_time, limit_memory
+from pyesdb.platform import processes
 
 _REPLY_START = b"\0pyesdb reply\0"
 """Marks the reply, because other code, such as `sitecustomize`, may also print to stdout."""
 _LENGTH_BYTES = 8
+RENEW = bytes(_LENGTH_BYTES)
 _TABLE_FUNCTIONS = ["json_each", "json_tree", "jsonb_each", "jsonb_tree"]
 _UNSAFE_FUNCTIONS = {"load_extension", "sqlite_log"}
 _NO_STATEMENT = re.compile(r"(?:[\s;]|--[^\n]*+|/\*(?>.*?(?:\*/|\Z)))*+", re.DOTALL)
@@ -67,15 +71,21 @@ class Reply(msgspec.Struct, frozen=True):
 def main() -> None:
     """Answer the requests on stdin, until the parent closes it or is gone."""
     apsw.hard_heap_limit(limits.SQL_MEMORY_BYTES_MAX)  # works on every system
-    limit_memory(2 * limits.SQL_MEMORY_BYTES_MAX)  # SQLite's heap, and Python's copy of a row
-    while size := int.from_bytes(sys.stdin.buffer.read(_LENGTH_BYTES)):
-        _answer(msgspec.msgpack.decode(sys.stdin.buffer.read(size), type=SqlRequest))
+    processes.limit_memory(2 * limits.SQL_MEMORY_BYTES_MAX)  # also for Python's copy of a row
+    decoder = msgspec.msgpack.Decoder(SqlRequest)
+    statement("sandbox_views")  # so that no fork parses the files of statements again
+    if processes.CAN_FORK_SERVERS:
+        processes.fork_repeatedly()
+    stdin = io.BufferedReader(io.FileIO(0), buffer_size=1)  # later bytes are for the next fork
+    while size := int.from_bytes(length := stdin.read(_LENGTH_BYTES)):
+        _answer(decoder.decode(stdin.read(size)))
+    os._exit(processes.FORK_AGAIN if length == RENEW else 0)
 
 
 def _answer(request: SqlRequest) -> None:
     # SQLite's progress handler could not stop one slow function call. The limit is on CPU time, so
     # neither Python's start nor a busy machine counts towards it.
-    with limit_cpu_time(request.cpu_s):
+    with processes.limit_cpu_time(request.cpu_s):
         try:
             reply = Reply(run(request))
         except PyesdbError as error:

@@ -1,9 +1,10 @@
-"""The child processes that run users' SQL (`sqlite.sandbox`), and their reuse across stores.
+"""The child processes that run users' SQL (`sqlite.sandbox`), and their reuse.
 
-A statement across stores arrives as one call for each store, also through a server. So a process
-stays for a moment once a statement has been seen on two stores.
+Starting Python costs far more than a small query, so a process waits for the next request. A
+statement across stores arrives as one call for each store, also through a server.
 
-Invariant: a process runs only one statement text with one set of parameters.
+Invariant: a process, or on Linux each of its forks, runs only one statement text: either on one
+store, or with one set of parameters. So a fault in SQLite cannot show a caller another's rows.
 """
 
 import atexit
@@ -22,14 +23,14 @@ import msgspec
 
 from pyesdb.engine.sqlite import sandbox
 from pyesdb.model.errors import Unavailable
-from pyesdb.platform.processes import DETACHED, list_python_paths
+from pyesdb.platform.processes import CAN_FORK_SERVERS, DETACHED, list_python_paths
 
 _POLL_S = 0.05
 """How often the waiting thread checks whether the call was cancelled."""
-_IDLE_S = 2.0
-"""An idle process waits this long for the next store."""
-_STATEMENTS_MAX = 4
-"""So many statements are remembered, each with at most one idle process."""
+_IDLE_S = 10.0
+"""An idle process waits this long for the next request."""
+_IDLE_MAX = 4
+_END_S = 2.0
 _BLOCK_BYTES = 1 << 16
 
 _PROGRAM = """\
@@ -46,7 +47,9 @@ main()
 class SqlProcess:
     """A running child. A thread reads its output, because Windows cannot poll a pipe."""
 
-    def __init__(self) -> None:
+    def __init__(self, scopes: set[bytes]) -> None:
+        self.scopes = scopes
+        """The scopes that all requests since the last fork have in common."""
         self._child = _spawn_child()
         self._blocks = SimpleQueue[bytes]()
         self._reader = threading.Thread(target=self._read, name="pyesdb-sql", daemon=True)
@@ -65,6 +68,17 @@ class SqlProcess:
                 self._blocks.put(block)
         self._blocks.put(b"")
 
+    def can_run(self, scopes: set[bytes]) -> bool:
+        """Whether the child still runs, and can keep a request apart from the earlier ones."""
+        return self.status is None and (CAN_FORK_SERVERS or bool(scopes & self.scopes))
+
+    def prepare_for(self, scopes: set[bytes]) -> None:
+        """Ask for a new fork, unless a request shares a scope with all earlier ones."""
+        self.scopes = self.scopes & scopes
+        if not self.scopes:
+            _send(self._child.stdin, sandbox.RENEW)
+            self.scopes = scopes
+
     def ask(
         self, request: sandbox.SqlRequest, check_cancelled: Callable[[], None]
     ) -> sandbox.Reply | None:
@@ -79,7 +93,7 @@ class SqlProcess:
                 continue
             if not block:
                 with suppress(subprocess.TimeoutExpired):  # a kill could replace its own status
-                    self._child.wait(_IDLE_S)
+                    self._child.wait(_END_S)
                 return None
             self.output += block
         self.output.clear()
@@ -93,9 +107,12 @@ class SqlProcess:
     def close(self) -> None:
         """End the child."""
         with self._child:
+            self._child.terminate()
+            with suppress(subprocess.TimeoutExpired):
+                self._child.wait(_END_S)
             self._child.kill()
             if self._reader.is_alive():
-                self._reader.join(_IDLE_S)
+                self._reader.join(_END_S)
 
 
 def _send(stdin: IO[bytes] | None, request: bytes) -> None:
@@ -104,92 +121,77 @@ def _send(stdin: IO[bytes] | None, request: bytes) -> None:
             request = request[stdin.write(request) :]
 
 
-class _Statement:
-    """The store on which a statement has last run, and the process that waits for the next one."""
+class _IdleProcesses:
+    """The processes that wait for a request, each with the timer that will end it."""
 
-    def __init__(self, path: bytes) -> None:
-        self.path = path
-        self.process: SqlProcess | None = None
-        self.timer: threading.Timer | None = None
-
-
-class _RecentStatements:
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._statements: dict[bytes, _Statement] = {}
+        self._timers: dict[SqlProcess, threading.Timer] = {}
 
-    def take(self, key: bytes) -> _Statement | None:
+    def take(self, scopes: set[bytes]) -> SqlProcess | None:
+        """Prefer a process that needs no new fork, and then the one that was used last."""
         with self._lock:
-            statement = self._statements.pop(key, None)
-        if statement is not None and statement.timer is not None:
-            statement.timer.cancel()
-        return statement
+            processes = [process for process in self._timers if process.can_run(scopes)]
+            processes.sort(key=lambda process: bool(scopes & process.scopes))
+            if not processes:
+                return None
+            self._timers.pop(processes[-1]).cancel()
+        return processes[-1]
 
-    def put(self, key: bytes, statement: _Statement) -> None:
-        if statement.process is not None:
-            statement.timer = threading.Timer(_IDLE_S, self.forget, [key])
-            statement.timer.daemon = True
+    def put(self, process: SqlProcess) -> None:
+        timer = threading.Timer(_IDLE_S, self.close, [process])
+        timer.daemon = True
         with self._lock:
-            replaced = self._statements.pop(key, None)
-            self._statements[key] = statement
-            oldest = list(self._statements)[:-_STATEMENTS_MAX]
-        if statement.timer is not None:
-            statement.timer.start()
-        _close(replaced)
-        for old_key in oldest:
-            self.forget(old_key)
+            self._timers[process] = timer
+            oldest = list(self._timers)[:-_IDLE_MAX]
+        timer.start()
+        for old in oldest:
+            self.close(old)
 
-    def forget(self, key: bytes) -> None:
-        _close(self.take(key))
+    def close(self, process: SqlProcess) -> None:
+        with self._lock:
+            timer = self._timers.pop(process, None)
+        if timer is None:
+            return
+        timer.cancel()
+        process.close()
+        with suppress(RuntimeError):  # it has not started yet, or it is this thread
+            timer.join(_END_S)
 
-    def forget_all(self) -> None:
-        for key in list(self._statements):
-            self.forget(key)
-
-
-def _close(statement: _Statement | None) -> None:
-    if statement is None or statement.process is None or statement.timer is None:
-        return
-    statement.timer.cancel()
-    statement.process.close()
-    with suppress(RuntimeError):  # it has not started yet, or it is this thread
-        statement.timer.join(_IDLE_S)
+    def close_all(self) -> None:
+        for process in list(self._timers):
+            self.close(process)
 
 
-_recent: dict[int, _RecentStatements] = {}
+_idle: dict[int, _IdleProcesses] = {}
 """By process id, because a forked child must not use the processes of its parent."""
 
 
-def _get_recent() -> _RecentStatements:
-    return _recent.setdefault(os.getpid(), _RecentStatements())
+def _get_idle() -> _IdleProcesses:
+    return _idle.setdefault(os.getpid(), _IdleProcesses())
 
 
 @atexit.register
 def close_idle_processes() -> None:
-    """End the processes that wait for another store."""
-    _get_recent().forget_all()
+    """End the processes that wait for a request."""
+    _get_idle().close_all()
 
 
 @contextmanager
 def borrow_process(request: sandbox.SqlRequest) -> Generator[SqlProcess]:
     """Provide a process for a request. If the block raises, that process is ended."""
-    key = blake2b(msgspec.msgpack.encode((request.sql, request.parameters))).digest()
-    recent = _get_recent()
-    previous = recent.take(key)
-    statement = _Statement(request.path)
-    process = previous.process if previous else None
-    if process is not None and process.status is not None:
-        process.close()
-        process = None
-    process = process or SqlProcess()
+    on_one_store = request.sql, request.path, request.identity
+    with_one_input = request.sql, request.parameters
+    scopes = {blake2b(msgspec.msgpack.encode(s)).digest() for s in (on_one_store, with_one_input)}
+    idle = _get_idle()
+    process = idle.take(scopes) or SqlProcess(scopes)
     try:
+        process.prepare_for(scopes)
         yield process
-        if previous is not None and previous.path != request.path:
-            statement.process = process
-    finally:
-        if statement.process is None:
-            process.close()
-        recent.put(key, statement)
+    except BaseException:
+        process.close()
+        raise
+    idle.put(process)
 
 
 def _spawn_child() -> "subprocess.Popen[bytes]":
