@@ -52,11 +52,6 @@ def test_a_missing_or_ambiguous_store_selection_is_refused(shell: Shell, command
         assert "--prefix" in shell("store", *command.split(), *words, code=2).err
 
 
-def test_no_matching_store_is_a_warning(halls: Shell) -> None:
-    answer = halls("store", "freeze", "--prefix", "gym-", "--json")
-    assert (answer.out, answer.error["code"]) == ("", "warning")
-
-
 def test_a_new_max_count_warns_once_that_it_waits_for_an_append(halls: Shell) -> None:
     def count_warnings(command: str) -> int:
         return halls("store", *command.split()).err.count("next append")

@@ -39,4 +39,3 @@ def test_a_mistake_is_reported_once(tenants: Shell) -> None:
     assert "is empty" in tenants("sql", COUNT, "--prefix", "", code=2).err
     assert "either" in tenants("sql", COUNT, "--tag", "eu", "--store", "t-a", code=2).err
     assert "at most 120" in tenants("sql", COUNT, "--tag", "eu", "--cpu-time", "1h", code=2).err
-    assert "No store matches" in tenants("sql", COUNT, "--prefix", "x").err

@@ -13,6 +13,7 @@ from msgspec import UNSET, UnsetType
 import pyesdb
 from pyesdb.api.sql import add_store_column, build_query, check_complete, report_failure
 from pyesdb.cli import exits
+from pyesdb.cli.commands.store.selection import find_stores
 from pyesdb.cli.default_store import store_to_read
 from pyesdb.cli.failures import FailureReporter, warn
 from pyesdb.cli.options.settings import common_options, current, database
@@ -109,7 +110,7 @@ def sql(
             return result
 
         if prefix or tags:
-            store_ids = list(db.list_stores(prefix=prefix, tags=tags or None))
+            store_ids = find_stores(db, prefix, tags)
             return _run_in_each(store_ids, lambda store_id: run(db.store(store_id)), printer)
         store = store_to_read(db)
         result = run(store)
@@ -122,8 +123,6 @@ def sql(
 def _run_in_each(
     store_ids: list[str], run: Callable[[str], pyesdb.SqlResult], printer: "_Printer"
 ) -> int:
-    if not store_ids:
-        warn("No store matches the filters. `pyesdb store list` shows the stores.")
     failures = FailureReporter()
     for store_id in store_ids:
         with report_failure(store_id, lambda failed_id, error: failures.add(error, failed_id)):

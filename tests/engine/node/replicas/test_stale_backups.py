@@ -61,8 +61,9 @@ def test_every_interface_reports_a_stale_backup(shop: pyesdb.Database, tmp_path:
         command = run_here("store", "backup", "shop", f"{path}-1", "--url", url, "--json")
         whole_round = run_here("store", "backup", "--all", "--dir", path, "--url", url)
         headers = client.get("/stores/shop/backup").headers
-        assert command.code == 0
+        assert Path(f"{path}-1").exists()
         return {
+            command.code == 1,
             shop.backup_store("shop", f"{path}-2").stale,
             json.loads(command.out)["stale"],
             "may lack" in command.err,

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 import click
 
 import pyesdb
-from pyesdb.cli.failures import FailureReporter, warn
+from pyesdb.cli.failures import FailureReporter
 from pyesdb.cli.options.completion import complete_ids
 from pyesdb.cli.options.settings import combine_options
 
@@ -22,6 +22,13 @@ filter_options = combine_options(
 store_or_filter = combine_options(
     click.argument("store_id", required=False, shell_complete=complete_ids), filter_options
 )
+
+
+def find_stores(db: pyesdb.Database, prefix: str | None, tags: Sequence[str]) -> list[str]:
+    """Return the ids of the matching stores. Raises StoreNotFound if there are none."""
+    if stores := db.list_stores(prefix=prefix, tags=tags or None):
+        return list(stores)
+    raise pyesdb.StoreNotFound("No store matches --prefix and --tag, so nothing was done.")
 
 
 @dataclass(frozen=True)
@@ -45,11 +52,8 @@ class StoreSelection:
 
     def for_each(self, db: pyesdb.Database, act: Callable[[str], None]) -> int:
         """Call `act` with each store's id, and return the exit code of the first failure."""
-        ids = self.ids or list(db.list_stores(prefix=self.prefix, tags=self.tags or None))
-        if not ids:
-            warn("No store matches the filters. `pyesdb store list` shows the stores.")
         failures = FailureReporter()
-        for store_id in ids:
+        for store_id in self.ids or find_stores(db, self.prefix, self.tags):
             try:
                 act(store_id)
             except pyesdb.PyesdbError as error:
