@@ -17,7 +17,7 @@ from pyesdb import NewEvent
 from pyesdb.cli.commands import export_import as words
 from pyesdb.cli.options.settings import Settings
 from pyesdb.cli.output import progress
-from pyesdb.transfer import exporting
+from pyesdb.transfer import export_events, exporting
 from tests.support.cli.fixtures import Shell, run_here
 
 
@@ -187,16 +187,27 @@ def test_a_first_attempt_prints_the_command_that_works(shell: Shell, tmp_path: P
     attempt = "import", str(file), "--create", "--store", "shop"
     command = shell(*attempt, code=2).err.partition("Check and run: ")[2]
     assert "--column data=doc" in shell(*attempt, "--json", code=2).error["command"]
-    assert command.endswith(" --keep-created\n")
-    answer = run_here(*shlex.split(command)[1:-1])
-    assert answer.out == "2 events stored in 2 stores (source table)\n"
-    assert "2 old events as created today" in answer.err
+    answer = run_here(*shlex.split(command)[1:])
+    assert (answer.out, answer.err) == ("2 events stored in 2 stores (source table)\n", "")
     words = shlex.split(command)[1:]
-    words[words.index("--prefix") + 1] = "kept-"
-    kept = run_here(*words, "--json")
-    assert [store["store_id"] for store in kept.documents[0]["stores"]] == ["kept-17", "kept-18"]
-    assert "today" not in kept.err
-    assert "delay" in kept.err
+    words[words.index("--prefix") + 1] = "new-"
+    today = run_here(*words, "--no-keep-created", "--json")
+    assert [store["store_id"] for store in today.documents[0]["stores"]] == ["new-17", "new-18"]
+    assert today.documents[0]["redated"] == 2
+
+
+def test_a_stream_with_a_limit_needs_a_choice(shell: Shell, tmp_path: Path) -> None:
+    file = str(tmp_path / "export.jsonl")
+    with pyesdb.open(":memory:") as db:
+        db.store().append("s", [pyesdb.NewEvent("T") for _ in range(3)])
+        db.store().set_stream_metadata("s", max_count=2)
+        export_events(db.store(), file)
+    attempt = "import", file, "--create", "--store"
+    assert "--limits keep" in " ".join(shell(*attempt, "kept", code=2).err.split())
+    shell(*attempt, "kept", "--limits", "keep")
+    shell(*attempt, "dropped", "--limits", "drop", "--no-keep-versions")
+    for store, version in ("kept", 1), ("dropped", 0):
+        assert shell("read", "s", "--store", store, "--json").documents[0]["version"] == version
 
 
 @pytest.mark.parametrize(
@@ -204,6 +215,8 @@ def test_a_first_attempt_prints_the_command_that_works(shell: Shell, tmp_path: P
     [
         "- --prefix t-",
         "- --store-by t --keep-versions",
+        "- --store-by t --limits keep",
+        "kurrentdb://127.0.0.1:1 --no-keep-versions",
         "- --store-by t --store shop",
         "- --column stream",
         "kurrentdb://127.0.0.1:1 --keep-created",

@@ -181,10 +181,16 @@ def test_the_suggestion_reads_escaped_tabs_and_line_ends(
     assert raised.value.options == {"escaped": True, "data_columns": ["note"]}
 
 
-def test_a_first_attempt_says_that_the_times_need_sorting(store: pyesdb.Store) -> None:
+def test_unsorted_times_get_no_suggestion_to_keep_them(store: pyesdb.Store) -> None:
     text = "case_id,activity,timestamp\n1,A,2021-03-04T12:00Z\n2,A,2021-03-01T12:00Z\n"
-    with pytest.raises(InvalidExport, match=r"ORDER BY timestamp.+keep_created=True"):
+    with pytest.raises(InvalidExport) as raised:
         load(store, text)
+    assert "keep_created" not in str(raised.value)
+    options = raised.value.options or {}
+    with pytest.raises(pyesdb.RequestError, match=r"Sort the events.+keep_created=False"):
+        load(store, text, **options)
+    load(store, text, keep_created=False, **options)
+    assert store.stats().events == 2
 
 
 @pytest.mark.parametrize("way", ["path", "pipe", "tenants"])

@@ -38,9 +38,9 @@ def test_hidden_events_are_not_copied(two: Two, tmp_path: Path, *, by_file: bool
 
     def transfer(name: str) -> int:
         if not by_file:
-            return copy_events(a, b).events
+            return copy_events(a, b, limits="drop").events
         export_events(a, tmp_path / name)
-        return import_events(b, tmp_path / name).events
+        return import_events(b, tmp_path / name, limits="drop").events
 
     assert transfer("one") == 8
     assert {stream: len(b.read(stream).to_list()) for stream in b.streams()} == {
@@ -79,7 +79,7 @@ def test_many_stores_can_be_copied_into_one(tmp_path: Path) -> None:
         for _ in range(2):
             for source in sources:
                 fill(source, 5)
-                copy_events(source, one)
+                copy_events(source, one, keep_versions=False)
         assert len(kept(one)) == 30
         for source in sources:
             ids = {event.id for event in source.read_all()}

@@ -20,7 +20,7 @@ def test_alternating_streams_share_a_commit(two: Two, tmp_path: Path) -> None:
     before = b.verify().entries
     copy_events(a, b)
     assert a.verify().entries < 10
-    assert b.verify().entries == before + 1
+    assert b.verify().entries == before + 2  # the mark of a new transfer, and one batch
     assert kept(b) == kept(a)
 
 
@@ -34,7 +34,7 @@ def test_an_export_asks_nothing_about_single_streams(
     ask = pyesdb.Store._ask
     monkeypatch.setattr(pyesdb.Store, "_ask", lambda *args: queries.append(args) or ask(*args))
     assert export_events(a, io.BytesIO()).events == 99
-    assert queries == []
+    assert len(queries) == 1  # the list of streams
 
 
 def test_a_stream_that_is_hidden_during_a_copy_gets_no_hole(two: Two) -> None:

@@ -1,4 +1,4 @@
-"""Imported and copied events keep their time, and with `keep_created` also their age."""
+"""Imported and copied events keep their time, and by default also their age."""
 
 from __future__ import annotations
 
@@ -26,7 +26,8 @@ def table(*times: object) -> io.BytesIO:
 
 def test_time_defaults_to_the_created_of_the_file(store: pyesdb.Store, tmp_path: Path) -> None:
     file = lines(tmp_path / "x", {"stream": "j", "type": "T", "created": THEN.isoformat()})
-    assert [import_events(store, source).redated for source in (file, table(THEN))] == [1, 1]
+    for source in file, table(THEN):
+        assert import_events(store, source, keep_created=False).redated == 1
     assert [(e.time, e.created > THEN) for e in store.read_all()] == [(THEN, True)] * 2
 
 
@@ -50,12 +51,12 @@ def test_a_created_without_a_zone_is_named_or_placed_in_the_given_zone(two: Two)
 
 def test_small_differences_are_adjusted_and_counted(store: pyesdb.Store) -> None:
     times = [THEN, THEN - timedelta(seconds=2), datetime.now(UTC) + timedelta(minutes=4)]
-    result = import_events(store, table(*times), keep_created=True)
+    result = import_events(store, table(*times))
     first, second, third = store.read_all()
     assert [event.time for event in (first, second, third)] == times
     assert (first.created, second.created, result.adjusted, result.redated) == (THEN, THEN, 2, 0)
     assert third.created < third.time
-    assert ["delay" in text for text in result.warnings] == [True]
+    assert result.warnings == ()
     assert store.verify().problems == ()
 
 
@@ -94,7 +95,7 @@ def test_exports_and_copies_keep_created(two: Two, store: pyesdb.Store, tmp_path
     import_events(store, tmp_path / "x", keep_created=True, keep_versions=True)
     b.save_subscription("mail", select.everything)
     result = copy_events(a, b, keep_created=True, keep_versions=True)
-    assert "already has subscriptions" in result.warnings[1]
+    assert "already has subscriptions" in result.warnings[0]
     found = [[(e.version, e.created, e.time) for e in one.read("s")] for one in (a, b, store)]
     assert found[0] == found[1] == found[2]
 

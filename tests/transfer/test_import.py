@@ -62,7 +62,7 @@ def test_importing_the_end_and_then_the_whole_export_loses_nothing(
     rest = export(a, tmp_path / "rest.jsonl", after=7)
     for expected in (3, 0):
         assert import_events(b, rest).events == expected
-    assert import_events(b, export(a, tmp_path / "a.jsonl")).events == 10
+    assert import_events(b, export(a, tmp_path / "a.jsonl"), keep_versions=False).events == 10
     assert import_events(b, rest).events == 0
     assert kept(b) == kept(a, after=7) + kept(a)
 
@@ -97,7 +97,9 @@ def test_equal_store_ids_of_two_databases_are_two_sources(two: Two, tmp_path: Pa
         twin = other.create_store("a")
         assert twin.info().incarnation == a.info().incarnation
         twin.append("s", NewEvent("T", {"from": "there"}))
-        assert import_events(b, export(twin, tmp_path / "twin.jsonl")).events == 1
+        assert (
+            import_events(b, export(twin, tmp_path / "twin.jsonl"), keep_versions=False).events == 1
+        )
     assert [e.json()["from"] for e in b.read("s")] == ["here", "there"]
 
 
@@ -220,7 +222,8 @@ def test_concurrent_writers_of_the_same_stream_do_not_disturb_an_import(
     a, b = two
     fill(a, 8, streams=2)
     between(monkeypatch, lambda: b.append("s-0", NewEvent("Other")))
-    assert import_events(b, export(a, tmp_path / "a.jsonl"), batch=3).events == 8
+    file = export(a, tmp_path / "a.jsonl")
+    assert import_events(b, file, batch=3, keep_versions=False).events == 8
     assert [e for e in kept(b) if e[2] != "Other"] == kept(a)
     assert len(kept(b)) > 8
 

@@ -34,7 +34,7 @@ def kind(request: pytest.FixtureRequest) -> str:
 def load(store: pyesdb.Store, tmp_path: Path) -> Load:
     def load(table: Rows, **options: Any) -> ImportResult:
         (file := tmp_path / "dump").write_text("\n".join(map(json.dumps, table)), "utf-8")
-        return import_events(store, file, **options)
+        return import_events(store, file, keep_created=False, **options)
 
     return load
 

@@ -182,7 +182,8 @@ def test_two_small_files_may_contain_the_same_event_if_it_has_no_id_or_time(
     for first in (1, 2, 3):
         assert import_events(store, lines(tmp_path / "x", *readings(first, 0))).events == 2
     timed = readings(0, time="2024-01-31T12:00:00Z")
-    assert import_events(store, lines(tmp_path / "x", *readings(4), *timed)).events == 2
+    file = lines(tmp_path / "x", *readings(4), *timed)
+    assert import_events(store, file, keep_created=False).events == 2
     with pytest.raises(SourceConflict, match="another beginning"):
         import_events(store, lines(tmp_path / "x", *readings(5), *timed))
 

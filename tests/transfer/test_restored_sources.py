@@ -20,6 +20,8 @@ class Archive:
     def __init__(self, db: pyesdb.Database, folder: Path, *, by_file: bool) -> None:
         self.db, self._backup, self._by_file = db, folder / "backup", by_file
         self.store = db.create_store("archive")
+        self.keep_versions: bool | None = None
+        """False if the archive joins two histories of one stream."""
         db.create_store("acme")
 
     def write(self, letters: str, store_id: str = "acme") -> None:
@@ -36,10 +38,11 @@ class Archive:
     def transfer(
         self, store_id: str = "acme", source_id: str | None = None, **options: Any
     ) -> ImportResult:
+        rules: Any = {"source_id": source_id, "keep_versions": self.keep_versions}
         if not self._by_file:
-            return copy_events(self.db.store(store_id), self.store, source_id=source_id, **options)
+            return copy_events(self.db.store(store_id), self.store, **rules, **options)
         export_events(self.db.store(store_id), file := BytesIO(), **options)
-        return import_events(self.store, BytesIO(file.getvalue()), source_id=source_id)
+        return import_events(self.store, BytesIO(file.getvalue()), **rules)
 
     @property
     def letters(self) -> str:
@@ -80,6 +83,7 @@ def test_a_transfer_of_only_shared_events_is_tracked_under_its_own_name(archive:
 
 
 def test_the_source_and_its_restore_share_their_progress(archive: Archive) -> None:
+    archive.keep_versions = False
     archive.write("ab")
     archive.transfer()
     archive.write("cd")
@@ -97,6 +101,7 @@ def test_the_source_and_its_restore_share_their_progress(archive: Archive) -> No
 def test_a_target_with_lost_events_is_refused_until_the_caller_accepts_them(
     archive: Archive, after: int
 ) -> None:
+    archive.keep_versions = False
     archive.write("ab")
     archive.back_up()
     archive.write("XY")
@@ -115,6 +120,7 @@ def test_a_target_with_lost_events_is_refused_until_the_caller_accepts_them(
 
 
 def test_an_acceptance_lasts_even_if_it_has_stored_nothing(archive: Archive) -> None:
+    archive.keep_versions = False
     archive.write("a")
     archive.back_up()
     archive.write("X")
@@ -150,6 +156,7 @@ def test_a_restored_target_gets_only_the_later_events(
 def test_a_transfer_back_repeats_the_shared_events_only_if_they_are_hidden(
     archive: Archive, is_deleted: bool, expected: str
 ) -> None:
+    archive.keep_versions = False
     archive.write("ab")
     archive.back_up()
     archive.restore(as_="moved")
@@ -182,13 +189,11 @@ def test_lost_events_return_only_under_an_own_source_name(
     archive.store.truncate_stream("s", before_version=2)
     if is_scavenged:
         archive.store.scavenge()
-    (warning,) = archive.transfer("before").warnings
-    assert "2 events" in warning
-    assert "--source" in warning
+    with pytest.raises(SourceConflict, match=r"lacks event 1 of 's'.+--source.+--after 4"):
+        archive.transfer("before")
     results = [archive.transfer("before", "undo") for _ in range(2)]
     assert [(result.events, len(result.warnings)) for result in results] == [(2, 1), (0, 0)]
-    assert "brought back 2 events" in results[0].warnings[0]
-    assert "first in 's'" in results[0].warnings[0]
+    assert "erase them again" in results[0].warnings[0]
     assert [event.json() for event in archive.store.read("s")] == list("cdab")
 
 
@@ -208,16 +213,24 @@ def test_a_named_transfer_brings_back_no_tombstoned_or_later_erased_events(
     assert archive.transfer("moved", "nightly").events == 1
 
 
-def test_a_named_transfer_into_a_restore_keeps_its_erasures(archive: Archive) -> None:
+@pytest.mark.parametrize(
+    ("options", "expected"), [({"source_id": "all"}, "bac"), ({"after": 2}, "bc")]
+)
+def test_a_transfer_into_a_restore_that_lacks_events_needs_a_choice(
+    archive: Archive, options: dict[str, Any], expected: str
+) -> None:
     archive.write("ab")
     archive.back_up()
     archive.restore(as_="replica")
     archive.store = archive.db.store("replica")
     archive.store.truncate_stream("s", before_version=1)
     archive.write("c")
-    (warning,) = archive.transfer(source_id="nightly").warnings
-    assert "left out 1 event" in warning
-    assert [event.json() for event in archive.store.read("s")] == list("bc")
+    with pytest.raises(SourceConflict, match="lacks event 1"):
+        archive.transfer()
+    assert archive.store.stats().position == 2
+    archive.transfer(**options)
+    assert archive.transfer(source_id=options.get("source_id")).events == 0
+    assert [event.json() for event in archive.store.read("s")] == list(expected)
 
 
 def lose_copied_events(archive: Archive) -> None:
@@ -240,22 +253,21 @@ def test_an_own_name_is_refused_although_the_target_hides_the_stream(
         archive.store.truncate_stream("s", before_version=1)
     assert archive.transfer(source_id="nightly").warnings == ()
     archive.write("cde")
-    with pytest.raises(SourceConflict, match="never had its event at position 4"):
+    with pytest.raises(SourceConflict, match="lacks its event at position 4"):
         archive.transfer(source_id="nightly")
     assert archive.letters == "abXY"
+    archive.keep_versions = False
     archive.transfer(source_id="nightly-2", after=2)
     assert archive.letters == "abXYcde"
 
 
-def test_an_own_name_warns_if_the_target_has_scavenged_the_stream(archive: Archive) -> None:
+def test_an_own_name_is_refused_if_the_target_has_scavenged_the_stream(archive: Archive) -> None:
     lose_copied_events(archive)
     archive.store.delete_stream("s")
     archive.store.scavenge()
-    for letters, stored in ("cd", 0), ("e", 1):
-        archive.write(letters)
-        result = archive.transfer(source_id="nightly")
-        assert result.events == stored
-        assert ["positions 3 to 4" in warning for warning in result.warnings] == [True]
+    archive.write("cde")
+    with pytest.raises(SourceConflict, match="the events after position 2 if"):
+        archive.transfer(source_id="nightly")
 
 
 def test_an_own_name_notices_a_second_restore(archive: Archive) -> None:
@@ -265,7 +277,7 @@ def test_an_own_name_notices_a_second_restore(archive: Archive) -> None:
     lose_copied_events(archive)
     archive.store.delete_stream("s")
     archive.write("cde")
-    with pytest.raises(SourceConflict, match="never had its event at position 5"):
+    with pytest.raises(SourceConflict, match="lacks its event at position 5"):
         archive.transfer(source_id="nightly")
 
 
@@ -305,14 +317,12 @@ def test_an_own_name_of_a_restored_source_may_change_its_selection(archive: Arch
     assert archive.transfer(source_id="nightly").warnings == ()
 
 
-def test_a_copy_under_an_own_name_notices_a_restore_without_events(tmp_path: Path) -> None:
-    with pyesdb.open(":memory:") as db:
-        archive = Archive(db, tmp_path, by_file=False)
-        archive.back_up()
-        archive.write("X")
+def test_an_own_name_notices_a_restore_without_events(archive: Archive) -> None:
+    archive.back_up()
+    archive.write("X")
+    archive.transfer(source_id="nightly")
+    archive.store.delete_stream("s")
+    archive.restore()
+    archive.write("ab")
+    with pytest.raises(SourceConflict, match="lacks its event at position 1"):
         archive.transfer(source_id="nightly")
-        archive.store.delete_stream("s")
-        archive.restore()
-        archive.write("ab")
-        with pytest.raises(SourceConflict, match="never had its event at position 1"):
-            archive.transfer(source_id="nightly")

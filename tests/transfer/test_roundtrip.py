@@ -98,14 +98,12 @@ def test_malformed_data_of_every_kind_round_trips(two: Two, kind: str) -> None:
     assert [(e.data, e.content_type) for e in b.read_all()] == [(data, kind) for data in NASTY]
 
 
-def test_imported_events_get_new_versions_positions_and_created_times(
-    two: Two, tmp_path: Path
-) -> None:
+def test_imported_events_can_get_new_versions_and_created_times(two: Two, tmp_path: Path) -> None:
     a, b = two
     fill(a)
     b.append("s-0", NewEvent("Earlier"))
     export_events(a, tmp_path / "a.jsonl")
-    import_events(b, tmp_path / "a.jsonl")
+    import_events(b, tmp_path / "a.jsonl", keep_versions=False, keep_created=False)
     assert kept(b, after=1) == kept(a)
     assert [e.version for e in b.read("s-0")] == [0, 1, 2, 3]
     assert [e.position for e in b.read_all()] == list(range(1, 12))
@@ -187,7 +185,7 @@ def test_a_truncated_stream_keeps_its_versions_if_asked(tmp_path: Any) -> None:
         )
         with pytest.raises(pyesdb.WrongExpectedVersion):
             copy_events(source, gaps, select=only, keep_versions=True)
-        assert [event.version for event in gaps.read("s")] == [1]
+        assert not gaps.exists("s")
         file.write_text('{"stream": "t", "type": "A"}\n')
         with pytest.raises(pyesdb.RequestError, match="only for an export"):
             import_events(gaps, file, keep_versions=True)

@@ -17,7 +17,8 @@ HEADER = "stream_name,type,global_position,data,time"
 
 
 def imported(store: pyesdb.Store, *lines: str) -> int:
-    return import_events(store, io.BytesIO("\n".join([*lines, ""]).encode())).events
+    file = io.BytesIO("\n".join([*lines, ""]).encode())
+    return import_events(store, file, keep_created=False).events
 
 
 @pytest.mark.parametrize(

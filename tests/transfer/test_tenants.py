@@ -201,7 +201,7 @@ def test_a_small_buffer_changes_neither_the_order_nor_the_commits(
         database, rows(*range(1, 60)), template="small", on_progress=lambda a, b: seen.append(a / b)
     )
     assert contents(database) == {"tenant-a": [*range(2, 60, 2)], "tenant-b": [*range(1, 60, 2)]}
-    assert database.store("tenant-a").verify().entries == 4  # the owner, two marks, one batch
+    assert database.store("tenant-a").verify().entries == 5  # the owner, three marks, one batch
     assert database.store("tenant-a").info().template == "small"
     assert (seen, seen[-1]) == (sorted(seen), 1)
 
@@ -282,7 +282,7 @@ def test_a_table_without_positions_is_still_sorted_by_time(database: pyesdb.Data
 
 
 def test_a_repeat_cannot_keep_created_and_says_so(database: pyesdb.Database) -> None:
-    load(database, rows(1, 2))
+    load(database, rows(1, 2), keep_created=False)
     assert load(database, rows(1, 2)).warnings == ()
     with pytest.raises(SourceConflict, match="another `created`"):
         load(database, rows(1, 2), keep_created=True)

@@ -36,11 +36,12 @@ def test_an_interrupted_copy_resumes_exactly(two: Two, store: pyesdb.Store, batc
     a, b = two
     fill(a, 15)
     copy_events(a, store, transform=repair)
-    for stop in range(1, 16):
-        with pytest.raises(ZeroDivisionError, match=f"failed at position {stop} "):
-            copy_events(
-                a, b, batch=batch, transform=lambda e, n=stop: 1 / (e.position - n) and repair(e)
-            )
+    with pytest.raises(ZeroDivisionError, match="failed at position 15 "):
+        copy_events(a, b, batch=batch, transform=lambda e: 1 / (e.position - 15) and repair(e))
+    assert kept(b) == []
+    for _ in range(3):
+        with pytest.raises(ZeroDivisionError):
+            copy_events(a, b, batch=batch, transform=repair, on_progress=lambda *_: 1 / 0)
     assert 0 < copy_events(a, b, batch=batch, transform=repair).events < 18
     assert kept(b) == kept(store)
 

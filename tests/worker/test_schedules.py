@@ -485,8 +485,9 @@ def test_an_import_of_old_times_names_the_schedule_that_came_first(
     source.append("s", NewEvent("E"))
     clock.move(days=2)
     _, store = start(local)
-    with pytest.raises(pyesdb.RequestError, match=r"schedule 'billing'.*no worker serves"):
-        copy_events(source, store, keep_created=True)
+    with pytest.raises(pyesdb.RequestError, match=r"'billing'.*Stop the workers.*--no-keep-c"):
+        copy_events(source, store)
+    assert copy_events(source, store, keep_created=False).events == 1
 
 
 def test_a_store_with_only_ticks_is_free_for_an_imported_tenant(

@@ -37,7 +37,7 @@ class Append:
         expected: The version that the stream must have, or a `StreamState`.
         first_version: Replaces `expected` when you move events from another store. The first event
             gets this version, so the stream must either be at the version before, or never have had
-            events.
+            events. Without events, a new stream begins as if all earlier versions were truncated.
         created: When another store has recorded the events, if you move them. Either all parts of a
             call have it, or none. It must not be before the `created` of the store's previous
             event, in the future, or older than `max_age`. It needs the right `manage`.
@@ -65,8 +65,8 @@ class Append:
         self.events = [events] if isinstance(events, NewEvent) else list(to_event_list(events))
         self.first_version = first_version
         if first_version is not None:
-            if stream is None or not self.events or expected is not StreamState.ANY:
-                raise RequestError("first_version needs a stream and events, and excludes expected")
+            if stream is None or expected is not StreamState.ANY:
+                raise RequestError("first_version needs a stream, and excludes expected")
             expected = _version_before(first_version)
         object_classes = set(filter(kind_of, set(map(type, self.events)) - {NewEvent}))
         # the other events are checked now, independently of the types

@@ -3,12 +3,15 @@
 import warnings
 from collections.abc import Callable
 from hashlib import blake2b
+from typing import Literal
 
 import pyesdb
 from pyesdb.transfer import engine
 from pyesdb.transfer.errors import SourceConflict
+from pyesdb.transfer.plan import Plan
 from pyesdb.transfer.results import ImportResult
 from pyesdb.transfer.sources import StoreEvents
+from pyesdb.transfer.spool import open_spool
 from pyesdb.transfer.transforming import Transform
 
 
@@ -21,22 +24,22 @@ def copy_events(
     before: int | None = None,
     source_id: str | None = None,
     transform: Transform | None = None,
-    keep_versions: bool = False,
-    keep_created: bool = False,
+    keep_versions: bool | None = None,
+    keep_created: bool | None = None,
+    limits: Literal["keep", "drop"] | None = None,
     batch: int = engine.BATCH,
     on_progress: Callable[[int, int], None] | None = None,
 ) -> ImportResult:
     """Copy events from one store to another, in order and exactly once.
 
     Hidden events (truncated, expired, or in a deleted stream) are left out. A later deletion in
-    `source` is not carried over to `target`. Ids, types, data, metadata, tags, content types and
-    times are kept; versions, positions and `created` are new. Subscriptions are not copied, and the
-    first copy from a store that has some warns of that.
+    `source` is not carried over to `target`. It keeps what `import_events` keeps of an export,
+    and checks all events before it stores one. Meanwhile they wait in a temporary file.
+    Subscriptions are not copied, and the first copy from a store that has some warns of that.
 
-    If `target` was restored or copied from `source`, a copy without `select`, `after` and
-    `transform` leaves out the events that both share. It warns if `target` has hidden or scavenged
-    some of them since. A copy in the other direction with a `source_id` stores those events again,
-    and warns of that.
+    If one store was restored or copied from the other, a copy without `select`, `after` and
+    `transform` leaves out the events that both have. If `target` has lost some of them, the copy
+    is refused. With a `source_id`, it stores them again.
 
     A repeated call resumes after the stored events. A copy has the same tracking name as an import
     of an export with the same selection, so each can resume the other. The call also raises the
@@ -54,8 +57,10 @@ def copy_events(
             A `NewEvent` without a time gets the original's time. Without an id, it gets the
             original's id if it is the only result, and otherwise an id that is derived from it.
             After an interruption, the function is called again for the events that were not stored.
-        keep_versions: The events keep their versions; see `import_events`.
-        keep_created: The events keep their `created`; see `import_events`.
+        keep_versions: Whether the events keep their versions. By default they do, unless there is
+            a `select` or a `transform`.
+        keep_created: Whether the events keep their `created`; see `import_events`.
+        limits: Whether streams "keep" or "drop" their limits; see `import_events`.
         batch: The maximum number of events in one transaction.
         on_progress: Called with (position, head) of `source`.
 
@@ -77,19 +82,29 @@ def copy_events(
     target = target.plain()
     if not (after or target.tracked(source_id or reader.names[0])):
         _warn_of_subscriptions(source)
-    if transform is not None and source_id is not None:
-        _bind_source_id(target, source_id, reader.names[0])
-    return engine.run(
+    transfer = engine.Transfer(
         target,
         reader,
         source_id,
         batch,
-        on_progress,
         keep_versions=keep_versions,
         keep_created=keep_created,
+        limits=limits,
         is_transformed=transform is not None,
-        was_restored_empty=any(not shared.position for shared in source_info.continues),
     )
+
+    def report(batches: int, _: int) -> None:
+        if on_progress is not None:
+            on_progress(plan.get_position(batches), reader.progress()[1])
+
+    with open_spool() as spool:
+        plan = Plan(transfer, spool, target.id)
+        if transform is not None and source_id is not None:
+            _bind_source_id(target, source_id, reader.names[0])
+        result = plan.run(report)
+    if on_progress is not None:
+        on_progress(*reader.progress())
+    return result
 
 
 def _warn_of_subscriptions(source: pyesdb.Store) -> None:

@@ -16,19 +16,14 @@ class InvalidExport(pyesdb.Fault, pyesdb.RequestError):
     options: dict[str, Any] | None = None
     """The arguments that the call probably lacks, if the file is a table with other columns."""
 
-    def suggest(
-        self, obstacles: list[str], options: dict[str, Any], *, has_times: bool = False
-    ) -> None:
+    def suggest(self, obstacles: list[str], options: dict[str, Any]) -> None:
         """Add a table's obstacles to this error, and the arguments that would remove them."""
         self.options = options
         listed = " ".join(f"({number}) {text}" for number, text in enumerate(obstacles, 1))
         call = "Call import_tenants(), and add" if "store_by" in options else "Add"
         arguments = ", ".join(f"{name}={value!r}" for name, value in options.items())
         text = f"{str(self).rstrip('.')}. Nothing was stored. {listed}"
-        message = text + advice(f" {call} {arguments}.", "add_options")
-        if has_times:
-            message += advice(" With keep_created=True, the events keep their age.", "keep_created")
-        self.args = (message,)
+        self.args = (text + advice(f" {call} {arguments}.", "add_options"),)
 
 
 class TruncatedExport(InvalidExport):

@@ -1,4 +1,4 @@
-"""The format of an export: a header, one event per line, a trailer.
+"""The format of an export: a header, some streams, one event per line, a trailer.
 
 It is lossless: data that is JSON is written unchanged, byte by byte, and other data as base64.
 Invariant: an import restores the same bytes.
@@ -19,11 +19,14 @@ from pyesdb.model.formats.encoding import Json, JsonDict
 from pyesdb.model.formats.json_text import escape_separators
 
 VERSION = 1
+WITH_STREAMS = 2
+"""The version of an export that has `stream_records`. Others stay readable for older releases."""
 LINE_BYTES_MAX = 4 << 20
 """A line fits an event of 1 MiB and its names, even as base64 or with every quote escaped."""
 JSON = "application/json"
 EVENTS = "$events"
 HEADER_KEY = b'{"pyesdb_export":'
+RECORD_KEYS = b'{"pyesdb_stream":', b'{"pyesdb_snapshot":'
 TRAILER_KEY = b'{"pyesdb_export_end":'
 
 _NOTHING = msgspec.Raw(b"")
@@ -105,7 +108,6 @@ def source_of(store: pyesdb.Store, select: pyesdb.Selector | None) -> Header:
     earlier = tuple(
         EarlierSource(to_name(shared.store_id or info.store_id, shared), shared.position)
         for shared in info.continues
-        if shared.position
     )
     identity = info.store_id, info.incarnation, info.created
     return Header(VERSION, *identity, clauses, 0, 0, to_name(info.store_id, info), earlier)

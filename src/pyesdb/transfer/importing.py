@@ -39,19 +39,21 @@ def import_events(
     data_as: Literal["text", "bytea"] | None = None,
     date_order: Literal["dmy", "mdy"] | None = None,
     time_zone: str | tzinfo | None = None,
-    keep_versions: bool = False,
-    keep_created: bool = False,
+    keep_versions: bool | None = None,
+    keep_created: bool | None = None,
+    limits: Literal["keep", "drop"] | None = None,
     dry_run: bool = False,
     batch: int = engine.BATCH,
     on_progress: Callable[[int, int], None] | None = None,
 ) -> ImportResult:
     """Import a file's events in order. Repeating the import never stores an event twice.
 
-    Ids, types, data, metadata, tags, content types and times are kept; versions, positions and
-    `created` are new by default. The whole input is checked and compared with the store before
-    anything is stored. Meanwhile its events wait in a temporary file. Input with two readings is
-    refused, and the error names the argument that decides. The call also raises the errors of
-    `Store.append_many`.
+    Ids, types, data, metadata, tags, content types, times and `created` are kept. An export also
+    gives its versions, tombstones and snapshots. Positions are new.
+
+    The whole input is checked and compared with the store before anything is stored. Meanwhile its
+    events wait in a temporary file. Input with two readings is refused, and the error names the
+    argument that decides. The call also raises the errors of `Store.append_many`.
 
     Dumps of a table with a `position` may overlap. A second table needs its own `source_id`.
 
@@ -79,11 +81,14 @@ def import_events(
             PostgreSQL if it has that form.
         date_order: The order of day, month and year in a date such as 01/02/2024.
         time_zone: The zone of the times that have none, such as "UTC" or "Europe/Berlin".
-        keep_versions: The events of an export keep their versions, also in truncated streams.
-        keep_created: Take `created` from the file's `created`, or else from its time, so that reads
-            as of a time, `max_age` and consumers see the events' real age. A time is moved by up to
-            five minutes if it would decrease or be in the future. A larger difference is refused.
-            This needs the right `manage`.
+        keep_versions: Whether the events of an export keep their versions. By default they do,
+            unless it is a selection. A stream that needs its snapshot is never renumbered.
+        keep_created: Whether `created` comes from the file's `created`, or else from its time. By
+            default it does for each event that has one, and True refuses the others. A time is
+            moved by up to five minutes if it would decrease or be in the future. A larger
+            difference is refused. This needs the right `manage`. False dates the events today.
+        limits: Whether the streams of an export "keep" or "drop" their `max_age` and `max_count`.
+            It is required if a stream has one that the target lacks.
         dry_run: Read the whole file and compare it with the target, but store and create nothing.
         batch: The maximum number of events in one transaction.
         on_progress: Called with (steps done, steps total). Reading is the first half of the steps.
@@ -94,7 +99,7 @@ def import_events(
         SourceConflict: The source's name was used for other events, or the target has events that
             a restore has removed from the source.
         TrackingConflict: Another import of the source is running.
-        WrongExpectedVersion: With `keep_versions`, an event cannot get its version.
+        WrongExpectedVersion: An event cannot keep its version.
     """
     engine.check_batch_size(batch)
     store = store.plain()
@@ -115,12 +120,12 @@ def import_events(
         lines = file.open(progress.on_read)
         with open_spool() as spool:
             events = open_events(
-                lines, layout, allow_partial=allow_partial, keep_created=keep_created
+                lines, layout, allow_partial=allow_partial, keep_created=bool(keep_created)
             )
-            if keep_versions and not isinstance(events, ExportFile):
+            if (keep_versions or limits == "keep") and not isinstance(events, ExportFile):
                 raise pyesdb.RequestError(
-                    "Versions can be kept only for an export of pyesdb. Nothing was stored. Import "
-                    "this file without that option."
+                    "Versions and limits can be kept only for an export of pyesdb. Nothing was "
+                    "stored. Import this file without that option."
                 )
             reader = _to_reader(store, events, source_id, thorough=thorough)
             transfer = engine.Transfer(
@@ -130,6 +135,8 @@ def import_events(
                 batch,
                 keep_versions=keep_versions,
                 keep_created=keep_created,
+                limits=limits,
+                is_continued=isinstance(reader, TableDump) and reader.is_continued,
             )
             plan = Plan(transfer, spool, store.id)
             if isinstance(reader, TableDump) and plan.events and not dry_run:

@@ -7,50 +7,51 @@ from datetime import timedelta
 
 import pyesdb
 from pyesdb.model.calls.administration import ListStores
-from pyesdb.model.calls.browsing import StreamRow, StreamRows
-from pyesdb.transfer.created import read_clock
-from pyesdb.transfer.engine import BatchPart
+from pyesdb.model.calls.browsing import ROWS_MAX, StreamRow
+from pyesdb.transfer.batches import BatchPart
+from pyesdb.transfer.created import DATE_TODAY, read_clock
 from pyesdb.transfer.export_format import EVENTS, count_stored_bytes, get_raw_metadata
+from pyesdb.transfer.stream_records import list_streams
 
 _EVENT_OVERHEAD_BYTES = 32
-_PAGE_STREAMS = 1_000
 _SINGLE_STREAMS = 10
 """So many streams are always asked for by name, because that is cheaper than a list."""
 
-_Stream = pyesdb.StreamInfo | StreamRow
+Stream = pyesdb.StreamInfo | StreamRow
 
 
-class _TargetStreams:
+def find_stream(store: pyesdb.Store, name: str) -> pyesdb.StreamInfo | None:
+    """Describe a stream in any state, or return None if it has never existed."""
+    try:
+        return store.stream_info(name)
+    except pyesdb.StreamNotFound:
+        return None
+
+
+class TargetStreams:
     """Describes a store's streams. It lists them all once that takes fewer calls than asking."""
 
     def __init__(self, store: pyesdb.Store, count: int, *, needs_all: bool) -> None:
         self._store = store
         self._needs_all = needs_all
-        self._questions_max = _SINGLE_STREAMS + count // _PAGE_STREAMS
-        self._streams: dict[str, _Stream | None] = {}
+        self._questions_max = _SINGLE_STREAMS + count // ROWS_MAX
+        self._streams: dict[str, Stream | None] = {}
         self._is_listed = not count
 
-    def get(self, name: str) -> _Stream | None:
+    def get(self, name: str) -> Stream | None:
         """Without `needs_all`, the result may be None for a stream that accepts every event."""
         if self._is_listed or name in self._streams:
             return self._streams.get(name)
         if len(self._streams) == self._questions_max:
             self._list()
             return self._streams.get(name)
-        try:
-            self._streams[name] = self._store.stream_info(name)
-        except pyesdb.StreamNotFound:
-            self._streams[name] = None
+        self._streams[name] = find_stream(self._store, name)
         return self._streams[name]
 
     def _list(self) -> None:
-        after = ""
-        while after is not None:
-            page = self._store._ask(StreamRows(after=after, limit=_PAGE_STREAMS, deleted=True))
-            for row in page.streams:
-                if self._needs_all or row.state == "tombstoned" or row.max_age is not None:
-                    self._streams[row.stream] = row
-            after = page.next
+        for row in list_streams(self._store):
+            if self._needs_all or row.state == "tombstoned" or row.max_age is not None:
+                self._streams[row.stream] = row
         self._is_listed = True
 
 
@@ -66,7 +67,7 @@ class Limits:
         self._events = stats.events
         self._bytes = stats.bytes
         self._counts_streams = config.max_streams is not None
-        self._streams = _TargetStreams(store, stats.streams, needs_all=self._counts_streams)
+        self._streams = TargetStreams(store, stats.streams, needs_all=self._counts_streams)
         self._new_streams: set[str] = set()
 
     def add(self, parts: Sequence[BatchPart], count: int, size: int) -> None:
@@ -109,7 +110,7 @@ class Limits:
             raise pyesdb.RequestError(
                 f"In store {self._store_id!r}, max_age would hide the event of {part.created} in "
                 f"{name!r} at once. Nothing was stored. Raise max_age, or leave out the older "
-                "events."
+                f"events. {DATE_TODAY}"
             )
 
     def _check(self, setting: str, limit: int | None, value: int) -> None:

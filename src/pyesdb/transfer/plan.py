@@ -1,4 +1,4 @@
-"""The checked batches of an import. They wait in a temporary file until all of them have passed.
+"""The checked batches of a transfer. They wait in a temporary file until all of them have passed.
 
 A dry run makes the plan and ends there, so it makes the same checks and calls as its import.
 """
@@ -15,7 +15,8 @@ from typing import IO
 import msgspec
 
 import pyesdb
-from pyesdb.transfer.engine import BatchPart, Transfer
+from pyesdb.transfer.batches import BatchPart
+from pyesdb.transfer.engine import Transfer
 from pyesdb.transfer.export_format import EVENTS, get_raw_metadata, is_json
 from pyesdb.transfer.limits import Limits
 from pyesdb.transfer.results import ImportResult, PreviewedEvent
@@ -69,6 +70,15 @@ class Plan:
         self._position = transfer.recorded
         self._first_events: list[PreviewedEvent] = []
         self._batches: list[_SavedBatch] = []
+        try:
+            self._add_batches(spool)
+            transfer.streams.check_rest()
+        except (pyesdb.RequestError, pyesdb.WrongExpectedVersion):
+            transfer.check_cursor()  # the other run's events may be the reason
+            raise
+
+    def _add_batches(self, spool: IO[bytes]) -> None:
+        transfer = self.transfer
         limits = None
         for batch in transfer.read_batches():
             parts = batch.parts()
@@ -76,8 +86,9 @@ class Plan:
             if not self.events and self._is_duplicate(parts):
                 self._duplicates += batch.count
             else:
-                limits = limits or Limits(transfer.store, transfer.info, store_id)
+                limits = limits or Limits(transfer.store, transfer.info, self._store_id)
                 limits.add(parts, batch.count, len(saved) + _OVERHEAD_BYTES)
+                transfer.streams.check(batch.events)
                 self._add_previews(parts)
                 self.events += batch.count
                 self._position = batch.position
@@ -94,6 +105,10 @@ class Plan:
     def run(self, on_progress: Callable[[int, int], None]) -> ImportResult:
         """Store the batches. `on_progress` gets the number of stored ones, and their total."""
         return self.transfer.write(self._report(on_progress))
+
+    def get_position(self, batches: int) -> int:
+        """Return the source's position after so many batches."""
+        return self._batches[batches - 1].position
 
     def _report(self, on_progress: Callable[[int, int], None]) -> Iterator[_SavedBatch]:
         for done, batch in enumerate(self._batches):

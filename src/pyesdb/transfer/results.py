@@ -68,8 +68,8 @@ class ImportResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit
     streams with the same ids, and the rows that repeat an earlier row's event. `position` is the
     cursor that the target records for `source`: a position of the source, or a line number.
 
-    With `keep_created`, `adjusted` counts the events whose `created` had to be moved slightly.
-    Without it, `redated` counts the events that are over a day old, but got a new `created`.
+    `adjusted` counts the events whose `created` had to be moved slightly.
+    `redated` counts the events that are over a day old, but got a new `created`.
     `warnings` says what else needs attention. `import_tenants` lists its `stores`, and its
     `position` is the number of rows.
 

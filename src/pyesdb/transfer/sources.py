@@ -1,8 +1,10 @@
 """Exports and stores as event sources. The target tracks their increasing positions."""
 
 from collections.abc import Iterator
+from contextlib import suppress
 from datetime import datetime
 from hashlib import blake2b
+from itertools import chain
 from typing import Any, NamedTuple, Protocol
 from uuid import UUID
 
@@ -12,6 +14,7 @@ import pyesdb
 from pyesdb.transfer import export_format
 from pyesdb.transfer.errors import InvalidExport, TruncatedExport
 from pyesdb.transfer.reading import LineReader
+from pyesdb.transfer.stream_records import StreamRecord, add_line, read_records
 from pyesdb.transfer.transforming import Transform, apply_transform
 
 _NEWER_EXPORT = "it was written by a newer version of pyesdb: upgrade pyesdb"
@@ -31,6 +34,8 @@ class SourceEvent(NamedTuple):
     """When the source has recorded the event."""
     others: tuple[tuple[str | None, pyesdb.NewEvent], ...] = ()
     """Further events that a transform has made of this position. `size` includes them."""
+    origin: str | None = None
+    """The event's stream in the source store, which a transform may change."""
 
 
 class SkippedEvent(NamedTuple):
@@ -78,25 +83,46 @@ class ExportFile:
             self.header = export_format.decode_header(first)
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             raise self._to_file_error(error) from None
-        if self.header.pyesdb_export != export_format.VERSION:
+        if self.header.pyesdb_export not in (export_format.VERSION, export_format.WITH_STREAMS):
             raise lines.invalid(_NEWER_EXPORT)
         self.names, self.continues = (self.header.source,), self.header.continues
         self.after = self.header.after
+        self.is_selection = self.header.select is not None
+        self._raw_lines = self._read_lines()
+
+    def read_records(self) -> list[StreamRecord]:
+        """Read the streams, which precede the events."""
+        records: list[StreamRecord] = []
+        with self._accepting_cut():
+            for raw in self._raw_lines:
+                if not raw.startswith(export_format.RECORD_KEYS):
+                    self._raw_lines = chain([raw], self._raw_lines)
+                    return records
+                try:
+                    add_line(records, raw)
+                except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+                    raise self._to_file_error(error) from None
+            return records
+        self._raw_lines = iter(())
+        return []  # the last stream may lack a part of its snapshot
+
+    def _accepting_cut(self) -> suppress:
+        errors = [TruncatedExport] if self._allow_partial else []
+        return suppress(*errors)
 
     def on_stored(self, position: int) -> None:
         """Nothing to record: the ids of the events are sufficient proof."""
 
     def events(self, resume_at: int, source: str) -> Iterator[SourceEvent]:
         """Yield the events after a position, and then check the trailer."""
-        try:
+        with self._accepting_cut():
             yield from self._events(resume_at)
-        except TruncatedExport:
-            if not self._allow_partial:
-                raise
 
     def _events(self, resume_at: int) -> Iterator[SourceEvent]:
         last = self.after
-        for raw in self._read_lines():
+        for raw in self._raw_lines:
+            if raw.startswith(export_format.RECORD_KEYS):
+                continue
             line = self._decode_line(raw)
             last = self._check_position(line, last)
             if line.id is None:
@@ -113,14 +139,16 @@ class ExportFile:
             yield SourceEvent(last, stream, event, len(raw), line.version, line.created)
 
     def _read_lines(self) -> Iterator[bytes]:
-        """Yield the event lines, then check their count and digest against the trailer."""
+        """Yield the lines, then check the event count and the digest against the trailer."""
         digest = blake2b(self.first, digest_size=32)
-        for count, line in enumerate(self.lines):
+        count = 0
+        for line in self.lines:
             raw = _crlf_to_lf(line)
             if raw.startswith(export_format.TRAILER_KEY):
                 self._check_trailer(raw, count, digest.hexdigest())
                 return
             digest.update(raw)
+            count += not raw.startswith(export_format.RECORD_KEYS)
             yield raw
         raise self.lines.truncated_error("its last line, which marks it as complete, is missing")
 
@@ -184,8 +212,13 @@ class StoreEvents:
         header = export_format.source_of(store, select)
         self.names, self.continues = (header.source,), header.continues
         self.after = after
+        self.is_selection = header.select is not None
         self.last_skipped: SkippedEvent | None = None
         self.skipped = 0
+
+    def read_records(self) -> list[StreamRecord]:
+        """Read the selected streams."""
+        return read_records(self._store, self._select)
 
     def events(self, resume_at: int, source: str) -> Iterator[SourceEvent]:
         """Yield the events after a position, up to the current head."""
@@ -204,7 +237,8 @@ class StoreEvents:
             if outputs:
                 size = sum([export_format.size_of(output) for _, output in outputs])
                 origin = event.version, event.created
-                yield SourceEvent(event.position, *outputs[0], size, *origin, tuple(outputs[1:]))
+                others = tuple(outputs[1:])
+                yield SourceEvent(event.position, *outputs[0], size, *origin, others, event.stream)
 
     def _find_last_stored(self, resume_at: int) -> None:
         """Find the last event that an earlier run stored. An event visible now was visible then."""
@@ -255,7 +289,9 @@ class VisibleEvents:
 
     def _read_newly_hidden(self, after: int, before: int) -> Iterator[pyesdb.RecordedEvent]:
         if self._all is None:
-            events = self._store.read_all(after=after, before=self._before, select=self._select)
+            events = self._store.read_all(
+                after=after, before=self._before, select=self._select, hidden=True
+            )
             self._all = iter(events)
             self._next = next(self._all, None)
         while (event := self._next) is not None and event.position < before:

@@ -6,7 +6,6 @@ from contextlib import ExitStack, suppress
 import msgspec
 
 from pyesdb.transfer.cells import COLUMNS_MAX, ROW_ERRORS, Cells, Item, Read, get_no_id
-from pyesdb.transfer.created import CreatedTimes
 from pyesdb.transfer.errors import InvalidExport
 from pyesdb.transfer.export_format import LINE_BYTES_MAX
 from pyesdb.transfer.layout import Layout
@@ -89,19 +88,15 @@ class Sample:
         if self._has_nulls:
             texts.append(to_null_choice(obstacles.layout))
         if options:
-            problems, has_times = self._try_layout(obstacles.layout, build_reader)
-            error.suggest(texts + obstacles.texts + problems, options, has_times=has_times)
+            problems = self._try_layout(obstacles.layout, build_reader)
+            error.suggest(texts + obstacles.texts + problems, options)
 
-    def _try_layout(
-        self, layout: Layout, build_reader: Callable[[Layout], Read]
-    ) -> tuple[list[str], bool]:
-        """Return the first problem of each kind, and whether the rows can keep `created`."""
+    def _try_layout(self, layout: Layout, build_reader: Callable[[Layout], Read]) -> list[str]:
+        """Return the first problem of each kind."""
         problems: dict[str, str] = {}
-        has_times = False
         with suppress(InvalidExport), ExitStack() as stack:
             read = build_reader(layout)
-            has_times = all(_has_time(read, raw) for _, raw in self._rows)
-            order = OrderCheck(layout, keep_created=has_times, warns=False)
+            order = OrderCheck(layout, warns=False)
             stack.callback(order.close)
             for line, raw in self._rows:
                 try:
@@ -109,12 +104,4 @@ class Sample:
                 except ROW_ERRORS as error:
                     kind = str(error)[:8]
                     problems.setdefault(kind, f"Correct line {line}: {str(error).rstrip('.')}.")
-        return list(problems.values())[:5], has_times
-
-
-def _has_time(read: Read, raw: bytes) -> bool:
-    try:
-        CreatedTimes().assign(read(raw, get_no_id).recorded)
-    except ROW_ERRORS:
-        return False
-    return True
+        return list(problems.values())[:5]

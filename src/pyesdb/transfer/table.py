@@ -134,6 +134,11 @@ class TableDump:
             set[UUID]() if source_id or self._cursor else self._read_untracked_ids()
         )
 
+    @property
+    def is_continued(self) -> bool:
+        """True if the store has rows of this table, even if this dump's names do not track them."""
+        return bool(self._cursor or self._untracked_ids)
+
     def _read_untracked_ids(self) -> set[UUID]:
         """Return the ids that this dump may repeat, if an import has stored rows without a cursor.
 

@@ -61,7 +61,7 @@ def import_tenants(
     data_as: Literal["text", "bytea"] | None = None,
     date_order: Literal["dmy", "mdy"] | None = None,
     time_zone: str | tzinfo | None = None,
-    keep_created: bool = False,
+    keep_created: bool | None = None,
     source_id: str | None = None,
     encoding: str | None = None,
     dry_run: bool = False,
@@ -91,7 +91,7 @@ def import_tenants(
         data_as: What a string in the data is; see `import_events`.
         date_order: The order of day, month and year in a date such as 01/02/2024.
         time_zone: The zone of the times that have none, such as "UTC" or "Europe/Berlin".
-        keep_created: Take `created` from the file; see `import_events`.
+        keep_created: Whether `created` comes from the file; see `import_events`.
         source_id: The name under which each store tracks the table, by default "table". A second
             table for the same stores needs its own name.
         encoding: For text that is not Unicode, such as "cp1252".
@@ -131,7 +131,7 @@ def import_tenants(
         rows = RowsByTenant(stack.enter_context(open_spool()))
         with open_input(source, encoding) as opened, noting_that_nothing_was_stored():
             file = _read_file(
-                opened.open(progress.on_read), layout, rows, keep_created=keep_created
+                opened.open(progress.on_read), layout, rows, keep_created=bool(keep_created)
             )
         existing = db.list_stores().keys() & rows.tenants.keys()
         imported_to = 0
@@ -153,7 +153,7 @@ def import_tenants(
                 stand_in if stand_in and store_id not in existing else db.store(store_id).plain()
             )
             with _adding_note(f"The import was refused at store {store_id!r}."):
-                events = _TenantEvents(store, rows, tenant, name, keep_created=keep_created)
+                events = _TenantEvents(store, rows, tenant, name, keep_created=bool(keep_created))
                 transfer = engine.Transfer(store, events, None, batch, keep_created=keep_created)
                 plans[store_id] = Plan(transfer, spool, store_id)
         if dry_run:

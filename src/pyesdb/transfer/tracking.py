@@ -77,8 +77,8 @@ class Tracking:
 
     def record_own_name(self, position: int) -> None:
         """Track shared events under the source's own name too, which callers may look up."""
-        if self._continues and (self._target.tracked(self.source) or 0) < position:
-            self._target.append(None, [], tracking=(self.source, position))
+        if self._continues:
+            advance(self._target, self.source, position)
 
 
 class ReusedPositions:
@@ -86,7 +86,6 @@ class ReusedPositions:
 
     A default name changes with the history, but a `source_id` does not. So its position may count
     events that the restore has lost. The target has the same events up to `inherited`.
-    `was_restored_empty` reports a restore that shares no event, which `reader.continues` omits.
     """
 
     def __init__(
@@ -95,17 +94,12 @@ class ReusedPositions:
         reader: EventSource,
         source_id: str | None,
         inherited: int,
-        *,
-        was_restored_empty: bool,
     ) -> None:
         self._target = target
         self._reader = reader
         self._source_id = source_id
         self._inherited = inherited
         self._shared_positions = [earlier.position for earlier in reader.continues]
-        if was_restored_empty:
-            self._shared_positions.append(0)
-        self.warnings: tuple[str, ...] = ()
 
     def check(self, skipped: SkippedEvent) -> None:
         """Look for a skipped event in a stream that has lost events. Raises SourceConflict."""
@@ -114,34 +108,25 @@ class ReusedPositions:
         known = self._read_known_position()
         if skipped.position <= known:
             return
-        count = 0
         stream = pyesdb.select.stream(skipped.stream)
-        for event in self._target.read_all(select=stream, backwards=True):  # also hidden events
+        for event in self._target.read_all(select=stream, backwards=True, hidden=True):
             if event.id == skipped.id:
                 return
-            count += 1
-        if count > self._target.stream_info(skipped.stream).version:  # none was scavenged
-            raise SourceConflict(
-                "The source was restored, and the target never had its event at position "
-                f"{skipped.position}, which {self._source_id!r} counts as stored. Nothing was "
-                "stored. Use a new target, or transfer the events after the restored position "
-                "under a new source name.",
-                source=self._source_id,
-                position=skipped.position,
-            )
-        warning = (
-            f"The source was restored, so {self._source_id!r} may have skipped new events at the "
-            f"positions {known + 1} to {skipped.position}. That cannot be checked, because the "
-            f"target no longer has all events of {skipped.stream!r}. If the restore has lost "
-            "transferred events, transfer these positions under another source name."
+        raise SourceConflict(
+            f"The source was restored, and the target lacks its event at position "
+            f"{skipped.position}, which {self._source_id!r} counts as stored. Nothing was stored. "
+            "Transfer under a new source name: the events after position "
+            f"{known} if the restore has lost transferred events, and otherwise those after "
+            f"{skipped.position}.",
+            source=self._source_id,
+            position=skipped.position,
         )
-        self.warnings = (warning,)
 
     def record(self, position: int) -> None:
         """Record that this history has supplied the events up to a position."""
         if self._source_id is None or not self._shared_positions:
             return
-        with suppress(pyesdb.PyesdbError):  # the record only prevents a needless warning
+        with suppress(pyesdb.PyesdbError):  # the record only prevents a needless refusal
             mark = self._to_mark(self._reader.names[0])
             self._target.append(None, [], tracking=(mark, position))
 
@@ -181,9 +166,11 @@ def find_inherited(target: pyesdb.Store, name: str, continues: tuple[EarlierSour
     return max([ancestors.get(name, 0), *shared])
 
 
-def is_restored_from(target: pyesdb.Store, name: str) -> bool:
-    """True if the target began as a restore or a copy of the source with this name."""
-    return any(earlier.source == name for earlier in source_of(target, None).continues)
+def advance(store: pyesdb.Store, name: str, position: int) -> None:
+    """Record a position under a name, unless the store has that position or a later one."""
+    if (store.tracked(name) or 0) < position:
+        with suppress(pyesdb.TrackingConflict):
+            store.append(None, [], tracking=(name, position))
 
 
 def _lost_events_error(earlier: EarlierSource, recorded: int) -> SourceConflict:

@@ -21,7 +21,7 @@ def apply_transform(
     except Exception as error:
         error.add_note(
             f"The transform failed at position {event.position} ({event.type!r} of "
-            f"{event.stream!r}). A repeated copy continues after the stored events."
+            f"{event.stream!r}). Nothing was stored."
         )
         raise
     events: list[tuple[str | None, pyesdb.NewEvent]] = []

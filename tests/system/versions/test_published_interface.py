@@ -34,6 +34,10 @@ CHANGED_FACTS = [
     "command work: --allow-cascade",
     *(f"pyesdb.{name}.rebuild: allow_cascade" for name in _REBUILDERS),
     *(f"pyesdb.{name}.rebuild: allow_cascade=False" for name in _REBUILDERS),
+    # a transfer keeps `created` and versions by default
+    *(f"pyesdb.transfer.{name}_events: keep_versions=False" for name in ("copy", "import")),
+    *(f"pyesdb.transfer.{name}_events: keep_created=False" for name in ("copy", "import")),
+    "pyesdb.transfer.import_tenants: keep_created=False",
     # a file that may be escaped is refused until the caller decides
     "pyesdb.transfer.import_events: escaped=False",
     "pyesdb.transfer.import_tenants: escaped=False",
@@ -54,7 +58,7 @@ CHANGED_FACTS = [
 UNDOCUMENTED = re.compile(
     r"Projection(\.|: )(check_auto_rebuild|class_names|peers|removes_one_store|reset_hook)"
     r"|Projection(\.|: )(unattended|warned_)"
-    r"|Export(\.|: )after_storing"
+    r"|Export(\.|: )(after_storing|suggest: has_times)"
 )
 """Members that only other packages of PyESDB have used, and that the manual has never listed."""
 PRINT_FACTS = """

@@ -182,8 +182,8 @@ def _check_first_versions(parts: tuple[c.StreamAppend, ...], begins: tuple[str, 
     first_parts = {part.stream: part for part in reversed(parts)}
     for name in begins:
         part = first_parts.pop(name, None)
-        if part is None or not part.events:
-            raise RequestError("An append with `first_version` needs at least one event.")
+        if part is None:
+            raise RequestError("An append with `first_version` needs a part for its stream.")
         _check_int(part.expected + 1, "first_version", most=limits.FIRST_VERSION_MAX)
 
 

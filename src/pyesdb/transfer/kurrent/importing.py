@@ -20,6 +20,7 @@ from pyesdb.model.formats.encoding import JsonDict
 from pyesdb.model.kurrent_events import new_event
 from pyesdb.runtime.telemetry.tracing import untraced
 from pyesdb.transfer import engine
+from pyesdb.transfer.batches import ImportBatch
 from pyesdb.transfer.errors import SourceConflict, SourceUnavailable
 from pyesdb.transfer.kurrent import positions
 from pyesdb.transfer.kurrent.groups import import_group
@@ -139,9 +140,9 @@ class _Import:
         self._absent_streams: set[str] = set()
         """Streams that had events only in the source when their state was copied."""
 
-    def _new_batch(self) -> engine.ImportBatch:
+    def _new_batch(self) -> ImportBatch:
         bytes_max = min(engine.BATCH_BYTES, self._limits.max_append_bytes)
-        return engine.ImportBatch(self._events_max, bytes_max, keep_versions=True)
+        return ImportBatch(self._events_max, bytes_max, keep_versions=True)
 
     def run(self, on_progress: Callable[[int, int], None] | None, *, compare: bool) -> ImportResult:
         head = self._source.head()

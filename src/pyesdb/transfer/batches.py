@@ -1,0 +1,114 @@
+"""Groups a source's events into the appends of one transaction. Their order never changes."""
+
+from collections.abc import Iterator
+from datetime import datetime
+from typing import Protocol
+
+import msgspec
+
+import pyesdb
+from pyesdb.transfer import export_format
+from pyesdb.transfer.sources import SourceEvent
+
+
+class BatchPart(msgspec.Struct, gc=False):
+    """The arguments of one `Append`."""
+
+    stream: str | None
+    events: list[pyesdb.NewEvent]
+    first_version: int | None
+    created: datetime | None
+
+
+class Batch(Protocol):
+    """`count` events for one transaction. `position` is that of the last one in their source."""
+
+    count: int
+    position: int
+
+    @property
+    def first_stream(self) -> str:
+        """The stored stream name of the first event."""
+        ...
+
+    def appends(self) -> list[pyesdb.Append]:
+        """Return the batch as appends for `append_many`."""
+        ...
+
+
+class ImportBatch:
+    """The events for one `append_many` call, in order.
+
+    With `keep_versions`, a batch ends before a gap in a stream's versions, so that the store
+    refuses the next batch. Either all of its events have a `created`, or none.
+    """
+
+    def __init__(self, events_max: int, bytes_max: int, *, keep_versions: bool = False) -> None:
+        self._keep_versions = keep_versions
+        self._events_max = events_max
+        self._bytes_max = bytes_max
+        self.events: list[SourceEvent] = []
+        self._next_versions: dict[str | None, int] = {}
+        """The next version of each stream whose versions are kept."""
+        self._bytes = 0
+        self.count = 0
+        self.position = 0
+
+    def fits(self, event: SourceEvent) -> bool:
+        """True if an event can be added without breaking the order or a limit."""
+        return not self.count or (
+            self._next_versions.get(event.stream, event.version) == event.version
+            and (event.created is None) == (self.events[0].created is None)
+            and self.count + len(event.others) < self._events_max
+            and self._bytes + event.size <= self._bytes_max
+        )
+
+    def add(self, event: SourceEvent) -> None:
+        """Add an event. All events of one position share a batch, so that a run can resume."""
+        if self._keep_versions and event.others:
+            raise pyesdb.RequestError(
+                f"The transform returns several events for position {event.position}, so they "
+                "cannot keep their version. Copy without keep_versions."
+            )
+        if self._keep_versions and event.stream and event.version is not None:
+            self._next_versions[event.stream] = event.version + 1
+        self.events.append(event)
+        self._bytes += event.size
+        self.count += 1 + len(event.others)
+        self.position = event.position
+
+    def new_empty(self) -> "ImportBatch":
+        """Return an empty batch with the same limits."""
+        return ImportBatch(self._events_max, self._bytes_max, keep_versions=self._keep_versions)
+
+    @property
+    def first_stream(self) -> str:
+        """The stored stream name of the batch's first event."""
+        return self.events[0].stream or export_format.EVENTS
+
+    def appends(self) -> list[pyesdb.Append]:
+        """Return the batch as appends for `append_many`."""
+        return [
+            pyesdb.Append(p.stream, p.events, first_version=p.first_version, created=p.created)
+            for p in self.parts()
+        ]
+
+    def parts(self) -> list[BatchPart]:
+        """Join the consecutive events that can share an append."""
+        parts: list[BatchPart] = []
+        last = None
+        for item in self.events if self.count == len(self.events) else self._flatten():
+            created = item.created
+            if last is not None and last.stream == item.stream and last.created == created:
+                last.events.append(item.event)
+                continue
+            first = item.version if item.stream in self._next_versions else None
+            last = BatchPart(item.stream, [item.event], first, created)
+            parts.append(last)
+        return parts
+
+    def _flatten(self) -> Iterator[SourceEvent]:
+        for item in self.events:
+            yield item
+            for stream, event in item.others:
+                yield item._replace(stream=stream, event=event)

@@ -1,0 +1,126 @@
+"""What a stream has besides its visible events: a beginning, a tombstone, limits and snapshots."""
+
+# pyright: reportPrivateUsage=false
+
+from collections.abc import Iterator
+from typing import Literal
+
+import msgspec
+
+import pyesdb
+from pyesdb.model.calls.browsing import ROWS_MAX, StreamRow, StreamRows
+from pyesdb.model.calls.queries import LoadStream
+from pyesdb.model.selectors import Clause
+from pyesdb.transfer.export_format import EVENTS, RECORD_KEYS
+
+_PART_BYTES = 1 << 20
+
+
+class SnapshotRecord(msgspec.Struct, forbid_unknown_fields=True):
+    """A snapshot. In an export, it follows its stream, and a large one has several lines."""
+
+    source: str = msgspec.field(name="pyesdb_snapshot")
+    version: int
+    metadata: str
+    data: bytes = msgspec.field(name="data_base64")
+
+
+class StreamRecord(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
+    """A stream that its visible events do not describe. `max_age` is in seconds."""
+
+    stream: str = msgspec.field(name="pyesdb_stream")
+    state: Literal["active", "deleted", "tombstoned"]
+    version: int
+    first_version: int
+    max_age: float | None = None
+    max_count: int | None = None
+    is_revived: bool = False
+    """The events before `first_version` were deleted, so its state does not need them."""
+    needs_snapshot: bool = False
+    """A snapshot is the only record of the events before `first_version`."""
+    snapshots: list[SnapshotRecord] = []
+
+    @property
+    def has_events(self) -> bool:
+        """True if some events are visible."""
+        return self.first_version <= self.version
+
+
+def get_limits(stream: StreamRow | pyesdb.StreamInfo | None) -> tuple[float | None, int | None]:
+    """Return `max_age` in seconds, and `max_count`."""
+    if stream is None:
+        return None, None
+    max_age = None if stream.max_age is None else stream.max_age.total_seconds()
+    return max_age, stream.max_count
+
+
+def list_streams(store: pyesdb.Store) -> Iterator[StreamRow]:
+    """Yield all streams, also the deleted ones whose names no scavenge has erased."""
+    after = ""
+    while after is not None:
+        page = store._ask(StreamRows(after=after, limit=ROWS_MAX, deleted=True))
+        yield from page.streams
+        after = page.next
+
+
+def read_records(store: pyesdb.Store, select: pyesdb.Selector | None) -> list[StreamRecord]:
+    """Return the records of the selected streams.
+
+    A stream that is selected in part has no snapshots, because they would show the other events.
+    """
+    records: list[StreamRecord] = []
+    for row in list_streams(store):
+        is_truncated = row.state == "active" and row.first_version > 0
+        has_limit = row.max_age is not None or row.max_count is not None
+        if row.stream == EVENTS or not (is_truncated or has_limit or row.state == "tombstoned"):
+            continue
+        if select is None or any(_has_stream(clause, row.stream) for clause in select.clauses):
+            records.append(_read_record(store, row, has_limit=has_limit))
+        elif store.read_all(select=select & pyesdb.select.stream(row.stream), limit=1).first():
+            record = _read_record(store, row, has_limit=has_limit)
+            records.append(msgspec.structs.replace(record, snapshots=[]))
+    return records
+
+
+def _has_stream(clause: Clause, stream: str) -> bool:
+    """True if a clause selects every event of a stream."""
+    names = Clause(clause.streams, stream_patterns=clause.stream_patterns)
+    return clause == names and names.matches_names(stream, "", ())
+
+
+def _read_record(store: pyesdb.Store, row: StreamRow, *, has_limit: bool) -> StreamRecord:
+    record = StreamRecord(row.stream, row.state, row.version, row.first_version, *get_limits(row))
+    if row.state != "active":
+        return record
+    if row.first_version:
+        record.is_revived = store._ask(LoadStream(row.stream)).begins_at == row.first_version
+    is_truncated = row.first_version > 0 and not record.is_revived
+    if is_truncated or has_limit:
+        for snapshot in store.list_snapshots(stream=row.stream):
+            metadata = (snapshot._metadata or msgspec.json.encode(snapshot.metadata)).decode()
+            record.snapshots.append(
+                SnapshotRecord(snapshot.source, snapshot.version, metadata, snapshot.data)
+            )
+            record.needs_snapshot |= is_truncated and snapshot.version >= row.first_version - 1
+    return record
+
+
+def to_lines(record: StreamRecord) -> Iterator[StreamRecord | SnapshotRecord]:
+    """Yield a stream as the lines of an export."""
+    yield msgspec.structs.replace(record, snapshots=[])
+    for snapshot in record.snapshots:
+        for start in range(0, len(snapshot.data) or 1, _PART_BYTES):
+            yield msgspec.structs.replace(snapshot, data=snapshot.data[start : start + _PART_BYTES])
+
+
+def add_line(records: list[StreamRecord], raw: bytes) -> None:
+    """Add a line that `to_lines` has written. Raises MsgspecError."""
+    if not records or raw.startswith(RECORD_KEYS[0]):
+        records.append(msgspec.json.decode(raw, type=StreamRecord))
+        return
+    part = msgspec.json.decode(raw, type=SnapshotRecord)
+    snapshots = records[-1].snapshots
+    if snapshots and (snapshots[-1].source, snapshots[-1].version) == (part.source, part.version):
+        snapshots[-1].data += part.data
+    else:
+        snapshots.append(part)

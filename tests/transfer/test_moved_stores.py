@@ -1,0 +1,324 @@
+"""A moved store gives the answers of its source, or the move is refused before its first write."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime, timedelta
+from io import BytesIO
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import Append, Decider, NewEvent, RecordedEvent, select
+from pyesdb.transfer import ImportResult, TruncatedExport, copy_events, export_events, import_events
+
+THEN = datetime(2021, 3, 4, 12, tzinfo=UTC)
+STREAMS = "plain", "truncated", "emptied", "uncovered", "revived", "gone", "counted", "aging", "new"
+Move = Callable[..., ImportResult]
+
+
+def evolve(balance: int, event: RecordedEvent) -> int:
+    return balance + event.json()
+
+
+def decide(_: int) -> NewEvent:
+    return NewEvent("T", 7)
+
+
+ACCOUNT = Decider(initial=lambda: 0, evolve=evolve, version=1)
+
+
+def deposit(store: pyesdb.Store, stream: str, count: int = 1, when: datetime | None = None) -> None:
+    store.append_many([Append(stream, [NewEvent("T", 100) for _ in range(count)], created=when)])
+
+
+def snapshot_and_truncate(store: pyesdb.Store, stream: str) -> None:
+    store.handle(ACCOUNT, stream, decide, snapshot_every=1)
+    store.truncate_stream(stream, before_version=store.stream_info(stream).version + 1)
+
+
+def fill(store: pyesdb.Store) -> None:
+    for day, stream in enumerate(STREAMS[:-1]):
+        deposit(store, stream, 4, THEN + timedelta(days=day))
+    for stream in "truncated", "emptied":
+        snapshot_and_truncate(store, stream)
+    store.record_snapshot("own", "truncated", 4, b"\xff\n", {"exact": 1})
+    store.truncate_stream("uncovered", before_version=2)
+    store.delete_stream("revived")
+    store.tombstone_stream("gone")
+    store.handle(ACCOUNT, "counted", decide, snapshot_every=1)
+    store.set_stream_metadata("counted", max_count=2)
+    store.set_stream_metadata("aging", max_age=timedelta(days=36_500))
+    store.set_stream_metadata("new", max_count=1, missing_ok=True)
+    for stream in "truncated", "revived", "plain":
+        deposit(store, stream)
+
+
+def describe(events: Any) -> list[object]:
+    return [(e.stream, e.version, e.id, e.data, e.time, e.created) for e in events]
+
+
+def ask(store: pyesdb.Store) -> dict[object, object]:
+    """Return the answer or the error of each read."""
+
+    def load(stream: str) -> object:
+        loaded = store.load(stream, source="own")
+        snapshot = loaded.snapshot and (loaded.snapshot.data, loaded.snapshot.metadata)
+        return snapshot, describe(loaded.events)
+
+    def read_info(stream: str) -> object:
+        info = store.stream_info(stream)
+        versions = None if info.state == "tombstoned" else (info.first_version, info.version)
+        return info.state, versions, info.max_age, info.max_count
+
+    reads: list[Callable[[str], object]] = [
+        lambda stream: describe(store.read(stream)),
+        lambda stream: describe(store.read(stream, as_of=THEN + timedelta(days=6))),
+        lambda stream: store.state(ACCOUNT, stream),
+        load,
+        read_info,
+    ]
+    answers: dict[object, object] = {"all": describe(store.read_all(hidden=False))}
+    answers["streams"] = list(store.streams())
+    for stream in STREAMS:
+        for number, read in enumerate(reads):
+            try:
+                answers[stream, number] = read(stream)
+            except pyesdb.PyesdbError as error:
+                answers[stream, number] = type(error)
+    return answers
+
+
+@pytest.fixture
+def db() -> Iterator[pyesdb.Database]:
+    with pyesdb.open(":memory:") as db:
+        yield db
+
+
+@pytest.fixture
+def source(db: pyesdb.Database) -> pyesdb.Store:
+    return db.create_store("source")
+
+
+@pytest.fixture
+def target(db: pyesdb.Database) -> pyesdb.Store:
+    return db.create_store("target")
+
+
+def export(store: pyesdb.Store, **options: Any) -> bytes:
+    export_events(store, file := BytesIO(), **options)
+    return file.getvalue()
+
+
+@pytest.fixture(params=["copy", "export"])
+def move(request: pytest.FixtureRequest, source: pyesdb.Store, target: pyesdb.Store) -> Move:
+    def move(select: pyesdb.Selector | None = None, **options: Any) -> ImportResult:
+        if request.param == "copy":
+            return copy_events(source, target, select=select, **options)
+        return import_events(target, BytesIO(export(source, select=select)), **options)
+
+    return move
+
+
+def test_a_moved_store_gives_the_same_answers(
+    source: pyesdb.Store, target: pyesdb.Store, move: Move
+) -> None:
+    fill(source)
+    assert move(limits="keep").warnings == ()
+    assert ask(target) == ask(source)
+    assert target.verify().problems == ()
+    for store in source, target:
+        store.handle(ACCOUNT, "emptied", decide)
+    assert target.state(ACCOUNT, "emptied") == source.state(ACCOUNT, "emptied")
+
+
+def test_a_move_continues_after_a_failure_of_each_write(
+    db: pyesdb.Database, source: pyesdb.Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fill(source)
+    submit = pyesdb.Store._submit
+    writes_left = -1
+
+    def fail_once(*arguments: Any, **options: Any) -> Any:
+        nonlocal writes_left
+        writes_left -= 1
+        if writes_left == -1:
+            raise KeyboardInterrupt
+        return submit(*arguments, **options)
+
+    monkeypatch.setattr(pyesdb.Store, "_submit", fail_once)
+    for writes in range(100):
+        target = db.create_store(f"target-{writes}")
+        writes_left = writes
+        try:
+            copy_events(source, target, limits="keep", batch=8)
+        except KeyboardInterrupt:
+            copy_events(source, target, limits="keep")
+            assert ask(target) == ask(source), writes
+        else:
+            break
+    assert 10 < writes < 99
+
+
+def test_limits_need_a_choice(source: pyesdb.Store, target: pyesdb.Store, move: Move) -> None:
+    fill(source)
+    with pytest.raises(pyesdb.RequestError, match="--limits keep"):
+        move(batch=1)
+    with pytest.raises(pyesdb.RequestError, match="'keep' or 'drop'"):
+        move(limits="kept")
+    assert target.verify().entries == 0
+    move(limits="drop")
+    assert target.stream_info("counted").max_count is None
+    assert target.state(ACCOUNT, "counted") == source.state(ACCOUNT, "counted")
+    move(limits="keep")
+    assert move().events == 0
+    assert ask(target) == ask(source)
+
+
+@pytest.mark.parametrize("has_events", [False, True])
+@pytest.mark.parametrize("options", [{"keep_versions": False}, {"select": select.stream("s")}])
+def test_a_stream_that_needs_its_snapshot_is_not_renumbered(
+    source: pyesdb.Store, target: pyesdb.Store, move: Move, options: Any, has_events: bool
+) -> None:
+    deposit(source, "first")
+    snapshot_and_truncate(source, "s")
+    if has_events:
+        deposit(source, "s")
+    with pytest.raises(pyesdb.RequestError, match=r"only record.+--keep-versions"):
+        move(batch=1, **options)
+    assert target.verify().entries == 0
+    move(**options | {"keep_versions": True})
+    assert target.state(ACCOUNT, "s") == source.state(ACCOUNT, "s")
+
+
+def test_a_renamed_stream_keeps_its_snapshot(source: pyesdb.Store, target: pyesdb.Store) -> None:
+    snapshot_and_truncate(source, "s")
+    deposit(source, "s")
+    with pytest.raises(pyesdb.RequestError, match="only record"):
+        copy_events(source, target, transform=lambda event: ("t", event))
+    copy_events(source, target, transform=lambda event: ("t", event), keep_versions=True)
+    assert target.state(ACCOUNT, "t") == source.state(ACCOUNT, "s")
+
+
+def test_a_selection_shows_nothing_of_other_events(
+    source: pyesdb.Store, target: pyesdb.Store, move: Move
+) -> None:
+    fill(source)
+    assert b"pyesdb_s" not in export(source, select=select.stream("plain"))
+    assert b"pyesdb_snapshot" not in export(source, select=select.event_type("T"))
+    move(select.stream("uncovered") | select.stream("revived"))
+    assert [event.version for event in target.read_all()] == [0, 1, 0]
+
+
+def test_an_archive_continues_although_its_source_truncates(
+    source: pyesdb.Store, target: pyesdb.Store, move: Move
+) -> None:
+    for _ in range(3):
+        deposit(source, "s")
+        source.handle(ACCOUNT, "s", decide, snapshot_every=1)
+        assert move(select.stream("s")).events == 2
+        source.truncate_stream("s", before_version=99)
+    assert target.state(ACCOUNT, "s") == source.state(ACCOUNT, "s")
+
+
+def test_a_repeat_brings_back_no_snapshot_and_hides_no_event(
+    source: pyesdb.Store, target: pyesdb.Store, move: Move
+) -> None:
+    fill(source)
+    move(limits="keep")
+    target.delete_snapshot("own", "truncated")
+    source.tombstone_stream("plain")
+    move()
+    assert target.list_snapshots("own") == []
+    assert target.stream_info("plain").count == 5
+
+
+def test_streams_of_one_name_are_joined_only_on_request(
+    source: pyesdb.Store, target: pyesdb.Store, move: Move
+) -> None:
+    deposit(target, "s")
+    deposit(source, "first")
+    deposit(source, "s")
+    with pytest.raises(pyesdb.WrongExpectedVersion, match="--no-keep-versions"):
+        move(batch=1)
+    assert target.stats().events == 1
+    assert move(keep_versions=False).events == 2
+
+
+def test_an_old_history_is_dated_today_only_on_request(
+    source: pyesdb.Store, target: pyesdb.Store, move: Move
+) -> None:
+    deposit(source, "s", 2, THEN)
+    deposit(target, "today")
+    with pytest.raises(pyesdb.RequestError, match="--no-keep-created"):
+        move()
+    assert target.stats().events == 1
+    assert move(keep_created=False).redated == 2
+
+
+@pytest.mark.parametrize("when", [None, THEN])
+def test_another_writer_stops_only_an_old_history(
+    source: pyesdb.Store, target: pyesdb.Store, when: datetime | None
+) -> None:
+    deposit(source, "s", 2, when)
+    options: Any = {"batch": 1, "on_progress": lambda *_: deposit(target, "other")}
+    if when:
+        with pytest.raises(pyesdb.RequestError, match=r"schedule.+--no-keep-created"):
+            copy_events(source, target, **options)
+        options["keep_created"] = False
+    copy_events(source, target, **options)
+    assert target.stream_info("s").count == 2
+
+
+def test_a_transfer_of_an_earlier_release_continues_by_its_rules(
+    source: pyesdb.Store, target: pyesdb.Store, move: Move
+) -> None:
+    deposit(source, "s", 3, THEN)
+    source.set_stream_metadata("s", max_count=2)
+    name = export_events(source, BytesIO()).source
+    target.append("s", NewEvent("T", id=next(iter(source.read("s"))).id), tracking=(name, 2))
+    for _ in range(2):
+        assert move().redated == 1
+        deposit(source, "s", 1, THEN)
+    assert [event.version for event in target.read("s")] == [0, 1, 2]
+
+
+def test_only_an_export_with_streams_has_the_new_format(source: pyesdb.Store) -> None:
+    deposit(source, "s")
+    source.record_snapshot("own", "s", 0, {})
+    deposit(source, "deleted")
+    source.delete_stream("deleted")
+    assert export(source).startswith(b'{"pyesdb_export":1,')
+    source.tombstone_stream("deleted")
+    assert export(source).startswith(b'{"pyesdb_export":2,')
+
+
+def test_the_largest_snapshot_is_moved_whole_or_not_at_all(
+    source: pyesdb.Store, target: pyesdb.Store
+) -> None:
+    deposit(source, "s")
+    source.record_snapshot("own", "s", 0, data := b"\xff" * 4_000_000)
+    source.truncate_stream("s", before_version=1)
+    file = export(source)
+    with pytest.raises(TruncatedExport):
+        import_events(target, BytesIO(file[:3_000_000]))
+    import_events(target, BytesIO(file[:3_000_000]), allow_partial=True)
+    assert target.list_snapshots() == []
+    import_events(target, BytesIO(file))
+    assert target.read_snapshot("own", "s").data == data
+
+
+def test_a_copy_of_the_store_gets_the_events_that_it_has_lost(
+    db: pyesdb.Database, source: pyesdb.Store
+) -> None:
+    deposit(source, "s")
+    snapshot_and_truncate(source, "t")
+    deposit(source, "t")
+    deposit(source, "s")
+    part = db.copy_store("source", "part")
+    part.truncate_stream("s", before_version=2)
+    with pytest.raises(pyesdb.ConflictError, match="lacks event 1 of 's'"):
+        copy_events(source, part)
+    assert import_events(part, BytesIO(export(source)), source_id="again").events == 2
+    assert describe(part.read("t")) == describe(source.read("t"))
