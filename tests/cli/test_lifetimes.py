@@ -57,6 +57,12 @@ def test_clear_and_harmless_durations_are_accepted(tmp_path: Path, line: str, se
     assert load(tmp_path / "a.toml", {}).get(line.split(maxsplit=1)[0]) == seconds
 
 
+def test_the_window_of_a_backup_needs_a_clear_unit(shell: Shell, tmp_path: Path) -> None:
+    for value, message in UNCLEAR.items():
+        answer = shell("backup", "ship", tmp_path.as_uri(), "--once", "--window", value, code=2)
+        assert message in answer.err
+
+
 def test_numbers_in_python_and_in_stored_settings_are_seconds(shell: Shell) -> None:
     with pyesdb.open(shell.data, config={"trash_keep": 60}) as db:
         db.create_store("a", max_age=7)

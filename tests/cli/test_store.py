@@ -21,7 +21,7 @@ def test_create_makes_the_directory_and_list_shows_the_stores(shell: Shell) -> N
 
 
 def test_remove_says_whether_the_store_is_in_the_trash(shell: Shell) -> None:
-    for store_id, keep in ("kept", "60"), ("lost", "0"):
+    for store_id, keep in ("kept", "60s"), ("lost", "0"):
         shell("store", "create", store_id, "--trash-keep", keep)
     assert shell("store", "remove", "kept").out == "kept is in the trash\n"
     assert "cannot be recovered" in shell("store", "remove", "lost").out

@@ -39,7 +39,7 @@ from tests.support.shipping import (
 
 IDS = "acme", "globex", "zeta"
 DAY = timedelta(days=1)
-WINDOWS = {"3": timedelta(seconds=3), "6m": timedelta(minutes=6), "9d": 9 * DAY, "90d": 90 * DAY}
+WINDOWS = {"3s": timedelta(seconds=3), "6min": timedelta(minutes=6), "9d": 9 * DAY, "90d": 90 * DAY}
 REDACTED = "***"
 
 

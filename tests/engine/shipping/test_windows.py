@@ -126,7 +126,7 @@ def test_a_longer_window_keeps_a_replaced_store_from_the_first_round_on(site: Si
     assert site.restored("acme", early) == ["a"]
 
 
-@pytest.mark.parametrize(("value", "warns"), [("6m", True), ("2d", False)])
+@pytest.mark.parametrize(("value", "warns"), [("6min", True), ("2d", False)])
 def test_the_first_window_setting_warns_only_if_it_is_shorter_than_a_day(
     site: Site, value: str, warns: bool
 ) -> None:
