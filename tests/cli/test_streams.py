@@ -52,7 +52,11 @@ def test_options_for_revisions_missing_streams_and_hidden_events_work(filled: Sh
     filled("stream", "delete", "order-0")
     found = filled("read", "--all", "--no-hidden", "--json").documents
     assert [event["position"] for event in found] == [2, 4]
+    assert filled("read", "--all", "--json").documents == found
+    stored = filled("read", "--all", "--hidden", "--json").documents
+    assert [event["position"] for event in stored] == [1, 2, 3, 4]
     filled("read", "order-1", "--no-hidden", code=2)
+    filled("read", "order-1", "--hidden", code=2)
 
 
 def test_snapshots_are_recorded_from_stdin_shown_and_deleted(filled: Shell) -> None:

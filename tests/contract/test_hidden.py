@@ -141,6 +141,13 @@ def test_a_subscription_leaves_out_only_the_hidden_events_from_before_its_creati
     assert consume_to_end(store, "renamed") == [2, 4]
 
 
+def test_a_selector_of_a_decider_folds_hidden_events(store: Any) -> None:
+    fill(store)
+    decider = pyesdb.Decider(initial=lambda: 0, evolve=lambda count, _: count + 1)
+    assert store.state(decider, select.event_type("Happened")).state == 3
+    assert store.state(decider, select.event_type("Happened"), as_of=2).state == 2
+
+
 def test_a_long_read_leaves_out_events_that_are_hidden_after_its_first_page(own_store: Any) -> None:
     store = own_store
     store.append("kept", new_events(1000))

@@ -28,6 +28,8 @@ CONDITIONS = {
     "(SELECT min(e.time) < '2021-01-05 11:00' FROM events e)": "1,2,3",
     "stream IN (SELECT stream FROM events GROUP BY 1 HAVING max(time) < '2021-01-05 23:00')": "1",
     "stream IN (SELECT stream FROM streams WHERE created > datetime('now', '+1 hour'))": None,
+    "position = (SELECT position FROM events ORDER BY type, time DESC LIMIT 1)": "3",
+    "time = (SELECT time FROM events UNION SELECT '2022' ORDER BY time LIMIT 1)": "1",
     "length('max(time)') = 9": "1,2,3",
 }
 

@@ -58,13 +58,7 @@ def test_the_events_view_has_the_promised_columns(file: str) -> None:
 
 def test_the_events_view_shows_the_same_events_as_a_read(file: str) -> None:
     rows = sql(file, "SELECT position, stream, version, type FROM events ORDER BY position")
-    assert rows == [
-        [1, "s", 0, "Placed"],
-        [2, "t", 0, "Happened"],
-        [3, "t", 1, "Happened"],
-        [4, "t", 2, "Happened"],
-        [5, "$events", 0, "Loose"],
-    ]
+    assert rows == [[1, "s", 0, "Placed"], [5, "$events", 0, "Loose"]]
 
 
 def test_every_column_is_human_readable(file: str) -> None:

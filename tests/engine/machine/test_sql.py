@@ -137,7 +137,7 @@ INDEXES = {
     "streams_listed": "sqlite_autoindex_stream_1",
     "streams_matching": "sqlite_autoindex_stream_1",
     "count_by_prefix": "COVERING INDEX sqlite_autoindex_stream_1",
-    "system_streams": "sqlite_autoindex_stream_1",
+    "any_to_leave_out": "sqlite_autoindex_stream_1",
     "count_of_type": "INDEX event_by_type (type=? AND rowid>? AND rowid<?)",
     "streams_from": "sqlite_autoindex_stream_1 (name>? AND name<?)",
     "snapshots_after": "sqlite_autoindex_snapshot_1 ((stream,source,version)>(?,?,?) AND stream<?)",

@@ -96,6 +96,17 @@ def test_version_6_forgets_an_effect_but_an_upgrade_keeps_its_records(lab: Lab) 
     assert is_duplicate(pay(lab))
 
 
+def test_only_version_7_records_the_head_for_a_new_subscription(lab: Lab) -> None:
+    lab.append("account")
+    for version in 6, 7:
+        lab.do(c.RaiseMachine, version)
+        lab.do(c.SaveSubscription, f"of-{version}", (), 0, {})
+    query = "SELECT key, value FROM meta WHERE key GLOB 'subscription history *'"
+    assert lab.rows(query) == [("subscription history 2", 1)]
+    lab.do(c.RemoveSubscription, "of-7")
+    assert lab.rows(query) == []
+
+
 def test_other_content_is_refused_only_within_the_window(new: Lab) -> None:
     pay(new)
     new.now += 899 * SECOND

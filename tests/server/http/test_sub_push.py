@@ -450,6 +450,19 @@ def test_options_skip_hidden_events_and_stop_at_410(
         until(lambda: reaches(store.subscription_info("hook").parked, 2))
 
 
+@pytest.mark.parametrize(("options", "first"), [([], "b"), (["--hidden"], "a")])
+def test_a_new_webhook_gets_a_deleted_stream_only_on_request(
+    receiver: Receiver, store: pyesdb.Store, tmp_path: Path, options: list[str], first: str
+) -> None:
+    store.delete_stream("a")
+    shell = Shell(tmp_path / "data")
+    shell("sub", "create", "partner")
+    receiver.answer = lambda request: request.reply(410)
+    words = "sub", "push", "partner", receiver.url, "--secret-file", "-", "--stop-on-gone"
+    shell(*words, *options, stdin=SECRETS.encode(), code=2)
+    assert [json.loads(body)["subject"] for _, _, body, _ in receiver.received] == [first]
+
+
 @pytest.mark.parametrize("interim", [[103], [102, 102], [100, 103, 199]], ids=str)
 def test_interim_responses_are_skipped(
     receiver: Receiver, endpoint: Endpoint, event: Any, interim: list[int]

@@ -6,7 +6,15 @@ from pathlib import Path
 import pyesdb
 
 SOURCE = Path(pyesdb.__file__).parent
-READERS = "api", "eventsourcing", "operations", "projections", "server/kurrent", "transfer", "worker"
+READERS = (
+    "api",
+    "eventsourcing",
+    "operations",
+    "projections",
+    "server/kurrent",
+    "transfer",
+    "worker",
+)
 OF_KURRENTDB = SOURCE / "transfer/kurrent/source.py"
 
 

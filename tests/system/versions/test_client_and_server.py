@@ -431,6 +431,20 @@ def wait_for(position, count):
 
 
 @both_directions
+def test_hidden_events_between_releases(
+    server: Server, connect: Callable[[str], Process], client_version: str, server_version: str
+) -> None:
+    """A client filters with either server. Only a new server knows when a subscription began."""
+    server.start(server_version)
+    client = connect(client_version)
+    client("store = db.store(); store.append('a', NewEvent('E')); store.append('b', NewEvent('E'))")
+    client("store.delete_stream('a'); store.save_subscription('sub', pyesdb.select.everything)")
+    first = "b" if client_version == "today" else "a"
+    assert client("next(store.follow()).stream") == first
+    assert client("next(store.consume('sub')).stream") == "a"
+
+
+@both_directions
 def test_a_waiting_follower_of_one_stream_works_between_releases(
     server: Server, connect: Callable[[str], Process], client_version: str, server_version: str
 ) -> None:

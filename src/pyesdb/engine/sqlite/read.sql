@@ -118,8 +118,10 @@ SELECT version FROM stream_beginning WHERE stream = (SELECT id FROM stream WHERE
 SELECT (SELECT coalesce(max_age, max_count) FROM stream WHERE name = ?),
     (SELECT value FROM meta WHERE key = 'settings');
 
--- name: any_hidden
-SELECT 1 FROM stream INDEXED BY stream_to_sweep WHERE first > swept LIMIT 1;
+-- name: any_to_leave_out
+-- Whether the store has system streams, and whether it has hidden events.
+SELECT EXISTS (SELECT 1 FROM stream WHERE name >= '$' AND name < '%' AND name <> '$events'),
+    EXISTS (SELECT 1 FROM stream INDEXED BY stream_to_sweep WHERE first > swept);
 
 -- name: first_versions
 SELECT id, first FROM stream WHERE first > 0 AND id IN (?);
@@ -129,9 +131,6 @@ SELECT coalesce(max(touched), 0) FROM stream WHERE name NOT GLOB '$schedule:*';
 
 -- name: streams_matching
 SELECT id FROM stream WHERE name >= ? AND name < ? ORDER BY name LIMIT ?;
-
--- name: system_streams
-SELECT id FROM stream WHERE name >= '$' AND name < '%' AND name <> '$events' ORDER BY name;
 
 -- name: name_ids
 -- With IN instead of the joins, SQLite would build a temporary index for each list.

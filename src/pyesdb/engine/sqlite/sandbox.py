@@ -232,7 +232,7 @@ def _read(path: Path, request: SqlRequest, columns: tuple[str, ...]) -> SqlResul
         head = connection.execute(statement("head")).get
         _restrict_to_select(connection)
         cursor = connection.execute(
-            time_collation.collate_extremes(request.sql), request.parameters
+            time_collation.name_collations(request.sql), request.parameters
         )
         rows, truncated = _fetch_rows(cursor, columns, request.max_rows)
     if is_unlocked and not files.is_unwritten(path):

@@ -14,10 +14,15 @@ from pyesdb.model.sql import VIEWS
 
 _COLUMNS = "created", "time"
 _STORED_LENGTH = len("2027-01-05T23:00:00.000000Z")
-_EXTREME = re.compile(
-    r"""'[^']*'|"[^"]*"|--[^\n]*|/\*.*?(?:\*/|\Z)"""  # these are skipped
-    r"""|\b(m(?:in|ax)\s*\(\s*(?:\w+\.)?"?(?:created|time)"?)(?=\s*\))""",
-    re.IGNORECASE | re.DOTALL,
+_COLUMN = r"""(?:\w+\.)?"?(?:created|time)"?"""
+_PLACE = re.compile(
+    rf"""
+    '[^']*' | "[^"]*" | --[^\n]* | /\*.*?(?:\*/|\Z)  # text, names and comments stay as they are
+    | \b(?P<as_time> (?:min|max)\s*\(\s*{_COLUMN} ) (?=\s*\))
+    | \b(?P<binary> order\s+by\s+(?:[\w.]+\s*,\s*)*{_COLUMN} )
+      (?=\s*(?:[,);]|\Z)|\s+(?:asc|desc|limit)\b)
+    """,
+    re.IGNORECASE | re.DOTALL | re.VERBOSE,
 )
 
 
@@ -31,9 +36,17 @@ def create_views(connection: apsw.Connection) -> None:
         )
 
 
-def collate_extremes(sql: str) -> str:
-    """Name the collation in `min(created)` and `max(created)`, whose results would lose it."""
-    return _EXTREME.sub(lambda match: f"{match[1]} COLLATE as_time" if match[1] else match[0], sql)
+def name_collations(sql: str) -> str:
+    """Add a COLLATE where the column's own collation does not suffice.
+
+    The results of `min` and `max` would lose it. ORDER BY compares only stored times, and is five
+    times as fast without it.
+    """
+
+    def add(match: re.Match[str]) -> str:
+        return f"{match[0]} COLLATE {match.lastgroup}" if match.lastgroup else match[0]
+
+    return _PLACE.sub(add, sql)
 
 
 def _compare(left: str, right: str) -> int:

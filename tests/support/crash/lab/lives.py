@@ -62,7 +62,8 @@ def read_aside(path: Path) -> tuple[int, Contents]:
     with closing(files.open_raw(path)) as connection:
         incarnation = connection.execute("SELECT value FROM meta WHERE key='incarnation'").get
         rows = connection.execute(
-            "SELECT position, stream, version, data FROM events ORDER BY position"
+            "SELECT e.position, s.name, e.version, e.data"  # the view lacks hidden events
+            " FROM event e JOIN stream s ON s.id = e.stream ORDER BY e.position"
         ).fetchall()
     for position, stream, version, text in rows:
         data = json.loads(text)
