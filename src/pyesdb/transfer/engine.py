@@ -275,4 +275,4 @@ def has_lost_events(store: pyesdb.Store, stream: str) -> bool:
 
 
 def _read_head(store: pyesdb.Store) -> int:
-    return store.read_all(backwards=True, limit=1).head
+    return store.read_all(backwards=True, limit=1, hidden=True).head

@@ -76,7 +76,9 @@ def read_records(store: pyesdb.Store, select: pyesdb.Selector | None) -> list[St
             continue
         if select is None or any(_has_stream(clause, row.stream) for clause in select.clauses):
             records.append(_read_record(store, row, has_limit=has_limit))
-        elif store.read_all(select=select & pyesdb.select.stream(row.stream), limit=1).first():
+        elif store.read_all(
+            select=select & pyesdb.select.stream(row.stream), limit=1, hidden=True
+        ).first():
             record = _read_record(store, row, has_limit=has_limit)
             records.append(msgspec.structs.replace(record, snapshots=[]))
     return records

@@ -266,7 +266,7 @@ def _digest_name(tenant: Tenant) -> int:
 
 def _check_owner(store: pyesdb.Store, tenant: Tenant) -> bool:
     """Return True for the tenant's store, and False for an unused one. Raises SourceConflict."""
-    head = store.read_all(backwards=True, limit=1, consistency="linearizable").head
+    head = store.read_all(backwards=True, limit=1, consistency="linearizable", hidden=True).head
     owner = store.tracked(_OWNER)
     if owner != _digest_name(tenant) and (owner or not _has_only_ticks(store, head)):
         raise SourceConflict(
@@ -280,7 +280,7 @@ def _check_owner(store: pyesdb.Store, tenant: Tenant) -> bool:
 
 def _has_only_ticks(store: pyesdb.Store, head: int) -> bool:
     """Whether a store is unused, although a worker's schedules may have appended to it."""
-    with store.read_all(before=head + 1, system=True) as events:
+    with store.read_all(before=head + 1, system=True, hidden=True) as events:
         ticks = takewhile(lambda event: event.stream.startswith(SCHEDULE_PREFIX), events)
         return sum(1 for _ in ticks) == head
 

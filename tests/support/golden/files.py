@@ -73,7 +73,7 @@ def describe_stream(info: pyesdb.StreamInfo) -> list[Any]:
 
 def describe_store(store: pyesdb.Store) -> dict[str, Any]:
     """What a backup has of a store."""
-    events = list(store.read_all())
+    events = list(store.read_all(hidden=True))
     streams = sorted({event.stream for event in events if event.stream})
     return to_json({
         "events": [[e.position, e.version, e.created, *describe_content(e)] for e in events],
@@ -298,12 +298,12 @@ def begin_import(db: pyesdb.Database, store_id: str, case: Import) -> None:
     store = db.create_store(store_id)
 
     def interrupt(*_: object) -> None:
-        if case.first == case.last and store.read_all().first():
+        if case.first == case.last and store.read_all(hidden=True).first():
             raise KeyboardInterrupt
 
     with suppress(KeyboardInterrupt):
         case.run(db, store_id, case.first, batch=4, on_progress=interrupt)
-    assert len(list(store.read_all())) == 4, store_id
+    assert len(list(store.read_all(hidden=True))) == 4, store_id
 
 
 def write_imports(imports: dict[str, Import]) -> dict[str, Any]:
@@ -314,7 +314,9 @@ def write_imports(imports: dict[str, Import]) -> dict[str, Any]:
             begin_import(db, store_id, case)
             begin_import(trial, store_id, case)
             case.run(trial, store_id, case.last)
-            events = [describe_content(event) for event in trial.store(store_id).read_all()]
+            events = [
+                describe_content(event) for event in trial.store(store_id).read_all(hidden=True)
+            ]
             assert len(events) == 9, store_id
             expected[store_id] = {"import": asdict(case), "events": events}
     return expected
