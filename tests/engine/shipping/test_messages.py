@@ -49,7 +49,7 @@ def test_restore_errors_give_advice_about_the_bucket(site: Site) -> None:
     shell = Shell(site.data.with_name("new"))
     for command in (("store", "restore"), ("backup", "list"), ("backup", "test")):
         assert "Next: use the URL" in shell(*command, "--from", site.url + "/typo", code=3).err
-    for option in (("--store", "typo"), ("--at", "2001-01-01T00:00")):
+    for option in (("--store", "typo"), ("--at", "2001-01-01T00:00Z")):
         assert "backup list" in shell("store", "restore", "--from", site.url, *option, code=3).err
 
 
