@@ -262,7 +262,7 @@ def test_the_commands_report_whether_the_cluster_is_healthy(
             (store, node, True) for store in ("shop", "shop-2") for node in NAMES
         ]
         answer = run_here("cluster", "verify", "--store", "nothing", "--url", url)
-        assert (answer.code, answer.lines) == (0, ["no store matches 'nothing'"])
+        assert (answer.code, "No store matches 'nothing'" in answer.err) == (3, True)
 
         real = nodes.ask
 
