@@ -79,7 +79,7 @@ def test_the_commands_print_the_cause(local: Harness, command: Command) -> None:
     answer = command(worker, "--status")
     assert (answer.code, answer.err.count("no wildcards")) == (0, 1)
     answer = run_here("store", "list", "--prefix", "T", "--data", str(local.target), "--json")
-    assert (answer.code, "lowercase" in json.loads(answer.err)["message"]) == (0, True)
+    assert (answer.code, "lowercase" in json.loads(answer.err)["message"]) == (2, True)
     local.db.create_store("t-1")
     words = "--after", str(UNIX_TIME), "--store", "t-1", "--data", str(local.target)
     answer = run_here("sub", "create", "mails", *words)
