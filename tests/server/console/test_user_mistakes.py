@@ -158,8 +158,8 @@ def test_the_audit_records_each_destructive_action_without_stream_names(
     entries = list(db.audit(store_id=store.id))[2:]
     assert [entry.type for entry in entries] == [
         "ParkedEventsDiscarded", "SubscriptionReset", "SnapshotDeleted", "StreamRetentionChanged",
-        "StreamTruncated", "StreamDeleted", "SubscriptionRemoved", "StreamTombstoned",
-        "StoreScavenged",
+        "StreamTruncated", "StreamDeleted", "SubscriptionRemoved", "StreamsErased",
+        "StreamTombstoned", "StoreScavenged",
     ]  # fmt: skip
     assert {entry.metadata["actor"]["user"] for entry in entries} == {"admin"}
     assert not any(b"ada-" in entry.data for entry in entries)

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from pyesdb.embedded.store import EmbeddedStore
 from pyesdb.engine.node import full_disk
+from pyesdb.engine.node.catalog.actor import on_behalf_of
 from pyesdb.engine.store.writing.group_commit import WriteQueue
 from pyesdb.engine.store.writing.pending import RemoteCall, outcome_unknown
 from pyesdb.model.calls.outcomes import Outcome, Refused
@@ -217,7 +218,10 @@ def _submit(call: ClientCall, command: Command) -> None:
     """On a thread: run a command that may need the reserved disk space."""
     store = call.store()
     command = store.attach_trace(command, call.message.trace_context)
-    call.client.post(_answer, call, store, store.submit(command, call.timeout_s))
+    client, identity = call.client, call.client.identity
+    with on_behalf_of(identity.name, identity.host, f"pyesdb {client.version}"):  # for a tombstone
+        outcome = store.submit(command, call.timeout_s)
+    client.post(_answer, call, store, outcome)
 
 
 def _answer_all(commands: list[_QueuedCommand]) -> None:
