@@ -26,7 +26,7 @@ def server_process(
     folder: Path,
     *options: str,
     prefix: Sequence[str] = (),
-    processes: int = 1,
+    processes: int | None = 1,
 ) -> Iterator[tuple[str, int]]:
     """As serving; the address and the process id.
 
@@ -34,7 +34,7 @@ def server_process(
     """
     data = str(folder / "data")
     command = [sys.executable, "-c", _SERVE, "serve", "--data", data, "--port", "0", "--json"]
-    command += ["--processes", str(processes)]
+    command += ["--processes", str(processes)] if processes else []
     child = subprocess.Popen(
         [*prefix, *command, *options],
         stdout=subprocess.PIPE,

@@ -28,7 +28,7 @@ def _start(plan: Plan, who: str) -> AbstractContextManager[Application]:
     deployment = Deployment(
         tenants,
         has_postgres=True,
-        processes=3 if who == THREE else 1,
+        processes=None if who == THREE else 1,  # a default server chooses three
         descriptors=_DESCRIPTORS,
         keeps_idle_files=True,
         has_closed_stores=who != THREE,

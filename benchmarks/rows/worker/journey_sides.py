@@ -49,7 +49,8 @@ class Deployment:
     has_postgres: bool = False
     """Whether all tenants share one read model in PostgreSQL, instead of a SQLite file each."""
     is_cluster: bool = False
-    processes: int = 1
+    processes: int | None = 1
+    """None lets the server choose."""
     descriptors: int | None = None
     """A lower limit for each process of the server."""
     keeps_idle_files: bool = False

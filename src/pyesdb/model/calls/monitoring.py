@@ -36,7 +36,8 @@ class Attention(msgspec.Struct, frozen=True):
     - "rejected": `value` calls or connections were not served lately; `detail` is the reason.
     - "disk": only `value` of the disk's `limit` bytes are free.
     - "parked": a subscription has `value` parked events; `detail` is the last reason.
-    - "limit": a store uses `value` of `limit`; `detail` names the setting.
+    - "limit": a store uses `value` of `limit`; `detail` names the setting. Without a store, more
+      stores are active than can stay open, and `detail` describes the limit to raise.
     - "behind": a subscription lags by `value` seconds; its position last moved at `since`.
       `detail` is the error of an event that is being retried.
     """

@@ -34,6 +34,7 @@ class ProcessState(msgspec.Struct, frozen=True):
     memory_budget: int = 0
     memory_used: int = 0
     evictions: dict[str, int] = {}
+    shortage: str = ""
 
 
 class DescribeProcess(Request[ProcessState], frozen=True):

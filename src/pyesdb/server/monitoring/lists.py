@@ -202,10 +202,14 @@ class MonitoringQueries:
         if unreachable := self._sampler.meter.unreachable:
             problems.append(m.Attention("nodes", value=unreachable))
         rejections = self._sampler.meter.rejections.count_recent()
+        shortage = self._sampler.database.node.open_stores.budget.shortage
         for process in self._sampler.meter.get_last_siblings():
             rejections.update(process.recent_rejections)
+            shortage = shortage or process.shortage
             if process.is_silent:
                 problems.append(m.Attention("process", value=process.number))
+        if shortage:
+            problems.append(m.Attention("limit", detail=shortage))
         del rejections["rate"]  # the operator has chosen that limit
         for reason, count in rejections.items():
             problems.append(m.Attention("rejected", value=count, detail=reason))

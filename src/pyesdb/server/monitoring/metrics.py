@@ -167,6 +167,7 @@ class CallMeter:
             memory_budget=budget.memory,
             memory_used=budget.used.memory,
             evictions={**budget.evictions},
+            shortage=budget.shortage,
         )
 
     def combine(self) -> CallMeter:

@@ -48,6 +48,7 @@ class ResourceBudget:
         self._reopenings = 0
         self._window_end = 0.0
         self._thrashing_until = 0.0
+        self._thrashing_limit: Limit = "stores"
         self._has_warned = False
 
     @property
@@ -59,6 +60,11 @@ class ResourceBudget:
     def is_thrashing(self) -> bool:
         """Whether more stores are active than can stay open."""
         return time.monotonic() < self._thrashing_until
+
+    @property
+    def shortage(self) -> str:
+        """The limit to raise while the node is thrashing, and otherwise ""."""
+        return self._describe_limit(self._thrashing_limit) if self.is_thrashing else ""
 
     def has_spare_descriptors(self) -> bool:
         """Whether each quiet store may keep its lock file open, as one more descriptor.
@@ -102,6 +108,7 @@ class ResourceBudget:
         if self._reopenings < REOPENINGS_MAX:
             return
         self._thrashing_until = time.monotonic() + WINDOW_S
+        self._thrashing_limit = limit
         if not self._has_warned:
             self._has_warned = True
             logger.warning(
@@ -126,7 +133,7 @@ class ResourceBudget:
                     f"is {get_descriptor_limit():,}"
                 )
                 if self.processes:
-                    text += ", or raise --processes, because each process has that limit"
+                    text += ", or restart with more --processes, because each has that limit"
                 return text
 
 
