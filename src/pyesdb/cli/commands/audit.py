@@ -34,11 +34,11 @@ def audit(after: int, limit: int | None) -> None:
             else:
                 actor = event.metadata.get("actor", {})
                 author = f"{actor.get('user', '?')}@{actor.get('host', '?')}"
-                subject = event.stream.partition("-")[2]
+                subject = event.stream.partition("-")[2] or " ".join(event.tags)
                 details = json.dumps(event.json(), ensure_ascii=False)
                 if members := parse_member_list(event):
                     subject, details = members.cluster, members.summary()
                 details = event.metadata.get("reason") or details
-                rows.append((event.position, event.created, author, event.type, subject, details))
+                rows.append((event.position, event.time, author, event.type, subject, details))
     if not settings.json:
         show.print_table(("position", "when", "who", "what", "of", "with"), rows)

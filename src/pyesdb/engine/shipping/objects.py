@@ -11,6 +11,7 @@ import msgspec
 
 from pyesdb.engine.shipping.bucket import DamagedObjectError
 from pyesdb.engine.shipping.history import Change, History, Part, Point
+from pyesdb.model.audit_entries import AuditEntry
 from pyesdb.model.backup_folders import Lineage
 from pyesdb.model.catalog_summary import CatalogSummary
 from pyesdb.model.errors import NewerFormat
@@ -18,6 +19,8 @@ from pyesdb.platform.compression import zstd
 
 T = TypeVar("T")
 VERSION = 1
+AUDIT_MAX = 100_000
+"""The index keeps this many entries of the audit log, because every reader loads it whole."""
 LOG, STORES, COPY = "log", "stores", ".copy"
 VERSIONED = f"{LOG}/versioned"
 """Marks a folder that has had versioning. Only an operator deletes this object."""
@@ -51,6 +54,14 @@ class Moment(msgspec.Struct, frozen=True, omit_defaults=True):
     """The incarnations whose changes up to `time` the round could not ship."""
 
 
+class AuditPart(msgspec.Struct, frozen=True):
+    """The audit log past the catalog position `after`. Its last entry has the position `until`."""
+
+    after: int
+    until: int
+    entries: list[AuditEntry]
+
+
 class Pack(msgspec.Struct, frozen=True):
     """The first frame of a pack. The frames of `parts` follow in their order."""
 
@@ -74,6 +85,7 @@ class Pack(msgspec.Struct, frozen=True):
     """Like `complete_until`, for the writer's previous pack. Idle rounds write no pack."""
     moment: Moment | None = None
     """None in a cluster, and before release 0.4.0."""
+    audit: AuditPart | None = None
 
 
 class Index(msgspec.Struct):
@@ -94,6 +106,9 @@ class Index(msgspec.Struct):
     """The latest `Pack.complete_until` of each node."""
     moment: Moment | None = None
     """From the last pack."""
+    audit: list[AuditEntry] = []
+    audit_until: int = 0
+    """The catalog position of the last entry in `audit`."""
 
 
 class _Versioned(msgspec.Struct):

@@ -10,10 +10,10 @@ from msgspec.structs import replace
 
 from pyesdb.engine.node.backups.catalog_summary import summarize
 from pyesdb.engine.node.node import Node
-from pyesdb.engine.shipping import objects
+from pyesdb.engine.shipping import audit, objects
 from pyesdb.engine.shipping.bucket import DamagedObjectError
 from pyesdb.engine.shipping.history import Change, Part, Point, Span
-from pyesdb.engine.shipping.objects import CatalogState, Index, Moment, Pack
+from pyesdb.engine.shipping.objects import AuditPart, CatalogState, Index, Moment, Pack
 from pyesdb.engine.shipping.report import Confirmation
 from pyesdb.engine.shipping.view import BucketView
 from pyesdb.engine.sqlite import files
@@ -143,6 +143,13 @@ class PackWriter:
             and encode(replace(catalog, position=stored.position)) != encode(stored)
         )
 
+    def _read_audit(self) -> AuditPart | None:
+        """Return the entries of the audit log that the bucket lacks."""
+        after = self._view.index.audit_until
+        if self.position <= after:
+            return None
+        return AuditPart(after, self.position, audit.read_entries(self._node, after, self.position))
+
     @property
     def has_written(self) -> bool:
         """Whether this directory has ever tried to write a pack."""
@@ -189,9 +196,9 @@ class PackWriter:
         """
         moment = self._build_moment(behind)
         is_new_moment = self.has_later_entries and moment != self._view.index.moment
-        if not (
-            self.changes or self._parts or is_new_moment or self._is_newer(self._read_catalog())
-        ):
+        audit_part = self._read_audit()
+        has_changes = self.changes or self._parts or audit_part or is_new_moment
+        if not (has_changes or self._is_newer(self._read_catalog())):
             return
         index, began = self._view.index, monotonic()
         number = index.packs.get(self._name, 0) + 1
@@ -203,7 +210,9 @@ class PackWriter:
         is_valid = (confirmation.number, confirmation.session) == self._last_pack()
         idle_until = confirmation.time if is_valid else 0
         times = complete_until, idle_until
-        pack = Pack(objects.VERSION, *origin, catalog, self.changes, self._parts, *times, moment)
+        pack = Pack(
+            objects.VERSION, *origin, catalog, self.changes, self._parts, *times, moment, audit_part
+        )
         name, header = objects.pack_name(self._name, number), objects.encode(pack)
         self._save_receipt(number)
         bucket, content = self._view.bucket, header + self._frames

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from pyesdb.engine.shipping import objects
 from pyesdb.engine.shipping.bucket import Bucket, DamagedObjectError, read_ahead
 from pyesdb.engine.shipping.history import History, Part, Span
-from pyesdb.engine.shipping.objects import Index, Pack
+from pyesdb.engine.shipping.objects import AUDIT_MAX, Index, Pack
 from pyesdb.model.continuous_backup import BackupWindow
 from pyesdb.model.errors import Corrupt
 from pyesdb.runtime.telemetry.log import backup_logger as logger
@@ -219,6 +219,11 @@ class BucketView:
         if pack.catalog and (not index.catalog or pack.catalog.position >= index.catalog.position):
             index.catalog = pack.catalog
         index.moment = pack.moment
+        # Parts of several nodes overlap. A part after a lost one is skipped, and shipped again.
+        if (audit := pack.audit) and audit.after <= index.audit_until < audit.until:
+            index.audit += audit.entries[index.audit_until - audit.until :]
+            index.audit_until = audit.until
+            del index.audit[:-AUDIT_MAX]
         for part in pack.parts:
             self._apply_part(node, name, part, frames[offset : offset + part.stored])
             index.stores[part.incarnation].node = node

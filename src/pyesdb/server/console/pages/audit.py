@@ -85,11 +85,13 @@ def _to_entry(visit: Visit, event: RecordedEvent, target: tuple[str, str] | None
         details += [
             (name.replace("_", " "), f"{data[name]:,}") for name in audit_log.FIELDS if name in data
         ]
+    elif event.tags:  # a restored entry
+        subject = event.tags[0]
     elif members := parse_member_list(event):
         subject, details = members.cluster, [("nodes", members.summary()), *details]
     title = re.sub(r"(?<=[a-z])(?=[A-Z])", " ", event.type).capitalize()
     actor = event.metadata.get("actor", {})
-    return AuditRow(event.position, event.created, title, kind, subject, actor, details)
+    return AuditRow(event.position, event.time, title, kind, subject, actor, details)
 
 
 def _format_value(value: object) -> str:
