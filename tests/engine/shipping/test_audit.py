@@ -48,7 +48,7 @@ def test_the_audit_survives_folds_a_repeated_restore_and_a_second_disaster(
 ) -> None:
     site.write("acme", "a")
     site.shipper.fold()
-    site.db.update_store("acme", max_events=50)
+    site.db.update_store("acme", allow_redaction=True)
     site.shipper.ship()
     site.db.store("acme").append("b", NewEvent("E", {"name": "Ada"}))
     site.db.store("acme").redact(select.stream("b"), data={"name": ""}, reason="a ticket")
@@ -63,7 +63,7 @@ def test_the_audit_survives_folds_a_repeated_restore_and_a_second_disaster(
         operations.restore_if_empty(third, site.url)
         assert list_entries(third, "Earlier") == list_entries(new)
         events = {event.type: event for event in third.audit(store_id="acme")}
-    assert events["EarlierStoreUpdated"].json()["settings"] == {"max_events": 50}
+    assert events["EarlierStoreUpdated"].json()["settings"] == {"allow_redaction": True}
     assert events["EarlierRedactionFinished"].json()["events"] == 1
     lines = run_here("audit", "--data", str(tmp_path / "third"), "--store", "acme").lines
     assert any("EarlierStoreUpdated" in line and " acme " in line for line in lines)
@@ -72,7 +72,7 @@ def test_the_audit_survives_folds_a_repeated_restore_and_a_second_disaster(
 def test_the_bucket_gets_no_text_and_no_id_of_a_purged_store(site: Site, new: Any) -> None:
     site.write("acme", "a")
     site.db.create_store("needle-shop", description="needle inc.", tags=["needle"])
-    site.db.update_store("needle-shop", description="needle ltd.")
+    site.db.update_store("needle-shop", description="needle ltd.", allow_redaction=True)
     site.db.store("needle-shop").append("s", NewEvent("E", {"name": "Ada"}))
     site.db.store("needle-shop").redact(
         select.stream("s"), data={"name": ""}, reason="needle has asked"

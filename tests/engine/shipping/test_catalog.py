@@ -54,7 +54,7 @@ def test_a_large_token_list_is_not_repeated_in_every_pack(
     operations.add_token(site.db, "needle", stores=["acme"], may=["read"])
     for text in "abc":
         site.write("acme", text)
-    assert bucket_content(site.bucket).count(b"needle") == 1
+    assert bucket_content(site.bucket).count(b"needle") == 2  # in one list, and in the audit
     site.objects("pack.*")[earlier].unlink()
     site.write("acme", "d")
     site.write("acme", "e")
