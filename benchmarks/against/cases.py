@@ -324,13 +324,22 @@ def _itself(measure: Round) -> Round:
 
 @contextmanager
 def _application(
-    folder: Path, *, has_postgres: bool = False, keeps_idle_files: bool = True
+    folder: Path,
+    *,
+    has_postgres: bool = False,
+    keeps_idle_files: bool = True,
+    is_cluster: bool = False,
 ) -> Generator[journey_sides.Application]:
     """The processes of the journey. At the end, an inexact read model fails the case."""
     tenants, source = int(os.environ[TENANTS]), Path(os.environ["PYTHONPATH"])
-    prepared.copy_tenants(Path(os.environ[PREPARED]), tenants, folder)
+    if not is_cluster:  # there, the callers create the stores
+        prepared.copy_tenants(Path(os.environ[PREPARED]), tenants, folder)
     deployment = journey_sides.Deployment(
-        tenants, source, has_postgres=has_postgres, keeps_idle_files=keeps_idle_files
+        tenants,
+        source,
+        has_postgres=has_postgres,
+        keeps_idle_files=keeps_idle_files,
+        is_cluster=is_cluster,
     )
     with journey_sides.ours(folder, deployment) as application:
         yield application
@@ -410,6 +419,13 @@ COMPARISONS = {
         "journey, one table in PostgreSQL",
         "events/s",
         partial(_application, has_postgres=True),
+        _journey,
+        seconds=2,
+    ),
+    "journey-cluster": Comparison(
+        "journey, on three nodes",
+        "events/s",
+        partial(_application, is_cluster=True, keeps_idle_files=False),
         _journey,
         seconds=2,
     ),

@@ -28,10 +28,7 @@ app = FastAPI(title="Climbing halls", lifespan=lifespan)
 
 def hall_store(request: Request, hall: str) -> pyesdb.Store:
     """Return the store of the hall in the request's path."""
-    store: pyesdb.Store = request.app.state.db.store(f"hall-{hall}")
-    if request.method != "GET":  # a cluster's node may lag: let it catch up before a rule decides
-        store.read_all(limit=1, hidden=True, consistency="linearizable").to_list()
-    return store
+    return request.app.state.db.store(f"hall-{hall}")
 
 
 Hall = Annotated[pyesdb.Store, Depends(hall_store)]

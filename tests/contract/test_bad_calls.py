@@ -101,7 +101,6 @@ BAD_READ: list[tuple[str, Any]] = [
     ("limit", "10"),
     ("limit", 1.5),
     ("consistency", "eventual"),
-    ("consistency", None),
     ("consistency", 1),
     ("at_least", "x"),
     ("at_least", -1),

@@ -42,8 +42,8 @@ class Address(NamedTuple):
     tls: bool
     tls_ca: str | None
     """Path of the CA file used to verify the server's certificate."""
-    linearizable: bool = False
-    """Whether every read sees everything that was stored before it, on any node."""
+    consistency: str | None = None
+    """Which queries need a barrier: all ("linearizable"), none ("local"), or only reads (None)."""
     spread: bool = True
     """If True, each store's calls go to its home node. If False, all go to the first host."""
     path: str = ""
@@ -98,8 +98,8 @@ def parse(target: str) -> Address:
             raise InvalidTarget(f"Unknown option {name!r} in the address. Use one of {_OPTIONS}")
     hosts = tuple(_parse_host(entry) for entry in host_list.split(","))
     tls, ca_file = _parse_tls(options, hosts)
-    consistency = options.get("consistency", "local")
-    if consistency not in ("local", "linearizable"):
+    consistency = options.get("consistency")
+    if consistency not in (None, "local", "linearizable"):
         raise InvalidTarget(f"consistency must be local or linearizable, not {consistency!r}.")
     spread = options.get("spread", "on")
     if spread not in ("on", "off"):
@@ -113,7 +113,7 @@ def parse(target: str) -> Address:
         None if default is None else check_store_id(default),
         tls,
         ca_file,
-        consistency == "linearizable",
+        consistency,
         spread == "on",
         f"/{quote(prefix, errors='replace')}" if prefix else "",
         token_file,

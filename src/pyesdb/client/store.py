@@ -16,7 +16,7 @@ from pyesdb.model.calls.administration import Job
 from pyesdb.model.calls.outcomes import Appended, Done, Outcome, Refused, error_of
 from pyesdb.model.checks import check_progress
 from pyesdb.model.commands import AppendEvents, Command, split_decision
-from pyesdb.model.errors import ConnectionLost, PyesdbError
+from pyesdb.model.errors import ConnectionLost, DeadlineExceeded, LeaderUnavailable, PyesdbError
 from pyesdb.model.events import Origin, RecordedEvent
 from pyesdb.model.states import StreamState, StreamVersion
 from pyesdb.model.versions import Token
@@ -28,6 +28,11 @@ T = TypeVar("T")
 JOB_S = 30 * 24 * 3600.0
 """The timeout of a job, which is practically unlimited."""
 _WITH_EVENTS = q.Page, q.Examined, q.PollResult
+_READS = frozenset((
+    q.ReadStream, q.ReadAll, q.LastVersion, q.StreamDetails, q.LoadStream, q.SnapshotToLoad,
+    q.SnapshotAt, q.TrackedPosition, q.CommandOutcome, q.Sql, q.SqlWithLimits,
+))  # fmt: skip
+"""The reads of events and states, which are linearizable by default."""
 _FROM_ANY_REPLICA = q.ContinueRead, q.Progress, q.Head, q.Examine, q.EventsAt, q.Poll
 """Queries that need not be linearizable.
 
@@ -63,6 +68,13 @@ class RemoteStore:
         welcome = self.connection.link.welcome
         return welcome is None or welcome.shared
 
+    @property
+    def is_linearizable(self) -> bool:
+        """True if a node catches up before each read of events or states."""
+        if not self.may_lag or q.accepts_lag.get():
+            return False
+        return self.connection.address.consistency != "local"
+
     def token(self, applied: int = 0) -> Token:
         """Return a token for the last log entry seen by this client, or for a later `applied`."""
         return Token(self.incarnation, max(applied, self.history.seen.entry))
@@ -95,11 +107,14 @@ class RemoteStore:
 
     def _query_call(self, query: q.Query[T], timeout_s: float | None) -> OutgoingCall:
         limit = self.timeout_s if timeout_s is None else timeout_s
-        latest = self.connection.reads_latest() and not isinstance(query, _FROM_ANY_REPLICA)
-        latest = latest and not q.accepts_lag.get()
-        applied = m.LATEST if latest else self.history.seen.entry
+        applied = m.LATEST if self._needs_barrier(query) else self.history.seen.entry
         body, follows = codec.encode_query(query), type(query) in _FOLLOWING
         return self._call("query", body, limit, applied=applied, follows=follows)
+
+    def _needs_barrier(self, query: q.Query[T]) -> bool:
+        if not self.is_linearizable or isinstance(query, _FROM_ANY_REPLICA):
+            return False
+        return type(query) in _READS or self.connection.reads_latest()
 
     def read_ahead(self, read: q.ReadStream | q.ReadAll, timeout_s: float | None) -> ReadAhead:
         """Create the prefetcher for a long read."""
@@ -180,6 +195,14 @@ class RemoteStore:
             self.history.record_event(answer.scanned, answer.scanned_id)
 
 
+def _explain_barrier(error: PyesdbError, query: OutgoingCall) -> None:
+    if query.applied == m.LATEST:
+        error.add_note(
+            "This read needs a majority of the cluster's nodes. To accept a stale result, use "
+            "consistency=local in the call or in the address."
+        )
+
+
 class SyncRemoteStore(RemoteStore):
     """The store backend for synchronous callers; see `api.backend.StoreBackend`."""
 
@@ -193,7 +216,11 @@ class SyncRemoteStore(RemoteStore):
     ) -> T:
         """Run a query and return its result."""
         outgoing = self._query_call(query, timeout_s)
-        return self._answer(query, call(self.connection, outgoing, ahead=ahead))
+        try:
+            return self._answer(query, call(self.connection, outgoing, ahead=ahead))
+        except (DeadlineExceeded, LeaderUnavailable) as error:
+            _explain_barrier(error, outgoing)
+            raise
 
     def catch_up(self, timeout_s: float) -> None:
         """Wait until reads see everything that was committed before this call, on any node."""
@@ -309,7 +336,11 @@ class AsyncRemoteStore(RemoteStore):
     ) -> T:
         """Run a query and return its result."""
         outgoing = self._query_call(query, timeout_s)
-        return self._answer(query, await call_async(self.connection, outgoing, ahead=ahead))
+        try:
+            return self._answer(query, await call_async(self.connection, outgoing, ahead=ahead))
+        except (DeadlineExceeded, LeaderUnavailable) as error:
+            _explain_barrier(error, outgoing)
+            raise
 
     async def catch_up(self, timeout_s: float) -> None:
         """Wait until reads see everything that was committed before this call, on any node."""

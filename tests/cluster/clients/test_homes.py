@@ -245,7 +245,7 @@ def test_reads_stay_monotonic_with_a_new_handle_on_a_lagging_node(served: Served
             link.moving._is_home = False  # or it would go back
             link.loop.call_soon_threadsafe(link.moving._move_to, place)
             until(lambda: equals(link.reconnector.place, place) and link.connected)
-            version = pool.submit(lambda: db.store("shop").version("s"))
+            version = pool.submit(lambda: db.store("shop").read("s", consistency="local").version)
             waiting = served.servers[second].app.service.callers
             until(
                 lambda: version.done() or any(one._queries._catch_up_tasks for one in list(waiting))

@@ -169,5 +169,5 @@ def test_local_reads_work_through_the_load_balancer_without_a_majority(
     hosts = f"127.0.0.1:{balancer.port}"
     target = c.Target(hosts, "awake", deployment.token, deployment.ca, Event())
     with target.native() as db, target.http() as http:
-        assert db.store("awake").version("s") == 0
+        assert db.store("awake").read("s", consistency="local").version == 0
         assert len(http.get("/events?consistency=local").json()["events"]) == 1

@@ -130,7 +130,8 @@ def test_a_decision_on_a_lagging_node_is_about_the_current_state(served: Served,
 def test_reads_of_a_halted_replica_are_marked_stale_and_used_only_as_a_last_resort(
     served: Served,
 ) -> None:
-    with pyesdb.open(served.url(0)) as first, pyesdb.open(served.url(1)) as second:
+    urls = [f"{served.url(node)}?consistency=local" for node in (0, 1)]
+    with pyesdb.open(urls[0]) as first, pyesdb.open(urls[1]) as second:
         stores = first.store("shop"), second.store("shop")
         for node, store in enumerate(stores):
             assert (store.version("s"), store.info().stale_since) == (0, None)

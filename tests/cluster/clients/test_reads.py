@@ -53,13 +53,13 @@ def urls(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
         yield [server.url() for server in servers]
 
 
-def test_a_linearizable_read_sees_writes_acknowledged_on_another_node(urls: list[str]) -> None:
+def test_a_default_read_sees_writes_acknowledged_on_another_node(urls: list[str]) -> None:
     with pyesdb.open(urls[0]) as here, pyesdb.open(urls[1]) as there:
         written = here.create_store("shop")
         read = there.store("shop")
         for number in range(10):
             written.append("s", NewEvent("E", number))
-            found = list(read.read("s", consistency="linearizable"))
+            found = list(read.read("s"))
             assert [event.json() for event in found] == [*range(number + 1)]
 
 
@@ -149,7 +149,7 @@ def test_reads_that_wait_for_the_log_delay_no_others(
                     for _ in range(count)
                 ]
                 await asyncio.to_thread(until, lambda: len(queue._queued) == count)
-                assert await store.version("s") == 0
+                assert len(await store.read("s", consistency="local").to_list()) == 1
             before = queue._applier.known.last_entry
             queue.follow()
             assert [len(events) for events in await asyncio.gather(*reads)] == [1] * count
@@ -199,7 +199,7 @@ def test_a_client_reads_monotonically_after_it_switches_nodes(urls: list[str]) -
         for number in range(10):
             written.append("s", NewEvent("E", number))
             read._store().history.seen.entry = written._store().history.seen.entry
-            assert len(list(read.read("s"))) == number + 1
+            assert len(list(read.read("s", consistency="local"))) == number + 1
 
 
 @contextmanager

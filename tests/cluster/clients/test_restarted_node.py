@@ -26,6 +26,9 @@ from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
+LOCAL = "?consistency=local"
+"""Other reads would wait for a barrier, and so see every event."""
+
 
 class Restart(NamedTuple):
     served: Served
@@ -65,7 +68,7 @@ def restart(
         served = Served(nodes, stack)
         with pyesdb.open(served.url(0), timeout=60) as other:
             assert other.store("shop").version("missed") == 0
-        client = stack.enter_context(pyesdb.open(served.url(2), timeout=60))
+        client = stack.enter_context(pyesdb.open(served.url(2) + LOCAL, timeout=60))
         yield Restart(served, node_of(nodes.databases[2]), client, may_apply)
 
 
@@ -82,7 +85,7 @@ def test_a_late_replica_leaves_queries_to_other_nodes(
         lambda self, quick: on_loop.add(quick.runtime) or submit(self, quick),
     )
     for _ in range(2):  # a new client has seen no entry for which the node would wait
-        with pyesdb.open(served.url(2), timeout=60) as client:
+        with pyesdb.open(served.url(2) + LOCAL, timeout=60) as client:
             assert client.store("shop").version("missed") == 0
     assert [event.stream for event in shop.read_all()] == ["s", "missed"]
     assert replica not in on_loop  # such a query reaches the check on a thread only by chance

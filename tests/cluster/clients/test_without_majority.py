@@ -43,7 +43,7 @@ def test_a_leader_that_is_cut_off_has_no_majority() -> None:
 def test_a_node_without_a_majority_refuses_writes_and_recovers(cluster: Cluster) -> None:
     shop = Shop(cluster)
     address = cluster.url("a")
-    with pyesdb.open(address) as db, pyesdb.open(f"{address}?consistency=linearizable") as strict:
+    with pyesdb.open(address) as db:
         store = db.store("shop")
         began = datetime.now(UTC)
         assert store.info().stale_since is None
@@ -53,8 +53,8 @@ def test_a_node_without_a_majority_refuses_writes_and_recovers(cluster: Cluster)
 
         doubtful = shop.append_in_vain()
         with pytest.raises((DeadlineExceeded, LeaderUnavailable)):
-            strict.store("shop").version("s")
-        assert [event.json() for event in store.read("s")] == [*range(5)]
+            store.version("s")
+        assert [event.json() for event in store.read("s", consistency="local")] == [*range(5)]
         until(lambda: store.info().stale_since is not None)
         since = store.info().stale_since
         assert since is not None

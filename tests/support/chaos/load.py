@@ -143,7 +143,7 @@ class Load:
         store = random.choice(self._shared)
         self._last(db, store, random.choice((*STREAMS, "decided")))
         try:
-            for event in db.store(store).read_all(backwards=True, limit=20):
+            for event in db.store(store).read_all(backwards=True, limit=20, consistency="local"):
                 self.read.append((store, as_event(event)))
         except OUTAGES as error:
             self.errors[f"read: {type(error).__name__}"] += 1
@@ -200,12 +200,10 @@ class Load:
     # -- calls
 
     def _last(self, db: Database, store: str, stream: str) -> int | None:
-        """The last version of a stream, by a linearizable read; None: nobody could tell."""
+        """The last version of a stream, by a default read; None: nobody could tell."""
         begin = time.monotonic()
         try:
-            found = db.store(store).read(
-                stream, backwards=True, limit=1, missing_ok=True, consistency="linearizable"
-            )
+            found = db.store(store).read(stream, backwards=True, limit=1, missing_ok=True)
             version = next((event.version for event in found), -1)
         except OUTAGES as error:
             self.errors[f"linearizable read: {type(error).__name__}"] += 1

@@ -23,6 +23,8 @@ CHANGED_SIGNATURES = [
     "Decider.__init__: complete=False",
     # a recovery from the trash repeats later erasures
     "ScavengeResult: kept_by_trash",
+    # a cluster's reads are linearizable by default
+    *(f"Store.{name}: consistency='local'" for name in ("read", "read_all", "sql")),
 ]
 _REBUILDERS = [
     *(f"projections.{api}{name}" for api in ("Async", "") for name in ("Projection", "Projector")),

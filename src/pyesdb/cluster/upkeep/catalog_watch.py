@@ -4,7 +4,8 @@ The catalog contains the access tokens, so such a node would accept removed toke
 be temporary, `Node.follows_catalog` is false and the server refuses clients. If the cause requires
 a restart or an operator, the process exits.
 
-A node that can reach neither the log nor another node cannot detect changes. It still serves reads.
+A node that can reach neither the log nor another node cannot detect changes. Its barriers fail, so
+it serves only local reads, and it has no event that was stored after a removal that it has missed.
 """
 
 from __future__ import annotations

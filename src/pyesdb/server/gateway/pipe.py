@@ -31,7 +31,7 @@ _ADDRESS = Address((("this-server", 0),), Secret(""), None, tls=False, tls_ca=No
 def connect(session: Session, traffic: Traffic, *, linearizable: bool) -> AsyncRemoteDatabase:
     """Return a database backend whose calls go to `session`. Its `close` ends the session."""
     loop = BoundLoop()
-    address = _ADDRESS._replace(linearizable=linearizable)
+    address = _ADDRESS._replace(consistency="linearizable" if linearizable else "local")
     pipe = partial(_Pipe, session, traffic)
     connection = _MeteredConnection(address, loop, loop.check(), reconnector=pipe)
     connection.link.attach(session.caller.welcome(m.PROTOCOL))

@@ -1,0 +1,215 @@
+"""Which calls take a barrier in a cluster, and what a node answers without one."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Callable, Generator, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from datetime import UTC, datetime
+from importlib import import_module
+from typing import Any
+from uuid import uuid4
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent, operations
+from pyesdb.cluster.logs.stream_log import StreamLog
+from pyesdb.embedded.database import node_of
+from pyesdb.engine.store.runtime import StoreRuntime
+from tests.support.cluster.copies import last_entry
+from tests.support.cluster.nodes import Nodes
+from tests.support.cluster.served import Served
+from tests.support.programs import library
+from tests.support.waiting import reaches, until
+from tests.support.worker.booking import EXAMPLES
+
+pytestmark = pytest.mark.slow
+
+counter = pyesdb.Decider(initial=int, evolve=lambda count, _: count + 1)
+PAST = datetime(2020, 1, 1, tzinfo=UTC)
+Call = Callable[[Any], Any]
+READS: dict[str, Call] = {
+    "read": lambda s: s.read("s").to_list(),
+    "read with a timeout": lambda s: s.read("s", timeout=60).to_list(),
+    "read after a time": lambda s: s.read("s", after=PAST).to_list(),
+    "read_all": lambda s: s.read_all().to_list(),
+    "read_all at least": lambda s: s.read_all(at_least=1).to_list(),
+    "version": lambda s: s.version("s"),
+    "stream_info": lambda s: s.stream_info("s"),
+    "tracked": lambda s: s.tracked("source"),
+    "outcome": lambda s: s.outcome(uuid4()),
+    "read_snapshot": lambda s: s.read_snapshot("totals", "s"),
+    "load": lambda s: s.load("s"),
+    "load with a snapshot": lambda s: s.load("s", source="totals"),
+    "state": lambda s: s.state(counter, "s"),
+    "state of a selector": lambda s: s.state(counter, pyesdb.select.event_type("E")),
+    "sql": lambda s: s.sql("SELECT 1"),
+}
+EXPLICIT: dict[str, Call] = {
+    "linearizable read": lambda s: s.read("s", consistency="linearizable").to_list(),
+    "linearizable state": lambda s: s.state(counter, "s", consistency="linearizable"),
+}
+WITHOUT_BARRIER: dict[str, Call] = {
+    "local read": lambda s: s.read("s", consistency="local").to_list(),
+    "local read_all": lambda s: s.read_all(consistency="local", at_least=1).to_list(),
+    "local state": lambda s: s.state(counter, "s", consistency="local"),
+    "local sql": lambda s: s.sql("SELECT 1", consistency="local"),
+    "handle": lambda s: s.handle(counter, "s", lambda _: NewEvent("E")),
+    "handle a selector": lambda s: s.handle(
+        counter, pyesdb.select.event_type("E"), lambda _: NewEvent("E")
+    ),
+    "set_stream_metadata": lambda s: s.set_stream_metadata("s", custom={"a": 1}),
+    "info": lambda s: s.info(),
+    "stats": lambda s: s.stats(),
+    "subscriptions": lambda s: s.subscriptions(),
+    "follow": lambda s: s.follow().get(60),
+}
+
+
+@pytest.fixture
+def served(nodes: Nodes) -> Iterator[Served]:
+    with ExitStack() as stack:
+        served = Served(nodes, stack)
+        with pyesdb.open(served.url(0), timeout=60) as db:
+            store = db.create_store("shop")
+            store.append("s", NewEvent("E"))
+            store.record_snapshot("totals", "s", 0, {})
+        last_entry(nodes, "shop")
+        yield served
+
+
+@pytest.fixture
+def barriers(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """The store of each barrier that a client's query has asked for."""
+    stores: list[str] = []
+    catch_up = StoreRuntime.catch_up_async
+
+    async def record(self: StoreRuntime, *args: Any) -> None:
+        if self.store_id != "$system":
+            stores.append(self.store_id)
+        await catch_up(self, *args)
+
+    monkeypatch.setattr(StoreRuntime, "catch_up_async", record)
+    return stores
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize(("option", "each_read"), [("", 1), ("?consistency=local", 0)])
+def test_a_read_takes_one_barrier_and_other_calls_take_none(
+    served: Served, barriers: list[str], option: str, each_read: int, is_async: bool
+) -> None:
+    counts: dict[str, int] = {}
+
+    async def count(store: Any) -> None:
+        for name, call in (READS | EXPLICIT | WITHOUT_BARRIER).items():
+            barriers.clear()
+            if inspect.isawaitable(result := call(store)):
+                await result
+            counts[name] = len(barriers)
+
+    async def count_async() -> None:
+        async with pyesdb.open_async(served.url(0) + option, timeout=60) as db:
+            await count(db.store("shop"))
+
+    if is_async:
+        asyncio.run(count_async())
+    else:
+        with pyesdb.open(served.url(0) + option, timeout=60) as db, suppress(StopIteration):
+            count(db.store("shop")).send(None)
+    expected = dict.fromkeys(READS, each_read) | dict.fromkeys(EXPLICIT, 1)
+    assert counts == expected | dict.fromkeys(WITHOUT_BARRIER, 0)
+
+
+def test_a_read_inside_decide_takes_a_barrier(served: Served, barriers: list[str]) -> None:
+    with pyesdb.open(served.url(0), timeout=60) as db:
+        store = db.store("shop")
+        store.handle(counter, "t", lambda _: NewEvent("E", store.version("s")))
+    assert barriers == ["shop"]
+
+
+def test_a_booking_takes_one_barrier(
+    served: Served, barriers: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It is for the customer, whom no append condition covers."""
+    client_of = library("fastapi.testclient").TestClient
+    monkeypatch.syspath_prepend(EXAMPLES)
+    monkeypatch.delenv("PYESDB_DATA_DIR", raising=False)
+    monkeypatch.setenv("PYESDB_URL", served.url(0))
+    course = "/halls/bern/courses/lead"
+    with client_of(import_module("booking.web").app) as client:
+        client.put("/halls/bern").raise_for_status()
+        client.put(course, json={"places": 1, "waiting_places": 0}).raise_for_status()
+        ada = client.post("/halls/bern/customers", json={"name": "Ada", "email": "a@example.org"})
+        assert barriers == []
+        booked = client.put(f"{course}/bookings/{ada.json()['customer']}")
+        assert booked.json()["status"] == "reserved"
+        assert barriers == ["hall-bern"]
+
+
+@contextmanager
+def isolated(nodes: Nodes) -> Generator[None]:
+    """The first node applies no entries during the block."""
+    connection, deliver = nodes.replications[0]._connection, StreamLog._run_delivery
+    held: list[Callable[[], None]] = []
+
+    def hold(self: StreamLog, *args: Any) -> None:
+        if self._connection is connection:
+            held.append(lambda: deliver(self, *args))
+        else:
+            deliver(self, *args)
+
+    try:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(StreamLog, "_run_delivery", hold)
+            yield
+    finally:
+        for delivery in held:
+            delivery()
+
+
+def test_a_read_never_shares_a_barrier_that_was_sent_before_it_began(served: Served) -> None:
+    queue: Any = node_of(served.nodes.databases[0]).runtime("shop").queue
+    other: Any = node_of(served.nodes.databases[1]).runtime("shop").queue
+
+    async def read() -> list[object]:
+        async with (
+            pyesdb.open_async(served.url(0), timeout=60) as db,
+            pyesdb.open_async(served.url(1), timeout=60) as writer,
+        ):
+            store = db.store("shop")
+            await store.version("s")
+            await writer.store("shop").version("s")
+            before = other._applier.known.last_entry
+            with isolated(served.nodes):
+                early = asyncio.create_task(store.version("s"))
+                await asyncio.to_thread(until, lambda: other._applier.known.last_entry > before)
+                await writer.store("shop").append("s", NewEvent("E"))
+                late = [asyncio.create_task(store.version("s")) for _ in range(20)]
+                await asyncio.to_thread(until, lambda: reaches(count_waiting(queue), 21))
+                first = queue._in_flight.batches[0].calls
+                assert len(first) == 1
+            await early
+            return [*await asyncio.gather(*late)]
+
+    assert asyncio.run(read()) == [1] * 20
+
+
+def count_waiting(queue: Any) -> int:
+    with queue._mutex:
+        return len(queue._queued) + sum(len(batch.calls) for batch in queue._in_flight.batches)
+
+
+def test_an_isolated_node_answers_no_default_read_of_a_removed_token(served: Served) -> None:
+    with pyesdb.open(served.url(1), timeout=60) as admin:
+        token = operations.add_token(admin, "ada", stores=["shop"], may=["read"])
+        with pyesdb.open(served.url(0, token), timeout=60) as db:
+            store = db.store("shop")
+            assert store.version("s") == 0
+            with isolated(served.nodes):
+                operations.remove_token(admin, "ada")
+                admin.store("shop").append("s", NewEvent("Secret"))
+                with pytest.raises(pyesdb.Unavailable, match="consistency=local"):
+                    store.read("s", timeout=1)
+                assert [event.type for event in store.read("s", consistency="local")] == ["E"]
