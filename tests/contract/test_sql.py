@@ -36,10 +36,19 @@ def test_a_refusal_is_typed_and_the_store_stays_usable(store: Any) -> None:
     assert store.sql("SELECT ?, ?, ?", [True, b"x", "\0"]).rows == [(1, b"x", "\0")]
 
 
-def test_a_result_over_the_size_limit_is_returned_truncated(store: Any) -> None:
+def test_a_result_over_the_size_limit_is_truncated_only_with_max_rows(store: Any) -> None:
     store.append("a", [NewEvent("E", bytes(1_000_000)) for _ in range(3)])
-    found = store.sql("SELECT e.data FROM events e, events")
+    with pytest.raises(pyesdb.LimitExceeded, match="after 4 rows"):
+        store.sql("SELECT e.data FROM events e, events")
+    found = store.sql("SELECT e.data FROM events e, events", max_rows=9)
     assert (found.rows, found.truncated) == ([(bytes(1_000_000),)] * 4, True)
+
+
+def test_a_result_that_would_lack_rows_raises(store: Any) -> None:
+    numbers = "WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM r) SELECT n FROM r"
+    assert len(store.sql(f"{numbers} LIMIT 1000").rows) == 1000
+    with pytest.raises(pyesdb.LimitExceeded, match=r"after 1,000 rows.*max_rows"):
+        store.sql(f"{numbers} LIMIT 1001", cpu_time=2)
 
 
 def test_the_owner_sets_the_limits(store: Any) -> None:
