@@ -49,13 +49,22 @@ def test_a_copy_up_to_a_position_keeps_the_first_version_of_a_stream(db: Any) ->
     assert db.store("copy").verify().ok
 
 
+def test_a_stream_can_begin_without_events(store: pyesdb.Store) -> None:
+    for _ in range(2):
+        store.append_many([Append("s", [], first_version=5)])
+    with pytest.raises(pyesdb.WrongExpectedVersion):
+        store.append_many([Append("s", [], first_version=9)])
+    assert store.read("s").to_list() == []
+    assert store.append("s", one(), expected=4).version == 5
+    assert store.verify().problems == ()
+
+
 def test_a_bad_first_version_is_refused() -> None:
     for stream, events, more in (
         ("s", one(), {"first_version": -1}),
         ("s", one(), {"first_version": True}),
         ("s", one(), {"first_version": 1 << 40}),
         ("s", one(), {"first_version": 1, "expected": StreamState.NO_STREAM}),
-        ("s", [], {"first_version": 1}),
         (None, one(), {"first_version": 1}),
     ):
         with pytest.raises(pyesdb.RequestError, match="first_version"):

@@ -105,7 +105,8 @@ def test_every_import_format_parses_times_correctly(store: pyesdb.Store, name: s
     def read(text: str) -> datetime:
         # each file is its own source, or an equal time would make its row a repeat
         source_id = f"file-{next(numbers)}"
-        import_events(store, io.BytesIO(FILES[name](text).encode()), source_id=source_id)
+        file = io.BytesIO(FILES[name](text).encode())
+        import_events(store, file, source_id=source_id, keep_created=False)
         return list(store.read("a"))[-1].time
 
     numbers = count()

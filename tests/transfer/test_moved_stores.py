@@ -1,5 +1,7 @@
 """A moved store gives the answers of its source, or the move is refused before its first write."""
 
+# pyright: reportPrivateUsage=false
+
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
@@ -157,8 +159,9 @@ def test_a_move_continues_after_a_failure_of_each_write(
             copy_events(source, target, limits="keep")
             assert ask(target) == ask(source), writes
         else:
-            break
-    assert 10 < writes < 99
+            assert writes > 10
+            return
+    pytest.fail("The copy never ends.")
 
 
 def test_limits_need_a_choice(source: pyesdb.Store, target: pyesdb.Store, move: Move) -> None:
@@ -262,7 +265,11 @@ def test_another_writer_stops_only_an_old_history(
     source: pyesdb.Store, target: pyesdb.Store, when: datetime | None
 ) -> None:
     deposit(source, "s", 2, when)
-    options: Any = {"batch": 1, "on_progress": lambda *_: deposit(target, "other")}
+
+    def write_between(*_: int) -> None:
+        deposit(target, "other")
+
+    options: dict[str, Any] = {"batch": 1, "on_progress": write_between}
     if when:
         with pytest.raises(pyesdb.RequestError, match=r"schedule.+--no-keep-created"):
             copy_events(source, target, **options)
