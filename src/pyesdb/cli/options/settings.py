@@ -21,6 +21,8 @@ from pyesdb.config.settings import TABLE, Setting, check_settings
 from pyesdb.opening import is_address, resolve_target
 
 F = TypeVar("F", bound=Callable[..., object])
+WORDS = "pyesdb.words"
+"""The key of the command line's words in the `meta` of click's context."""
 _JSON_WORDS = ("null", "true", "false")
 
 
