@@ -230,9 +230,9 @@ def test_a_frozen_store_keeps_its_subscriptions_as_they_are(db: Any) -> None:
 
 
 def test_undelivered_events_survive_a_scavenge(own_store: Any) -> None:
+    own_store.save_subscription("sub", select.everything)
     own_store.append("s", new_events(6))
     own_store.append("t", new_events(1))
-    own_store.save_subscription("sub", select.everything)
     with own_store.consume("sub", window=3) as consumer:
         held = [consumer.get(0) for _ in range(2)]
         consumer.ack(held[0])

@@ -122,7 +122,7 @@ def append_once(store: pyesdb.Store) -> pyesdb.AppendResult:
 def leave_deliveries(store: pyesdb.Store) -> tuple[Any, list[int]]:
     """Acknowledge one event, park one, and hold one. Return the consumer and the first two."""
     store.save_subscription("sub", select.everything, ack_timeout=600, order="none")
-    consumer = store.consume("sub").__enter__()
+    consumer = store.consume("sub", hidden=True).__enter__()
     acked: Any = consumer.get(30)
     consumer.ack(acked)
     parked: Any = consumer.get(30)

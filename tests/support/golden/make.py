@@ -131,7 +131,7 @@ def fill(store: pyesdb.Store) -> None:
 def consume(db: pyesdb.Database, store: pyesdb.Store) -> None:
     """Deliveries in each state, an index of payloads, and a call that a frozen store refused."""
     store.save_subscription("kept", select.event_type("Placed", "L"), ack_timeout=3600)
-    with store.consume("kept") as consumer:
+    with store.consume("kept", hidden=True) as consumer:
         consumer.ack(consumer.get(30))
         consumer.nack(consumer.get(30), "park", reason="broken")
         consumer.nack(consumer.get(30), "retry", reason="busy", delay=86400)

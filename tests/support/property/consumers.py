@@ -135,7 +135,7 @@ class Consumers(RuleBasedStateMachine):
 
     def get(self, key: str) -> None:
         if key not in self.consumers:
-            self.consumers[key] = self.store.consume("sub")
+            self.consumers[key] = self.store.consume("sub", hidden=True)
             self.hands[key] = {}
         try:
             event = self.consumers[key].get(0)
@@ -365,7 +365,7 @@ class Consumers(RuleBasedStateMachine):
         """In the end every event that is not done is delivered, in order, and then is done."""
         for key in list(self.consumers):
             self.leave(key)
-        self.consumers["x"] = consumer = self.store.consume("sub")
+        self.consumers["x"] = consumer = self.store.consume("sub", hidden=True)
         self.hands["x"] = {}
         for _ in range(30):
             self.move(100)

@@ -43,7 +43,7 @@ def conversation(db: Any) -> list[Any]:
     with store.follow(hidden=True) as follower:
         said.append(follower.get(0).version)
     store.save_subscription("invoices", select.event_type("Placed"))
-    with store.consume("invoices") as consumer:
+    with store.consume("invoices", hidden=True) as consumer:
         event = consumer.get(10)
         said.append([event.position, event.attempt])
         consumer.ack(event)
