@@ -24,10 +24,10 @@ def test_read_all_leaves_out_deleted_and_truncated_events(store: Any) -> None:
     store.truncate_stream("cut", before_version=1)
     store.append("deleted", one())
     visible = [("cut", 1), ("whole", 0), ("whole", 1), ("deleted", 2)]
-    assert places(store.read_all(hidden=False)) == visible
-    assert places(store.read_all(hidden=False, limit=2)) == visible[:2]
-    assert places(store.read_all(hidden=False, backwards=True)) == visible[::-1]
-    assert places(store.read_all(hidden=False, select=select.stream("cut"))) == visible[:1]
+    assert places(store.read_all()) == visible
+    assert places(store.read_all(limit=2)) == visible[:2]
+    assert places(store.read_all(backwards=True)) == visible[::-1]
+    assert places(store.read_all(select=select.stream("cut"))) == visible[:1]
     assert len(places(store.read_all(hidden=True))) == 7
 
 
@@ -152,7 +152,7 @@ def test_a_long_read_leaves_out_events_that_are_hidden_after_its_first_page(own_
     store = own_store
     store.append("kept", new_events(1000))
     store.append("deleted", new_events(10))
-    events = iter(store.read_all(hidden=False))
+    events = iter(store.read_all())
     next(events)
     store.delete_stream("deleted")
     assert [event.stream for event in events] == ["kept"] * 999

@@ -440,6 +440,7 @@ def test_hidden_events_between_releases(
     client("store = db.store(); store.append('a', NewEvent('E')); store.append('b', NewEvent('E'))")
     client("store.delete_stream('a'); store.save_subscription('sub', pyesdb.select.everything)")
     first = "b" if client_version == "today" else "a"
+    assert client("store.read_all().first().stream") == first
     assert client("next(store.follow()).stream") == first
     assert client("next(store.consume('sub')).stream") == "a"
 

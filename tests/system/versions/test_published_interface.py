@@ -23,6 +23,10 @@ CHANGED_SIGNATURES = [
     "Decider.__init__: complete=False",
     # a recovery from the trash repeats later erasures
     "ScavengeResult: kept_by_trash",
+    # a new reader gets no deleted or expired events by default
+    "Store.consume: hidden=True",
+    "Store.follow: hidden=True",
+    "Store.read_all: hidden=True",
     # a cluster's reads are linearizable by default
     *(f"Store.{name}: consistency='local'" for name in ("read", "read_all", "sql")),
 ]
@@ -72,7 +76,8 @@ print(published.written(published.facts()), end="")
 def test_the_interface_has_every_name_of_the_release(sources: Sources) -> None:
     file = sources(LATEST).parent / "tests/support/surface/api.pyi"
     before = published.of_interface(load_surface(str(file)))
-    assert published.lost(before, published.of_interface(load_surface())) == CHANGED_SIGNATURES
+    lost = published.lost(before, published.of_interface(load_surface()))
+    assert lost == sorted(CHANGED_SIGNATURES)
 
 
 def test_modules_commands_settings_and_json_have_every_name_of_the_release(
