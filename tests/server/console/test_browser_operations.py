@@ -18,7 +18,7 @@ from pyesdb.server.calls.shared import ServiceOptions
 from tests.support.server.chromium import PHONE, Tab, chromium, tab
 from tests.support.server.reverse_proxy import proxy
 from tests.support.server.tools import Serving
-from tests.support.shipping import Site, site, texts_in
+from tests.support.shipping import Site, bucket_content, site, texts_in
 from tests.support.worker.harness import Harness
 
 if TYPE_CHECKING:
@@ -219,3 +219,52 @@ def test_messages_speak_of_the_console_and_not_of_python(site: Site, user: Tab, 
     user.see(".sheet .error", "until you thaw it in its settings.")
     user.open("/stores/other")
     assert user.see(".error bdi").inner_text() == "There is no store 'other'."
+
+
+# -- a set-back
+
+
+def erase_from_trash(site: Site, user: Tab, row: str) -> str:
+    """Erase the store of a row, and return the text of the dialog."""
+    user.open("/trash")
+    user.use(user.see(row).get_by_role("link", name="Erase…"))
+    text = user.see("dialog .sheet").inner_text()
+    user.fill("To confirm, type acme", "acme")
+    user.press("Erase")
+    user.see(".flash", "Erased the store acme.")
+    site.shipper.ship()
+    return text
+
+
+def test_erasing_the_leftover_of_a_set_back_keeps_the_backups_of_the_tenant(
+    site: Site, user: Tab, token: str
+) -> None:
+    write_at(site, "2100-01-05T18:00", "2100-01-05T19:00", "2100-01-05T19:05")
+    early, at = (datetime.fromisoformat(f"2100-01-05T{hour}:02Z") for hour in (18, 19))
+    operations.restore_store(site.db, "acme", at=at, replace=True)
+    write_at(site, "2100-01-05T20:00")
+    user.log_in(token)
+    row = "tr:has-text('Replaced by a set-back to position 2')"
+    assert "Its backups stay" in erase_from_trash(site, user, row)
+    assert (site.db.trash(), site.restored("acme", early)) == ([], ["18:00"])
+
+
+@pytest.mark.parametrize("is_set_back", [False, True])
+def test_an_earlier_tenant_from_the_same_template_is_no_set_back(
+    site: Site, user: Tab, token: str, is_set_back: bool
+) -> None:
+    site.write("starter", "welcome")
+    site.db.copy_store("starter", "acme")
+    site.write("acme", "lovelace")
+    site.db.remove_store("acme")
+    site.db.copy_store("starter", "acme")
+    site.write("acme", "hopper")
+    if is_set_back:
+        operations.restore_store(site.db, "acme", replace=True)
+        site.shipper.ship()
+    assert [store.set_back_to for store in site.db.trash()] == [None, 2][: 1 + is_set_back]
+    user.log_in(token)
+    text = erase_from_trash(site, user, "tbody tr:last-child:not(:has-text('set-back'))")
+    assert "and any continuous backup of the store" in text
+    content = bucket_content(site.bucket)
+    assert (b"lovelace" in content, b"hopper" in content) == (False, True)

@@ -20,12 +20,6 @@ async def _store_exists(visit: Visit, store_id: str) -> bool:
     return True
 
 
-async def _list_set_back(visit: Visit, store_id: str) -> dict[int, int]:
-    """The incarnations that the id's live store continues, each with the last shared position."""
-    infos = await visit.handle.administer(a.ListStores(store_id, None, system=False, exact=True))
-    return {each.incarnation: each.position for info in infos.values() for each in info.continues}
-
-
 @page("/trash")
 async def show_trash(visit: Visit) -> View:
     """Show one page of removed stores, by id. Several stores may have had the same id."""
@@ -39,7 +33,6 @@ async def show_trash(visit: Visit) -> View:
     return View(
         "trash.html",
         found=stores,
-        set_back={store_id: await _list_set_back(visit, store_id) for store_id in page_ids},
         rows=[by_id[store_id] for store_id in page_ids],
         following=page_ids[-1] if ids[PAGE_ROWS:] else None,
     )
@@ -90,7 +83,7 @@ async def recover_store(visit: Visit) -> ActionForm:
 async def erase_store(visit: Visit) -> ActionForm:
     """Erase one removed store. Other stores that have or had the same id stay."""
     store, back = await _find_in_trash(visit, visit.number("incarnation")), visit.url("/trash")
-    is_set_back = store.incarnation in await _list_set_back(visit, store.store_id)
+    is_set_back = store.set_back_to is not None
 
     async def submit(form: Form) -> ActionResult:
         keep = is_set_back or bool(form.text("keep_backups"))

@@ -65,6 +65,7 @@ class RemovedStore(Answer):
 
     expires = doc("When it is erased.")
     bytes = doc("The size of its files.")
+    set_back_to = doc("If a set-back has replaced it: the last position that its successor shares.")
 
 
 class Trash(msgspec.Struct):
