@@ -194,7 +194,8 @@ def test_a_version_is_not_assigned_twice_after_a_log_has_lost_the_event(
 
     for node in [cluster.begin(name) for name in "ab"]:
         node.wait_until_ready()
-    with pyesdb.open(cluster.url("a")) as db, httpx.Client(trust_env=False, timeout=60) as http:
+    local = f"{cluster.url('a')}?consistency=local"  # a barrier would be a new entry
+    with pyesdb.open(local) as db, httpx.Client(trust_env=False, timeout=60) as http:
         until(lambda: all(reaches(db.store(store_id).version("other"), 0) for store_id in sold))
         cluster.begin("c").wait_until_ready()
         url = cluster.url("c").replace("pyesdb:", "http:") + "/health/ready"

@@ -390,7 +390,7 @@ def test_the_cluster_recovers_after_two_of_three_nodes_lose_their_logs(
     assert code == 1
     assert planned["shop"]["node"] == "a"
     assert not planned["shop"]["made"]
-    with pyesdb.open(cluster.url("a")) as db:
+    with pyesdb.open(f"{cluster.url('a')}?consistency=local") as db:
         assert [event.json() for event in db.store("shop").read("s")] == [*range(5)]
         if how == "two directories":  # once is enough, because it takes long
             until(lambda: db.store("shop").info().stale_since is not None)
