@@ -64,12 +64,16 @@ def test_a_list_option_accepts_commas_or_repetition(shell: Shell) -> None:
     assert "10MB" in shell("store", "update", "a", "--max-bytes", "10 apples", code=2).err
 
 
-def test_a_position_that_looks_like_a_year_prints_a_warning(shell: Shell) -> None:
+def test_a_position_that_may_be_a_date_is_refused_unless_the_store_has_it(shell: Shell) -> None:
     shell("append", "s", "T")
-    assert "2024-01-01" in shell("read", "s", "--as-of", "2024").err
-    assert shell("read", "s", "--as-of", "1").err == ""
-    assert "20240305 is a position" in shell("read", "--all", "--as-of", "20240305").err
-    assert "the last one is 1" in shell("store", "copy", "default", "b", "--as-of", "2024").err
+    assert "2024-01-01" in shell("read", "s", "--as-of", "2024", code=2).err
+    assert "20240305 is a position" in shell("read", "--all", "--as-of", "20240305", code=2).err
+    copy = "store", "copy", "default", "b", "--as-of", "2024"
+    assert "last position is 1" in shell(*copy, code=2).err
+    assert shell("read", "s", "--as-of", "5000").err == ""
+    with pyesdb.open(shell.data) as db:
+        db.store().append("s", [pyesdb.NewEvent("T") for _ in range(2023)])
+    assert "2,024 events" in shell(*copy).out
 
 
 def test_the_time_option_sets_the_time_of_the_event(shell: Shell) -> None:

@@ -51,7 +51,7 @@ def test_the_old_store_stays_in_the_trash_for_a_day(
     assert new.append("customers", NewEvent("Joined", {"name": "Cy"})).version == 1
     assert names(db) == ["Ada", "Cy"]
     assert db.get_store_config("shop").description == "later"
-    assert "consumers repeat" in caplog.text
+    assert "WARNING" not in caplog.text
     with pytest.raises(pyesdb.StoreRemoved):
         old.append("customers", NewEvent("Late"))
     (removed,) = db.trash()

@@ -1,4 +1,4 @@
-"""A restore and a scavenge warn of what they leave behind, and change none of it."""
+"""What a restore and a scavenge leave unchanged, and the copies that a scavenge names."""
 
 from __future__ import annotations
 
@@ -47,16 +47,16 @@ def test_a_restore_hides_no_expired_event_before_its_limit_can_be_changed(
     assert len(list(restored.read("s"))) == 1
 
 
-def test_the_redaction_of_another_tenant_with_the_id_is_no_reason_to_warn(
-    db: Any, acme: Any, tmp_path: Path, caplog: pytest.LogCaptureFixture
+def test_the_redaction_of_another_tenant_with_the_id_refuses_no_restore(
+    db: Any, acme: Any, tmp_path: Path
 ) -> None:
     db.backup_store(acme.id, tmp_path / "backup")
     db.remove_store("acme", purge=True)
     successor = db.create_store("acme", allow_redaction=True)
     successor.append("s", NewEvent("Joined", {"name": "Bob"}))
     successor.redact(1, data={"name": "***"}, reason="ticket 8")
-    db.restore_backup(tmp_path / "backup", as_="former")
-    assert "Redact them again" not in caplog.text
+    (event,) = db.restore_backup(tmp_path / "backup", as_="former").read("s")
+    assert event.json() == {"name": "Ada"}
 
 
 def test_a_scavenge_names_each_copy_and_erases_none(

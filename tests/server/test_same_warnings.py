@@ -17,7 +17,6 @@ import pyesdb
 from pyesdb import NewEvent, operations, select
 from pyesdb.api import empty_selections
 from pyesdb.api.operation_warnings import collect_warnings
-from pyesdb.embedded.database import node_of
 from pyesdb.server.http.routes import reading
 from tests.support.cli.fixtures import run_here
 from tests.support.operation_examples import EXAMPLES, Example
@@ -25,7 +24,6 @@ from tests.support.server.console import Page, browser, fields_of
 from tests.support.server.http import http_client
 from tests.support.server.route_examples import BY_NAME
 from tests.support.server.tools import serving
-from tests.support.waiting import until
 
 FAR = 20_300_131
 
@@ -50,30 +48,13 @@ def copy(target: str, flags: str = "", **options: Any) -> Example:
     )  # fmt: skip
 
 
-def update(flags: str, **settings: Any) -> Example:
-    return Example(
-        "update_store", f"store update STORE {flags}", "update_store", {"json": settings},
-        lambda run, store, _: run(store, **settings),
-    )  # fmt: skip
-
-
-def save_template(max_count: int) -> Example:
-    return Example(
-        "save_template", f"store template save ID-plan --max-count {max_count}", "save_template",
-        {"params": {"name": "ID-plan"}, "json": {"max_count": max_count}},
-        lambda run, name, _: run(name, max_count=max_count), store="ID-plan",
-    )  # fmt: skip
-
-
 def of_store(route: str, command: str, call: Any, store: str = "ID", **http: Any) -> Example:
     return Example("store", command, route, http, call, store)
 
 
 BY_METHOD = {example.method: example for example in EXAMPLES}
-DELAYED = "from the stream's next append on"
 COPIES = "Store ID-a shares", "Store ID-b shares", "Store ID-c shares"
-_NAME, _PLAN = {"name": "mail"}, "/access/template?name=ID-plan"
-_EDIT = "/stores/STORE/settings/edit?name="
+_NAME = {"name": "mail"}
 CASES = (
     Case(BY_METHOD["backup_store"]),
     Case(BY_METHOD["restore_backup"], (), ("/restore", {"id": "STORE", "frozen": ""})),
@@ -83,9 +64,8 @@ CASES = (
     ),
     Case(copy("ID-b", "--frozen", frozen=True), (), ("/stores/ID/copy", {"id": "ID-b"})),
     Case(
-        copy("ID-c", "--frozen --as-of 2024", frozen=True, as_of=2024),
-        ("2024 is a position, and the last one is 3",),
-        ("/stores/ID/copy", {"id": "ID-c", "as_of": "2024"}),
+        copy("ID-c", "--frozen --as-of 3", frozen=True, as_of=3), (),
+        ("/stores/ID/copy", {"id": "ID-c", "as_of": "3"}),
     ),
     Case(
         of_store(
@@ -133,18 +113,8 @@ CASES = (
             {"params": {"replace": "true"}},
             lambda run, _, folder: run(folder / "example.backup", replace=True),
         ),
-        ("consumers repeat",),
+        (),
         ("/restore", {"id": "STORE", "frozen": "", "replace": "on"}),
-    ),
-    Case(save_template(8), ("newest 8 events",), (_PLAN, {"max_count": "8"})),
-    Case(save_template(8), (), (_PLAN, {"max_count": "8"})),
-    Case(
-        update("--max-count 5", max_count=5), (DELAYED,), (f"{_EDIT}max_count", {"max_count": "5"})
-    ),
-    Case(update("--max-count 6", max_count=6), (), (f"{_EDIT}max_count", {"max_count": "6"})),
-    Case(
-        update("--max-age 1d", max_age=86_400), ("older than 1 day",),
-        (f"{_EDIT}max_age", {"max_age": "1d"}),
     ),
 )  # fmt: skip
 """In this order, on a store that `prepare` has created."""
@@ -200,7 +170,8 @@ class Interfaces:
         words = case.example.fill(case.example.command, own).split()
         words = [str(self._file(own)) if word == "{file}" else word for word in words]
         answer = run_here(*words, "--url", self.url, "--json")
-        assert answer.code == 0, answer
+        is_mistyped = "ID*" in case.example.command  # a prefix without stores fails a command
+        assert answer.code == (2 if is_mistyped else 0), answer
         return [json.loads(line)["message"] for line in answer.err.splitlines()]
 
     def http(self, case: Case, own: str) -> list[str]:
@@ -221,7 +192,6 @@ class Interfaces:
         return []
 
     def console(self, case: Case, own: str) -> list[str]:
-        """A stricter limit is confirmed in advance, and not repeated afterwards."""
         if case.form is None:
             return self.http(case, own)
         address, values = json.loads(case.example.fill(json.dumps(case.form), own))
@@ -231,16 +201,8 @@ class Interfaces:
             page = Page(self.user.client.post(address, data=fields, files=files, headers=origin))
         else:
             page = self.user.act(address, **values)
-        asked = [
-            each.text.removeprefix("Nothing is saved yet. ") for each in page.all("#consequence")
-        ]
-        scope = f"the stores with the template {own}-plan" if "template?" in address else own
-        assert all(f"each stream of {scope}," in text for text in asked)
-        asked = [text.replace(f" of {scope},", ",") for text in asked]
-        if asked:
-            page = self.user.confirm(page)
         assert page.errors == []
-        return asked + [each.text for sheet in page.all(".sheet") for each in sheet.all(".banner")]
+        return [each.text for sheet in page.all(".sheet") for each in sheet.all(".banner")]
 
     def run(self, name: str, case: Case, own: str) -> list[str]:
         """The warnings without what depends on the interface: ids, their prefixes, and markup."""
@@ -249,8 +211,7 @@ class Interfaces:
         texts = [text.replace(own, "ID") for text in getattr(self, name)(case, own)]
         if name not in ("sync", "aio"):
             assert self._logged_and_returned(None) == []
-        for prefix in "Store ID: ", "Template ID-plan: ", "ID: ":
-            texts = [text.removeprefix(prefix) for text in texts]
+        texts = [text.removeprefix("ID: ") for text in texts]
         return sorted(text.replace("`", "") for text in texts)
 
 
@@ -306,14 +267,10 @@ def test_a_write_to_a_frozen_copy_names_both_ways_out(interfaces: Interfaces) ->
     assert "frozen=false" in response.json()["detail"]
 
 
-def test_a_changed_limit_is_checked_without_listing_the_stores(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    with pyesdb.open(tmp_path, durability="os") as db, collect_warnings() as warnings:
-        with monkeypatch.context() as patch:
-            patch.setattr(node_of(db).catalog, "records", pytest.fail)
-            db.update_store("default", max_count=1)
-        assert len(warnings) == 1
+def test_the_console_refuses_to_copy_as_of_a_year(interfaces: Interfaces) -> None:
+    prepare(interfaces.db, "shop")
+    (error,) = interfaces.user.act("/stores/shop/copy", id="past", as_of="2024").errors
+    assert "2024-01-01" in error
 
 
 def test_a_read_asks_for_the_head_only_far_past_it(
@@ -345,17 +302,3 @@ def test_a_scavenge_names_a_selective_copy(interfaces: Interfaces) -> None:
     response = interfaces.client.post("/stores/shop/scavenge")
     (warning,) = response.json()["warnings"]
     assert "Store part shares events" in warning
-
-
-def test_the_check_for_warnings_adds_no_refusal_to_the_audit(interfaces: Interfaces) -> None:
-    token = operations.add_token(interfaces.db, "shop", stores=["other"], may=["manage"])
-    url = f"pyesdb://{token}@{interfaces.url.partition('@')[2]}"
-    with pyesdb.open(url) as db, pytest.raises(pyesdb.AccessDenied, match="manage"):
-        db.update_store("default", max_count=1)
-
-    def list_refusals() -> list[pyesdb.RecordedEvent]:
-        return [entry for entry in interfaces.db.audit() if entry.type == "AccessRefused"]
-
-    until(list_refusals)
-    first = list_refusals()[0]
-    assert (first.json()["count"], b"manage" in first.data) == (1, True)

@@ -1,6 +1,7 @@
-"""`erase_person`, written once for both APIs."""
+"""`erase_person`, and the erasures that a restore has repeated, written once for both APIs."""
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import suppress
 from typing import Any, cast
 from uuid import UUID
 
@@ -13,9 +14,10 @@ from pyesdb.api.operation_warnings import Backend, warn
 from pyesdb.api.typed import Types
 from pyesdb.model import people
 from pyesdb.model.calls import queries as q
-from pyesdb.model.calls.administration import ErasePerson, ExplainOtherCopies
+from pyesdb.model.calls.administration import Audit, DescribeStore, ErasePerson, ExplainOtherCopies
 from pyesdb.model.checks import check_bool
-from pyesdb.model.errors import RequestError
+from pyesdb.model.continuous_backup import ERASURES, ErasureCounts
+from pyesdb.model.errors import PyesdbError, RequestError
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.names import check_target
 from pyesdb.model.redaction import PersonalFields, build_personal_fields
@@ -82,3 +84,13 @@ async def erase_person(
     if not job.dry_run:
         warn(copies)
     return replace(result, copies=(*result.copies, *copies))
+
+
+async def count_erasures(database: Backend, store_id: str) -> ErasureCounts:
+    """Return how many erasures the restore that created a store has kept and undone."""
+    with suppress(PyesdbError):  # the restore has succeeded
+        info = await result_of(database.administer(DescribeStore(store_id)))
+        request = Audit(info.incarnation - 1, store_id, info.incarnation + 1)
+        for creation in (await result_of(database.administer(request))).events:
+            return ErasureCounts(**creation.json().get(ERASURES, {}))
+    return ErasureCounts()

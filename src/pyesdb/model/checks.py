@@ -1,6 +1,7 @@
 """Validates simple arguments. Each check raises a RequestError that says what to pass instead."""
 
 from datetime import UTC, datetime
+from typing import TypeGuard
 from uuid import UUID
 
 from pyesdb.model.error_text import AN_INT
@@ -34,6 +35,20 @@ def check_int(value: object, what: str, *, least: int = 0, most: int | None = No
 def check_optional_int(value: object, what: str, *, least: int = 0) -> int | None:
     """Check that a value is None or an int >= `least`."""
     return None if value is None else check_int(value, what, least=least)
+
+
+def is_like_date(as_of: object) -> TypeGuard[int]:
+    """Whether a position that a user has typed may be meant as a year, or as a day: 20240305."""
+    return isinstance(as_of, int) and (1970 <= as_of < 2100 or 1970_00_00 < as_of < 2100_00_00)
+
+
+def check_not_date(position: int, head: int) -> None:
+    """Refuse a position that `is_like_date`, unless the store has it."""
+    if position > head:
+        raise RequestError(
+            f"{position} is a position here, but the store's last position is {head}. Nothing was "
+            f"changed. Use a position that the store has, or a time: {position!s:.4}-01-01T00:00Z."
+        )
 
 
 def check_not_unix_time(position: int, head: int) -> None:

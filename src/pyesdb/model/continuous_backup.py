@@ -15,8 +15,11 @@ from pyesdb.platform.files import url_to_path
 ROUND_S, WINDOW_S = 10.0, 7 * 86_400.0
 _LATE_S = 300.0
 """Warn only above this lag. A smaller lag is normal in a cluster, or while a base is uploaded."""
-LACKS_REDACTION = "lacks_redaction"
-"""The field of StoreCreated that names the last redaction that a restored file lacks."""
+SET_BACK_EFFECTS = (
+    "The subscriptions go back with the store, so consumers repeat what they have handled since "
+    "the backup. Events that were deleted since then return, unless they were erased."
+)
+"""Shown before a set-back is confirmed."""
 ERASURES = "erasures"
 """The field of StoreCreated that has the `ErasureCounts`."""
 Undo = bool | tuple[str, ...]
@@ -132,16 +135,6 @@ class PlannedStore(msgspec.Struct, frozen=True):
     """With `replace`: the settings that change, each with its present and its restored value."""
     erasures: ErasureCounts = ErasureCounts()
     """With `replace`: the later erasures that the restore would keep or undo."""
-
-
-def explain_lost_redaction(store_id: str, time: str) -> str:
-    """The warning for a restore to a time before a redaction that may have no record."""
-    return (
-        f"Events of store {store_id} were redacted at {time}. The restored store has the earlier "
-        "content of all that was erased before the upgrade to 0.7.0. Redact them again, or purge "
-        "that store when you no longer need it. If it is frozen, stop its workers and consumers "
-        "before you thaw it to redact, or they repeat their effects with that content."
-    )
 
 
 class BucketAddress(msgspec.Struct, frozen=True):

@@ -73,6 +73,28 @@ def without_records(unrecorded: None, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(erasures, "is_recording", lambda _: False)
 
 
+def test_a_scavenge_audits_a_tombstone_that_the_audit_has_missed(
+    data_dir: Path, backup: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def count_entries() -> int:
+        return sum(entry.type == "StreamsErased" for entry in db.audit(store_id="shop"))
+
+    with pyesdb.open(data_dir) as db:
+        shop = db.store("shop")
+        with monkeypatch.context() as patch:
+            failure = Mock(side_effect=pyesdb.Unavailable("no majority"))
+            patch.setattr(erasure_audit, "append_to_catalog", failure)
+            shop.tombstone_stream("b")
+            with pytest.raises(pyesdb.Unavailable):
+                shop.scavenge()
+        assert count_entries() == 0
+        for _ in range(2):
+            shop.scavenge()
+            assert count_entries() == 1
+        db.restore_backup(backup, replace=True).scavenge()
+        assert count_entries() == 1
+
+
 @pytest.mark.parametrize("is_killed", [False, True])
 def test_a_tombstone_between_the_swap_and_the_seal_is_repeated(
     data_dir: Path, backup: Path, monkeypatch: pytest.MonkeyPatch, *, is_killed: bool
@@ -93,7 +115,7 @@ def test_a_tombstone_between_the_swap_and_the_seal_is_repeated(
 
 @pytest.mark.usefixtures("without_records")
 def test_only_a_backup_from_before_an_unrecorded_redaction_is_refused(
-    data_dir: Path, backup: Path, caplog: pytest.LogCaptureFixture
+    data_dir: Path, backup: Path
 ) -> None:
     with pyesdb.open(data_dir) as db:
         copy = db.restore_backup(backup, as_="copy")
@@ -104,8 +126,10 @@ def test_only_a_backup_from_before_an_unrecorded_redaction_is_refused(
         for file in backup, of_copy:
             with pytest.raises(pyesdb.ConflictError, match="redact again"):
                 db.restore_backup(file, as_="shop", replace=True)
-        db.restore_backup(backup, as_="second")
-        assert "Redact them again" in caplog.text
+        with pytest.raises(pyesdb.ConflictError, match="redact again"):
+            db.restore_backup(backup, as_="second")
+        db.restore_backup(backup, as_="second", undo_erasures=True)
+        db.restore_backup(later, as_="third")
         db.restore_backup(later, replace=True)
         assert names(db) == ["***", "Bob"]
         db.restore_backup(backup, replace=True, undo_erasures=True)

@@ -73,11 +73,21 @@ def test_each_recorded_time_of_the_stores_of_later_versions_restores(golden: Gol
         _check_each_time(golden, store_id)
 
 
+def test_only_a_time_before_a_redaction_without_a_record_is_refused(golden: Golden) -> None:
+    url, expected = golden
+    first, *_, last = sorted(map(datetime.fromisoformat, expected["states"]["rich"]))
+    with pyesdb.open(":memory:") as db:
+        with pytest.raises(pyesdb.ConflictError, match="undo_erasures"):
+            operations.restore_store(db, "rich", at=first, url=url)
+        assert operations.restore_store(db, "rich", at=last, url=url).warnings == ()
+
+
 def _check_each_time(golden: Golden, store_id: str) -> None:
     url, expected = golden
     for time, state in expected["states"][store_id].items():
         with pyesdb.open(":memory:", config=CONFIG if store_id == "encrypted" else None) as db:
-            operations.restore_store(db, store_id, at=datetime.fromisoformat(time), url=url)
+            at = datetime.fromisoformat(time)
+            operations.restore_store(db, store_id, at=at, url=url, undo_erasures=True)
             restored = describe(db, store_id)
             assert {key: restored[key] for key in state} == state, time
 

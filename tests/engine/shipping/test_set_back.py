@@ -142,11 +142,11 @@ def test_the_command_counts_the_undone_events(site: Site, source: str, target: s
         assert (plan["undone"], plan["settings"]) == (2, {"max_count": None})
         answer = run_here(*command, "--dry-run")
         assert "undoes 2 events. The setting max_count goes back from 7 to none." in answer.out
-        assert "consumers repeat" in answer.err
+        assert "consumers repeat" in answer.out
         assert site.db.trash() == []
         assert not list((site.data / "drafts").iterdir())
         answer = run_here(*command, "--yes")
-        assert (answer.code, answer.err.count("consumers repeat")) == (0, 1), answer
+        assert (answer.code, "warning" in answer.err) == (0, False), answer
         assert texts_in(site.db.store("acme")) == ["first"]
         (plan,) = run_here(*command, "--dry-run", "--json").documents
         assert (plan["undone"], plan["settings"]) == (0, {})

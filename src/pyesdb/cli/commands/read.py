@@ -5,9 +5,8 @@ from typing import Any
 
 import click
 
-from pyesdb.api.operation_warnings import explain_position
 from pyesdb.cli.default_store import store_to_read
-from pyesdb.cli.failures import warn, warn_of_near_misses
+from pyesdb.cli.failures import warn_of_near_misses
 from pyesdb.cli.options.completion import complete_stream_names
 from pyesdb.cli.options.selection import (
     build_selector,
@@ -18,6 +17,7 @@ from pyesdb.cli.options.settings import common_options, database
 from pyesdb.cli.options.values import NUMBER, AsOf
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Document, Event
+from pyesdb.model.checks import check_not_date, is_like_date
 
 Options = dict[str, Any]
 
@@ -88,8 +88,8 @@ def read(
     common: Options = {"limit": limit, "backwards": backwards, "as_of": as_of}
     with database(read_only=True) as db:
         store = store_to_read(db)
-        if isinstance(as_of, int):
-            warn(*explain_position(as_of, store.stats().position))
+        if is_like_date(as_of):
+            check_not_date(as_of, store.stats().position)
         if name is None:
             events = store.read_all(
                 after=after or 0, before=before, select=selector, hidden=bool(hidden), **common

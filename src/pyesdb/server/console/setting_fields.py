@@ -1,4 +1,4 @@
-"""Converts the settings of stores and templates to inputs and back, and warns about retention."""
+"""Converts the settings of stores and templates to inputs and back."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import json
 import re
 from typing import Any
 
-from pyesdb.api.operation_warnings import Limits, explain_limits
 from pyesdb.config import text
 from pyesdb.config.settings import BY_NAME
 from pyesdb.config.text import format_duration
@@ -90,12 +89,3 @@ def check_unit(duration: str, name: str) -> None:
             f"The unit of {name} is unclear in {duration!r:.40}. Write months and years as days, "
             "such as 180d, and minutes as min."
         )
-
-
-def confirm_limits(
-    form: Form, before: Limits, after: Limits, stream: str, *, is_own: bool = False
-) -> None:
-    """Raise ConfirmationRequired if a retention limit may become stricter; see `explain_limits`."""
-    if warnings := explain_limits(before, after, stream, is_own_count=is_own):
-        form.confirm(" ".join(warnings))
-        form.confirmed = " ".join(explain_limits(before, after))  # as the operation words it

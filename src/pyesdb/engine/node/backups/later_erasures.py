@@ -12,8 +12,8 @@ import msgspec
 from pyesdb.engine.node import reconcile, staging
 from pyesdb.engine.node.catalog import ancestors
 from pyesdb.engine.node.catalog import catalog as c
-from pyesdb.engine.node.catalog.streams import read_events, read_histories
-from pyesdb.engine.node.erasure_audit import RECORDED
+from pyesdb.engine.node.catalog.streams import read_histories
+from pyesdb.engine.node.erasure_audit import read_last_audited
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replicas.files import catch_up, pin_replica
 from pyesdb.engine.sqlite import files
@@ -22,7 +22,6 @@ from pyesdb.engine.sqlite.statements import statement
 from pyesdb.engine.store.offline import draft_erasure, unpacking
 from pyesdb.engine.store.offline.draft_erasure import Erasures
 from pyesdb.engine.store.reader import open_file
-from pyesdb.model.console_records import ACTION_PREFIX
 from pyesdb.model.continuous_backup import ErasureCounts, Undo
 from pyesdb.model.durations import LAST_US, to_datetime
 from pyesdb.model.erasures import ERASURES_SINCE
@@ -81,7 +80,7 @@ def collect(
             if is_replaced or ancestors.is_same_tenant(others, histories):
                 related.add(incarnation)
         related.discard(skip)
-        later.needed = max(later.needed, _read_audit(node, store_id, related))
+        later.needed = max(later.needed, read_last_audited(node, store_id, related))
     stores = [record for id_ in ids for record in node.catalog.trash(id_)]
     live = map(node.catalog.get, ids)
     stores += [record for record in live if record and record.ready]
@@ -120,15 +119,6 @@ def _read_live(node: Node, record: c.Record) -> Erasures:
             node.reconciler.recheck(record.store_id)
 
 
-def _read_audit(node: Node, store_id: str, incarnations: Collection[int]) -> int:
-    """Return the time of the last erasure in any of an id's incarnations, even an expired one."""
-    for event in read_events(node.system, ACTION_PREFIX + store_id):
-        data = event.json()
-        if data.get(RECORDED) and data["incarnation"] in incarnations:
-            return data[RECORDED]
-    return 0
-
-
 def repeat(
     node: Node, path: Path, keys: Keys, later: Erasures, *, undo: Undo = False
 ) -> ErasureCounts:
@@ -136,11 +126,13 @@ def repeat(
     last_time = max(later.known, later.needed)
     if not last_time:
         return ErasureCounts()
-    if node.replication is not None and node.machine() < ERASURES_SINCE:
-        raise not_upgraded_error(ERASURES_SINCE, node.machine())
     is_lost = later.needed > max(later.known, draft_erasure.read_file(path, keys).known)
     if is_lost and undo is not True:
         raise _lost_records_error(later.needed)
+    if node.replication is not None and node.machine() < ERASURES_SINCE:
+        if not later.known:  # only redactions of 0.6.0, which the caller undoes
+            return ErasureCounts()
+        raise not_upgraded_error(ERASURES_SINCE, node.machine())
     return draft_erasure.repeat(path, keys, later, undo=undo)
 
 

@@ -16,6 +16,7 @@ from pyesdb.model.calls import administration as a
 from pyesdb.model.errors import ConflictError, NotFound
 from pyesdb.model.wording import plural
 from pyesdb.server.console import formats, setting_fields
+from pyesdb.server.console.retention_changes import confirm_limits
 from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
 from pyesdb.server.console.visit import PAGE_ROWS, Visit
 
@@ -197,7 +198,7 @@ async def save_template(visit: Visit) -> ActionForm:
         new_settings: Any = {key: value for key, value in values.items() if value is not None}
         if await _count_stores(visit, name):  # stores keep the name of a removed template
             streams = f"each stream of the stores with the template {name}"
-            setting_fields.confirm_limits(form, settings, new_settings, streams)
+            confirm_limits(form, settings, new_settings, streams)
         await visit.db.save_template(name, **new_settings)
         return ActionResult(f"Saved the template {name}.", back)
 

@@ -3,9 +3,15 @@
 from __future__ import annotations
 
 from pyesdb.api.aio.database import async_backend_of
-from pyesdb.api.operation_warnings import REPLACEMENT_WARNING, count_erasures
+from pyesdb.api.erasing import count_erasures
 from pyesdb.model.calls import administration as a
-from pyesdb.model.continuous_backup import BackupStatus, BackupWindow, Undo, check_undo
+from pyesdb.model.continuous_backup import (
+    SET_BACK_EFFECTS,
+    BackupStatus,
+    BackupWindow,
+    Undo,
+    check_undo,
+)
 from pyesdb.model.errors import Corrupt, InvalidConfig, NewerFormat, RequestError
 from pyesdb.model.names import check_store_id
 from pyesdb.server.console import formats
@@ -126,8 +132,7 @@ async def restore_to_time(visit: Visit) -> ActionForm:
         ]
         about = (
             "The store gets the events of that time, but keeps its settings. The present store "
-            "moves to the "
-            f"trash for at least a day. {REPLACEMENT_WARNING}"
+            f"moves to the trash for at least a day. {SET_BACK_EFFECTS}"
         )
         title = f"Set {store_id} back to a time?"
         return ActionForm(

@@ -6,10 +6,10 @@ from typing import Any
 
 from starlette.responses import Response
 
-from pyesdb.api.operation_warnings import RETENTION_SETTINGS, changes_limits, get_limits
 from pyesdb.config.settings import BY_NAME, select_settings
 from pyesdb.model.calls import administration as a
 from pyesdb.model.calls import monitoring as m
+from pyesdb.model.checks import check_not_date, is_like_date
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.results import StoreInfo
 from pyesdb.model.summaries import describe_rewrite
@@ -19,6 +19,12 @@ from pyesdb.server.console.forms import check_started_here
 from pyesdb.server.console.frame import remember_store, store_view
 from pyesdb.server.console.pages.backups import FROZEN_FIELD
 from pyesdb.server.console.pages.progress import report_progress
+from pyesdb.server.console.retention_changes import (
+    RETENTION_SETTINGS,
+    changes_limits,
+    confirm_limits,
+    get_limits,
+)
 from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
 from pyesdb.server.console.visit import Visit, attempt
 from pyesdb.server.gateway import backups
@@ -105,7 +111,7 @@ async def _confirm_limits(
             after[name] = inherited[name]
         elif inherits_now and origin in ("store", "template"):
             del after[name]
-    setting_fields.confirm_limits(form, before, after, f"each stream of {visit.store_id}")
+    confirm_limits(form, before, after, f"each stream of {visit.store_id}")
 
 
 @action("/stores/{store}/freeze", needs="manage")
@@ -139,12 +145,15 @@ async def copy_store(visit: Visit) -> ActionForm:
 
     async def submit(form: Form) -> ActionResult:
         target = form.required("id").strip()
+        as_of = form.position_or_time("as_of")
+        if is_like_date(as_of):
+            check_not_date(as_of, (await visit.db.store(visit.store_id).stats()).position)
         with report_progress(visit) as report:
             await visit.db.copy_store(
                 visit.store_id,
                 target,
                 select=filter_line.selector(filter_line.parse(form.text("q"))),
-                as_of=form.position_or_time("as_of"),
+                as_of=as_of,
                 frozen=bool(form.text("frozen")),
                 on_progress=report,
             )

@@ -13,8 +13,9 @@ from pyesdb.model.summaries import describe_recovery
 from pyesdb.model.wording import plural
 from pyesdb.server.console import audit_log
 from pyesdb.server.console.frame import store_view
+from pyesdb.server.console.retention_changes import confirm_limits
 from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
-from pyesdb.server.console.setting_fields import check_unit, confirm_limits, format_duration_input
+from pyesdb.server.console.setting_fields import check_unit, format_duration_input
 from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
 
 _UNTIL_SCAVENGE = "The store's list of events shows them until a scavenge removes them."
