@@ -56,7 +56,7 @@ def test_an_effect_is_stored_once_after_a_year_a_restart_and_a_restore(
             db.backup_store("shop", tmp_path / "backup")
             operations.ship(db, bucket)
             assert react(db.store("shop"), 2) == [True] * 3
-            assert react(db.copy_store("shop", "copy"), 2) == [False, False, True]
+            assert react(db.copy_store("shop", "copy", frozen=False), 2) == [False, False, True]
         with pyesdb.open(tmp_path / "from-file", durability="os") as db:
             db.restore_backup(tmp_path / "backup")
             assert react(db.store("shop"), 3) == [True] * 3

@@ -511,7 +511,8 @@ def test_a_copy_of_an_earlier_state_gets_the_ticks_since_then(
     ticks, _ = start(local)
     clock.set(january(3))
     ticks.run()
-    local.db.copy_store("t-a", "t-b", as_of=2)  # the second event announces the second tick
+    # the second event announces the second tick
+    local.db.copy_store("t-a", "t-b", as_of=2, frozen=False)
     local.db.freeze_store("t-a")
     assert ticks.run() == [2, 3]
 

@@ -98,8 +98,8 @@ def test_a_store_is_set_back_after_its_id_is_typed(site: Site, operator: Browser
     site.write("acme", "mistake")
     address = operator.get(TAB).link("Set back…")
     assert operator.act(address, at=early).errors
-    page = operator.act(address, at=early, typed_name="acme")
-    assert "consumers repeat" in page.one(".sheet").one(".banner").text
+    assert "consumers repeat" in operator.get(address).one(".sheet").text
+    operator.act(address, at=early, typed_name="acme")
     assert texts_in(site.db.store("acme")) == ["first"]
     assert site.db.get_store_status("acme") == "running"
 

@@ -326,7 +326,7 @@ def write_encrypted() -> dict[str, Any]:
     """A copy has no write-ahead log yet, so the archive stays small."""
     with pyesdb.open("encrypted", config=KEYS) as db:
         db.store().append("s", NewEvent("E", "plain"))
-        return describe_store(db.copy_store("default", "secret"))
+        return describe_store(db.copy_store("default", "secret", frozen=False))
 
 
 def write_and_die() -> None:

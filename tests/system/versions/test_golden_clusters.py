@@ -164,7 +164,9 @@ def test_stores_that_keep_their_version_are_backed_up(
             db.backup_store(store_id, tmp_path / store_id)
             if expected["machine"] > 2:  # no store sleeps at version 2
                 assert read_file_version(cluster, "a", store_id) == expected["machine"]
-            restored = db.restore_backup(tmp_path / store_id, as_=f"restored-{store_id}")
+            restored = db.restore_backup(
+                tmp_path / store_id, as_=f"restored-{store_id}", frozen=False
+            )
             assert drop_cursors(describe_store(restored)) == drop_cursors(
                 expected["stores"][store_id]
             )

@@ -170,7 +170,7 @@ def test_a_cursor_continues_only_its_own_store(release: Release, form: str) -> N
 
 def test_the_backup_of_a_store_is_whole(release: Release) -> None:
     with pyesdb.open("new", durability="os") as db:
-        store = db.restore_backup(release.copy("store.backup"), as_="restored")
+        store = db.restore_backup(release.copy("store.backup"), as_="restored", frozen=False)
         assert describe_store(store) == release.expected["stores"]["default"]
         assert store.append("s-0", NewEvent("E")).version == 8
         verify(db)
@@ -179,7 +179,7 @@ def test_the_backup_of_a_store_is_whole(release: Release) -> None:
 def test_the_backup_of_a_store_gets_later_erasures(release: Release) -> None:
     backup = release.copy("store.backup")
     with pyesdb.open("new", durability="os") as db:
-        store = db.restore_backup(backup, as_="restored")
+        store = db.restore_backup(backup, as_="restored", frozen=False)
         db.update_store("restored", allow_redaction=True)
         position = next(store.read("s-1")).position
         store.redact(position, whole_data=b"{}", reason="7", keep_snapshots=True, elsewhere_ok=True)
@@ -294,7 +294,7 @@ def test_a_new_backup_contains_no_data_that_the_first_format_had_scavenged(
     assert found(release.folder / "data", marker="needle needle")
     with release.open() as db:
         db.backup_store("scavenged", "new.backup")
-        restored = db.restore_backup("new.backup", as_="restored")
+        restored = db.restore_backup("new.backup", as_="restored", frozen=False)
         assert [event.json() for event in restored.read("s")] == ["kept"]
     assert found(Path("new.backup"), marker="needle needle") == {}
 
