@@ -23,7 +23,7 @@ pytestmark = pytest.mark.encryption
 def test_shipped_entries_are_encrypted_and_a_new_key_causes_a_new_base_backup(
     tmp_path: Path, clock: Clock, keys: dict[str, Any]
 ) -> None:
-    config: Any = {"encryption": {"key": keys.get}}
+    config: Any = {"encryption": {"key": keys.get, "required": False}}
     with closing(Site(tmp_path, clock, config=config)) as site:
         site.write("x", "needle-1")
         before = site.write("x", "needle-2")

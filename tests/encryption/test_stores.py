@@ -249,9 +249,23 @@ def test_a_rebuilt_catalog_needs_the_keys_and_is_encrypted(
     shutil.rmtree(data_dir / "stores" / "$system")
     with pytest.raises(pyesdb.AccessDenied, match="no key was given"):
         rebuild_catalog(data_dir)
-    config = {"encryption": {"key": keys.get}}
+    config = {"encryption": {"key": keys.get, "required": False}}
     assert rebuild_catalog(data_dir, config=config).stores == ("default", "x")
     assert cipher.read_check(data_dir / "stores" / "$system" / "store.db") is not None
     with open_db() as db:
         read_all_of(db.store("x"))
     assert found_in(data_dir / "stores" / "$system", [b"StoreRecovered", *SECRETS]) == []
+
+
+def test_the_default_store_is_created_encrypted_once_it_has_a_key(
+    open_db: Open, keys: dict[str, Any], data_dir: Path
+) -> None:
+    config = {"encryption": {"key": keys.get}}
+    with open_db(config=config) as db, open_db(config={"encryption": {"key": {"y": B}.get}}):
+        fill(db.create_store("x"))
+        fill(db.create_store("y"))  # with the key of the other handle
+        assert list(db.list_stores()) == ["x", "y"]
+    keys["default"] = B
+    with open_db(config=config) as db:
+        fill(db.store())
+    assert found_in(data_dir, SECRETS) == []

@@ -52,7 +52,8 @@ def test_doctor_reports_a_missing_key(open_db: Open, data_dir: Path, keys: dict[
     assert found.ok
     (hint,) = [one for one in found.findings if one.level != "ok"]
     assert hint.what.startswith("x is encrypted")
-    found = doctor(data_dir, environ={}, config={"encryption": {"key": keys.get}})
+    table = {"key": keys.get, "required": False}
+    found = doctor(data_dir, environ={}, config={"encryption": table})
     assert {one.level for one in found.findings} == {"ok"}
     wrong = doctor(data_dir, environ={}, config={"encryption": {"key": lambda _: "c3" * 32}})
     assert not wrong.ok

@@ -7,7 +7,6 @@ store is never left unencrypted because its key could not be read.
 
 import os
 import re
-import warnings
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any, Self
@@ -46,7 +45,7 @@ class KeySource:
     def __eq__(self, other: object) -> bool:
         """Compare by configuration. An application may open a database once per request."""
         return isinstance(other, KeySource) and (
-            (self._location, bool(self._required)) == (other._location, bool(other._required))
+            (self._location, self._required) == (other._location, other._required)
             and bool(self._setting == other._setting)
         )
 
@@ -60,8 +59,8 @@ class KeySource:
         """Create the source from the table [encryption]. Raises InvalidConfig.
 
         The table needs one of `key_file` (a path), `key_env` (a variable) and `key` (a function of
-        the store id). If `required` is true, no store is created without a key. If it is false,
-        creating such a store causes no warning.
+        the store id). Unless `required` is false, no new store is created without a key. If it is
+        set to true, a plain store is not even restored under its own id.
         """
         for name in mapping:
             if name not in (*_SOURCES, "required"):
@@ -110,15 +109,19 @@ class KeySource:
     def may_be_plain_by_mistake(self, store_id: str) -> bool:
         """Return True if a store may be unencrypted by mistake.
 
-        True if the store has a key now. Also True if a file or variable has no key for the store,
-        unless `required = false` marks that as intended.
+        True if the store has a key now, or if `required = false` does not mark it as intended.
         """
-        expects_key = self._required is not False and not callable(self._setting)
-        return expects_key or bool(self.keys(store_id))
+        return self.requires_keys or bool(self.keys(store_id))
 
-    def for_new(self, store_id: str) -> Key | None:
+    @property
+    def requires_keys(self) -> bool:
+        """Whether a new store without a key is refused."""
+        return self._required is not False
+
+    def for_new(self, store_id: str, *, was_plain: bool = False) -> Key | None:
         """Return the key for a new store, or None if the store must not be encrypted.
 
+        `was_plain` says that the store is restored from its own unencrypted backup.
         Raises InvalidConfig for a misconfigured source, AccessDenied for an unavailable key.
         """
         keys = self.keys(store_id)
@@ -126,21 +129,14 @@ class KeySource:
             return keys[0]
         if fault := self.find_fault():
             raise InvalidConfig(f"{fault}; store {store_id!r} was not created.")
-        if store_id == SYSTEM:
+        if store_id == SYSTEM or not self.requires_keys:
             return None
-        missing = f"Store {store_id!r} has no key in {self._location}"
-        if self._required:
-            raise AccessDenied(
-                f"{missing}, but encryption is required: create a key with `pyesdb key new`."
-            )
-        if self._required is None and not callable(self._setting):
-            warnings.warn(
-                f"{missing}, so it is created without encryption; encryption.required = true "
-                "refuses that, required = false marks it as intended.",
-                UserWarning,
-                stacklevel=2,
-            )
-        return None
+        if was_plain and self._required is None:
+            return None
+        raise AccessDenied(
+            f"Store {store_id!r} has no key in {self._location}, but encryption is required: "
+            "create a key with `pyesdb key new`, or set encryption.required = false."
+        )
 
 
 def _parse_keys(value: object, location: str) -> tuple[Key, ...]:

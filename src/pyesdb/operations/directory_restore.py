@@ -50,7 +50,7 @@ def _plan(path: Path, target: str, keys: Keyring | None) -> PlannedStore:
     if manifest.key is not None and keys is not None:
         cipher.key_for(manifest.key, keys.of(target, manifest.store_id), path)
     if keys is not None:
-        find_new_key(keys, target, is_encrypted=manifest.key is not None)
+        find_new_key(keys, target, manifest.store_id, is_encrypted=manifest.key is not None)
     return PlannedStore(target, datetime.fromisoformat(manifest.created), path.stat().st_size)
 
 

@@ -26,8 +26,8 @@ def compare(one: dict[str, Any], other: dict[str, Any]) -> str:
 @pytest.mark.parametrize(
     ("one", "other", "difference"),
     [
-        ({"encryption": KEYS}, {}, "encryption (optional on a, b; none on d)"),
-        ({"encryption": KEYS | {"required": True}}, {"encryption": KEYS}, "required on a, b; opt"),
+        ({"encryption": KEYS}, {}, "encryption (required on a, b; none on d)"),
+        ({"encryption": KEYS}, {"encryption": KEYS | {"required": False}}, "required on a, b; opt"),
         ({"backup_to": "s3://x"}, {"backup_to": "/backups"}, "backup_to (s3://x on a, b; none on"),
         ({"backup_to": "s3://x"}, {"backup_to": "s3://y"}, "s3://y on d"),
         ({"scavenge_every": "30d"}, {}, "scavenge_every (2592000s on a, b; none on d)"),

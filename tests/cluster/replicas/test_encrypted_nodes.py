@@ -207,3 +207,20 @@ def test_cluster_dev_passes_the_encryption_keys_to_its_nodes(
             until(lambda: equals(len(list(folder.glob("*/stores/default/key.json"))), 3))
         finally:
             process.terminate()
+
+
+def test_a_cluster_needs_no_default_store_and_refuses_a_store_without_a_key(
+    cluster: Cluster,
+) -> None:
+    nodes = KeyedCluster(cluster, shop=SHOP_KEY)
+    settings = nodes.folder / "pyesdb.toml"
+    settings.write_text(settings.read_text().replace("required = false\n", ""))
+    nodes.start()
+    with nodes.open() as db:
+        with pytest.raises(AccessDenied, match="has no key"):
+            db.create_store("plain")
+        db.create_store("shop").append("s", NewEvent("E", {"n": 1}))
+        assert list(db.list_stores()) == ["shop"]
+    nodes.stop("c")
+    nodes.start("c")
+    assert nodes.read("c") == [{"n": 1}]

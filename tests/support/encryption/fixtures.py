@@ -30,7 +30,8 @@ def open_db(data_dir: Path, keys: dict[str, Any]) -> Iterator[Open]:
     opened: list[pyesdb.Database] = []
 
     def opening(**options: Any) -> pyesdb.Database:
-        options = {"config": {"encryption": {"key": keys.get}}, "durability": "os"} | options
+        table = {"key": keys.get, "required": False}
+        options = {"config": {"encryption": table}, "durability": "os"} | options
         opened.append(pyesdb.open(data_dir, **options))
         return opened[-1]
 

@@ -23,7 +23,7 @@ from tests.support.clock import Clock
 from tests.support.golden import look, make
 from tests.support.shipping import Site
 
-CONFIG: Any = {"encryption": {"key": {"encrypted": "a1" * 32}.get}}
+CONFIG: Any = {"encryption": {"key": {"encrypted": "a1" * 32}.get, "required": False}}
 
 
 def describe(db: pyesdb.Database, store_id: str) -> Any:

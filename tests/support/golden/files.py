@@ -39,7 +39,7 @@ from uuid import UUID
 import pyesdb
 from pyesdb import NewEvent, operations, select, transfer
 
-KEYS: Any = {"encryption": {"key": {"secret": "a1" * 32}.get}}
+KEYS: Any = {"encryption": {"key": {"secret": "a1" * 32}.get, "required": False}}
 ODD_DATA = b"", b"{", b'{"a": NaN}', b'"\xff"', b"\n1", b'{"a":1,"a":2}', b"1e400"
 ODD_TYPES = ["application/jsonlines", "text/plain"]
 """The archive of format 1 also has `application/json`, because that release checked no data."""

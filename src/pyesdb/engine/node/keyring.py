@@ -74,10 +74,17 @@ class Keyring:
         """A function that returns the keys of a store, for a file that is opened later."""
         return lambda: self.find_keys(*store_ids)
 
-    def for_new(self, store_id: str) -> Key | None:
+    def lacks_required_key(self, store_id: str) -> bool:
+        """Whether `for_new` refuses a store only because it has no key."""
+        is_required = any(source.requires_keys for source in self._sources)
+        return is_required and not self.faults() and not self.find_keys(store_id)
+
+    def for_new(self, store_id: str, *, was_plain: bool = False) -> Key | None:
         """Return the key for a new store. Raises AccessDenied if a required key is missing."""
+        if keys := self.find_keys(store_id):  # each handle's source may know other stores
+            return keys[0]
         for source in self._sources:
-            key = source.for_new(store_id)
+            key = source.for_new(store_id, was_plain=was_plain)
             if key is not None:
                 return key
         return None
