@@ -9,7 +9,6 @@ from pathlib import Path
 
 from pyesdb.config.load import LoadedConfig
 from pyesdb.engine.node.upkeep.budget import ResourceBudget
-from pyesdb.operations.environment import list_names
 from pyesdb.platform.resources import get_descriptor_limit
 
 CHOSEN_MAX = 4
@@ -22,7 +21,7 @@ def choose_processes(directory: Path, settings: LoadedConfig) -> tuple[int, str]
     """Return the fewest processes that keep as many stores open as memory does, and why."""
     budget = ResourceBudget()
     stores = min(
-        len(list_names(directory / "stores")),
+        len(list(directory.glob("stores/*"))),
         (settings.get("memory_budget_bytes") or budget.memory) // _STORE_BYTES,
         settings.get("max_open_stores") or budget.stores,
     )

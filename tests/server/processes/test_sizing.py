@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -34,8 +35,7 @@ def test_the_fewest_processes_keep_the_stores_open(
 ) -> None:
     monkeypatch.setattr(budget, "get_descriptor_limit", lambda: 20_000)
     monkeypatch.setattr(budget, "get_memory_limit", lambda: 64 << 30)
-    monkeypatch.setattr(sizing, "list_names", lambda _: [""] * stores)
-    count, _ = sizing.choose_processes(Path(), load(None, variables))
+    count, _ = sizing.choose_processes(Mock(glob=lambda _: range(stores)), load(None, variables))
     assert count == expected
 
 

@@ -10,7 +10,6 @@ Invariants:
 """
 
 import io
-import os
 import re
 import sys
 from contextlib import closing
@@ -79,7 +78,7 @@ def main() -> None:
     stdin = io.BufferedReader(io.FileIO(0), buffer_size=1)  # later bytes are for the next fork
     while size := int.from_bytes(length := stdin.read(_LENGTH_BYTES)):
         _answer(decoder.decode(stdin.read(size)))
-    os._exit(processes.FORK_AGAIN if length == RENEW else 0)
+    processes.end_fork(is_repeated=length == RENEW)
 
 
 def _answer(request: SqlRequest) -> None:
@@ -231,9 +230,7 @@ def _read(path: Path, request: SqlRequest, columns: tuple[str, ...]) -> SqlResul
             raise _file_changed_error(path)
         head = connection.execute(statement("head")).get
         _restrict_to_select(connection)
-        cursor = connection.execute(
-            time_collation.name_collations(request.sql), request.parameters
-        )
+        cursor = connection.execute(time_collation.name_collations(request.sql), request.parameters)
         rows, truncated = _fetch_rows(cursor, columns, request.max_rows)
     if is_unlocked and not files.is_unwritten(path):
         raise _file_changed_error(path)
