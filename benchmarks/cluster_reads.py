@@ -83,7 +83,7 @@ def report(rates: dict[str, float]) -> int:
 def main(arguments: Sequence[str] | None = None) -> int:
     """Start the nodes, and measure."""
     parser = argparse.ArgumentParser("python -m benchmarks.cluster_reads", description=__doc__)
-    parser.add_argument("--rounds", type=int, default=15, help="of each contestant (15)")
+    parser.add_argument("--rounds", type=int, default=10, help="of each contestant (10)")
     parser.add_argument("--seconds", type=float, default=0.5, help="of a round (0.5)")
     options = parser.parse_args(arguments)
     with tempfile.TemporaryDirectory(prefix="bench-") as folder, nodes(Path(folder)) as cluster:

@@ -8,6 +8,7 @@ from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime
 from importlib import import_module
+from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
@@ -18,10 +19,13 @@ from pyesdb import NewEvent, operations
 from pyesdb.cluster.logs.stream_log import StreamLog
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.store.runtime import StoreRuntime
+from pyesdb.server.calls.queries import ClientQueries
+from pyesdb.wire.messages import LATEST
 from tests.support.cluster.copies import last_entry
 from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.served import Served
 from tests.support.programs import library
+from tests.support.server import tools
 from tests.support.waiting import reaches, until
 from tests.support.worker.booking import EXAMPLES
 
@@ -213,3 +217,27 @@ def test_an_isolated_node_answers_no_default_read_of_a_removed_token(served: Ser
                 with pytest.raises(pyesdb.Unavailable, match="consistency=local"):
                     store.read("s", timeout=1)
                 assert [event.type for event in store.read("s", consistency="local")] == ["E"]
+
+
+def test_a_single_server_gets_no_barrier_and_no_further_call(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    entries: list[int] = []
+    start = ClientQueries.start
+
+    def record(self: ClientQueries, call: Any) -> None:
+        entries.append(call.message.applied)
+        start(self, call)
+
+    monkeypatch.setattr(ClientQueries, "start", record)
+    with (
+        pyesdb.open(tmp_path) as database,
+        tools.serving(database, open_to_all=True) as server,
+        pyesdb.open(server.url()) as db,
+    ):
+        store = db.store()
+        store.append("s", NewEvent("E"))
+        for name in "read", "state", "sql":
+            READS[name](store)
+    assert len(entries) == 3
+    assert LATEST not in entries
