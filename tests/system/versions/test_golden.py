@@ -68,7 +68,7 @@ def test_each_fixture_opens_read_only(golden: tuple[Path, dict[str, Any]]) -> No
     base, seen = golden
     with pyesdb.open(base, read_only=True) as db:
         for name, content in seen["content"].items():
-            assert [e.position for e in db.store(name).read_all(system=True)] == [
+            assert [e.position for e in db.store(name).read_all(system=True, hidden=True)] == [
                 event[0] for event in content["events"]
             ]
 
@@ -82,7 +82,7 @@ def test_each_fixture_accepts_persistent_subscriptions(golden: tuple[Path, dict[
             store.save_subscription("sub", pyesdb.select.everything, max_retries=0)
             wanted = [event[0] for event in content["events"]]
             got = []
-            with store.consume("sub") as consumer:
+            with store.consume("sub", hidden=True) as consumer:
                 while (event := consumer.get(0)) is not None:
                     got.append(event.position)
                     consumer.nack(event, "park" if event.position == wanted[0] else "skip")
@@ -98,7 +98,7 @@ def test_each_fixture_accepts_deferred_events(golden: tuple[Path, dict[str, Any]
     with pyesdb.open(golden[0]) as db:
         store = db.store()
         store.save_subscription("sub", pyesdb.select.stream("order-1"))
-        with store.consume("sub") as consumer:
+        with store.consume("sub", hidden=True) as consumer:
             consumer.defer(consumer.get(60), until=timedelta(days=1))
         assert store.subscription_info("sub").deferred == 1
         assert store.verify().ok

@@ -133,7 +133,7 @@ def test_a_released_cluster_opens_whole_and_accepts_writes(
         db.thaw_store("frozen")
         assert describe_store(db.recover_store("trashed")) == expected["trashed"]
         assert db.store("sleeping").replay_parked("kept") == 1
-        with db.store("sleeping").consume("kept") as consumer:
+        with db.store("sleeping").consume("kept", hidden=True) as consumer:
             while (event := consumer.get(0)) is not None:
                 consumer.ack(event)
         assert db.store("sleeping").subscription_info("kept").lag == 0

@@ -122,7 +122,10 @@ def test_its_commands_settings_and_trash_still_apply(release: Release) -> None:
         assert list(db.templates()["audited"]["tags"]) == ["audited"]
         assert db.get_store_config("of-template").description == "kept for a day"
         limited = db.store("limited")
-        assert limited.read_all(select=pyesdb.select.payload({"n": 7})).first() is not None
+        assert (
+            limited.read_all(select=pyesdb.select.payload({"n": 7}), hidden=True).first()
+            is not None
+        )
         with pytest.raises(pyesdb.LimitExceeded):
             limited.append("s", [NewEvent("E") for _ in range(3)])
         with pytest.raises(pyesdb.StoreFrozen):
@@ -141,7 +144,7 @@ def test_a_subscription_delivers_each_unsettled_event_once(release: Release) -> 
     positions = {event[0] for event in release.expected["stores"]["default"]["events"]}
     unsettled = sorted(positions - set(release.expected["settled"]))
     delivered: list[int] = []
-    with release.open() as db, db.store().consume("sub") as consumer:
+    with release.open() as db, db.store().consume("sub", hidden=True) as consumer:
         for _ in unsettled:
             event = consumer.get(30)
             assert event is not None
@@ -221,7 +224,7 @@ def test_an_unfinished_import_ends_without_loss_or_duplicates(
                 case = files.Import(**expected["import"])
                 result = case.run(db, store_id, case.last)
                 assert (result.events, result.warnings) == (5, ())
-                events = db.store(store_id).read_all().to_list()
+                events = db.store(store_id).read_all(hidden=True).to_list()
                 if (release.folder.name, store_id) in REENCODED:
                     assert [event.json()["n"] for event in events] == list(range(1, 10))
                 else:
@@ -307,7 +310,7 @@ def test_an_encrypted_store_opens_only_with_its_key(release: Release) -> None:
         assert describe_store(store) == release.expected["encrypted"]
         assert store.append("s", NewEvent("E")).version == 1
         store.save_subscription("sub", pyesdb.select.everything)
-        with store.consume("sub") as consumer:
+        with store.consume("sub", hidden=True) as consumer:
             consumer.defer(consumer.get(60), until=timedelta(days=1))
         assert store.subscription_info("sub").deferred == 1
         verify(db)
