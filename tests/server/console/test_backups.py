@@ -99,7 +99,8 @@ def test_a_store_is_set_back_after_its_id_is_typed(site: Site, operator: Browser
     address = operator.get(TAB).link("Set back…")
     assert operator.act(address, at=early).errors
     assert "consumers repeat" in operator.get(address).one(".sheet").text
-    operator.act(address, at=early, typed_name="acme")
+    assert "Enter the time" in operator.act(address, typed_name="acme").errors[0]
+    operator.confirm(operator.act(address, at=early, typed_name="acme"))
     assert texts_in(site.db.store("acme")) == ["first"]
     assert site.db.get_store_status("acme") == "running"
 

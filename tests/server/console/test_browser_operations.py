@@ -224,6 +224,75 @@ def test_messages_speak_of_the_console_and_not_of_python(site: Site, user: Tab, 
 # -- a set-back
 
 
+def ask_to_set_back(user: Tab, time: str) -> None:
+    user.open("/stores/acme/backups")
+    user.press("Set back…")
+    user.see("dialog .sheet")
+    user.fill("Time", time)
+    user.fill("To confirm, type acme", "acme")
+    user.press("Set back")
+
+
+def confirm_set_back(user: Tab) -> None:
+    user.see("#confirmed").check()
+    user.press("Set back")
+    user.see(".sheet", "The earlier store is in the trash.")
+
+
+def test_a_set_back_takes_the_wall_clock_time_and_shows_what_it_undoes(
+    site: Site, user: Tab, token: str
+) -> None:
+    write_at(site, "2100-01-05T14:00", "2100-01-05T19:00", "2100-01-05T19:05")
+    user.log_in(token)
+    ask_to_set_back(user, "14:02")
+    user.see("#consequence", "5 Jan 2100, 14:02:00 EST. That was 3 min ago. This undoes 1 event.")
+    assert user.findings() == []
+    assert len(texts_in(site.db.store("acme"))) == 3
+    confirm_set_back(user)
+    assert texts_in(site.db.store("acme")) == ["14:00", "19:00"]
+
+
+def test_a_confirmed_time_stays_while_the_clock_and_the_store_move_on(
+    site: Site, user: Tab, token: str
+) -> None:
+    write_at(site, "2100-01-05T19:00", "2100-01-05T19:05")
+    user.log_in(token)
+    ask_to_set_back(user, "2min ago")
+    user.see("#consequence", "14:03:00 EST")
+    write_at(site, "2100-01-05T19:30")
+    confirm_set_back(user)
+    assert texts_in(site.db.store("acme")) == ["19:00"]
+
+
+def test_an_edited_time_is_confirmed_again(site: Site, user: Tab, token: str) -> None:
+    write_at(site, "2100-01-05T18:00", "2100-01-05T19:00", "2100-01-05T19:05")
+    user.log_in(token)
+    ask_to_set_back(user, "14:02")
+    user.see("#confirmed").check()
+    user.fill("Time", "13:02")
+    user.press("Set back")
+    user.see("#consequence", "This undoes 2 events.")
+    assert site.db.trash() == []
+
+
+@pytest.mark.parametrize("problem", ["skipped", "repeated"])
+def test_an_hour_that_daylight_saving_time_changes_needs_an_offset(
+    site: Site, user: Tab, token: str, problem: str
+) -> None:
+    day, hours, typed, shown = {
+        "skipped": ("03-14", (6, 7, 8), "02:30", "03:30:00 EDT"),
+        "repeated": ("11-07", (5, 6, 7), "01:30", "01:30:00 EST"),
+    }[problem]
+    write_at(site, *[f"2100-{day}T{hour:02}:00" for hour in hours])
+    user.log_in(token)
+    ask_to_set_back(user, typed)
+    assert "-0500" in user.see(".sheet .error", f"{typed} is {problem}").inner_text()
+    ask_to_set_back(user, f"{typed} -0500")
+    user.see("#consequence", f"{shown}. That was 30 min ago. This undoes 1 event.")
+    confirm_set_back(user)
+    assert len(texts_in(site.db.store("acme"))) == 2
+
+
 def erase_from_trash(site: Site, user: Tab, row: str) -> str:
     """Erase the store of a row, and return the text of the dialog."""
     user.open("/trash")

@@ -14,10 +14,21 @@ from pyesdb.model.continuous_backup import (
 )
 from pyesdb.model.errors import Corrupt, InvalidConfig, NewerFormat, RequestError
 from pyesdb.model.names import check_store_id
+from pyesdb.model.wording import plural
 from pyesdb.server.console import formats
 from pyesdb.server.console.frame import store_view
 from pyesdb.server.console.pages.progress import report_progress
-from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
+from pyesdb.server.console.routes import (
+    ActionForm,
+    ActionResult,
+    ConfirmationRequired,
+    Field,
+    Form,
+    View,
+    action,
+    page,
+)
+from pyesdb.server.console.terms import CHECKBOXES
 from pyesdb.server.console.visit import Visit, attempt
 
 FROZEN_FIELD = Field(
@@ -36,7 +47,7 @@ REPLACE_FIELD = Field(
 UNDO_FIELDS = (
     Field(
         "undo_erasures",
-        "Bring back everything that was erased later",
+        CHECKBOXES["undo_erasures"],
         hint="Otherwise later erasures and redactions are repeated.",
         kind="checkbox",
     ),
@@ -95,6 +106,27 @@ async def show_backups(visit: Visit) -> View:
     return await store_view(visit, "backups.html", windows=windows, backup=status)
 
 
+async def _confirm_set_back(visit: Visit, form: Form, request: a.RestoreToTime) -> None:
+    """Let the user confirm the time. The count is only shown, because a busy store changes it."""
+    if request.at is None:
+        raise RequestError("Nothing was changed. Enter the time to which the store goes back.")
+    form.pin("at", formats.timestamp(request.at, form.zone))
+    consequence = f"{request.as_} goes back to {formats.moment(request.at, form.zone, exact=True)}."
+    try:
+        form.confirm(consequence, inputs=[form.text("at"), repr(request.undo_erasures)])
+    except ConfirmationRequired as unconfirmed:
+        dry_run = a.PlanRestoreToTime(
+            request.store_id, request.at, request.as_, request.replace, request.undo_erasures
+        )
+        plan = await visit.handle.administer(dry_run)
+        undone = "all later events" if plan.undone is None else plural(plan.undone, "event")
+        effects = f"That was {formats.ago(request.at)}. This undoes {undone}."
+        unconfirmed.consequence = " ".join(
+            (consequence, effects, plan.erasures.describe(), *plan.warnings)
+        )
+        raise
+
+
 @action("/stores/{store}/backups/restore", needs="manage")
 async def restore_to_time(visit: Visit) -> ActionForm:
     """Restore this store to a point in time, as a new store or in place of a store."""
@@ -106,10 +138,12 @@ async def restore_to_time(visit: Visit) -> ActionForm:
         undo = read_undo(form)
         request = kind(visit.store_id, form.time("at"), target, replace, undo, not kind.FROZEN)
         try:
+            if request.replace:
+                await _confirm_set_back(visit, form, request)
             with report_progress(visit) as report:
                 restored = await visit.handle.administer(request, report)
         except (Corrupt, NewerFormat) as error:  # a proxy may replace a page with a status of 5xx
-            raise RequestError(str(error)) from None
+            raise RequestError(*error.args) from None
         erasures = await count_erasures(async_backend_of(visit.db), target)
         return View(
             "restored.html",
