@@ -293,6 +293,18 @@ def test_an_hour_that_daylight_saving_time_changes_needs_an_offset(
     assert len(texts_in(site.db.store("acme"))) == 2
 
 
+def test_the_audit_names_a_restore_and_its_time(site: Site, user: Tab, token: str) -> None:
+    write_at(site, "2100-01-05T19:00", "2100-01-05T19:05")
+    at = datetime.fromisoformat("2100-01-05T19:02Z")
+    operations.restore_store(site.db, "acme", at=at, as_="ticket")
+    operations.restore_store(site.db, "acme", at=at, replace=True)
+    user.log_in(token)
+    for store_id, title, created in ("acme", "Store set back", 1), ("ticket", "Store restored", 0):
+        user.open(f"/stores/{store_id}/audit")
+        assert "as of 5 Jan 2100, 14:02:00 EST" in user.see("tr", title).inner_text()
+        assert user.page.locator("tr", has_text="Store created").count() == created
+
+
 def erase_from_trash(site: Site, user: Tab, row: str) -> str:
     """Erase the store of a row, and return the text of the dialog."""
     user.open("/trash")

@@ -90,6 +90,10 @@ def _to_entry(visit: Visit, event: RecordedEvent, target: tuple[str, str] | None
     elif members := parse_member_list(event):
         subject, details = members.cluster, [("nodes", members.summary()), *details]
     title = re.sub(r"(?<=[a-z])(?=[A-Z])", " ", event.type).capitalize()
+    if event.type == "StoreCreated" and "backup" in data:
+        title = "Store set back" if data.get("replace") else "Store restored"
+        if time := data["backup"].get("time"):  # 0.6.0 did not record it
+            details.insert(0, ("as of", formats.moment(to_datetime(time), visit.zone)))
     actor = event.metadata.get("actor", {})
     return AuditRow(event.position, event.time, title, kind, subject, actor, details)
 
