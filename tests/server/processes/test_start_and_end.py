@@ -145,7 +145,8 @@ def test_an_orderly_stop_ships_the_last_writes_of_all_processes(
             os.kill(pids[receiver], number)
         assert server.process.wait() == 0, server.log
         assert not any(map(is_running, pids))
-        assert [server.log.count(text) for text in ("warning", "error", "stopped")] == [1, 0, 1]
+        assert server.log.count("There is no data to restore") == 1  # one of the warnings
+        assert [server.log.count(text) for text in ("warning", "error", "stopped")] == [2, 0, 1]
     with pyesdb.open(tmp_path / "restored") as restored:
         operations.restore_database(restored, bucket)
         assert [restored.store(store_id).version("s") for store_id in IDS] == [1, 1, 1]
