@@ -1,7 +1,7 @@
 """Small HTTP servers for the tests in a browser."""
 
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator
 from contextlib import closing, contextmanager, suppress
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -11,7 +11,7 @@ PREFIX = "/tools/events"
 
 
 @contextmanager
-def second_server(handler: Callable[..., BaseHTTPRequestHandler]) -> Iterator[int]:
+def second_server(handler: Callable[..., BaseHTTPRequestHandler]) -> Generator[int]:
     with ThreadingHTTPServer(("127.0.0.1", 0), handler) as other:
         threading.Thread(target=other.serve_forever, args=(0.05,), daemon=True).start()
         try:
@@ -21,7 +21,7 @@ def second_server(handler: Callable[..., BaseHTTPRequestHandler]) -> Iterator[in
 
 
 @contextmanager
-def proxy(*ports: int) -> Iterator[str]:
+def proxy(*ports: int) -> Generator[str]:
     """Yield the address of a proxy with a path prefix. It sends each request to the next port."""
     upstreams = cycle(ports)
 

@@ -67,6 +67,8 @@ def redirect_to_login(visit: Visit, error: Unauthenticated) -> Response:
 
 async def refuse_form(visit: Visit, cause: Unauthenticated) -> Response:
     """Answer a form that was sent without a session. The login form carries its values."""
+    cause = _take_end_reason(visit) or cause  # a live page may have noticed the end first
+    visit.cookies.delete("ended")
     visit.cookies.delete("session")
     error = Unauthenticated(
         f"Your session has ended, so nothing was stored. {reword(cause)}".strip()
