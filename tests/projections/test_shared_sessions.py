@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from sqlalchemy import event, orm, text
+from sqlalchemy import ForeignKey, event, orm, text
 from sqlalchemy.exc import IntegrityError
 
 from pyesdb.projections import AsyncProjection, HandlerFailed, Projection
@@ -138,3 +138,73 @@ def test_the_new_objects_before_the_last_call_are_inserted_together(kit: Kit) ->
     assert len(kit.totals()) == 200
     assert sum("INSERT INTO totals" in statement for statement in statements) == 2
     assert sum("SAVEPOINT" in statement for statement in statements) < 20
+
+
+def define_total(count_default: Any = None) -> Any:
+    """Map the table again, so that a test's listeners do not outlive it."""
+
+    class Base(orm.DeclarativeBase):
+        pass
+
+    class OwnTotal(Base):
+        __tablename__ = "totals"
+        stream: orm.Mapped[str] = orm.mapped_column(primary_key=True)
+        n: orm.Mapped[int]
+        c: orm.Mapped[int] = orm.mapped_column(default=count_default)
+
+    return OwnTotal
+
+
+@pytest.mark.parametrize("hook", ["before_flush", "before_insert", "after_insert", "default"])
+def test_a_hook_of_the_flush_sees_the_rows_of_earlier_calls(kit: Kit, hook: str) -> None:
+    counts: list[int] = []
+
+    def count(connection: Any) -> int:
+        counts.append(connection.scalar(text(COUNT)))
+        return 0
+
+    def add_own(session: orm.Session, position: int) -> None:
+        if hook == "before_flush" and position == 1:
+            event.listen(session, hook, lambda flushed, *_: count(flushed))
+        session.add(total(stream=str(position), n=position))
+
+    total = define_total((lambda context: count(context.connection)) if hook == "default" else 0)
+    if hook.endswith("insert"):
+        event.listen(total, hook, lambda _, connection, __: count(connection))
+    project(kit, [add_own] * 4)
+    assert counts == ([1, 2, 3, 4] if hook == "after_insert" else [0, 1, 2, 3])
+
+
+def test_related_objects_keep_the_order_of_their_calls(kit: Kit) -> None:
+    """The order decides the ids that the database assigns."""
+
+    class Base(orm.DeclarativeBase):
+        pass
+
+    class Node(Base):
+        __tablename__ = "totals"
+        stream: orm.Mapped[str] = orm.mapped_column(primary_key=True)
+        n: orm.Mapped[int] = orm.mapped_column(unique=True)
+        c: orm.Mapped[int] = orm.mapped_column(ForeignKey("totals.n"))
+        children = orm.relationship("Node")
+
+    def add_tree(session: orm.Session, position: int) -> None:
+        child = Node(stream=f"child {position}", n=-position)
+        session.add(Node(stream=f"root {position}", n=position, c=0, children=[child]))
+
+    def record(_connection: Any, _statement: Any, rows: Any, row: Any, _options: Any) -> None:
+        inserted.extend(values["n"] for values in rows or [row] if "n" in values)
+
+    inserted: list[int] = []
+    engine = kit.target.kw["bind"]
+    event.listen(getattr(engine, "sync_engine", engine), "before_execute", record)
+    project(kit, [add_tree] * 3)
+    assert inserted == [1, -1, 2, -2, 3, -3]
+
+
+def test_the_options_of_a_call_do_not_apply_to_earlier_rows(kit: Kit) -> None:
+    def translate(session: orm.Session, _: int) -> None:
+        session.connection(execution_options={"schema_translate_map": {None: "elsewhere"}})
+
+    project(kit, [add, add, translate])
+    assert kit.totals() == {"1": (1, 0), "2": (2, 0)}
