@@ -165,3 +165,36 @@ def test_a_crash_fails_only_the_store_that_was_being_read(
     assert answers == [1, 2, 4, 5, 6]
     assert list(failures) == ["t3"]
     assert isinstance(failures["t3"], pyesdb.Unavailable)
+
+
+WITH_OTHER_SIGNALS = """
+import signal, sys, pyesdb
+from pyesdb.engine.store.reading import sql_process
+signal.signal(signal.SIGCHLD, signal.SIG_IGN if sys.argv[1] == "ignores" else signal.SIG_DFL)
+signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals() if sys.argv[1] == "blocks" else [])
+sql_process._END_S = 1000
+with pyesdb.open(":memory:") as db:
+    store = db.store()
+    store.append("s", [pyesdb.NewEvent("E") for _ in range(3)])
+    print(store.sql("SELECT 1").rows, store.sql("SELECT 2").rows)
+    try:
+        store.sql(sys.argv[2], cpu_time=0.1)
+    except pyesdb.PyesdbError as error:
+        print(error)
+    store.sql("SELECT 3")
+"""
+
+
+@pytest.mark.skipif(not CAN_FORK_SERVERS, reason="only Linux forks")
+def test_an_application_may_ignore_the_end_of_its_children() -> None:
+    assert run_with_other_signals("ignores").startswith("[(1,)] [(2,)]")
+
+
+@pytest.mark.skipif(not CAN_FORK_SERVERS, reason="only Linux forks")
+def test_an_application_may_block_all_signals() -> None:
+    assert "stopped after 0.1 s of CPU time" in run_with_other_signals("blocks")
+
+
+def run_with_other_signals(kind: str) -> str:
+    command = [sys.executable, "-c", WITH_OTHER_SIGNALS, kind, ENDLESS_IN_T3]
+    return subprocess.check_output(command, text=True, timeout=60)
