@@ -4,8 +4,9 @@ Each process has its own limit on open files, and a call that must open its stor
 slower. Cores do not count: while its stores stay open, one process needs the least CPU time.
 """
 
+from glob import glob
 from math import ceil
-from pathlib import Path
+from os.path import expanduser
 
 from pyesdb.config.load import LoadedConfig
 from pyesdb.engine.node.upkeep.budget import ResourceBudget
@@ -17,11 +18,11 @@ _STORE_DESCRIPTORS = 3.5
 """A quiet store needs three. The rest is for busy stores, and for uneven shares."""
 
 
-def choose_processes(directory: Path, settings: LoadedConfig) -> tuple[int, str]:
+def choose_processes(directory: str, settings: LoadedConfig) -> tuple[int, str]:
     """Return the fewest processes that keep as many stores open as memory does, and why."""
     budget = ResourceBudget()
     stores = min(
-        len(list(directory.glob("stores/*"))),
+        len(glob("stores/*", root_dir=expanduser(directory))),
         (settings.get("memory_budget_bytes") or budget.memory) // _STORE_BYTES,
         settings.get("max_open_stores") or budget.stores,
     )

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from pathlib import Path
-from unittest.mock import Mock
 
 import pytest
 
@@ -35,13 +34,14 @@ def test_the_fewest_processes_keep_the_stores_open(
 ) -> None:
     monkeypatch.setattr(budget, "get_descriptor_limit", lambda: 20_000)
     monkeypatch.setattr(budget, "get_memory_limit", lambda: 64 << 30)
-    count, _ = sizing.choose_processes(Mock(glob=lambda _: range(stores)), load(None, variables))
+    monkeypatch.setattr(sizing, "glob", lambda *_, **__: [""] * stores)
+    count, _ = sizing.choose_processes("data", load(None, variables))
     assert count == expected
 
 
 class DefaultServer(ServerGroup):
     def _arguments(self) -> list[str]:
-        return ["serve", "--data", "data", "--insecure", "--port", str(self.port), *self.options]
+        return ["serve", "--data", "~/data", "--insecure", "--port", str(self.port), *self.options]
 
 
 @pytest.mark.slow
@@ -50,7 +50,7 @@ def test_a_server_with_few_descriptors_starts_more_processes(
     tmp_path: Path, options: tuple[str, ...], expected: int
 ) -> None:
     server = DefaultServer(tmp_path, expected, *options)
-    server.wrapper = ["prlimit", "--nofile=256"]
+    server.wrapper = ["env", f"HOME={tmp_path}", "prlimit", "--nofile=256"]
     with pyesdb.open(server.data, durability="os") as db:
         ids = [db.create_store(f"t-{number}").id for number in range(70)]
     with running(server), pyesdb.open(server.url, timeout=60) as db:
@@ -78,3 +78,8 @@ def test_the_first_page_names_a_limit_that_the_stores_have_outgrown(
         for store in stores * 3:
             store.append("s", NewEvent("E"))
         assert "Raise the limit on open files" in user.get("/").text
+
+
+def test_a_path_that_cannot_be_listed_is_left_to_the_error_of_its_opening() -> None:
+    count, _ = sizing.choose_processes("a" * 300, load(None, {}))
+    assert count == 1
