@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from pyesdb import NewEvent
+from pyesdb import InvalidSql, NewEvent
 
 pytestmark = pytest.mark.slow
 
@@ -30,6 +30,9 @@ CONDITIONS = {
     "stream IN (SELECT stream FROM streams WHERE created > datetime('now', '+1 hour'))": None,
     "position = (SELECT position FROM events ORDER BY type, time DESC LIMIT 1)": "3",
     "time = (SELECT time FROM events UNION SELECT '2022' ORDER BY time LIMIT 1)": "1",
+    "time > '2021' AND time < 2022 AND time >= 20210105": "1,2,3",
+    "substr(time, 12, 2) = '23' AND unixepoch(time) > 1600000000": "2,3",
+    "(SELECT strftime('%s', max(time)) < strftime('%s', 'now') FROM events)": "1,2,3",
     "length('max(time)') = 9": "1,2,3",
 }
 
@@ -46,3 +49,19 @@ def test_conditions_on_times_select_the_right_rows(store: Any) -> None:
     assert dict(zip(CONDITIONS, result.rows[0], strict=True)) == CONDITIONS
     newest = store.sql("SELECT max(time) FROM events")
     assert (newest.columns, newest.rows) == (("max(time)",), [("2021-01-05T23:00:00.500000Z",)])
+
+
+@pytest.mark.parametrize(
+    "condition",
+    [
+        "created > 1800000000",
+        "1701011212345 < time",
+        "created BETWEEN :number AND unixepoch()",
+        "time < julianday('now')",
+        "created > strftime('%s', 'now')",
+    ],
+)
+def test_a_comparison_with_a_number_is_refused(store: Any, condition: str) -> None:
+    store.append("s", NewEvent("Happened"))
+    with pytest.raises(InvalidSql, match=r"unixepoch\(created\)"):
+        store.sql(f"SELECT :number FROM events WHERE {condition}", {"number": 1.7e9})

@@ -1,7 +1,8 @@
 """Makes the columns `created` and `time` of users' SQL compare as times.
 
 Their text has a "T", a fraction and a "Z". As plain text, each time of a day would be greater than
-'2027-01-05 23:00', which is also the form of SQLite's `datetime()`.
+'2027-01-05 23:00', which is also the form of SQLite's `datetime()`. Each time would also be
+greater than any number. The CAST makes SQLite pass a number to the collation, which refuses it.
 """
 
 import re
@@ -10,10 +11,13 @@ from functools import lru_cache
 
 import apsw
 
+from pyesdb.model.errors import InvalidSql
 from pyesdb.model.sql import VIEWS
 
 _COLUMNS = "created", "time"
 _STORED_LENGTH = len("2027-01-05T23:00:00.000000Z")
+_NUMBER = re.compile(r"(?![12]\d{3}(?:\d{4})?$)-?[\d.]+(?:e[+-]\d+)?")
+"""Any number except a year or a date such as 20270105."""
 _COLUMN = r"""(?:\w+\.)?"?(?:created|time)"?"""
 _PLACE = re.compile(
     rf"""
@@ -30,7 +34,10 @@ def create_views(connection: apsw.Connection) -> None:
     """Create the views that users read, from the views `plain_events` and `plain_streams`."""
     connection.create_collation("as_time", _compare)
     for view, names in VIEWS.items():
-        columns = [f"{n} COLLATE as_time AS {n}" if n in _COLUMNS else n for n in names]
+        columns = [
+            f"CAST({name} AS TEXT) COLLATE as_time AS {name}" if name in _COLUMNS else name
+            for name in names
+        ]
         connection.execute(
             f"CREATE TEMP VIEW {view} AS SELECT {', '.join(columns)} FROM plain_{view}"
         )
@@ -51,10 +58,20 @@ def name_collations(sql: str) -> str:
 
 def _compare(left: str, right: str) -> int:
     if len(left) != _STORED_LENGTH or left[10::16] != "TZ":
-        left = _to_stored_form(left)
+        left = _convert_operand(left, right)
     if len(right) != _STORED_LENGTH or right[10::16] != "TZ":
-        right = _to_stored_form(right)
+        right = _convert_operand(right, left)
     return (left > right) - (left < right)
+
+
+def _convert_operand(text: str, other: str) -> str:
+    # `other` may be no time, because functions of `max(created)` inherit the collation.
+    if _NUMBER.fullmatch(text) and other[10::16] == "TZ":
+        raise InvalidSql(
+            "The statement compares `created` or `time` with a number. Write a time such as "
+            "'2027-01-05 23:00', or compare unixepoch(created) with Unix seconds."
+        )
+    return _to_stored_form(text)
 
 
 @lru_cache(maxsize=64)
