@@ -1,5 +1,6 @@
 """A time without a zone is never guessed."""
 
+import re
 import time
 from datetime import datetime
 from pathlib import Path
@@ -63,6 +64,18 @@ def test_a_time_with_one_reading_is_accepted(shell: Shell, text: str) -> None:
     shell("append", "s", "E", "--time", text)
     (event,) = shell("read", "s", "--json", "--after", "10min ago", "--as-of", "1").documents
     assert event["time"] == "2024-01-31T14:02:00+00:00"
+
+
+@pytest.mark.usefixtures("zone")
+@pytest.mark.parametrize("zone", ["New York"], indirect=True)
+@pytest.mark.parametrize("line", ["read s --as-of", "access add billing --may read --expires"])
+def test_an_error_suggests_only_times_that_are_accepted(shell: Shell, line: str) -> None:
+    shell("append", "s", "E")
+    refusal = shell(*line.split(), "yesterday", code=2).err
+    suggestions = re.findall(r"[0-9]+[-:][-:0-9TZ]+", refusal)
+    assert suggestions
+    for suggestion in suggestions:
+        shell("read", "s", "--as-of", suggestion)
 
 
 def test_python_refuses_a_time_without_a_zone(tmp_path: Path) -> None:

@@ -75,7 +75,7 @@ def parse_time(text: str, zone: tzinfo | None = None) -> datetime:
     except ValueError as error:
         cause = str(error)
         if words.startswith(("yesterday", "today", "last ")):
-            cause = "Write a date (2024-01-31), a time of today (9:05), or an age ('1d ago')."
+            cause = "Write a time (2024-01-31T12:00Z), or an age ('1d ago')."
     except OverflowError:
         cause = "It is not in the years 1 to 9999 of UTC."
     raise RequestError(f"Invalid time {text.strip()!r:.60}. {cause}")
@@ -117,7 +117,7 @@ def parse_expiry(text: str, zone: tzinfo | None) -> Expiry:
         return parse_time(value, zone)
     raise RequestError(
         f"{text!r:.60} is not an expiry. Write a duration in days or hours (90d, 12h), a time "
-        "(2013-01-31, 2013-01-31T12:00Z), or never."
+        "(2013-01-31T12:00Z), or never."
     )
 
 
