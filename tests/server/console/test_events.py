@@ -315,6 +315,20 @@ def test_a_stream_with_only_metadata_is_shown_and_can_be_tombstoned(
     assert store.stream_info("s").state == "tombstoned"
 
 
+def test_a_hidden_event_is_marked_and_yields_no_suggestion(
+    admin: Browser, store: pyesdb.Store
+) -> None:
+    store.append("kept", NewEvent("Kept"))
+    store.append("gone", NewEvent("Gone", tags=["secret"]))
+    store.delete_stream("gone")
+    path = f"/stores/{store.id}"
+    assert "Deleted" not in admin.get(f"{path}/event", position=1).one(".facts").text
+    assert "Deleted" in admin.get(f"{path}/event", position=2).one(".facts").text
+    assert "The newest Kept events" in admin.get(f"{path}/sql").text
+    assert "tag:secret" not in admin.get(path, q="secret").text
+    assert "tag:secret" in admin.get(path, q="secret", show="all").text
+
+
 def test_a_poll_waits_for_the_next_event(admin: Browser, store: pyesdb.Store) -> None:
     def poll(page: Page) -> Page:
         main = page.one("main")

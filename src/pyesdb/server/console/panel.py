@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from pyesdb.model.calls import browsing as b
 from pyesdb.model.calls import queries as q
 from pyesdb.model.errors import NotFound, PyesdbError
@@ -19,6 +21,8 @@ class EventPanel(NamedTuple):
 
     event: RecordedEvent
     type_number: int
+    is_hidden: bool
+    """A hidden event is still shown, because an operator may have to replay or redact it."""
     metadata: bytes
     parked: list[b.Delivery] | PyesdbError
     previous: int | None
@@ -45,8 +49,10 @@ async def load_panel(visit: Visit, position: int, listed: Sequence[int] = ()) ->
     """Load an event. `listed` holds the positions in the surrounding list. Raises NotFound."""
     event = await read_event_at(visit, position)
     query = b.Previews(after=position - 1, before=position + 1, limit=1, system=True)
-    previews, deliveries = await asyncio.gather(
-        visit.ask(query), attempt(visit.ask(b.DeliveriesOf((position,))))
+    previews, visible, deliveries = await asyncio.gather(
+        visit.ask(query),
+        visit.ask(replace(query, hidden=False)),
+        attempt(visit.ask(b.DeliveriesOf((position,)))),
     )
     if not isinstance(deliveries, PyesdbError):
         deliveries = [delivery for delivery in deliveries if delivery.state == "parked"]
@@ -54,7 +60,8 @@ async def load_panel(visit: Visit, position: int, listed: Sequence[int] = ()) ->
     index = rows.index(position) if position in listed else None
     neighbours = (None, None) if index is None else (rows[index - 1], rows[index + 1])
     type_number = previews.events[0].type_number if previews.events else 1
-    return EventPanel(event, type_number, raw_metadata(event), deliveries, *neighbours)
+    is_hidden = not visible.events
+    return EventPanel(event, type_number, is_hidden, raw_metadata(event), deliveries, *neighbours)
 
 
 async def load_open_event(visit: Visit, listed: Sequence[int]) -> EventPanel | PyesdbError | None:

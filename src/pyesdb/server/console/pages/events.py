@@ -129,7 +129,8 @@ async def _suggest_matches(visit: Visit, types: list[b.TypeCount]) -> list[Searc
     names = [row.type for row in types if row.events and text.casefold() in row.type.casefold()]
     lines = [filter_line.format_term("type", n) for n in sorted(names, key=len)[:OFFERS_SHOWN]]
     with suppress(PyesdbError):  # the text may be invalid as a tag
-        if (await visit.ask(b.Previews(select.tags(text), limit=1))).events:
+        tagged = b.Previews(select.tags(text), limit=1, hidden=visit.text("show") == "all")
+        if (await visit.ask(tagged)).events:
             lines.append(filter_line.format_term("tag", text))
     return await search_store(visit, visit.store_id, text, OFFERS_SHOWN) + [
         SearchResult(

@@ -34,7 +34,7 @@ async def _build_examples(visit: Visit) -> dict[str, str]:
         "The longest streams": "SELECT stream, version, state\nFROM streams\n"
         "ORDER BY version DESC\nLIMIT 20",
     }
-    newest = await attempt(visit.ask(b.Previews(limit=1)))
+    newest = await attempt(visit.ask(b.Previews(limit=1, hidden=False)))
     for event in () if isinstance(newest, PyesdbError) else newest.events:
         fields = payloads.fields(event.data, event.content_type, event.data_size)
         names = [name for name, _ in fields if _IDENTIFIER.fullmatch(name)][:4]
