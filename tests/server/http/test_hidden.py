@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from pyesdb import select
-from tests.support.server.api import Shop, api, messages, ok, shop
+from tests.support.server.api import Shop, api, messages, ok, problem, shop
 
 pytestmark = pytest.mark.slow
 
@@ -30,7 +30,14 @@ def streams(answer: Any) -> list[str]:
 def test_a_read_has_them_only_on_request(shop: Shop) -> None:
     assert streams(shop.get("/events")) == ["kept"]
     assert streams(shop.get("/events", hidden="true")) == ["kept", "deleted"]
-    assert shop.get("/events/2")["stream"] == "deleted"
+
+
+@pytest.mark.parametrize("path", ["/events/2", "/events/2/data"])
+def test_one_event_is_returned_only_on_request(shop: Shop, path: str) -> None:
+    refusal = shop.send("GET", path)
+    problem(refusal, 404, "not_found")
+    assert "hidden=true" in refusal.text
+    assert shop.send("GET", path, hidden="true").status_code == 200
 
 
 def test_a_follower_gets_them_only_if_it_resumes_or_asks(shop: Shop) -> None:
