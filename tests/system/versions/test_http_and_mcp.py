@@ -15,6 +15,14 @@ pytestmark = pytest.mark.slow
 
 DOCUMENT = "docs/reference/openapi.json"
 """It is generated from the routes, and another test checks that it is current."""
+CHANGED_FIELDS = {
+    "PUT /stores/{store}/backup request.query frozen: default has changed": "Pass `frozen=False`",
+    "kept_by_trash: is optional now": "Remove each use of `kept_by_trash`",
+    "/events request.query hidden: default has changed": "Pass `hidden=True` to a `read_all`",
+    "/read request.query hidden: default has changed": "Pass `hidden=True` to a `read_all`",
+    "/follow request.query hidden: default has changed": "Pass `hidden=True` to `follow`",
+}
+"""The end of each intended break, and its upgrade step in CHANGELOG.md. A release empties it."""
 LIST_TOOLS = """
 import asyncio
 from pyesdb.cli.mcp_server import mcp_server
@@ -49,7 +57,12 @@ def edit(document: Json, path: str, value: Any) -> Json:
 
 def test_the_openapi_document_breaks_no_client(released: Json) -> None:
     assert len(released["paths"]) > 30
-    assert list(find_openapi_breaks(released, json.loads((ROOT / DOCUMENT).read_bytes()))) == []
+    breaks = list(find_openapi_breaks(released, json.loads((ROOT / DOCUMENT).read_bytes())))
+    assert [found for found in breaks if not found.endswith(tuple(CHANGED_FIELDS))] == []
+    changelog = (ROOT / "CHANGELOG.md").read_text("utf-8")
+    for end, upgrade_step in CHANGED_FIELDS.items():
+        assert any(found.endswith(end) for found in breaks), end
+        assert upgrade_step in changelog
 
 
 @pytest.mark.parametrize(
