@@ -26,8 +26,8 @@ def compare(one: dict[str, Any], other: dict[str, Any]) -> str:
 @pytest.mark.parametrize(
     ("one", "other", "difference"),
     [
-        ({"encryption": KEYS}, {}, "encryption (required on a, b; none on d)"),
-        ({"encryption": KEYS}, {"encryption": KEYS | {"required": False}}, "required on a, b; opt"),
+        ({"encryption": KEYS}, {}, "encryption (optional on a, b; none on d)"),
+        ({"encryption": KEYS}, {"encryption": KEYS | {"required": False}}, "refused on a, b; allo"),
         ({"backup_to": "s3://x"}, {"backup_to": "/backups"}, "backup_to (s3://x on a, b; none on"),
         ({"backup_to": "s3://x"}, {"backup_to": "s3://y"}, "s3://y on d"),
         ({"scavenge_every": "30d"}, {}, "scavenge_every (2592000s on a, b; none on d)"),
@@ -35,6 +35,17 @@ def compare(one: dict[str, Any], other: dict[str, Any]) -> str:
 )
 def test_a_difference_is_named(one: dict[str, Any], other: dict[str, Any], difference: str) -> None:
     assert difference in compare(one, other)
+
+
+@pytest.mark.parametrize(
+    ("table", "earlier"),
+    [({}, "optional"), ({"required": False}, "optional"), ({"required": True}, "required")],
+)
+def test_a_node_of_0_6_0_with_the_same_settings_does_not_stop_a_rolling_upgrade(
+    table: dict[str, Any], earlier: str
+) -> None:
+    upgraded = to_policy(load({"encryption": KEYS | table}, {}), None)
+    assert compare_policies({"a": upgraded, "b": {"encryption": earlier}}) == ""
 
 
 def test_a_difference_is_not_the_problem_that_blocks_the_repair_of_logs() -> None:

@@ -19,11 +19,12 @@ OFF = "none"
 def to_policy(settings: LoadedConfig, backup_to: str | None) -> dict[str, str]:
     """Return the shared settings as text. The source of the keys may differ between nodes."""
     table, every_s = settings.encryption, settings.get("scavenge_every")
-    encryption = OFF
+    policy = {ENCRYPTION: OFF}
     if table is not None:
-        encryption = "required" if table.get("required", True) else "optional"
-    return {
-        ENCRYPTION: encryption,
+        # Nodes of 0.6.0 compare this text too, so the default has an entry of its own.
+        policy[ENCRYPTION] = "required" if table.get("required") else "optional"
+        policy["new stores without a key"] = "refused" if table.get("required", True) else "allowed"
+    return policy | {
         "backup_to": backup_to if backup_to and is_bucket_url(backup_to) else OFF,
         "scavenge_every": OFF if every_s is None else f"{every_s:.10g}s",
     }
