@@ -187,6 +187,19 @@ def restored_ids(folder: Path) -> set[str]:
         return set(db.list_stores()) - {"default"}
 
 
+def test_a_store_that_got_another_id_between_two_checks_is_restored(
+    database: Any, folder: Path
+) -> None:
+    schedule = BackupSchedule(database, folder, every_s=3600, keep=2)
+    database.create_store("acme")
+    schedule.back_up_due()
+    database.remove_store("acme")
+    database.recover_store("acme", as_="renamed")
+    schedule.back_up_due()
+    restore(folder)
+    assert restored_ids(folder) == {"renamed"}
+
+
 @pytest.mark.parametrize("way", ["run", "schedule"])
 def test_a_removed_store_is_named_but_not_restored(database: Any, folder: Path, way: str) -> None:
     schedule = BackupSchedule(database, folder, every_s=3600, keep=2)

@@ -51,8 +51,11 @@ class BackupSchedule:
         self._directory = Path(directory)
         self._every_s = every_s
         self._keep = keep
-        self._due_at: dict[int, float] = {}
-        """When each store is due (seconds since 1970), by incarnation."""
+        self._due_at: dict[tuple[str, int], float] = {}
+        """When each store is due (seconds since 1970), by id and incarnation.
+
+        A store that gets another id is due at once, because a restore skips its earlier id.
+        """
         self.newest: dict[str, float] = {}
         """The start time of each store's newest non-stale backup; 0 if there is none."""
         self._stop = threading.Event()
@@ -62,16 +65,18 @@ class BackupSchedule:
     def back_up_due(self) -> list[str]:
         """Back up the stores that are due now, and return their ids."""
         stores = self._db.list_stores()
+        infos = {(store_id, info.incarnation): info for store_id, info in stores.items()}
         self._due_at = {
-            info.incarnation: self._due_at.get(info.incarnation) or self._find_first_due_time(info)
-            for info in stores.values()
+            key: self._due_at.get(key) or self._find_first_due_time(info)
+            for key, info in infos.items()
         }
         for store_id in set(self.newest).difference(stores):
             self.newest.pop(store_id, None)
         attempted_ids: list[str] = []
         with Summary(logger, BACKED_UP, self._directory) as summary:
-            for store_id, info in stores.items():
-                if self._stop.is_set() or self._due_at[info.incarnation] > now_us() / 1e6:
+            for key, info in infos.items():
+                store_id = info.store_id
+                if self._stop.is_set() or self._due_at[key] > now_us() / 1e6:
                     continue
                 with node_of(self._db).open_stores.visit(store_id, keep_if_used=False):
                     row, _ = back_up_one(
@@ -82,10 +87,10 @@ class BackupSchedule:
                 if row.error:
                     logger.error("The backup of store %s failed: %s", store_id, row.error)
                 if row.info is None or row.info.stale:
-                    self._due_at[info.incarnation] = now_us() / 1e6 + min(RETRY_S, self._every_s)
+                    self._due_at[key] = now_us() / 1e6 + min(RETRY_S, self._every_s)
                 else:
                     self.newest[store_id] = parse_start_time(Path(row.info.path))
-                    self._due_at[info.incarnation] = self.newest[store_id] + self._every_s
+                    self._due_at[key] = self.newest[store_id] + self._every_s
         self._record_catalog(always=bool(attempted_ids))
         try:
             rotate_erased(self._directory, self._keep, set(stores), self._every_s)
