@@ -112,6 +112,17 @@ def test_a_server_starts_and_restarts_if_cron_ships_its_directory(
     assert "does not ship" not in capfd.readouterr().err
 
 
+def test_a_server_warns_if_the_kind_of_its_last_shipper_is_unknown(
+    url: str, capfd: pytest.CaptureFixture[str]
+) -> None:
+    path = Path("data", ".pyesdb.backup")
+    report = json.loads(path.read_bytes())
+    del report["is_server"]  # as 0.6.0 writes it
+    path.write_text(json.dumps(report))
+    assert list_served() == {"acme"}
+    assert f"continuous backup at {url}, but this server does not ship" in capfd.readouterr().err
+
+
 def test_a_server_starts_beside_a_running_shipper(url: str) -> None:
     list_served("--backup-to", url)
     with pyesdb.open("data") as db, closing(Shipper(node_of(db), url)):

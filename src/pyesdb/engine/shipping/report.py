@@ -52,8 +52,9 @@ class Report(msgspec.Struct, frozen=True):
     """The folder's name after a take-back. A rebuilt catalog recovers this name and `url`."""
     uploads: dict[int, float] = {}
     """See `MeasureUploads`."""
-    is_server: bool = False
-    """Whether the shipper was a server. An extra run, as for a purge, keeps the previous value."""
+    is_server: bool | None = None
+    """Whether the shipper was a server; None before release 0.7.0. An extra run, as for a purge,
+    keeps the previous value."""
 
     @property
     def usual_interval(self) -> int:
