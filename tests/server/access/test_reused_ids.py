@@ -92,6 +92,25 @@ def test_only_an_administrator_learns_the_name_of_the_former_token(local: pyesdb
             assert (response.status_code, "former" in response.text) == (409, is_named)
 
 
+@pytest.mark.slow
+def test_a_program_that_creates_its_store_again_is_told_to_use_a_pattern(
+    local: pyesdb.Database,
+) -> None:
+    def begin_test(token: str) -> None:
+        with pyesdb.open(server.url(token)) as db:
+            db.create_store("ci", exist_ok=True)
+            db.remove_store("ci", purge=True)
+
+    with serving(local) as server:
+        begin_test(token := add_token(local, "tests", "ci"))
+        with pytest.raises(pyesdb.ConflictError, match=r"pattern, such as 'ci\*'"):
+            begin_test(token)
+        operations.remove_token(local, "tests")
+        token = add_token(local, "tests", "ci*")
+        for _ in range(2):
+            begin_test(token)
+
+
 def list_reaches(at: datetime) -> list[Step]:
     """The calls that reach the store that `acme` was at a time, and that is now in the trash."""
     return [
