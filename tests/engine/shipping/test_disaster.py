@@ -22,6 +22,7 @@ from pyesdb.engine.shipping.shipper import Shipper
 from pyesdb.operations.backup_catalog import identity_of, summarize
 from pyesdb.runtime.telemetry.clock import now_us
 from tests.support.cli.fixtures import run_here
+from tests.support.server.tools import serving
 from tests.support.shipping import Site, texts_in
 
 pytestmark = pytest.mark.slow
@@ -229,6 +230,33 @@ def test_a_server_that_was_told_to_serve_a_part_never_resumes_the_restore(
     for choice in False, None:
         FirstStart(choice, site.url, None, None).prepare(db)
         assert "zeta" not in db.list_stores()
+
+
+@pytest.mark.parametrize("is_in_trash", [False, True])
+def test_a_start_does_not_bring_back_a_store_that_was_purged_since_the_restore_began(
+    site: Site, new_disk: NewDisk, is_in_trash: bool
+) -> None:
+    interrupt_restore(site, db := new_disk())
+    if is_in_trash:
+        db.remove_store("acme")
+    with pytest.raises(pyesdb.ErasureUnconfirmed, match="earlier backup"):
+        db.remove_store("acme", purge=True)
+    FirstStart(None, "", None, None).prepare(db)
+    assert "acme" not in db.list_stores()
+
+
+def test_a_server_restarts_without_the_bucket_from_which_a_client_has_restored_a_part(
+    site: Site, new_disk: NewDisk
+) -> None:
+    site.objects("*.base.*", "zeta")[0].unlink()
+    db = new_disk()
+    token = operations.add_token(db, "ops", stores=["*"], may=["admin"])
+    with serving(db) as server, pyesdb.open(server.url(token)) as client:
+        assert "zeta" in operations.restore_database(client, site.url).errors
+        client.store("acme").append("s", NewEvent("E", b"b"))
+    site.bucket.rename(site.data.with_name("unreachable"))
+    FirstStart(None, "", None, None).prepare(db)
+    assert texts_in(db.store("acme")) == ["a", "b"]
 
 
 def test_an_interrupted_restore_starts_again_if_the_database_is_still_empty(

@@ -113,6 +113,7 @@ class SharedState:
         self.meter.rejections = self.shares.rejections
         overview = options.overview
         others = overview or siblings
+        database.node.is_served = True
         database.node.use_summaries()
         self.sampler = Sampler(database, self.meter, others and others.collect_samples)
         space = TransferSpace(
