@@ -100,3 +100,28 @@ def test_a_live_copy_stays_live_if_it_is_set_back_to_its_source(db: Any, tmp_pat
     create_copy(db, tmp_path, "restore", frozen=False)
     copy = db.restore_backup(tmp_path / "acme.backup", as_="debug", replace=True)
     assert copy.append("s", NewEvent("Paid")).version == 1
+
+
+def test_a_backup_from_before_the_first_subscription_is_frozen(db: Any, tmp_path: Path) -> None:
+    """A worker would create the subscription in the copy too, and handle each event again."""
+    acme = db.create_store("acme")
+    acme.append("s", NewEvent("Placed"))
+    db.backup_store("acme", tmp_path / "acme.backup")
+    acme.save_subscription("payments", select.everything)
+    assert db.restore_backup(tmp_path / "acme.backup", as_="debug").info().status == "frozen"
+
+
+def test_the_subscriptions_of_a_later_tenant_freeze_nothing(db: Any, tmp_path: Path) -> None:
+    db.create_store("acme").append("s", NewEvent("Placed"))
+    db.backup_store("acme", tmp_path / "acme.backup")
+    db.remove_store("acme")
+    create_served(db)
+    db.restore_backup(tmp_path / "acme.backup", as_="former").append("s", NewEvent("Paid"))
+
+
+def test_a_copy_that_replaces_an_erased_one_is_frozen(db: Any, tmp_path: Path) -> None:
+    create_served(db)
+    create_copy(db, tmp_path, "restore")
+    db.remove_store("debug", purge=True)
+    copy = db.restore_backup(tmp_path / "acme.backup", as_="debug", replace=True)
+    assert copy.info().status == "frozen"

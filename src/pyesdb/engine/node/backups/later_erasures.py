@@ -10,12 +10,12 @@ from pathlib import Path
 import msgspec
 
 from pyesdb.engine.node import reconcile, staging
+from pyesdb.engine.node.backups.set_back import read_live
 from pyesdb.engine.node.catalog import ancestors
 from pyesdb.engine.node.catalog import catalog as c
 from pyesdb.engine.node.catalog.streams import read_histories
 from pyesdb.engine.node.erasure_audit import read_last_audited
 from pyesdb.engine.node.node import Node
-from pyesdb.engine.node.replicas.files import catch_up, pin_replica
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.cipher import Keys
 from pyesdb.engine.sqlite.statements import statement
@@ -97,7 +97,7 @@ def collect(
 def read_store(node: Node, record: c.Record) -> Erasures:
     """Read the records of a live or a removed store, also if only other nodes have it."""
     if record.ready:
-        return _read_live(node, record)
+        return read_live(node, record, draft_erasure.read_erasures)
     keys = node.keys.of(record.store_id)
     path = reconcile.trash_folder(node, record) / "store.db"
     if node.replication is None or path.exists():
@@ -106,17 +106,6 @@ def read_store(node: Node, record: c.Record) -> Erasures:
         node.replication.fetch_removed(record.store_id, record.incarnation, 0, draft.file)
         unpacking.unpack(draft.file, node.replica_keys.find(record), record.key)
         return draft_erasure.read_file(draft.file, keys)
-
-
-def _read_live(node: Node, record: c.Record) -> Erasures:
-    try:
-        with pin_replica(node, record.store_id):
-            if node.replication is not None:
-                catch_up(node, record)
-            return node.runtime(record.store_id).peek(draft_erasure.read_erasures)
-    finally:
-        if node.reconciler is not None:  # the replica may have been created only for this read
-            node.reconciler.recheck(record.store_id)
 
 
 def repeat(
