@@ -60,4 +60,16 @@ def test_a_mistaken_limit_of_a_template_is_undone(clock: Clock, db: Any, tmp_pat
     clock.move(hours=2)
     acme = db.restore_backup(file, replace=True)
     assert len(list(acme.read("s"))) == 1
-    assert (acme.info().template, acme.info().config.max_streams) == (None, 5)
+    db.save_template("plan", max_streams=9, max_age=60)
+    assert (acme.info().template, acme.info().config.max_streams) == ("plan", 9)
+    assert len(list(acme.read("s"))) == 1
+
+
+def test_a_mistaken_count_of_a_template_is_undone(db: Any, tmp_path: Path) -> None:
+    db.save_template("plan")
+    file = back_up(db, tmp_path, template="plan")
+    db.save_template("plan", max_count=1)
+    acme = db.restore_backup(file, replace=True)
+    acme.append("s", NewEvent("E"))
+    assert (acme.info().template, len(list(acme.read("s")))) == ("plan", 2)
+    assert acme.verify().ok
