@@ -96,16 +96,42 @@ def test_a_dry_run_ships_nothing_and_names_the_command(site: Site) -> None:
     assert run_here(*words, "--data", str(site.data)).code == 0
 
 
+def test_a_staging_database_is_refreshed_from_an_idle_one(site: Site) -> None:
+    site.write("acme", "first")
+    site.clock.move(hours=8)
+    with pyesdb.open(":memory:") as staging:
+        for _ in range(2):
+            operations.restore_store(staging, "acme", at=site.clock.now, replace=True, url=site.url)
+            site.clock.move(hours=1)
+        assert texts_in(staging.store("acme")) == ["first"]
+
+
+@pytest.mark.parametrize("has_url", [False, True])
 @pytest.mark.parametrize("is_removed", [False, True])
 def test_an_idle_store_is_set_back_to_a_time_after_the_last_round(
-    site: Site, *, is_removed: bool
+    site: Site, *, is_removed: bool, has_url: bool
 ) -> None:
     site.write("acme", "first")
     if is_removed:
         site.db.remove_store("acme")
         site.shipper.ship()
     site.clock.move(minutes=5)
-    assert set_back(site, site.clock.now) == ["first"]
+    assert set_back(site, site.clock.now, site.url if has_url else None) == ["first"]
+
+
+@pytest.mark.parametrize("change", ["truncation", "removal"])
+def test_a_store_with_another_unshipped_change_is_not_idle(site: Site, change: str) -> None:
+    site.write("acme", "first")
+    site.shipper.close()
+    site.clock.move(minutes=5)
+    if change == "removal":
+        site.db.store("acme").append("s", pyesdb.NewEvent("E"))
+        site.db.remove_store("acme")
+    else:
+        site.db.store("acme").truncate_stream("first", before_version=1)
+    site.clock.move(minutes=5)
+    with pytest.raises(pyesdb.RequestError, match="could undo too much"):
+        operations.restore_store(site.db, "acme", at=site.clock.now, replace=True, url=site.url)
 
 
 def test_a_redaction_does_not_end_the_undo(site: Site) -> None:
