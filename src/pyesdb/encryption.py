@@ -18,8 +18,8 @@ __all__ = ["available", "is_encrypted", "new_key", "rekey_store", "remedy"]
 
 _IN_CLUSTER = (
     "A store in a cluster keeps its key. Nothing was changed. Give all nodes the new key under a "
-    "new id, copy the store to that id (`pyesdb store copy`), and then purge the old store "
-    "with --keep-copies."
+    "new id, copy the store to that id (`pyesdb store copy`), purge the old store with "
+    "--keep-copies, and then thaw the copy."
 )
 
 
