@@ -70,6 +70,35 @@ def test_the_other_nodes_continue_the_continuous_backup_for_a_killed_node(
         assert [texts_in(target.store(id_)) for id_ in ids] == [["before", "after"]] * 5
 
 
+def test_a_cluster_ships_before_a_set_back_and_freezes_copies(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    url, settings = (tmp_path / "bucket").as_uri(), tmp_path / "pyesdb.toml"
+    settings.write_text('backup_round = "2s"\n')
+    nodes = [cluster.begin(name, "--config", str(settings), "--backup-to", url) for name in "abc"]
+    for node in nodes:
+        node.wait_until_ready()
+    wait_until_healthy(cluster.url("a"))
+    with pyesdb.open(cluster.address("a"), timeout=60) as db:
+        for name in "abc":  # some of these nodes do not ship their store
+            store_id = f"shop-{name}"
+            store = db.create_store(store_id)
+            until(lambda id_=store_id: any(w.since for w in operations.backup_windows(url, id_)))
+            db.update_store(store_id, max_events=9)
+            store.save_subscription("payments", pyesdb.select.everything)
+            store.append("s", NewEvent("E", b"wanted"))
+            wanted = datetime.now(UTC)
+            store.append("s", NewEvent("E", b"mistake"))
+            with pyesdb.open(cluster.address(name), timeout=60) as other:
+                operations.restore_store(other, store_id, at=wanted, replace=True)
+                assert texts_in(other.store(store_id)) == ["wanted"]
+                info = other.store(store_id).info()
+                assert (info.status, info.config.max_events) == ("running", 9)
+                assert other.copy_store(store_id, f"copy-{name}").info().status == "frozen"
+                live = other.copy_store(store_id, f"live-{name}", frozen=False)
+                live.append("s", NewEvent("E"))
+
+
 @pytest.mark.long
 def test_a_node_with_other_settings_fails_both_statuses(cluster: Cluster, tmp_path: Path) -> None:
     settings = tmp_path / "pyesdb.toml"

@@ -83,6 +83,22 @@ def test_the_backup_continues_over_the_upgrade_without_a_gap(
     assert not operations.verify_restore(URL).errors
 
 
+@pytest.mark.parametrize("shipped_at", ["0.5.0"], indirect=True)
+def test_a_redaction_after_the_upgrade_refuses_no_time_before_it(
+    shipped_at: datetime, clock: Clock
+) -> None:
+    with pyesdb.open("./data", durability="os") as db:
+        db.update_store("shop", allow_redaction=True)
+        db.store("shop").append("other", NewEvent("E", {"name": "Ada"}))
+        operations.ship(db, URL)
+        clock.move(seconds=10)
+        db.store("shop").redact([4], data={"name": ""}, reason="asked")
+        clock.move(seconds=10)
+        db.store("shop").scavenge()
+        operations.ship(db, URL)
+    assert restore(URL, shipped_at) == ["base", "entry"]
+
+
 @pytest.mark.parametrize("folder", ["folded"])
 def test_folded_objects_of_a_release_are_restored_and_continued(shipped_at: datetime) -> None:
     texts = ["base", "entry", "journal", "x", "y"]
