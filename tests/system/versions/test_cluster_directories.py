@@ -210,6 +210,38 @@ def test_a_purge_works_during_a_rolling_upgrade(cluster: Mixed) -> None:
 
 
 @pytest.mark.long
+def test_copies_and_set_backs_work_during_a_rolling_upgrade(
+    cluster: Mixed, start: Start, tmp_path: Path
+) -> None:
+    cluster.run("today", "a")
+    backup = str(tmp_path / "backup")
+    released = start(LATEST)
+    released(f"db = open({cluster.url('a')!r}, timeout=60)")
+    with pyesdb.open(cluster.url("a"), timeout=60) as db:
+        db.save_template("plan")
+        store = db.create_store("shop", template="plan", allow_redaction=True)
+        store.append("s", NewEvent("E", {"name": "Ada"}))
+        store.save_subscription("payments", pyesdb.select.everything)
+        db.backup_store("shop", backup)
+        released(f"db.copy_store('shop', 'copy'); db.restore_backup({backup!r}, as_='restored')")
+        assert [db.get_store_status(each) for each in ("copy", "restored")] == ["frozen"] * 2
+        released("db.thaw_store('copy'); db.store('copy').append('s', NewEvent('E'))")
+        with pyesdb.open(cluster.url("b"), timeout=60) as old:
+            old.copy_store("shop", "live", frozen=False).append("s", NewEvent("E"))
+        db.save_template("plan", max_age=3600, max_count=1)
+        released(f"db.restore_backup({backup!r}, replace=True).append('s', NewEvent('E'))")
+        store = db.store("shop")
+        assert (store.info().template, len(store.read("s").to_list())) == ("plan", 2)
+        store.redact(1, data={"name": ""}, reason="asked")
+        store.scavenge()
+        with pytest.raises(pyesdb.ConflictError, match="undo_erasures"):
+            db.restore_backup(backup, as_="before")
+        before = db.restore_backup(backup, as_="before", undo_erasures=True)
+        assert [event.json() for event in before.read("s")] == [{"name": "Ada"}]
+    cluster.wait_for("verify")
+
+
+@pytest.mark.long
 def test_erasures_keep_their_old_rules_until_the_upgrade(cluster: Mixed, start: Start) -> None:
     cluster.run("today", "abc")
     with pyesdb.open(cluster.url("a"), timeout=60) as db:
