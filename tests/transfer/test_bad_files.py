@@ -284,3 +284,10 @@ def test_errors_can_be_pickled(two: Two, tmp_path: Path) -> None:
         import_events(two[0], file)
     copy = pickle.loads(pickle.dumps(caught.value))
     assert (str(copy), copy.line, copy.stored) == (str(caught.value), 2, 0)
+
+
+@pytest.mark.parametrize("rows", [b"stream,type\ns,T", b'{"stream":"s","type":"T"}'])
+@pytest.mark.parametrize("start", [b"```\n", b"The events:\n\n```csv\n"])
+def test_a_code_fence_is_named(two: Two, start: bytes, rows: bytes) -> None:
+    with pytest.raises(InvalidExport, match="Markdown code fence"):
+        import_events(two[1], io.BytesIO(start + rows + b"\n```\n"))

@@ -49,6 +49,8 @@ def find_header(lines: InputLines, first: bytes, is_known: Callable[[list[str]],
     """Read up to the header, skipping the lines above it, such as a title or Excel's metadata."""
     for line in chain([first], lines):
         text = lines.decode(line)
+        if text.startswith("```"):
+            raise lines.invalid("this is a Markdown code fence: keep only the lines inside it")
         for delimiter in _DELIMITERS:
             try:
                 fields = next(csv.reader([text], delimiter=delimiter, skipinitialspace=True))
