@@ -59,6 +59,13 @@ def test_a_stream_can_begin_without_events(store: pyesdb.Store) -> None:
     assert store.verify().problems == ()
 
 
+def test_a_stream_that_begins_without_events_counts_for_max_streams(db: Any) -> None:
+    store = db.create_store("small", max_streams=1)
+    store.append("s", one())
+    with pytest.raises(pyesdb.LimitExceeded, match="max_streams"):
+        store.append_many([Append("t", [], first_version=5)])
+
+
 def test_a_bad_first_version_is_refused() -> None:
     for stream, events, more in (
         ("s", one(), {"first_version": -1}),

@@ -7,13 +7,17 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from io import BytesIO
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 import pyesdb
-from pyesdb import Append, Decider, NewEvent, RecordedEvent, select
+from pyesdb import Append, Decider, NewEvent, RecordedEvent, operations, select
+from pyesdb.engine.machine.append import begins_empty
+from pyesdb.model.refusals import not_upgraded_error
 from pyesdb.transfer import ImportResult, TruncatedExport, copy_events, export_events, import_events
+from tests.support.server.tools import serving
 
 THEN = datetime(2021, 3, 4, 12, tzinfo=UTC)
 STREAMS = "plain", "truncated", "emptied", "uncovered", "revived", "gone", "counted", "aging", "new"
@@ -135,8 +139,9 @@ def test_a_moved_store_gives_the_same_answers(
     assert target.state(ACCOUNT, "emptied") == source.state(ACCOUNT, "emptied")
 
 
+@pytest.mark.parametrize("is_upgraded", [True, False])
 def test_a_move_continues_after_a_failure_of_each_write(
-    db: pyesdb.Database, source: pyesdb.Store, monkeypatch: pytest.MonkeyPatch
+    db: pyesdb.Database, source: pyesdb.Store, monkeypatch: pytest.MonkeyPatch, is_upgraded: bool
 ) -> None:
     fill(source)
     submit = pyesdb.Store._submit
@@ -147,6 +152,8 @@ def test_a_move_continues_after_a_failure_of_each_write(
         writes_left -= 1
         if writes_left == -1:
             raise KeyboardInterrupt
+        if not is_upgraded and begins_empty(arguments[1]):
+            raise not_upgraded_error(7, 6)
         return submit(*arguments, **options)
 
     monkeypatch.setattr(pyesdb.Store, "_submit", fail_once)
@@ -329,3 +336,107 @@ def test_a_copy_of_the_store_gets_the_events_that_it_has_lost(
         copy_events(source, part)
     assert import_events(part, BytesIO(export(source)), source_id="again").events == 2
     assert describe(part.read("t")) == describe(source.read("t"))
+
+
+@pytest.mark.slow
+def test_a_token_without_manage_is_refused_a_tombstone_before_the_events(
+    source: pyesdb.Store, tmp_path: Path
+) -> None:
+    snapshot_and_truncate(source, "emptied")
+    deposit(source, "revived")
+    source.delete_stream("revived")
+    deposit(source, "revived")
+    with pyesdb.open(tmp_path / "data") as served, serving(served) as server:
+        served.create_store("target")
+        token = operations.add_token(served, "app", stores=["*"], may=["read", "write"])
+        with pyesdb.open(server.url(token)) as remote:
+            target = remote.store("target")
+            assert copy_events(source, target).events == 1
+            for stream in "emptied", "revived":
+                assert target.state(ACCOUNT, stream) == source.state(ACCOUNT, stream)
+            deposit(source, "revived")
+            source.tombstone_stream("gone", missing_ok=True)
+            with pytest.raises(pyesdb.AccessDenied, match="manage"):
+                copy_events(source, target)
+            assert target.stats().events == 1
+
+
+def test_a_transform_may_use_a_name_that_the_source_has_tombstoned(
+    source: pyesdb.Store, target: pyesdb.Store
+) -> None:
+    deposit(source, "s")
+    source.tombstone_stream("t", missing_ok=True)
+    copy_events(source, target, transform=lambda event: ("t", event))
+    assert target.stream_info("t").count == 1
+
+
+@pytest.mark.parametrize("is_truncated", [False, True])
+def test_a_snapshot_does_not_undo_a_repair(
+    source: pyesdb.Store, target: pyesdb.Store, is_truncated: bool
+) -> None:
+    def repair(event: RecordedEvent) -> NewEvent | RecordedEvent:
+        return NewEvent("T", 8) if event.json() == 7 else event
+
+    deposit(source, "s")
+    source.handle(ACCOUNT, "s", decide, snapshot_every=1)
+    source.set_stream_metadata("s", max_count=1 if is_truncated else 9)
+    options: dict[str, Any] = {"transform": repair, "keep_versions": True, "limits": "keep"}
+    if is_truncated:
+        with pytest.raises(pyesdb.RequestError, match="the transform changes version 1"):
+            copy_events(source, target, **options)
+        assert target.verify().entries == 0
+    else:
+        copy_events(source, target, **options)
+        assert target.state(ACCOUNT, "s").state == 108
+
+
+def test_a_later_snapshot_does_not_undo_a_repair(
+    source: pyesdb.Store, target: pyesdb.Store
+) -> None:
+    snapshot_and_truncate(source, "s")
+    deposit(source, "s")
+    for state in 8, 9:
+        copy_events(source, target, transform=lambda _: NewEvent("T", 1), keep_versions=True)
+        assert target.state(ACCOUNT, "s").state == state
+        source.handle(ACCOUNT, "s", decide, snapshot_every=1)
+
+
+def test_a_snapshot_does_not_replace_other_events_of_the_same_versions(
+    source: pyesdb.Store, target: pyesdb.Store, move: Move
+) -> None:
+    snapshot_and_truncate(source, "s")
+    deposit(target, "s")
+    with pytest.raises(pyesdb.RequestError, match=r"only record.+other events"):
+        move()
+    assert target.state(ACCOUNT, "s").state == 100
+
+
+def test_a_copy_of_the_store_does_not_get_back_a_snapshot_that_it_has_erased(
+    db: pyesdb.Database, source: pyesdb.Store
+) -> None:
+    deposit(source, "s", 2)
+    source.record_snapshot("own", "s", 1, {"name": "Ada"})
+    copy = db.copy_store("source", "copy")
+    copy.delete_snapshot("own", "s")
+    source.truncate_stream("s", before_version=1)
+    copy_events(source, copy)
+    assert copy.list_snapshots() == []
+
+
+def test_a_selection_of_types_needs_no_snapshot(
+    source: pyesdb.Store, target: pyesdb.Store, move: Move
+) -> None:
+    snapshot_and_truncate(source, "s")
+    source.append("s", NewEvent("Fee", 1))
+    with pytest.raises(pyesdb.RequestError, match=r"only record.+CloudEvents"):
+        move(select.event_type("T") | select.event_type("Fee"))
+    assert move(select.event_type("Fee")).events == 1
+
+
+def test_a_copy_that_has_dropped_all_events_so_far_keeps_created(
+    source: pyesdb.Store, target: pyesdb.Store
+) -> None:
+    for stream in "dropped", "kept":
+        deposit(source, stream, 1, THEN)
+        copy_events(source, target, transform=lambda e: e if e.stream == "kept" else None)
+    assert [event.created for event in target.read_all()] == [THEN]

@@ -6,6 +6,7 @@ a crash. No write hides an event that the target has, except for a limit that th
 
 from collections.abc import Iterable
 from contextlib import suppress
+from datetime import datetime
 from hashlib import blake2b
 from typing import Literal
 
@@ -13,6 +14,7 @@ import msgspec
 
 import pyesdb
 from pyesdb.model.error_text import named
+from pyesdb.transfer.created import ADJUSTMENT_MAX, read_clock
 from pyesdb.transfer.export_format import decode_metadata, is_json_text
 from pyesdb.transfer.limits import Stream, TargetStreams, find_stream
 from pyesdb.transfer.sources import SourceEvent
@@ -20,10 +22,17 @@ from pyesdb.transfer.stream_records import StreamRecord, get_limits
 from pyesdb.transfer.tracking import advance
 
 LimitChoice = Literal["keep", "drop"] | None
+PLACEHOLDER = "$Omitted"
+"""The event type of empty placeholders, which occupy the versions of skipped events."""
+_RENUMBERED = "With new versions, the stream would look complete without them"
+_LEAVE_OUT = "Leave the stream out, or move only its visible events, as CloudEvents."
 
 
 class StreamCarrier:
-    """Checks and completes the streams of one run."""
+    """Checks and completes the streams of one run.
+
+    `is_first` says that the target has no events of the source so far.
+    """
 
     def __init__(
         self,
@@ -33,15 +42,19 @@ class StreamCarrier:
         *,
         keeps_versions: bool,
         limits: LimitChoice,
+        is_transformed: bool,
+        is_first: bool,
     ) -> None:
         self._store = store
         self._source = source
         self._keeps_versions = keeps_versions
         self._limits = limits
+        self._is_transformed = is_transformed
+        self._is_first = is_first
         self._unseen = {record.stream: record for record in records}
         self._targets: TargetStreams | None = None
         self._next_versions: dict[str, int] = {}
-        self._carried: list[StreamRecord] = []
+        self._carried: dict[str, StreamRecord] = {}
         self._beginnings: list[StreamRecord] = []
         """The streams that must exist before their first event, or have none."""
 
@@ -62,16 +75,26 @@ class StreamCarrier:
             record = self._unseen.pop(event.origin or event.stream, None)
             if event.version is None:
                 if record is not None and record.needs_snapshot:
-                    raise _snapshot_error(record, "Leave the stream out.")
+                    raise _snapshot_error(record, _RENUMBERED, _LEAVE_OUT)
                 continue
             if record is not None:
                 self._add(msgspec.structs.replace(record, stream=event.stream), event.version)
+            if self._is_transformed:
+                self._check_transformed(event.stream, event.version, is_changed=event.is_changed)
             if self._keeps_versions:
                 expected = self._next_versions.get(event.stream)
                 expected = expected or self._find_next_version(event.stream)
                 if expected not in (0, event.version):
                     raise _version_error(event.stream, event.version, expected)
                 self._next_versions[event.stream] = event.version + 1
+
+    def _check_transformed(self, stream: str, version: int, *, is_changed: bool) -> None:
+        if (unseen := self._unseen.get(stream)) and unseen.state == "tombstoned":
+            del self._unseen[stream]  # the transform uses this name for another stream
+        record = self._carried.get(stream)
+        if is_changed and record and any(s.version >= version for s in record.snapshots):
+            problem = f"It would undo the repair, because the transform changes version {version}"
+            raise _snapshot_error(record, problem, _LEAVE_OUT)
 
     def check_rest(self) -> None:
         """Check the streams of which the run stores no event."""
@@ -92,47 +115,87 @@ class StreamCarrier:
         next_version = self._find_next_version(record.stream)
         has_gap = version == record.first_version != next_version
         if record.needs_snapshot and not self._keeps_versions and (has_gap or not next_version):
-            remedy = "Add --keep-versions (keep_versions=True), or leave the stream out."
-            raise _snapshot_error(record, remedy)
-        if record.needs_snapshot and has_gap and next_version and not self._read_mark(record):
-            raise _version_error(record.stream, version, next_version)
+            remedy = f"Add --keep-versions (keep_versions=True), if you can. {_LEAVE_OUT}"
+            raise _snapshot_error(record, _RENUMBERED, remedy)
+        if record.needs_snapshot and next_version and not self._read_mark(record):
+            if self._is_first and self._has_events(target):
+                problem = "The target has other events under that name"
+                raise _snapshot_error(record, problem, _LEAVE_OUT)
+            if has_gap:
+                raise _version_error(record.stream, version, next_version)
         if self._limits is None and _needs_limits(record, get_limits(target)):
             raise _limits_error(record)
-        self._carried.append(record)
+        if self._is_transformed:  # the other snapshots may have events that the transform changes
+            is_needed = record.needs_snapshot and not self._read_mark(record)
+            covering = [s for s in record.snapshots if s.version >= record.first_version - 1]
+            oldest = {snapshot.source: snapshot for snapshot in reversed(covering)}
+            record.snapshots = list(oldest.values()) if is_needed else []
+        self._carried[record.stream] = record
         if self._keeps_versions and record.state == "active" and version == record.first_version:
-            is_begun = target is not None and target.state == "active" and not target.count
-            if not next_version:
+            if target is None or not next_version:
                 needs_beginning = record.is_revived or not record.has_events
             else:  # a crash may have come between the two writes of `begin`
-                needs_beginning = record.is_revived and is_begun
+                is_begun = target.state == "active" and not (has_gap or self._has_events(target))
+                needs_beginning = is_begun and (record.is_revived or target.count > 0)
             if needs_beginning:
                 self._beginnings.append(record)
 
-    def begin(self) -> None:
-        """Prepare the streams whose first event cannot say where they begin."""
+    def _has_events(self, target: Stream | None) -> bool:
+        """True if a stream of the target has a visible event other than a placeholder."""
+        if target is None or not target.count:
+            return False
+        return target.count > 1 or any(
+            event.type != PLACEHOLDER for event in self._store.read(target.stream, limit=1)
+        )
+
+    def begin(self, oldest: datetime | None) -> None:
+        """Store what precedes the events. `oldest` is the first `created` that the run keeps.
+
+        Tombstones come first, so that a token without `manage` is refused before it stores events.
+        """
+        store = self._store
+        for name, record in self._carried.items():
+            if record.state == "tombstoned" and self._find_target(name) is None:
+                store.tombstone_stream(name, expected=pyesdb.StreamState.NO_STREAM, missing_ok=True)
+        is_recent = oldest is None or oldest > read_clock() - ADJUSTMENT_MAX
         for record in self._beginnings:
-            start = pyesdb.Append(record.stream, [], first_version=record.first_version)
-            self._store.append_many([start])
+            name, first = record.stream, record.first_version
+            if not self._find_next_version(name):
+                self._create(name, first, None if is_recent else oldest)
             if record.is_revived:
-                self._store.delete_stream(record.stream, expected=record.first_version - 1)
+                store.delete_stream(name, expected=first - 1)
+            elif store.stream_info(name).count:
+                store.truncate_stream(name, before_version=first)
+
+    def _create(self, stream: str, first_version: int, created: datetime | None) -> None:
+        try:
+            self._store.append_many([pyesdb.Append(stream, [], first_version=first_version)])
+        except (pyesdb.RequestError, pyesdb.NewerFormat):  # machine version 6 needs an event
+            event = pyesdb.NewEvent(PLACEHOLDER)
+            start = pyesdb.Append(stream, event, first_version=first_version - 1, created=created)
+            self._store.append_many([start])
 
     def finish(self) -> None:
         """Store what needs the events first. A limit comes last, because it may hide events."""
-        for record in self._carried:
-            target = find_stream(self._store, record.stream)
+        for record in self._carried.values():
             if record.state == "tombstoned":
-                if target is None:
-                    self._store.tombstone_stream(record.stream, missing_ok=True)
                 continue
+            target = find_stream(self._store, record.stream)
             if self._keeps_versions and target is not None and target.state == "active":
-                self._store_snapshots(record, target.version)
-            if self._limits == "keep" and _needs_limits(record, get_limits(target)):
+                # A stream that keeps all its events needs no snapshot, and may have erased it.
+                has_limit = get_limits(target) != (None, None)
+                if target.first_version or has_limit or self._gets_limits(record, target):
+                    self._store_snapshots(record, target.version)
+            if self._gets_limits(record, target):
                 self._store.set_stream_metadata(
                     record.stream,
                     max_age=record.max_age,
                     max_count=record.max_count,
                     missing_ok=True,
                 )
+
+    def _gets_limits(self, record: StreamRecord, target: Stream | None) -> bool:
+        return self._limits == "keep" and _needs_limits(record, get_limits(target))
 
     def _store_snapshots(self, record: StreamRecord, last_version: int) -> None:
         """Store each snapshot only once, because the target may have erased it since."""
@@ -175,11 +238,10 @@ def _version_error(stream: str, version: int, next_version: int) -> pyesdb.Wrong
     )
 
 
-def _snapshot_error(record: StreamRecord, remedy: str) -> pyesdb.RequestError:
+def _snapshot_error(record: StreamRecord, problem: str, remedy: str) -> pyesdb.RequestError:
     return pyesdb.RequestError(
         f"A snapshot is the only record of the first {record.first_version:,} events of stream "
-        f"{record.stream!r}. With new versions, the stream would look complete without them. "
-        "Nothing was stored. " + named("has_remedy", remedy)
+        f"{record.stream!r}. {problem}. Nothing was stored. " + named("has_remedy", remedy)
     )
 
 

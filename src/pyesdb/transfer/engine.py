@@ -154,7 +154,13 @@ class Transfer:
             keep_versions=keep_versions,
         )
         self.streams = StreamCarrier(
-            store, self._writer.source, records, keeps_versions=keep_versions, limits=limits
+            store,
+            self._writer.source,
+            records,
+            keeps_versions=keep_versions,
+            limits=limits,
+            is_transformed=is_transformed,
+            is_first=self._is_new and not (inherited or reader.after),
         )
         self._dating = Dating(store, keep_created=keep_created)
         self._shared = SharedHistory(
@@ -197,10 +203,9 @@ class Transfer:
     def write(self, batches: Iterable[Batch]) -> ImportResult:
         """Store the batches, and record how far the source was read."""
         writer, tracking = self._writer, self._tracking
-        self.streams.begin()
+        self.streams.begin(self._dating.oldest)
         for batch in batches:
-            if self._is_new and not writer.events and (self._has_versions or self._dating.oldest):
-                advance(self.store, _NEW_RULES, 1)
+            self._record_rules()
             writer.store(batch)
         self.streams.finish()
         # The cursor passes dropped events. With a source name, it also passes the shared events, or
@@ -210,6 +215,7 @@ class Transfer:
         if self._is_transformed and isinstance(reader, StoreEvents):
             position = reader.progress()[0]
         if position > writer.recorded and (self._is_transformed or self._source is not None):
+            self._record_rules()
             self.store.append(None, [], tracking=(tracking.name_at(position), position))
             writer.recorded = position
         tracking.record_own_name(writer.recorded)
@@ -217,6 +223,11 @@ class Transfer:
             self._reused.record(writer.recorded)
         self._reader.on_stored(writer.recorded)
         return self.to_result(writer.events, writer.duplicates, writer.recorded)
+
+    def _record_rules(self) -> None:
+        """Call this before the cursor moves, or the next run takes it for an earlier release's."""
+        if self._is_new and not self._writer.events and (self._has_versions or self._dating.oldest):
+            advance(self.store, _NEW_RULES, 1)
 
     def to_result(self, events: int, duplicates: int, position: int) -> ImportResult:
         """Return the result of a run that has read its source, and has these counts."""

@@ -36,6 +36,8 @@ class SourceEvent(NamedTuple):
     """Further events that a transform has made of this position. `size` includes them."""
     origin: str | None = None
     """The event's stream in the source store, which a transform may change."""
+    is_changed: bool = False
+    """A transform has made another event of it."""
 
 
 class SkippedEvent(NamedTuple):
@@ -228,17 +230,25 @@ class StoreEvents:
         self._head = events.head
         for event in events:
             self._last_position = event.position
+            copy = export_format.copy_of(event)
             if self._transform is None:
-                outputs = [
-                    (export_format.to_target_stream(event.stream), export_format.copy_of(event))
-                ]
+                outputs = [(export_format.to_target_stream(event.stream), copy)]
             else:
                 outputs = apply_transform(self._transform, event)
             if outputs:
                 size = sum([export_format.size_of(output) for _, output in outputs])
-                origin = event.version, event.created
-                others = tuple(outputs[1:])
-                yield SourceEvent(event.position, *outputs[0], size, *origin, others, event.stream)
+                stream, first = outputs[0]
+                yield SourceEvent(
+                    event.position,
+                    stream,
+                    first,
+                    size,
+                    event.version,
+                    event.created,
+                    others=tuple(outputs[1:]),
+                    origin=event.stream,
+                    is_changed=first is not copy and first != copy,
+                )
 
     def _find_last_stored(self, resume_at: int) -> None:
         """Find the last event that an earlier run stored. An event visible now was visible then."""

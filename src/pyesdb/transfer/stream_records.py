@@ -76,12 +76,19 @@ def read_records(store: pyesdb.Store, select: pyesdb.Selector | None) -> list[St
             continue
         if select is None or any(_has_stream(clause, row.stream) for clause in select.clauses):
             records.append(_read_record(store, row, has_limit=has_limit))
-        elif store.read_all(
-            select=select & pyesdb.select.stream(row.stream), limit=1, hidden=True
-        ).first():
+            continue
+        stream = pyesdb.select.stream(row.stream)
+        if store.read_all(select=select & stream, limit=1, hidden=True).first():
             record = _read_record(store, row, has_limit=has_limit)
-            records.append(msgspec.structs.replace(record, snapshots=[]))
+            record.snapshots = []
+            if record.needs_snapshot:  # a selection that omits events does not move the state
+                record.needs_snapshot = _count(store, select & stream) == _count(store, stream)
+            records.append(record)
     return records
+
+
+def _count(store: pyesdb.Store, select: pyesdb.Selector) -> int:
+    return sum(1 for _ in store.read_all(select=select, hidden=True))
 
 
 def _has_stream(clause: Clause, stream: str) -> bool:

@@ -323,3 +323,15 @@ def test_every_run_reports_the_streams_that_differ(old: FakeKurrent, store: pyes
     assert run(store, in_use=True).warnings[:3] == done.warnings[:3]
     with pytest.raises(transfer.SourceConflict, match=r"Stream 'ahead' differs.+--in-use"):
         run(store)
+
+
+def test_a_difference_does_not_swallow_the_warnings_that_no_later_run_repeats(
+    old: FakeKurrent, store: pyesdb.Store
+) -> None:
+    old.append("ahead")
+    run(store)
+    store.append("ahead", pyesdb.NewEvent("Own"))
+    old.append("secret")
+    old.set_metadata("secret", {"$acl": {"$r": "ops"}})
+    with pytest.raises(transfer.SourceConflict, match=r"\$acl was not copied"):
+        run(store)

@@ -17,6 +17,7 @@ import pytest
 
 import pyesdb
 from pyesdb import operations
+from pyesdb.transfer import copy_events
 from tests.support.cluster.ports import free_ports
 from tests.support.server.serve_command import SERVE
 from tests.support.versions.fixtures import (
@@ -457,3 +458,25 @@ def test_a_waiting_follower_of_one_stream_works_between_releases(
         for stream, positions in ("other", []), ("cart-1", [3]), ("other", [3]), ("cart-1", [3, 5]):
             head = db.store().append(stream, pyesdb.NewEvent("E")).position
             assert client(f"wait_for({head}, {len(positions)})") == positions
+
+
+def test_a_server_of_the_release_takes_emptied_and_revived_streams(server: Server) -> None:
+    total = pyesdb.Decider(initial=int, evolve=lambda sum_, event: sum_ + event.json(), version=1)
+    server.start(LATEST)
+    with pyesdb.open(":memory:") as here, pyesdb.open(server.url(), timeout=60) as there:
+        source, target = here.store(), there.create_store("target")
+        then = datetime(2021, 3, 4, tzinfo=UTC)
+        for stream in "revived", "emptied":
+            source.append_many([pyesdb.Append(stream, pyesdb.NewEvent("T", 1), created=then)])
+        source.delete_stream("revived")
+        source.append_many([pyesdb.Append("revived", pyesdb.NewEvent("T", 2), created=then)])
+        source.handle(total, "emptied", lambda _: pyesdb.NewEvent("T", 4), snapshot_every=1)
+        source.truncate_stream("emptied", before_version=2)
+        assert [copy_events(source, target).events for _ in range(2)] == [1, 0]
+        assert [(e.version, e.created) for e in target.read_all(hidden=False)] == [(1, then)]
+        assert copy_events(target, here.create_store("back")).events == 1
+    server.kill()
+    server.start("today")
+    with pyesdb.open(server.url(), timeout=60) as there:
+        states = [there.store("target").state(total, name) for name in ("revived", "emptied")]
+        assert [(result.state, result.version) for result in states] == [(2, 1), (5, 1)]

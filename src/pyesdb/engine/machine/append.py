@@ -491,6 +491,13 @@ def is_tick(command: Command) -> bool:
     return any(part.stream.startswith(SCHEDULE_PREFIX) for part in parts)
 
 
+def begins_empty(command: Command) -> bool:
+    """Whether a command gives a stream a first version, but no event."""
+    if not (isinstance(command, AppendEvents) and command.begins):
+        return False
+    return not {part.stream for part in command.appends if part.events}.issuperset(command.begins)
+
+
 def _check_quotas(tx: Tx, command: AppendEvents) -> Refused | None:
     """Check the quotas, which neither refuse nor count the events of schedules."""
     if _check_totals(tx, command, tx.state) is None or is_tick(command):
@@ -520,7 +527,8 @@ def _check_totals(tx: Tx, command: AppendEvents, state: State) -> Refused | None
         if total > settings.max_bytes:
             return over_limit("max_bytes", settings.max_bytes, total)
     if settings.max_streams is not None:
-        new_names = {p.stream for p in command.appends if p.events and p.stream not in tx.streams}
+        names = {part.stream for part in command.appends if part.events}.union(command.begins or ())
+        new_names = [name for name in names if name not in tx.streams]
         total = state.streams + len(new_names)
         if new_names and total > settings.max_streams:
             return over_limit("max_streams", settings.max_streams, total)

@@ -21,12 +21,13 @@ from pyesdb.model.kurrent_events import new_event
 from pyesdb.runtime.telemetry.tracing import untraced
 from pyesdb.transfer import engine
 from pyesdb.transfer.batches import ImportBatch
+from pyesdb.transfer.carrying import PLACEHOLDER
 from pyesdb.transfer.errors import SourceConflict, SourceUnavailable
 from pyesdb.transfer.kurrent import positions
 from pyesdb.transfer.kurrent.groups import import_group
 from pyesdb.transfer.kurrent.positions import get_old_position
 from pyesdb.transfer.kurrent.source import KurrentSource, SourceStream
-from pyesdb.transfer.kurrent.streams import PLACEHOLDER, TargetStreams, target_changed_error
+from pyesdb.transfer.kurrent.streams import TargetStreams, target_changed_error
 from pyesdb.transfer.results import ImportedGroup, ImportResult
 from pyesdb.transfer.sources import SourceEvent
 
@@ -103,9 +104,12 @@ def import_kurrentdb(
         )
     if result.differing and not in_use:
         examples = [text for text in result.warnings if text.startswith(_DIFFERENCE)][:3]
+        # No later run repeats these warnings. The last one only counts the differences.
+        others = [text for text in result.warnings[:-1] if not text.startswith(_DIFFERENCE)]
         raise SourceConflict(
             f"The import has stored its events, but streams differ from KurrentDB: "
-            f"{result.differing:,}. {' '.join(examples)} " + named("has_remedy", _DIFFERING_REMEDY),
+            f"{result.differing:,}. {' '.join(examples + others)} "
+            + named("has_remedy", _DIFFERING_REMEDY),
             source=name,
             position=result.position,
         )

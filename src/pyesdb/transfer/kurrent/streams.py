@@ -9,13 +9,12 @@ import pyesdb
 from pyesdb.model.formats.encoding import JsonDict
 from pyesdb.model.kurrent_events import DELETED
 from pyesdb.runtime.telemetry.tracing import untraced
+from pyesdb.transfer.carrying import PLACEHOLDER
 from pyesdb.transfer.engine import BATCH
 from pyesdb.transfer.errors import TargetChanged
 from pyesdb.transfer.kurrent.positions import get_old_position, to_position_tag
 from pyesdb.transfer.kurrent.source import SourceStream
 
-PLACEHOLDER = "$Omitted"
-"""The event type of empty placeholders, which occupy the revisions of skipped events."""
 _AGE_MAX_S = 100 * 365 * 86_400
 
 
