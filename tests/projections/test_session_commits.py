@@ -96,6 +96,22 @@ def test_after_commit_fires_only_for_the_handlers_commits(kit: Kit) -> None:
     assert len(project(kit, commit_then_conflict)) == len(commits) == 4
 
 
+@in_each_session
+@pytest.mark.parametrize("first_commit", ["1", "2"])
+def test_no_commit_is_repeated_for_a_rollback(kit: Kit, first_commit: str) -> None:
+    commits = list[str]()
+
+    def roll_back_and_commit(session: orm.Session, name: str) -> None:
+        session.add(Total(stream=name))
+        if name >= first_commit:
+            session.flush()
+            session.rollback()
+            session.commit()
+            commits.append(name)
+
+    assert project(kit, roll_back_and_commit) + commits == ["1", "2", "3"]
+
+
 @pytest.mark.parametrize("kit", list(filter(needs_postgres, SESSIONS)), indirect=True)
 def test_rollbacks_do_not_accumulate_locks(kit: Kit) -> None:
     query = "SELECT count(*) FROM pg_locks WHERE pid = pg_backend_pid() AND transactionid NOTNULL"
@@ -106,4 +122,4 @@ def test_rollbacks_do_not_accumulate_locks(kit: Kit) -> None:
         counts.add(session.scalar(text(query)))
 
     project(kit, count_locks)
-    assert counts == {1}
+    assert max(counts) == 2  # the transaction, and the savepoint around the batch's calls

@@ -88,13 +88,13 @@ def count_after_a_refused_row(session: orm.Session, position: int) -> None:
     count_by_text(session, position)
 
 
-COUNTS = [count_by_query, count_by_text, count_by_bind, count_by_driver, count_and_commit]
-COUNTS += [count_after_a_refused_row]
+COUNTS = [count_by_query, count_by_text, count_by_bind, count_by_driver, count_after_a_refused_row]
+ENDS_OF_SHARING = {"plain": [], "commit": [count_and_commit], "rollback": [count_after_a_rollback]}
 
 
-@pytest.mark.parametrize("rollbacks", [[], [count_after_a_rollback]], ids=["plain", "rollback"])
-def test_each_call_sees_the_rows_of_all_earlier_ones(kit: Kit, rollbacks: list[Any]) -> None:
-    counts = (COUNTS + rollbacks) * 3
+@pytest.mark.parametrize("end", ENDS_OF_SHARING)
+def test_each_call_sees_the_rows_of_all_earlier_ones(kit: Kit, end: str) -> None:
+    counts = (COUNTS + ENDS_OF_SHARING[end]) * 3
     random.Random(7).shuffle(counts)
     steps = [step for count in counts for step in (add, add, count)]
     project(kit, steps)
