@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.crash.consumers import check
 from tests.support.crash.consumers.check import Event, Handled
-from tests.support.crash.consumers.lab import KILLS, Lab
+from tests.support.crash.consumers.lab import ACKNOWLEDGED, KILLS, Lab
 from tests.support.stress.tools import stress_seconds
 
 pytestmark = pytest.mark.slow
@@ -23,7 +23,7 @@ def look(folder: Path, seconds: float, seed: int) -> None:
     print(report)
     assert report.problems == []
     assert report.kills >= KILLS
-    assert report.acknowledged >= 100
+    assert report.acknowledged >= ACKNOWLEDGED
     assert report.handled == report.stored
 
 

@@ -16,8 +16,9 @@ from tests.support.crash.consumers import check, roles
 CAST = ("produce", "produce", "consume", "consume", "consume", "project", "project")
 WINDOW = 100
 LONGEST_DRAIN_S = 100.0
+ACKNOWLEDGED = 100
 KILLS = 15
-"""So many at least: on a busy machine that takes longer, up to"""
+"""A run goes on until it has so many of both, but for at most `LONGEST_START_S` more."""
 LONGEST_START_S = 60.0
 
 
@@ -81,7 +82,12 @@ class Lab:
 
     def _kill_until(self, end: float, store: pyesdb.Store) -> None:
         latest = end + LONGEST_START_S
-        while time.monotonic() < end or (self.kills < KILLS and time.monotonic() < latest):
+
+        def lacks_work() -> bool:
+            """Each kill may leave stored events without an acknowledgement."""
+            return self.kills < KILLS or store.stats().position < ACKNOWLEDGED + 2 * self.kills
+
+        while time.monotonic() < end or (lacks_work() and time.monotonic() < latest):
             time.sleep(self._chance.random() * 0.4)
             info = store.subscription_info(roles.SUBSCRIPTION)
             if info.in_flight > WINDOW:
