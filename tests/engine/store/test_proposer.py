@@ -512,6 +512,19 @@ def test_one_barrier_serves_all_reads_that_came_before_it_was_sent(cluster: Clus
     assert member.proposer.barrier().id != commands[0].id
 
 
+def test_a_barrier_waits_briefly_to_collect_the_reads_of_many_callers(cluster: Cluster) -> None:
+    member = cluster.members[0]
+    first = [member.post(member.proposer.barrier()) for _ in range(22)]
+    while first[-1].answer is None:
+        cluster.log.step()
+    before = len(cluster.log.entries)
+    reads = [member.post(member.proposer.barrier()) for _ in range(18)]
+    assert [len(sent.calls) for sent in member.proposer._in_flight.batches] == [18]
+    cluster.log.settle()
+    assert len(cluster.log.entries) == before + 1
+    assert [call.answer for call in reads] == [Done()] * 18
+
+
 def test_an_action_has_exclusive_use_of_the_file_while_nothing_is_in_flight(
     cluster: Cluster,
 ) -> None:
