@@ -51,6 +51,7 @@ class StateLoader(Generic[S]):
         self._call = call
         self.codec: SnapshotCodec[S] | None = None
         """Without a codec, a load uses a snapshot only if events are hidden."""
+        self._has_loaded = False
         self._advice = ""
         """How to use an outdated snapshot of the hidden events, if the last load has found one."""
 
@@ -91,7 +92,9 @@ class StateLoader(Generic[S]):
             return fold, fold.position
         await for_each(store.read(target, as_of=as_of, missing_ok=True), fold.add_next)
         first_version = 0
-        with suppress(e.StreamNotFound):  # last, because a scavenge may have overlapped the read
+        self._has_loaded = True
+        # This comes last, because a scavenge may have overlapped the read.
+        with suppress(e.StreamNotFound), q.allow_stale_reads():
             first_version = (await result_of(store.stream_info(target))).first_version
         if first_version and not await self._begins_after_deletion(fold, target, first_version):
             raise _incomplete_error(target, first_version, "An earlier state needs them all.")
@@ -180,7 +183,13 @@ class StateLoader(Generic[S]):
         return substitutes.find_adoptable()
 
     async def _ask(self, query: q.LoadStream) -> q.LoadedPage:
-        return await result_of(self._store._ask(query))
+        """Only a call's first query needs a barrier, because a client never sees older states."""
+        if self._has_loaded:
+            with q.allow_stale_reads():
+                return await result_of(self._store._ask(query))
+        loaded = await result_of(self._store._ask(query))
+        self._has_loaded = True
+        return loaded
 
 
 def _has_all_visible_events(fold: Fold[S], version: StreamVersion) -> bool:
