@@ -13,6 +13,7 @@ from typing import Literal
 import msgspec
 
 import pyesdb
+from pyesdb.model.calls.queries import allow_stale_reads
 from pyesdb.model.error_text import named
 from pyesdb.transfer.created import ADJUSTMENT_MAX, read_clock
 from pyesdb.transfer.export_format import decode_metadata, is_json_text
@@ -140,6 +141,7 @@ class StreamCarrier:
             if needs_beginning:
                 self._beginnings.append(record)
 
+    @allow_stale_reads()
     def _has_events(self, target: Stream | None) -> bool:
         """True if a stream of the target has a visible event other than a placeholder."""
         if target is None or not target.count:
@@ -148,6 +150,7 @@ class StreamCarrier:
             event.type != PLACEHOLDER for event in self._store.read(target.stream, limit=1)
         )
 
+    @allow_stale_reads()
     def begin(self, oldest: datetime | None) -> None:
         """Store what precedes the events. `oldest` is the first `created` that the run keeps.
 
@@ -175,6 +178,7 @@ class StreamCarrier:
             start = pyesdb.Append(stream, event, first_version=first_version - 1, created=created)
             self._store.append_many([start])
 
+    @allow_stale_reads()
     def finish(self) -> None:
         """Store what needs the events first. A limit comes last, because it may hide events."""
         for record in self._carried.values():

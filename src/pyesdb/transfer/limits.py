@@ -8,6 +8,7 @@ from datetime import timedelta
 import pyesdb
 from pyesdb.model.calls.administration import ListStores
 from pyesdb.model.calls.browsing import ROWS_MAX, StreamRow
+from pyesdb.model.calls.queries import allow_stale_reads
 from pyesdb.transfer.batches import BatchPart
 from pyesdb.transfer.created import DATE_TODAY, read_clock
 from pyesdb.transfer.export_format import EVENTS, count_stored_bytes, get_raw_metadata
@@ -20,6 +21,7 @@ _SINGLE_STREAMS = 10
 Stream = pyesdb.StreamInfo | StreamRow
 
 
+@allow_stale_reads()
 def find_stream(store: pyesdb.Store, name: str) -> pyesdb.StreamInfo | None:
     """Describe a stream in any state, or return None if it has never existed."""
     try:

@@ -15,6 +15,7 @@ from typing import IO
 import msgspec
 
 import pyesdb
+from pyesdb.model.calls.queries import allow_stale_reads
 from pyesdb.transfer.batches import BatchPart
 from pyesdb.transfer.engine import Transfer
 from pyesdb.transfer.export_format import EVENTS, get_raw_metadata, is_json
@@ -116,6 +117,7 @@ class Plan:
                 on_progress(done, len(self._batches))
             yield batch
 
+    @allow_stale_reads()
     def _is_duplicate(self, parts: Sequence[BatchPart]) -> bool:
         """True if the events are already the last of their streams."""
         if self.transfer.was_empty:

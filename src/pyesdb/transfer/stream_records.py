@@ -9,7 +9,7 @@ import msgspec
 
 import pyesdb
 from pyesdb.model.calls.browsing import ROWS_MAX, StreamRow, StreamRows
-from pyesdb.model.calls.queries import LoadStream
+from pyesdb.model.calls.queries import LoadStream, allow_stale_reads
 from pyesdb.model.selectors import Clause
 from pyesdb.transfer.export_format import EVENTS, RECORD_KEYS
 
@@ -68,6 +68,12 @@ def read_records(store: pyesdb.Store, select: pyesdb.Selector | None) -> list[St
 
     A stream that is selected in part has no snapshots, because they would show the other events.
     """
+    store._wait(None, None, None)  # a list takes no barrier, so it could lack a new tombstone
+    return _read_local_records(store, select)
+
+
+@allow_stale_reads()
+def _read_local_records(store: pyesdb.Store, select: pyesdb.Selector | None) -> list[StreamRecord]:
     records: list[StreamRecord] = []
     for row in list_streams(store):
         is_truncated = row.state == "active" and row.first_version > 0

@@ -90,7 +90,9 @@ class _UnmarkedImport:
         if stream not in self._streams:
             return False
         self._streams.remove(stream)
-        with self._store.read(stream, backwards=True, missing_ok=True) as events:
+        with self._store.read(
+            stream, backwards=True, missing_ok=True, consistency="local"
+        ) as events:
             for event in takewhile(lambda event: event.position > self._head, events):
                 is_imported = event.id == row.event.id if row.own_id else event.id.version == 5
                 if is_imported and is_same(row, event):

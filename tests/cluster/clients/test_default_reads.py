@@ -15,7 +15,7 @@ from uuid import uuid4
 import pytest
 
 import pyesdb
-from pyesdb import NewEvent, operations
+from pyesdb import NewEvent, operations, transfer
 from pyesdb.cluster.logs.stream_log import StreamLog
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.store.runtime import StoreRuntime
@@ -24,6 +24,7 @@ from pyesdb.wire.messages import LATEST
 from tests.support.cluster.copies import last_entry
 from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.served import Served
+from tests.support.kurrent.fake import FakeKurrent
 from tests.support.programs import library
 from tests.support.server import tools
 from tests.support.waiting import reaches, until
@@ -48,6 +49,7 @@ READS: dict[str, Call] = {
     "load": lambda s: s.load("s"),
     "load with a snapshot": lambda s: s.load("s", source="totals"),
     "state": lambda s: s.state(counter, "s"),
+    "past state": lambda s: s.state(counter, "s", as_of=1),
     "state of a selector": lambda s: s.state(counter, pyesdb.select.event_type("E")),
     "sql": lambda s: s.sql("SELECT 1"),
 }
@@ -131,6 +133,30 @@ def test_a_read_inside_decide_takes_a_barrier(served: Served, barriers: list[str
         store = db.store("shop")
         store.handle(counter, "t", lambda _: NewEvent("E", store.version("s")))
     assert barriers == ["shop"]
+
+
+def test_sql_carries_its_barrier(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
+    entries = record_queries(monkeypatch)
+    with pyesdb.open(served.url(0), timeout=60) as db:
+        db.store("shop").sql("SELECT 1")
+    assert entries == [LATEST]
+
+
+def test_a_barrier_wakes_no_follower(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
+    with pyesdb.open(served.url(0), timeout=60) as db:
+        store = db.store("shop")
+        store.version("s")
+        signal = node_of(served.nodes.databases[0]).runtime("shop").changes.external
+        notified: list[object] = []
+
+        def record(self: object) -> None:
+            notified.append(self)
+
+        monkeypatch.setattr(type(signal), "notify", record)
+        store.version("s")
+        assert signal not in notified
+        store.truncate_stream("s", before_version=1)
+        assert signal in notified
 
 
 def test_a_booking_takes_one_barrier(
@@ -219,9 +245,66 @@ def test_an_isolated_node_answers_no_default_read_of_a_removed_token(served: Ser
                 assert [event.type for event in store.read("s", consistency="local")] == ["E"]
 
 
-def test_a_single_server_gets_no_barrier_and_no_further_call(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_an_export_from_a_lagging_node_has_the_newest_tombstone(
+    served: Served, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    catch_up = StoreRuntime.catch_up_async
+    with (
+        pyesdb.open(served.url(0), timeout=60) as db,
+        pyesdb.open(served.url(1), timeout=60) as writer,
+        ExitStack() as lag,
+    ):
+
+        async def end_lag(self: StoreRuntime, *args: Any) -> None:
+            await asyncio.to_thread(lag.close)
+            await catch_up(self, *args)
+
+        store = db.store("shop")
+        store.version("s")
+        lag.enter_context(isolated(served.nodes))
+        writer.store("shop").tombstone_stream("s")
+        monkeypatch.setattr(StoreRuntime, "catch_up_async", end_lag)
+        transfer.export_events(store, tmp_path / "shop.jsonl")
+    assert "tombstoned" in (tmp_path / "shop.jsonl").read_text()
+
+
+def test_the_barriers_of_transfers_do_not_grow_with_the_streams(
+    served: Served, barriers: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def count(db: pyesdb.Database, size: int) -> dict[str, int]:
+        source, target, migrated, loaded = (db.create_store(f"{id_}{size}") for id_ in "abcd")
+        export, rows = tmp_path / f"export{size}.jsonl", tmp_path / f"rows{size}.jsonl"
+        kurrent = FakeKurrent()
+        connection = "pyesdb.transfer.kurrent.connection.KurrentConnection"
+        monkeypatch.setattr(connection, lambda *_: kurrent)
+        names = [f"s{number}" for number in range(size)]
+        for name in names:
+            source.append(name, [NewEvent("E"), NewEvent("E")])
+            source.truncate_stream(name, before_version=1)
+            source.record_snapshot("totals", name, 1, {})
+            kurrent.append(name, 2)
+            kurrent.set_metadata(name, {"$tb": 1})
+        rows.write_text("".join(f'{{"stream": "{name}", "type": "E"}}\n' for name in names))
+        calls: dict[str, Callable[[], object]] = {
+            "export": lambda: transfer.export_events(source, export),
+            "import": lambda: transfer.import_events(target, export),
+            "rows": lambda: transfer.import_events(loaded, rows, source_id="rows"),
+            "the same rows": lambda: transfer.import_events(loaded, rows, source_id="rows"),
+            "KurrentDB": lambda: transfer.import_kurrentdb(migrated, "kurrentdb://127.0.0.1"),
+        }
+        counts: dict[str, int] = {}
+        for name, call in calls.items():
+            barriers.clear()
+            call()
+            counts[name] = len(barriers)
+        return counts
+
+    with pyesdb.open(served.url(0), timeout=60) as db:
+        assert count(db, 4) == count(db, 7)
+
+
+def record_queries(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """Return a list that receives the log entry which each query asks for."""
     entries: list[int] = []
     start = ClientQueries.start
 
@@ -230,6 +313,13 @@ def test_a_single_server_gets_no_barrier_and_no_further_call(
         start(self, call)
 
     monkeypatch.setattr(ClientQueries, "start", record)
+    return entries
+
+
+def test_a_single_server_gets_no_barrier_and_no_further_call(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    entries = record_queries(monkeypatch)
     with (
         pyesdb.open(tmp_path) as database,
         tools.serving(database, open_to_all=True) as server,

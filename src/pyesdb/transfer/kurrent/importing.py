@@ -15,6 +15,7 @@ from itertools import chain
 from typing import TYPE_CHECKING
 
 import pyesdb
+from pyesdb.model.calls.queries import allow_stale_reads
 from pyesdb.model.error_text import named
 from pyesdb.model.formats.encoding import JsonDict
 from pyesdb.model.kurrent_events import new_event
@@ -175,6 +176,7 @@ class _Import:
         counts = self._stored, self._skipped, 0, head, self._hidden
         return ImportResult(self._name, *counts, groups, (*warnings, *differences), differing)
 
+    @allow_stale_reads()
     def _compare(self) -> tuple[int, list[str]]:
         """Return the number of streams that differ, and the warnings that describe them."""
         absent = (

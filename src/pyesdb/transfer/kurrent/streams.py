@@ -6,6 +6,7 @@ Invariant: a stream whose last event was not imported is never changed.
 import msgspec
 
 import pyesdb
+from pyesdb.model.calls.queries import allow_stale_reads
 from pyesdb.model.formats.encoding import JsonDict
 from pyesdb.model.kurrent_events import DELETED
 from pyesdb.runtime.telemetry.tracing import untraced
@@ -24,6 +25,7 @@ class TargetStreams:
     def __init__(self, store: pyesdb.Store, source: str, events_max: int) -> None:
         self._store, self._source, self._events_max = store, source, min(events_max, BATCH)
 
+    @allow_stale_reads()
     def info(self, stream: str) -> pyesdb.StreamInfo | None:
         """Return the state of a stream, or None if the store has never had the stream."""
         try:
@@ -31,6 +33,7 @@ class TargetStreams:
         except pyesdb.StreamNotFound:
             return None
 
+    @allow_stale_reads()
     def check(self, info: pyesdb.StreamInfo | None) -> None:
         """Raise TargetChanged if another program has written to the stream."""
         if info is None or info.state == "deleted":
