@@ -99,18 +99,20 @@ def test_any_other_change_of_the_selector_requires_a_new_consumer_name(
     assert (refused.value.replaced_by, store.subscription_info("mails").select) == (None, stored)
 
 
+@pytest.mark.parametrize("uses_new_row", [True, False])
 def test_a_release_does_not_consume_a_subscription_that_was_just_widened(
-    local: Harness, monkeypatch: pytest.MonkeyPatch
+    local: Harness, monkeypatch: pytest.MonkeyPatch, *, uses_new_row: bool
 ) -> None:
     store, (old, by_old) = local.db.create_store("t-1"), release(local, Issued, "Old")
     new, by_new = release(local, Issued, "New", "Old")
     ensure = polling.ensure_subscription
 
-    async def widen_afterwards(plan: Any, tenant: Any) -> None:
+    async def widen_afterwards(plan: Any, tenant: Any) -> Any:
         monkeypatch.undo()
-        await ensure(plan, tenant)
+        row = await ensure(plan, tenant)
         new.run_until_idle()
         store.append("s", [NewEvent("New"), NewEvent("Old")])
+        return row if uses_new_row else None
 
     monkeypatch.setattr(polling, "ensure_subscription", widen_afterwards)
     with pytest.raises((pyesdb.SubscriptionRemoved, pyesdb.SubscriptionAlreadyExists)):

@@ -33,6 +33,11 @@ if TYPE_CHECKING:
     from pyesdb.api.removal_count import RemovalCount
 
 _FIRST_PAGE = 64
+_UNKNOWN = -1
+
+
+class FirstCursor(Cursor, frozen=True, gc=False):
+    """Position 0, for a follower that fetches at once. No head is before it, so none is queried."""
 
 
 async def find_start(
@@ -44,6 +49,8 @@ async def find_start(
     """
     if isinstance(after, Cursor) and after.incarnation != store.incarnation:
         raise requests.other_history_error(after, await result_of(info()))
+    if isinstance(after, FirstCursor):
+        return 0, _UNKNOWN
     if isinstance(after, datetime):
         from pyesdb.api.start_times import find_follower_start
 
@@ -102,7 +109,7 @@ class FollowState:
         self._scanned = head if after is None else after
         self._skipped = 0
         """Apart from `_scanned`, because another thread may read `position` during a fetch."""
-        self._failures = store.changes.failures
+        self._failures = _UNKNOWN if head == _UNKNOWN else store.changes.failures
         """The value of `store.changes.failures` at the last fetch."""
         self._page_size = _FIRST_PAGE
         self._events: Sequence[RecordedEvent] = ()

@@ -7,25 +7,36 @@ for its store. The feed delivers every later change.
 """
 
 import time
+from contextlib import suppress
 from random import random
 
 from pyesdb.api.backend import WatchedDatabase
 from pyesdb.model.calls import queries as q
+from pyesdb.model.calls.administration import ListStores
 from pyesdb.model.calls.store_summaries import PAGE_STORES, StoreSummary
 from pyesdb.model.errors import PyesdbError
+from pyesdb.projections.transactions.origin import to_history
+from pyesdb.runtime.concurrency.blocking import result_of
 from pyesdb.runtime.telemetry.log import worker_logger as logger
 from pyesdb.worker.consumers.polling import Poller
 from pyesdb.worker.consumers.turns import WAIT_MAX_S
+from pyesdb.worker.declaration import Declaration
 from pyesdb.worker.jobs.state import ConsumerJob, Job, Tenant
 from pyesdb.worker.schedules import SchedulePlan
 from pyesdb.worker.scheduling.schedule import Schedule
 from pyesdb.worker.summaries import fetch_summaries, find_as_declared, to_head_summary
 
+LISTED_MIN = 10
+"""If half of a page, and at least this many stores, lack a summary, the catalog is listed."""
+
 
 class StoreScan:
     """Starts the jobs of the tenants that the schedule holds back after a complete report."""
 
-    def __init__(self, backend: WatchedDatabase, schedule: Schedule, poller: Poller) -> None:
+    def __init__(
+        self, backend: WatchedDatabase, schedule: Schedule, poller: Poller, declaration: Declaration
+    ) -> None:
+        self._listing = ListStores(declaration.prefix, declaration.tags, system=False)
         self._backend = backend
         self._schedule = schedule
         self._poller = poller
@@ -42,6 +53,10 @@ class StoreScan:
                 raise
             logger.debug("The worker visits stores whose summaries it cannot fetch: %s", error)
             summaries = {}
+        unknown = [t for t in tenants if t.store_id not in summaries and t.history is None]
+        if len(unknown) >= max(LISTED_MIN, len(tenants) // 2) and unknown[0].projections:
+            with suppress(PyesdbError):  # each turn then asks for its own store
+                await self._list_histories()
         now = time.monotonic()
         for tenant in tenants:
             summary = summaries.get(tenant.store_id)
@@ -51,6 +66,14 @@ class StoreScan:
             else:  # after a crash, the stores that were in use have no summary
                 jobs, is_changed = tenant.jobs, bool(summaries)
             self._schedule.release(tenant, jobs, now, is_changed=is_changed)
+
+    async def _list_histories(self) -> None:
+        """Fetch the histories of all tenants with one call."""
+        infos = await result_of(self._backend.administer(self._listing))
+        for tenant in self._schedule.tenants():
+            info = infos.get(tenant.store_id)
+            if info is not None and info.incarnation == tenant.incarnation:
+                tenant.history = to_history(info)
 
     def _apply(self, tenant: Tenant, summary: StoreSummary, now: float) -> list[Job]:
         """Return the jobs that still need a turn. A projection's turn reads its checkpoint."""

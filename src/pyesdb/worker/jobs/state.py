@@ -17,6 +17,7 @@ from pyesdb.projections import HandlerFailed, ProjectionSuperseded
 from pyesdb.projections.checkpoints.checkpoint import History
 from pyesdb.projections.checkpoints.examined_head import HeadSummary
 from pyesdb.projections.many_stores.store_progress import StoreProgress
+from pyesdb.runtime.concurrency.signals import Signal
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.worker.declaration import ConsumerPlan, Defer, ProjectionPlan
 from pyesdb.worker.jobs.batching import BatchHistory
@@ -47,6 +48,8 @@ class Tenant:
     history: History | None = None
     store: EitherStore | None = None
     """The store's handle, from its first use until the worker closes the store."""
+    lookup: Signal | None = None
+    """Set while a job looks the store up, and notified afterwards."""
     is_open: bool = False
     """Whether the worker itself has used the store, and so must close its files."""
 
@@ -102,6 +105,10 @@ class ConsumerJob(_BaseJob):
     claims: FedClaims | None = None
     consumer: ConsumerSteps | None = None
     """The polling consumer. It exists until a poll finds no event."""
+    is_first_visit: bool = True
+    """Whether the job has never looked for its subscription."""
+    awaited_acks: int | None = None
+    """If the last poll has claimed all that the subscription had: the acks that are missing."""
     polls_after_events: bool = False
     """Whether the subscription has other deliveries, which the acks of fed events may release."""
     detached_calls: int = 0
@@ -120,8 +127,10 @@ class ConsumerJob(_BaseJob):
     waits_for_tick: bool = False
     """Whether a schedule needs no poll before `next_tick`, unless the store changes."""
 
-    def forget_past_defers(self, events: Sequence[DeliveredEvent]) -> None:
-        """Reset `past_defers` for events that have been handled."""
+    def on_acked(self, source: Source, events: Sequence[DeliveredEvent]) -> None:
+        """Count the acks of handled events, and reset their `past_defers`."""
+        if self.awaited_acks and source is self.consumer:
+            self.awaited_acks -= len(events)
         if self.past_defers:
             for event in events:
                 self.past_defers.pop(event.position, None)

@@ -466,5 +466,7 @@ def _close(tenant: Tenant) -> Closing:
         if job.consumer is not None:
             consumers.append(job.consumer)
             job.consumer, job.must_poll = None, True
-    tenant.store, tenant.is_open = None, False
+    tenant.is_open = False
+    if all(job.lags_since == inf for job in tenant.jobs):  # or the next turn repeats the lookup
+        tenant.store = None
     return Closing(tenant.store_id, consumers)

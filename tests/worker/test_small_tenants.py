@@ -1,0 +1,132 @@
+"""The calls, openings and statements that a first start and a rebuild need for each small store."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections import Counter
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent, select
+from pyesdb.client.connection import RemoteConnection
+from pyesdb.engine.node.upkeep.commit_detector import CommitDetector
+from pyesdb.server.access.rights import Identity
+from pyesdb.worker import scan
+from pyesdb.worker.consumers import polling
+from pyesdb.worker.jobs import stores
+from tests.support.server.tools import serving
+from tests.support.summaries import is_quiet, run_until_quiet
+from tests.support.worker.harness import Harness, counted
+
+STORES = 12
+
+
+def create_stores(rig: Harness, count: int = STORES) -> None:
+    for number in range(count):
+        rig.db.create_store(f"t-{number}").append("s", NewEvent("E"))
+
+
+def consuming(rig: Harness, event_type: str = "E", **options: Any) -> Any:
+    worker = rig.worker(**options)
+    worker.consumer("notes", select.event_type(event_type))(rig.note)
+    return worker
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_first_start_needs_seven_calls_for_each_store(
+    local: Harness, monkeypatch: pytest.MonkeyPatch, *, is_async: bool
+) -> None:
+    create_stores(local)
+    calls, send = Counter[str](), RemoteConnection.call
+
+    def count(connection: RemoteConnection, call: Any, *args: Any, **options: Any) -> Any:
+        calls[call.kind] += 1
+        calls["describe"] += b"DescribeStore" in call.body
+        return send(connection, call, *args, **options)
+
+    async def fetch_no_summaries(*_: object) -> dict[str, Any]:
+        return {}
+
+    monkeypatch.setattr(scan, "fetch_summaries", fetch_no_summaries)  # as after an import
+    monkeypatch.setattr(RemoteConnection, "call", count)
+    monkeypatch.setattr(stores, "LOOKUP_S", 30)
+    # A watch that has just started also reports the files that this process has just written.
+    monkeypatch.setattr(CommitDetector, "iter_changed", lambda *_: iter(()))
+    with serving(local.db, authenticate=lambda _: Identity("test")) as server:
+        rig = Harness(local.db, server.url(), local.folder, is_async=is_async)
+        worker = consuming(rig)
+        worker.projection(rig.projection(), into=rig.into("all"))
+        run_until_quiet(rig, worker)
+    assert len(rig.handled) == STORES
+    assert all(counted(rig.into("all"), store_id) == (1, 1) for store_id, _ in rig.handled)
+    assert (calls["find"], calls["command"], calls["describe"]) == (STORES, 3 * STORES, 0)
+    assert calls["query"] <= 3 * STORES + 3  # each thread's first store reads its subscription
+
+
+def test_a_store_with_another_selector_is_refused_among_new_stores(
+    local: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    create_stores(local, 1)
+    worker, create = consuming(local), polling.create_subscription
+
+    async def let_another_release_go_first(plan: Any, store: Any) -> Any:
+        store.save_subscription("notes", select.event_type("Other"))
+        return await create(plan, store)
+
+    monkeypatch.setattr(polling, "create_subscription", let_another_release_go_first)
+    with local.running(worker):
+        local.until(lambda: local.handled)
+        local.db.create_store("t-late").append("s", NewEvent("E"))
+        local.until(lambda: worker.status().failures)
+        assert "has the selector" in worker.status().failures[0].error
+    assert local.handled == [("t-0", 1)]
+
+
+def test_an_event_that_arrives_during_the_first_visit_is_handled(rig: Harness) -> None:
+    create_stores(rig, 1)
+    worker = rig.worker()
+
+    @worker.consumer("notes", select.event_type("E"))
+    def note(store: Any, event: pyesdb.RecordedEvent) -> None:
+        if event.position == 1:
+            rig.db.store("t-0").append("s", NewEvent("E"))
+        rig.note(store, event)
+
+    with rig.running(worker):
+        rig.until(lambda: len(rig.handled) == 2 and is_quiet(worker))
+    info = rig.db.store("t-0").subscription_info("notes")
+    assert (rig.handled, info.lag, info.in_flight) == ([("t-0", 1), ("t-0", 2)], 0, 0)
+
+
+def test_a_rebuild_opens_a_shared_read_model_once_for_each_store(
+    local: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    create_stores(local, 5)
+    worker, model = local.worker(), local.into("all")
+    worker.projection(local.projection(), into=model)
+    worker.run_until_idle()
+    counts, totals, connect = Counter[str](), list[Counter[str]](), sqlite3.connect
+
+    def trace(path: Any, *args: Any, **options: Any) -> sqlite3.Connection:
+        connection: sqlite3.Connection = connect(path, *args, **options)
+        if model.name in str(path):
+            counts["openings"] += 1
+            connection.set_trace_callback(count_statement)
+        return connection
+
+    def count_statement(text: str) -> None:
+        # SQLite also traces its own pragmas, and repeats a statement for each step of a trigger
+        is_new = not text.startswith("--") and text != previous[0]
+        counts["statements"] += is_new
+        previous[0] = text
+
+    previous = [""]
+    monkeypatch.setattr(sqlite3, "connect", trace)
+    worker.rebuild("counts", on_progress=lambda *_: totals.append(counts.copy()))
+    last_store = totals[-1] - totals[-2]
+    assert last_store["openings"] == 1
+    assert last_store["statements"] <= 76
+    assert counted(model, "t-4") == (1, 1)
