@@ -59,9 +59,13 @@ def test_conditions_on_times_select_the_right_rows(store: Any) -> None:
         "created BETWEEN :number AND unixepoch()",
         "time < julianday('now')",
         "created > strftime('%s', 'now')",
+        "created > '2027-01-05 23:00 UTC'",
+        "created > '05.01.2028'",
+        "created < '2027-1-5'",
+        "created > '20:00Z'",
     ],
 )
-def test_a_comparison_with_a_number_is_refused(store: Any, condition: str) -> None:
+def test_a_comparison_with_anything_but_a_time_is_refused(store: Any, condition: str) -> None:
     store.append("s", NewEvent("Happened"))
     with pytest.raises(InvalidSql, match=r"unixepoch\(created\)"):
         store.sql(f"SELECT :number FROM events WHERE {condition}", {"number": 1.7e9})

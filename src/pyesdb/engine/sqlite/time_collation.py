@@ -16,8 +16,9 @@ from pyesdb.model.sql import VIEWS
 
 _COLUMNS = "created", "time"
 _STORED_LENGTH = len("2027-01-05T23:00:00.000000Z")
-_NUMBER = re.compile(r"(?![12]\d{3}(?:\d{4})?$)-?[\d.]+(?:e[+-]\d+)?")
-"""Any number except a year or a date such as 20270105."""
+_LONG_NUMBER = re.compile(r"[\d.]{9,}")
+_START = re.compile(r"(?:[12]\d{3}|\d{4}-\d\d(?:-\d\d(?:T[\d:.]*Z?)?)?)?")
+"""The start of a stored time, such as a year or a month, compares correctly as text."""
 _COLUMN = r"""(?:\w+\.)?"?(?:created|time)"?"""
 _PLACE = re.compile(
     rf"""
@@ -65,22 +66,26 @@ def _compare(left: str, right: str) -> int:
 
 
 def _convert_operand(text: str, other: str) -> str:
+    converted = _to_stored_form(text)
     # `other` may be no time, because functions of `max(created)` inherit the collation.
-    if _NUMBER.fullmatch(text) and other[10::16] == "TZ":
+    if converted is None and other[10::16] == "TZ":
         raise InvalidSql(
-            "The statement compares `created` or `time` with a number. Write a time such as "
-            "'2027-01-05 23:00', or compare unixepoch(created) with Unix seconds."
+            f"The statement compares `created` or `time` with {text!r:.40}, which is no time. "
+            "Write '2027-01-05 23:00' or '2027-01-05 23:00+01:00', or compare unixepoch(created) "
+            "with Unix seconds."
         )
-    return _to_stored_form(text)
+    return converted or text
 
 
 @lru_cache(maxsize=64)
-def _to_stored_form(text: str) -> str:
-    """Convert a time, which is in UTC unless it has a zone. Other text stays as it is."""
+def _to_stored_form(text: str) -> str | None:
+    """Convert a time, which is in UTC unless it has a zone. Return None for other text."""
+    if _LONG_NUMBER.fullmatch(text):  # Python would read some of them as a date and a time
+        return None
     try:
         moment = datetime.fromisoformat(text)
         if moment.tzinfo is not None:
             moment = moment.astimezone(UTC).replace(tzinfo=None)
     except (ValueError, OverflowError):
-        return text
+        return text if _START.fullmatch(text) else None
     return moment.isoformat(timespec="microseconds") + "Z"
