@@ -16,6 +16,8 @@ class TokenDigest(msgspec.Struct, frozen=True):
     may: tuple[str, ...]
     calls_per_second: int | None = None
     expires: datetime | None = None
+    outlived: tuple[str, ...] = ()
+    """The ids in `stores` whose stores were removed after the secret was set."""
 
 
 class CatalogSummary(msgspec.Struct, frozen=True):

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import pyesdb
-from pyesdb import operations
+from pyesdb import NewEvent, operations, select
 from pyesdb.operations.bucket_restore import plan_store
 from tests.support.server.http import http_client
 from tests.support.server.tools import serving
@@ -79,6 +79,112 @@ def test_a_tenant_returns_with_its_token(local: pyesdb.Database, tmp_path: Path)
         local.remove_store("acme")
         bring_back(local)
         assert local.create_store("acme", exist_ok=True).info().status == "running"
+
+
+ARRIVALS: dict[str, Callable[[pyesdb.Database, Path], object]] = {
+    "copy": lambda db, _: db.copy_store("globex", "acme"),
+    "selection": lambda db, _: db.copy_store("globex", "acme", select=select.stream("s")),
+    "restore": lambda db, file: db.restore_backup(file, as_="acme"),
+    "recovery": lambda db, _: (db.remove_store("globex"), db.recover_store("globex", as_="acme")),
+}
+
+
+@pytest.mark.parametrize("remove", REMOVALS)
+@pytest.mark.parametrize("arrive", ARRIVALS)
+def test_another_tenant_does_not_get_an_id_whose_former_token_is_valid(
+    local: pyesdb.Database, tmp_path: Path, remove: str, arrive: str
+) -> None:
+    local.create_store("globex").append("s", NewEvent("E", b"secret"))
+    local.backup_store("globex", file := tmp_path / "backup")
+    REMOVALS[remove](local)
+    with pytest.raises(pyesdb.ConflictError, match=r"still valid \(former\)"):
+        ARRIVALS[arrive](local, file)
+    assert "acme" not in local.list_stores()
+    if arrive == "recovery":
+        local.recover_store("globex")
+    operations.rotate_token(local, "former")
+    ARRIVALS[arrive](local, file)
+    assert texts_in(local.store("acme")) == ["secret"]
+
+
+def test_a_common_template_does_not_make_a_copy_the_same_tenant(local: pyesdb.Database) -> None:
+    local.create_store("template").append("s", NewEvent("E", b"seed"))
+    for store_id in "other", "globex":
+        local.copy_store("template", store_id)
+    local.remove_store("other")
+    for source in "template", "globex":
+        with pytest.raises(pyesdb.ConflictError, match="still valid"):
+            local.copy_store(source, "other")
+
+
+def test_a_tenant_returns_from_a_selection_or_from_another_id(
+    local: pyesdb.Database, tmp_path: Path
+) -> None:
+    local.store("acme").append("s", NewEvent("E", b"own"))
+    local.copy_store("acme", "selected", select=select.stream("s"))
+    local.backup_store("selected", file := tmp_path / "backup")
+    REMOVALS["renamed"](local)
+    steps: list[Step] = [
+        lambda db: (db.remove_store("left"), db.recover_store("left", as_="acme")),
+        lambda db: db.copy_store("selected", "acme"),
+        lambda db: db.copy_store("selected", "acme", select=select.stream("s")),
+        lambda db: db.restore_backup(file, as_="acme"),
+    ]
+    for bring_back in steps:
+        bring_back(local)
+        assert texts_in(local.store("acme")) == ["own"]
+        local.remove_store("acme")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("remove", REMOVALS)
+def test_a_former_token_holds_its_id_after_each_lost_disk(
+    site: Site, tmp_path: Path, remove: str
+) -> None:
+    add_token(site.db, "former", "acme")
+    site.write("globex", "secret")
+    site.write("acme", "former")
+    site.db.backup_store("globex", file := tmp_path / "backup")
+    REMOVALS[remove](site.db)
+    site.shipper.ship()
+    for disk in "second", "third":
+        site.clock.move(seconds=10)
+        with pyesdb.open(tmp_path / disk, durability="os") as db:
+            operations.restore_if_empty(db, site.url)
+            with pytest.raises(pyesdb.ConflictError, match=r"still valid \(former\)"):
+                db.create_store("acme")
+            with pytest.raises(pyesdb.ConflictError, match="still valid"):
+                db.restore_backup(file, as_="acme", replace=True)
+            operations.ship(db, site.url)
+    with pyesdb.open(tmp_path / "third", durability="os") as db:
+        operations.rotate_token(db, "former")
+        db.create_store("acme")
+
+
+@pytest.mark.slow
+def test_after_a_lost_disk_a_tenant_returns_and_later_tokens_hold_no_id(
+    site: Site, tmp_path: Path
+) -> None:
+    add_token(site.db, "former", "acme", "unused")
+    site.write("globex", "former")
+    at = site.write("acme", "own")
+    site.clock.move(seconds=10)
+    for store_id in "acme", "globex":
+        site.db.remove_store(store_id)
+    add_token(site.db, "successor", "globex")
+    site.shipper.ship()
+    with pyesdb.open(tmp_path / "new", durability="os") as db:
+        operations.restore_if_empty(db, site.url)
+        for store_id in "unused", "globex":
+            db.create_store(store_id)
+        operations.restore_store(db, "acme", at=at, url=site.url)
+        assert texts_in(db.store("acme")) == ["own"]
+    with pyesdb.open(tmp_path / "earlier", durability="os") as db:
+        admin = operations.add_token(db, "ops", stores=["*"], may=["admin"])
+        with serving(db) as server, pyesdb.open(server.url(admin)) as client:
+            report = operations.restore_database(client, site.url, at=at)
+        assert not report.errors
+        assert [token.name for token in report.catalog.tokens] == ["former", "successor"]
 
 
 @pytest.mark.slow

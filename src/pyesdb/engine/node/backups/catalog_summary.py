@@ -28,9 +28,16 @@ from pyesdb.model.names import check_template_name
 def summarize(node: Node) -> CatalogSummary:
     """Summarize the catalog for an administrator."""
     templates = {name: dict(settings) for name, settings in listing.list_templates(node).items()}
+    outlived = node.catalog.outlived_by_token()
     tokens = tuple(
         TokenDigest(
-            token.name, token.digest, token.stores, token.may, token.calls_per_second, token.expires
+            token.name,
+            token.digest,
+            token.stores,
+            token.may,
+            token.calls_per_second,
+            token.expires,
+            outlived.get(token.name, ()),
         )
         for token in sorted(node.catalog.tokens(), key=lambda token: token.name)
     )
@@ -56,7 +63,8 @@ def _iter_missing_events(node: Node, request: RestoreCatalog) -> Iterator[c.Chan
     for name, token in {token.name: token for token in request.tokens}.items():
         if catalog.token(name) is None:
             expiry = {} if token.expires is None else build_expiry_data(token.expires)
-            yield t.token_stream(name), -1, t.ADDED, build_token_data(token) | expiry
+            outlived = {"outlived": token.outlived} if token.outlived else {}
+            yield t.token_stream(name), -1, t.ADDED, build_token_data(token) | expiry | outlived
     if request.guarded and not request.tokens and not catalog.is_guarded():
         yield t.ACCESS_STREAM, -1, t.REQUIRED, {}
 

@@ -39,6 +39,8 @@ class TokenRecord(msgspec.Struct, frozen=True):
     expires: datetime | None = None
     position: int = 0
     """The position of the event that set the secret."""
+    outlived: tuple[str, ...] = ()
+    """Of a restored token: see `TokenDigest`. This catalog does not have those removals."""
 
 
 def token_stream(name: str) -> str:
@@ -62,6 +64,7 @@ def next_record(previous: TokenRecord | None, event: RecordedEvent) -> TokenReco
             created,
             expires=expires,
             position=event.position,
+            outlived=tuple(data.get("outlived", ())),
         )
     if previous is None:
         return None
@@ -75,5 +78,6 @@ def next_record(previous: TokenRecord | None, event: RecordedEvent) -> TokenReco
             created=created,
             position=event.position,
             expires=expires,
+            outlived=(),
         )
     return msgspec.structs.replace(previous, version=event.version, removed=event.type == REMOVED)

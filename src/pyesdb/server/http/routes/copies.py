@@ -45,7 +45,7 @@ class Copy(Strict):
     f"{STORE}/copy",
     right="manage",
     statuses=[201],
-    errors=[e.InvalidSelector, e.StoreAlreadyExists],
+    errors=[e.InvalidSelector, e.StoreAlreadyExists, e.ConflictError],
 )
 async def copy_store(request: Request, body: Copy) -> Store:
     """Copy a store, or a part of it, into a new store.
