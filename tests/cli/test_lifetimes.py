@@ -1,5 +1,6 @@
 """A duration that destroys data needs a clear unit."""
 
+import re
 from pathlib import Path
 
 import pytest
@@ -70,3 +71,14 @@ def test_numbers_in_python_and_in_stored_settings_are_seconds(shell: Shell) -> N
     with pyesdb.open(shell.data) as db:
         config = db.get_store_config("a")
     assert (config.max_age, config.trash_keep) == (7, 60)
+
+
+@pytest.mark.parametrize("line", ["store update a", "stream metadata s --store a"])
+def test_an_invalid_lifetime_gets_only_examples_that_work(shell: Shell, line: str) -> None:
+    shell("store", "create", "a")
+    shell("append", "s", "E", "--store", "a")
+    refusal = shell(*line.split(), "--max-age", "1M", code=2).err
+    examples = re.findall(r'"(.+?)"', " ".join(refusal.split()))
+    assert examples
+    for example in examples:
+        shell(*line.split(), "--max-age", example)

@@ -22,6 +22,9 @@ def test_a_redaction_and_a_scavenge_name_the_rebuild(shell: Shell) -> None:
     redact = "redact", "1", "--store", "acme", "--set", "name=x", "--reason", "7"
     assert rebuild not in shell(*redact, "--dry-run").out
     assert rebuild in shell(*redact).out
+    assert "--rebuild" not in shell("store", "scavenge", "acme").out  # it removes no event
+    with pyesdb.open(shell.data, durability="os") as db:
+        db.store("acme").delete_stream("s")
     # after a scavenge, a plain rebuild is refused
     assert "--rebuild NAME --store acme --accept-loss`" in shell("store", "scavenge", "acme").out
     assert len(shell("store", "scavenge", "acme", "--json").documents) == 1

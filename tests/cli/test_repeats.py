@@ -60,6 +60,8 @@ def test_each_option_of_each_command_takes_all_values_or_refuses_a_second_one() 
         ("--dir other append s E", "--data is given twice"),
         ("--store a store restore --from backups", "Put --store after `restore`"),
         ("--store a access add billing --may read", "Put --store after `add`"),
+        ("access add t --store a --may read --may write", "Write --may read,write."),
+        ("serve --nodes a=h --nodes b=i", "Write --nodes a=h,b=i."),
         ("sql SELECT --param n=1 --param n=2", "given twice in --param"),
     ],
 )

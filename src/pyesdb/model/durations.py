@@ -57,7 +57,7 @@ def parse_duration(text: str, name: str) -> float:
         is_calendar = any(unit.startswith(("mo", "y")) for _, unit in parts)
         advice = " Months and years vary in length, so write days: 365d." if is_calendar else ""
         raise InvalidConfig(
-            f'{name} must be a duration like "90" (seconds), "15min", "30d", "1h 30min" or '
+            f'{name} must be a duration like "90s", "15min", "30d", "1h 30min" or '
             f'"PT15M", not {text!r:.60}.{advice}'
         )
     return sum(float(number) * _UNITS[unit] for number, unit in parts)

@@ -70,6 +70,7 @@ def test_a_tenant_gets_a_whole_report_or_an_error(shell: Shell) -> None:
         partial = run_here("sql", f"{NUMBERS} LIMIT 1001", "--csv", "--url", url)
     assert (whole.code, len(whole.lines)) == (0, 1001)
     assert (partial.code, partial.out, "was cut short" in partial.err) == (2, "", True)
+    assert "`admin`" in partial.err  # this token may not raise --max-rows
 
 
 def test_bad_input_is_a_usage_error(shell: Shell) -> None:
