@@ -11,6 +11,7 @@ import pytest
 
 import pyesdb
 from pyesdb import Append, NewEvent, RequestError, select
+from pyesdb.transfer import copy_events
 from tests.support.contract.tools import everything, new_events, one, positions, types, versions
 
 
@@ -168,10 +169,64 @@ def test_hidden_events_stay_hidden_in_a_copy_of_selected_events(db: Any, source:
     source.truncate_stream("a", before_version=4)
     source.delete_stream("b")
     source.set_stream_metadata("a", max_age=3600, max_count=3, custom={"x": 1})
-    split = db.copy_store("source", "split", select=select.everything)
-    assert types(split.read_all(hidden=True)) == ["A2", "A2", "C"]
+    split = db.copy_store("source", "split", select=select.pattern(type="A*") | select.stream("b"))
+    assert types(split.read_all(hidden=True)) == ["A2", "A2"]
     info = split.stream_info("a")
     assert (info.max_age, info.max_count, info.custom) == (timedelta(hours=1), 3, {"x": 1})
+    assert split.verify().ok
+
+
+COUNTER = pyesdb.Decider(initial=lambda: 0, evolve=lambda count, _: count + 1, version=1)
+
+
+@pytest.mark.parametrize("hidden", [4, 7], ids=["some", "all"])
+@pytest.mark.parametrize(
+    "chosen",
+    [select.everything, select.pattern(stream="a*"), select.stream("a") | select.tags("even")],
+    ids=["everything", "prefix", "name"],
+)
+def test_a_stream_whose_snapshot_replaces_events_is_refused_and_can_be_transferred(
+    db: Any, source: Any, chosen: pyesdb.Selector, hidden: int
+) -> None:
+    source.handle(COUNTER, "a", lambda _: one(), snapshot_every=1)
+    source.truncate_stream("a", before_version=hidden)
+    with pytest.raises(RequestError, match=r"'a'.*copy_events.*keep_versions=True"):
+        db.copy_store("source", "split", select=chosen)
+    target = db.create_store("split")  # the id is still free
+    copy_events(source, target, select=chosen, keep_versions=True)
+    assert target.state(COUNTER, "a").state == 7
+
+
+def test_a_copy_does_not_make_an_incomplete_state_look_complete(db: Any, source: Any) -> None:
+    source.set_stream_metadata("a", max_count=2)
+    with pytest.raises(RequestError, match="Stream 'a' hides its events before version 4"):
+        db.copy_store("source", "split", select=select.stream("a"))
+
+
+def test_a_copy_accepts_streams_whose_states_need_no_hidden_events(db: Any, source: Any) -> None:
+    source.truncate_stream("a", before_version=4)  # it is not selected
+    source.delete_stream("b")
+    source.append("b", one())
+    source.set_stream_metadata("b", max_count=5)
+    source.delete_stream("c")
+    split = db.copy_store("source", "split", select=select.stream("b") | select.stream("c"))
+    assert [split.state(COUNTER, stream).state for stream in "bc"] == [1, 0]
+    assert split.append("c", one()).version == 0
+
+
+@pytest.mark.parametrize(("other", "events"), [("nobody", 0), ("a", 6)])
+def test_a_copy_has_the_tombstones_of_selected_streams(
+    db: Any, source: Any, other: str, events: int
+) -> None:
+    source.tombstone_stream("b")
+    source.tombstone_stream("c")
+    source.tombstone_stream("unused", missing_ok=True)
+    chosen = select.stream("b") | select.pattern(stream="un*") | select.stream(other)
+    split = db.copy_store("source", "split", select=chosen)
+    for stream in "b", "unused":
+        with pytest.raises(pyesdb.StreamTombstoned):
+            split.append(stream, one())
+    assert split.append("c", one()).position == events + 1
     assert split.verify().ok
 
 

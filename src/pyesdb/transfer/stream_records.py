@@ -10,7 +10,6 @@ import msgspec
 import pyesdb
 from pyesdb.model.calls.browsing import ROWS_MAX, StreamRow, StreamRows
 from pyesdb.model.calls.queries import LoadStream, allow_stale_reads
-from pyesdb.model.selectors import Clause
 from pyesdb.transfer.export_format import EVENTS, RECORD_KEYS
 
 _PART_BYTES = 1 << 20
@@ -80,7 +79,7 @@ def _read_local_records(store: pyesdb.Store, select: pyesdb.Selector | None) -> 
         has_limit = row.max_age is not None or row.max_count is not None
         if row.stream == EVENTS or not (is_truncated or has_limit or row.state == "tombstoned"):
             continue
-        if select is None or any(_has_stream(clause, row.stream) for clause in select.clauses):
+        if select is None or any(clause.matches_stream(row.stream) for clause in select.clauses):
             records.append(_read_record(store, row, has_limit=has_limit))
             continue
         stream = pyesdb.select.stream(row.stream)
@@ -95,12 +94,6 @@ def _read_local_records(store: pyesdb.Store, select: pyesdb.Selector | None) -> 
 
 def _count(store: pyesdb.Store, select: pyesdb.Selector) -> int:
     return sum(1 for _ in store.read_all(select=select, hidden=True))
-
-
-def _has_stream(clause: Clause, stream: str) -> bool:
-    """True if a clause selects every event of a stream."""
-    names = Clause(clause.streams, stream_patterns=clause.stream_patterns)
-    return clause == names and names.matches_names(stream, "", ())
 
 
 def _read_record(store: pyesdb.Store, row: StreamRow, *, has_limit: bool) -> StreamRecord:

@@ -5,6 +5,7 @@ Each entry in the new file gets the `created` timestamp of its events. So ids, o
 
 Invariants:
 - An event that its stream hides (deleted, truncated, expired) is not in the copy.
+- A stream that is selected by name has the state and the tombstone that it has in the source.
 - The order of events does not change.
 """
 
@@ -15,11 +16,13 @@ from pathlib import Path
 from msgspec.structs import astuple, replace
 
 from pyesdb.engine.machine import Tx
+from pyesdb.engine.machine.state import ACTIVE, TOMBSTONED
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.backup import OnProgress
 from pyesdb.engine.sqlite.cipher import Keys
 from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.engine.store.reader import Reader
+from pyesdb.engine.store.reading.answers import find_beginning
 from pyesdb.engine.store.reading.progress import head
 from pyesdb.engine.store.reading.read import AllRead, OneConnection
 from pyesdb.engine.store.writing.applier import Applier
@@ -27,22 +30,29 @@ from pyesdb.model.calls import queries as q
 from pyesdb.model.calls.outcomes import Refused, error_of
 from pyesdb.model.commands import (
     Command,
+    DeleteStream,
     Entry,
     SetStreamMetadata,
     append_events,
     stream_append,
     with_digest,
 )
-from pyesdb.model.errors import Internal
+from pyesdb.model.error_text import named
+from pyesdb.model.errors import Internal, RequestError
 from pyesdb.model.events import Record, RecordedEvent
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.limits import EXPIRES_US
 from pyesdb.model.selectors import Selector
+from pyesdb.model.versions import ANY
 
 _APPEND_EVENTS = 1000
 _APPEND_BYTES = 1 << 20
 _BATCH_ENTRIES = 2000
 _BATCH_BYTES = 4 << 20
+_KEEP_VERSIONS = (
+    "Use copy_events(select=..., keep_versions=True), or `pyesdb export` with this selection and "
+    "`pyesdb import --create --keep-versions`."
+)
 
 
 def copy_selected(
@@ -57,7 +67,9 @@ def copy_selected(
 
     Retention and custom metadata of the events' streams are copied. Snapshots, subscriptions and
     tracked positions are not, because they refer to the source's versions and positions.
+    Raises RequestError if a stream that is selected by name would get another state.
     """
+    tombstones = _check_streams(source.reader, selector)
     with closing(_CopyBuilder(target, keys)) as builder:
         read = AllRead(source, q.ReadAll(select=selector, until=until, system=True))
         first_versions: dict[str, int] = {}
@@ -73,8 +85,27 @@ def copy_selected(
         if on_progress is not None:
             on_progress(end, end)
         builder.copy_stream_metadata(source.reader)
+        for name, created in tombstones.items():
+            builder.add_tombstone(name, created)
         builder.commit()
     _forget_commands(target, keys)
+
+
+def _check_streams(reader: Reader, selector: Selector) -> dict[str, int]:
+    """Check the streams that are selected by name. Return the tombstoned ones with `created`."""
+    tombstones: dict[str, int] = {}
+    for name, state, first, created in reader.all("streams_with_hidden_past"):
+        if not any(clause.matches_stream(name) for clause in selector.clauses):
+            continue  # a selection by type or tag does not claim to move a state
+        if state == TOMBSTONED:
+            tombstones[name] = created
+        elif state == ACTIVE and first > find_beginning(reader, name, first):
+            raise RequestError(
+                f"Stream {name!r} hides its events before version {first}. With new versions, it "
+                "would look complete without them. No store was created. "
+                + named("has_remedy", _KEEP_VERSIONS)
+            )
+    return tombstones
 
 
 def _forget_commands(path: Path, keys: Keys | None) -> None:
@@ -142,6 +173,11 @@ class _CopyBuilder:
             if name in self._last_versions:
                 changes = {"max_age": max_age, "max_count": max_count, "custom": custom}
                 self._propose(with_digest(SetStreamMetadata, uuid7_bytes(), name, changes), 200)
+
+    def add_tombstone(self, stream: str, created: int) -> None:
+        self._end_append()
+        self._time = max(self._time, created)  # a copy without events has no time so far
+        self._propose(with_digest(DeleteStream, uuid7_bytes(), stream, ANY, True, True), 200)  # noqa: FBT003
 
     def commit(self) -> None:
         self._end_append()
