@@ -163,8 +163,14 @@ def face(request: pytest.FixtureRequest) -> Any:
 
 
 @pytest.fixture
-def open_db(face: Any, data_dir: Path) -> Iterator[Callable[..., Any]]:
+def open_db(
+    request: pytest.FixtureRequest, face: Any, data_dir: Path
+) -> Iterator[Callable[..., Any]]:
     """Opens databases through the face under test, and closes them at the end."""
+    if hasattr(request.node, "callspec") and request.node.callspec.params.get("face") in CLUSTER:
+        from tests.support.purging import confirm_for_simulated_nodes
+
+        confirm_for_simulated_nodes(request.getfixturevalue("monkeypatch"))
     opened: list[Any] = []
 
     def open_through(*args: Any, **kwargs: Any) -> Any:
@@ -239,10 +245,6 @@ def db(
     data_dir.chmod(0o700)
     if params.get("store") == "replicated":
         replicate(request.getfixturevalue("monkeypatch"))
-    if params.get("face") in CLUSTER:
-        from tests.support.purging import confirm_for_simulated_nodes
-
-        confirm_for_simulated_nodes(request.getfixturevalue("monkeypatch"))
     if params.get("store") == "created":
         return open_db(data_dir, durability="os", config={"memory_budget_bytes": "10MB"})
     return open_db(data_dir, durability="os")
