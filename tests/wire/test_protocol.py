@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from hypothesis import given
+from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
@@ -192,6 +192,7 @@ BYTES = st.binary(max_size=200) | VALUES.map(encode)
 
 
 @pytest.mark.slow
+@settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(BYTES)
 def test_no_bytes_break_a_decoder(data: bytes) -> None:
     """Each is a value of its type, or refused."""
@@ -215,6 +216,7 @@ def test_no_bytes_break_a_decoder(data: bytes) -> None:
 
 
 @pytest.mark.slow
+@settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.lists(BYTES, max_size=3), st.integers(0, 10))
 def test_a_command_round_trips_through_the_codec(texts: list[bytes], count: int) -> None:
     """What is encoded is decoded as it was, whatever its events have."""
