@@ -37,7 +37,7 @@ def test_a_reader_cannot_write_to_the_catalog(
 
 
 def test_a_repeated_purge_keeps_the_copies_of_a_later_store(database: Any, server: Serving) -> None:
-    url = server.url(operations.add_token(database, "owner", stores=["shop"], may=["manage"]))
+    url = server.url(operations.add_token(database, "owner", stores=["shop*"], may=["manage"]))
     purge = a.RemoveStore("shop", missing_ok=False, purge=True)
     database.create_store("shop")
     send_keyed(url, purge)
