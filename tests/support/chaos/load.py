@@ -200,7 +200,7 @@ class Load:
     # -- calls
 
     def _last(self, db: Database, store: str, stream: str) -> int | None:
-        """The last version of a stream, by a default read; None: nobody could tell."""
+        """The last version of a stream, by a default read; None if no node has answered."""
         begin = time.monotonic()
         try:
             found = db.store(store).read(stream, backwards=True, limit=1, missing_ok=True)

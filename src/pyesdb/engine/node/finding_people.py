@@ -113,9 +113,9 @@ class ErasurePlan:
             text = self._to_undeclared_text(event)
             if event.stream in self.streams or event.type in skipped or not self._has_id(text):
                 continue
-            found = {address for address in addresses if has_word(text, address)}
+            mentioned = {address for address in addresses if has_word(text, address)}
             has_all = self._values and all(has_word(text, value) for value in self._values)
-            if has_all or found & declared or not all(map(is_shared, found)):
+            if has_all or mentioned & declared or not all(map(is_shared, mentioned)):
                 name = event.stream.casefold()
                 is_personal = any(value in name for value in addresses | self._values)
                 place = "another stream" if is_personal else f"stream {event.stream!r}"

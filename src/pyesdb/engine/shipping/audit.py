@@ -89,5 +89,6 @@ def _to_event(entry: AuditEntry) -> NewEvent:
         metadata = {"actor": msgspec.json.decode(entry.actor, type=dict[str, Any])}
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise RequestError(f"An entry of the audit log is invalid: {error}") from None
-    kind, tags = EARLIER + entry.type, [str(entry.subject)]
+    kind = EARLIER + entry.type
+    tags = [str(entry.subject)]
     return NewEvent(kind, data, metadata=metadata, tags=tags, id=entry.id, time=entry.time)

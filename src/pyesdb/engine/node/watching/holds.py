@@ -17,7 +17,8 @@ def find_holds(
     Until the worker reports a checkpoint, it may need all events of a store that it selects. A
     failing projection is left to its record, because waiting would not help.
     """
-    store_id, selection = request.store_id, feed.request
+    store_id = request.store_id
+    selection = feed.request
     is_selected = store_id.startswith(selection.prefix) and set(selection.tags) <= request.tags
     if not (is_selected and feed.rights.may_write(store_id)):
         return []

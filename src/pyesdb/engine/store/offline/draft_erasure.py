@@ -204,19 +204,19 @@ def _find_people(tx: Tx, missing: Records) -> Records:
         for record in sorted(missing.values(), key=lambda record: record.time)
         if record.kind == PERSON and record.content
     ]
-    found: Records = {}
+    records: Records = {}
     for new in *_find_streams(tx, persons), *_find_events(tx, persons):
         old = missing.get(new.key) or erasures.find(tx, new.key)
         if old.time >= new.time:  # this record includes the person's erasure, or withdraws it
             continue
-        old = found.get(new.key, old)
+        old = records.get(new.key, old)
         if new.kind == EVENT:
-            found[new.key] = old.with_replacements(new.replacements)._replace(
+            records[new.key] = old.with_replacements(new.replacements)._replace(
                 time=max(old.time, new.time)
             )
         elif new.last > old.reach or not _is_new(tx, old):  # or else `old` erases all its events
-            found[new.key] = old._replace(time=new.time, last=new.last).reaching(old.reach)
-    return found
+            records[new.key] = old._replace(time=new.time, last=new.last).reaching(old.reach)
+    return records
 
 
 def _find_streams(tx: Tx, persons: list[tuple[int, PersonRecord]]) -> Iterator[Erasure]:
