@@ -37,7 +37,7 @@ from pyesdb.model.commands import (
     stream_append,
     with_digest,
 )
-from pyesdb.model.error_text import named
+from pyesdb.model.error_text import advice, named
 from pyesdb.model.errors import Internal, RequestError
 from pyesdb.model.events import Record, RecordedEvent
 from pyesdb.model.ids import uuid7_bytes
@@ -49,10 +49,7 @@ _APPEND_EVENTS = 1000
 _APPEND_BYTES = 1 << 20
 _BATCH_ENTRIES = 2000
 _BATCH_BYTES = 4 << 20
-_KEEP_VERSIONS = (
-    "Use copy_events(select=..., keep_versions=True), or `pyesdb export` with this selection and "
-    "`pyesdb import --create --keep-versions`."
-)
+_EXPORT = "Use `pyesdb export` with this selection, and `pyesdb import --create --keep-versions`."
 
 
 def copy_selected(
@@ -103,7 +100,8 @@ def _check_streams(reader: Reader, selector: Selector) -> dict[str, int]:
             raise RequestError(
                 f"Stream {name!r} hides its events before version {first}. With new versions, it "
                 "would look complete without them. No store was created. "
-                + named("has_remedy", _KEEP_VERSIONS)
+                + named("has_remedy", _EXPORT)
+                + advice(" Or call copy_events(select=..., keep_versions=True).", "copy_events")
             )
     return tombstones
 
