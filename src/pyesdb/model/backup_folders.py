@@ -1,4 +1,4 @@
-"""The folders of continuous backup, and their lineage across restores, as the bucket stores them.
+"""The folders of continuous backup, their lineage and their audit, as the bucket stores them.
 
 Times are microseconds since 1970.
 """
@@ -6,6 +6,7 @@ Times are microseconds since 1970.
 import shlex
 from datetime import datetime
 from urllib.parse import parse_qsl
+from uuid import UUID
 
 import msgspec
 
@@ -13,6 +14,10 @@ from pyesdb.model.continuous_backup import parse_bucket_url
 from pyesdb.model.errors import RequestError
 from pyesdb.model.patterns import compile_lazily
 
+EARLIER_STREAM = "$earlier"
+"""The catalog's stream with the restored entries. The tag of an event names its subject."""
+EARLIER = "Earlier"
+"""Precedes the type of a restored entry, so that no program takes it for a change made here."""
 DATABASE_ID = compile_lazily(r"[0-9a-f-]{32,36}")
 
 
@@ -79,3 +84,16 @@ class BackedUpDatabase(msgspec.Struct, frozen=True):
     """False if its restore was interrupted, or if its first backup lacks stores."""
     continued_by: tuple[str, ...] = ()
     """The databases that were fully restored from its last state, directly or indirectly."""
+
+
+class AuditEntry(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """An event of the catalog, without anything that an erasure may have to remove."""
+
+    id: UUID
+    time: datetime
+    type: str
+    subject: str | int
+    """The event's stream, or a store: its incarnation in a bucket, and its id in a restore."""
+    data: bytes
+    actor: bytes
+    """Like `data`, a JSON object."""

@@ -16,7 +16,7 @@ from pyesdb.engine.node.node import Node
 from pyesdb.engine.shipping.objects import AUDIT_MAX, Index
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.read import build
-from pyesdb.model.audit_entries import EARLIER, EARLIER_STREAM, AuditEntry
+from pyesdb.model.backup_folders import EARLIER, EARLIER_STREAM, AuditEntry
 from pyesdb.model.commands import append_events, stream_append
 from pyesdb.model.console_records import ACTION_PREFIX
 from pyesdb.model.durations import to_us

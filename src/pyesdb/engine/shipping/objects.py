@@ -11,8 +11,7 @@ import msgspec
 
 from pyesdb.engine.shipping.bucket import DamagedObjectError
 from pyesdb.engine.shipping.history import Change, History, Part, Point
-from pyesdb.model.audit_entries import AuditEntry
-from pyesdb.model.backup_folders import Lineage
+from pyesdb.model.backup_folders import AuditEntry, Lineage
 from pyesdb.model.catalog_summary import CatalogSummary
 from pyesdb.model.errors import NewerFormat
 from pyesdb.platform.compression import zstd
