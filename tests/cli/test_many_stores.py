@@ -50,17 +50,3 @@ def test_a_failing_store_is_named_and_stops_no_other(halls: Shell, command: str)
 def test_a_missing_or_ambiguous_store_selection_is_refused(shell: Shell, command: str) -> None:
     for words in [], ["--prefix", ""], ["--tag", ""], ["shop", "--prefix", "hall-"]:
         assert "--prefix" in shell("store", *command.split(), *words, code=2).err
-
-
-def test_a_new_max_count_warns_once_that_it_waits_for_an_append(halls: Shell) -> None:
-    def count_warnings(command: str) -> int:
-        return halls("store", *command.split()).err.count("next append")
-
-    assert count_warnings("update --prefix hall- --max-count 5") == 1
-    assert count_warnings("update hall-a --max-events 9") == 0
-    assert count_warnings("update hall-a --max-count none") == 0
-    assert count_warnings("template save plan --max-count 5") == 0  # no store uses it
-    assert count_warnings("update hall-b --template plan") == 0  # its own limit stays
-    assert count_warnings("update shop --template plan") == 1
-    assert count_warnings("template save plan --max-count 4") == 1
-    assert count_warnings("template save plan --max-count 4 --max-events 9") == 0

@@ -82,13 +82,13 @@ def test_a_request_that_is_resent_to_another_server_runs_once(
         assert db.update_store("a", description="two").description == "two"
         assert proxy.lost == 2
         db.copy_store("a", "b")
-        assert proxy.lost > 2  # the change, then a varying number of replies for its warnings
+        assert proxy.lost > 2  # a copy also reports its progress
         proxy.lost = 0
         db.remove_store("b")
         assert db.recover_store("b", as_="c").id == "c"
         db.save_template("small", max_append_events=3)
         db.remove_template("small")
-        assert proxy.lost == 4 + 2  # the changes, and the reads for the template's warnings
+        assert proxy.lost == 4
     assert sorted(database.list_stores()) == ["a", "c", "default"]
     changes = [event.type for event in database.audit(store_id="a")]
     assert changes == ["StoreCreated", "StoreReady", "StoreUpdated"]

@@ -118,7 +118,7 @@ def test_events_that_retention_hides_at_once_are_in_the_state(
     own_store.append("s", NewEvent("E"))
     own_store.set_stream_metadata("s", max_count=1)
     state = own_store.handle(EVENTS, "s", lambda _: various()).state
-    assert list(state) == own_store.read_all().to_list()
+    assert list(state) == own_store.read_all(hidden=True).to_list()
 
 
 def test_handle_reads_the_events_back_after_a_resent_command(

@@ -69,9 +69,9 @@ def test_an_interrupted_creation_still_creates_the_log(
     creator = threading.current_thread()
     record_creation = lifecycle._record_creation
 
-    def record_with_stream(node: Any, store_id: str, data: dict[str, Any], most: Any) -> Any:
+    def record_with_stream(context: Any, store_id: str, data: dict[str, Any]) -> Any:
         """Record the store as a catalog before machine version 3 did."""
-        return record_creation(node, store_id, data | {"streamless": False}, most)
+        return record_creation(context, store_id, data | {"streamless": False})
 
     def hook(step: str) -> None:
         # another thread may be making the default store's file
