@@ -124,12 +124,10 @@ def limits_page() -> str:
     lines = [
         "# Limits",
         "",
-        "Everything has a limit. Beyond it a call raises the error that stands beside it, and",
-        "nothing is stored; `LimitExceeded.setting` has the name. A [setting](settings.md) may",
-        "lower those that have the name of one. `max_stores`, `max_events`, `max_bytes` and",
-        "`max_streams` limit nothing unless you say so. The limits of a cluster's",
-        "[shared JetStream streams](../howto/cluster.md#shared-raft-groups) refuse no call:",
-        "at each of them, the cluster begins another JetStream stream.",
+        "A call that exceeds a limit raises the error in its row, and stores nothing.",
+        "`LimitExceeded.setting` names the limit. If a [setting](settings.md) has the same name,",
+        "it can lower the limit. The quotas `max_stores`, `max_events`, `max_bytes` and",
+        "`max_streams` apply only if you set them.",
         "",
         "| limit | value | beyond it | why |",
         "|---|---|---|---|",
@@ -170,6 +168,20 @@ def _name_common_options(text: str, help_of_root: str) -> str:
     return f"{text}\n\nCommon options: {', '.join(names)}" if names else text
 
 
+def _name_setting_flags(text: str) -> str:
+    """A command's help, in which one line replaces the flags of all settings, if it has them."""
+    from pyesdb.cli.options.settings import flag
+    from pyesdb.config.settings import TABLE
+
+    options = {option.split()[0]: option for option in _OPTION.findall(text)}
+    flags = [flag(setting.name) for setting in TABLE]
+    if not options.keys() >= set(flags):
+        return text
+    for name in flags:
+        text = text.replace(options[name], "")
+    return f"{text}\n\nEach setting of a store also has a flag, such as --max-age."
+
+
 def command_page() -> str:
     """docs/reference/cli.md, from the commands themselves."""
     from pyesdb.cli import main
@@ -177,13 +189,16 @@ def command_page() -> str:
     lines = [
         "# Command line",
         "",
-        "The script `pyesdb` is always installed. It prints for people; with `--json`, commands",
-        "print JSON, one document per line, and errors as JSON on stderr. Every command has",
-        "`--help`. The common options are the options of `pyesdb` itself.",
+        "This page has the `--help` of each command. The [guide](../howto/command-line.md)",
+        "explains values and output. The common options are the options of `pyesdb` itself.",
+        "The [settings of a store](settings.md#of-a-store) are listed with their flags.",
         "",
     ]
     (root, help_of_root), *commands = _commands(main, "pyesdb")
-    shortened = [(path, _name_common_options(text, help_of_root)) for path, text in commands]
+    shortened = [
+        (path, _name_common_options(_name_setting_flags(text), help_of_root))
+        for path, text in commands
+    ]
     for path, text in (root, help_of_root), *shortened:
         lines += [f"{'#' * (1 + len(path.split()))} {path}", "", "```text", text, "```", ""]
     return "\n".join([*lines, "Generated from the commands by `tools/generated.py`."]) + "\n"
@@ -191,9 +206,9 @@ def command_page() -> str:
 
 _SETTINGS_HEAD = """# Settings
 
-Every setting, from one table. The TOML file, `open(config={...})` and `create_store(...)` use the
-name; [how to configure a database](../howto/configuration.md) says which of them wins. A setting
-without a default limits nothing.
+The TOML file, `open(config={...})` and `create_store(...)` use the setting's name.
+[Open and configure a database](../howto/configuration.md) says which source takes precedence.
+A setting without a default limits nothing.
 
 Durations such as `"15s"` are for the TOML file, variables, flags and `open(config={...})`.
 Other Python calls, such as `create_store`, `update_store` and `save_template`, take seconds or a
@@ -244,8 +259,7 @@ def settings_page() -> str:
         _SETTINGS_HEAD,
         "## Of a store",
         "",
-        "The flags belong to `pyesdb store create`. Values that you pass to `open()` are written",
-        "into the stores that its handle creates.",
+        "The flags belong to `pyesdb store create`, `store update` and `store template save`.",
         "",
         *_settings_table(TABLE, flags=True),
         "",
@@ -273,7 +287,7 @@ def settings_page() -> str:
         "|---|---|---|",
         *(f"| `{name}` | {kind} | `{flag(name)}` |" for name, kind in KINDS.items()),
         "",
-        "## Variables that are no settings",
+        "## Other variables",
         "",
         "| variable | what it says |",
         "|---|---|",

@@ -1,6 +1,7 @@
 """Makes the OpenAPI file and the reference page of the HTTP API, for `generated.py`."""
 
 import json
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Any
 
@@ -14,6 +15,10 @@ _COMMON = {
     "consistency": "Routes that read a store take it.",
     "at_least": "Routes that read a store take it.",
 }
+_SHARED_BY = 5
+"""A parameter that this many routes have is described once."""
+_BASE_FIELDS = 5
+"""An object with this many fields is named by the objects that have all of them."""
 
 
 def openapi_file() -> str:
@@ -75,9 +80,21 @@ def _errors(failures: Sequence[Failure]) -> str:
     )
 
 
-def _route(route: Route, operation: Json) -> Iterator[str]:
+def _own_parameters(operation: Json) -> dict[str, str]:
+    """The rows of a route's parameters by name, except those of its path and of all routes."""
+    return {
+        parameter["name"]: _parameter(parameter)
+        for parameter in operation["parameters"]
+        if parameter["in"] != "path" and parameter["name"] not in _COMMON
+    }
+
+
+def _route(route: Route, operation: Json, shared: list[str]) -> Iterator[str]:
     yield from [f"### {route.method} {route.path}", ""]
     yield from [f"{route.summary} {route.description}".strip(), "", f"- Right: {route.right}."]
+    parameters = _own_parameters(operation)
+    if names := [f"`{name}`" for name, row in parameters.items() if row in shared]:
+        yield f"- [Shared parameters](#http-shared-parameters): {', '.join(names)}."
     if body := operation.get("requestBody"):
         yield f"- Body{'' if body['required'] else ', optional'}: {_content(body['content'])}."
     answer = operation["responses"][str(route.statuses[0])]
@@ -87,21 +104,47 @@ def _route(route: Route, operation: Json) -> Iterator[str]:
     if route.errors:
         yield f"- Errors: {_errors(route.errors)}."
     yield ""
-    own = [p for p in operation["parameters"] if p["in"] != "path" and p["name"] not in _COMMON]
-    yield from _table("parameter", list(map(_parameter, own)))
+    yield from _table("parameter", [row for row in parameters.values() if row not in shared])
 
 
-def _schema(name: str, schema: Json) -> Iterator[str]:
+def _fields(schema: Json, about_next: str) -> list[str]:
+    """The rows of an object's fields, without the description that all pages have for `next`."""
+    rows: list[str] = []
+    for name, field in schema.get("properties", {}).items():
+        notes = [] if name in schema.get("required", ()) else ["optional"]
+        about = field.get("description", "")
+        rows.append(_row(name, field, "" if about == about_next else about, *notes))
+    return rows
+
+
+def _find_base(rows: list[str], fields: dict[str, list[str]]) -> str | None:
+    """The largest other object whose fields are all among these rows."""
+    bases = [
+        name
+        for name, others in fields.items()
+        if len(others) >= _BASE_FIELDS and set(others) < set(rows)
+    ]
+    return max(bases, key=lambda name: len(fields[name]), default=None)
+
+
+def _schema(name: str, schema: Json, fields: dict[str, list[str]]) -> Iterator[str]:
     yield from [f"(http-{name.lower()})=", f"### {name}", ""]
     yield from [" ".join(schema.get("description", "").split()), ""]
     if "enum" in schema:
         yield from [f"{_type(schema)}.", ""]
-    rows = [
-        _row(field, each, each.get("description", ""), *["optional"] * (field not in required))
-        for required in [schema.get("required", ())]
-        for field, each in schema.get("properties", {}).items()
-    ]
+    rows = fields[name]
+    if base := _find_base(rows, fields):
+        yield from [f"It has the fields of [{base}](#http-{base.lower()}), and these:", ""]
+        rows = [row for row in rows if row not in fields[base]]
     yield from _table("field", rows)
+
+
+def _objects(schemas: Json) -> Iterator[str]:
+    about_next = schemas["StoreList"]["properties"]["next"]["description"]
+    fields = {name: _fields(schema, about_next) for name, schema in schemas.items()}
+    yield from ["## Objects", "", f"Each page has the field `next`. {about_next}", ""]
+    for name, schema in schemas.items():
+        yield from _schema(name, schema, fields)
 
 
 def page() -> str:
@@ -110,6 +153,8 @@ def page() -> str:
     operations = [(route, found["paths"][route.path][route.method.lower()]) for route in ROUTES]
     reading = found["paths"]["/stores/{store}/events"]["get"]["parameters"]
     common = [_parameter(p, _COMMON[p["name"]]) for p in reading if p["name"] in _COMMON]
+    uses = Counter(row for _, each in operations for row in _own_parameters(each).values())
+    shared = [row for row, count in uses.items() if count >= _SHARED_BY]
     lines = [
         "# HTTP API",
         "",
@@ -117,6 +162,10 @@ def page() -> str:
         "server publishes this reference as an OpenAPI 3.1 document at `/api/v1/openapi.json`.",
         "",
         *_table("parameter", common),
+        "(http-shared-parameters)=",
+        "A route takes the following *shared parameters* if it names them:",
+        "",
+        *_table("parameter", shared),
         "Errors are [problem documents](#http-problem). A route lists only its own errors:",
         "",
         f"- Every route: {_errors(openapi.EVERYWHERE)}.",
@@ -129,8 +178,6 @@ def page() -> str:
         lines += [f"## {section}", ""]
         for route, operation in operations:
             if route.section == section:
-                lines += _route(route, operation)
-    lines += ["## Objects", ""]
-    for name, schema in found["components"]["schemas"].items():
-        lines += _schema(name, schema)
+                lines += _route(route, operation, shared)
+    lines += _objects(found["components"]["schemas"])
     return "\n".join([*lines, "Generated from the route table by `tools/generated.py`."]) + "\n"
