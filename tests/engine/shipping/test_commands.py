@@ -21,6 +21,7 @@ from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.backups import journals
 from pyesdb.engine.shipping.shipper import Shipper
 from tests.support.cli.fixtures import run_here
+from tests.support.programs import library
 from tests.support.server.serve_command import SERVE
 from tests.support.shipping import journal_content, texts_in
 from tests.support.waiting import equals, until
@@ -100,6 +101,27 @@ def test_a_server_does_not_start_without_its_backup_until_that_is_turned_off(url
         assert all(text in done.stderr for text in (url, "--backup-to", "pyesdb backup stop"))
     assert run_here("backup", "stop", "--data", "data").code == 0
     assert list_served() == {"acme"}
+
+
+def test_a_cluster_takes_a_directory_over_only_with_its_backup_or_after_that_is_turned_off(
+    url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    library("nats")
+
+    def join(*_: object, **__: object) -> None:
+        raise pyesdb.Unavailable("The node has begun to join.")
+
+    monkeypatch.setattr("pyesdb.cluster.join.join", join)
+    Path("secret").write_text("0123456789abcdefghij")
+    node = ["serve", "--data=data", "--cluster=shop", "--node=a", "--nodes=a=127.0.0.1"]
+    node += ["--cluster-secret-file=secret", "--insecure", "--take-over"]
+    for options in (), ("--backup-to", "backups"):
+        refused = run_here(*node, *options)
+        assert refused.code == 2
+        assert all(text in refused.err for text in (url, "backup_to", "pyesdb backup stop"))
+    assert "begun to join" in run_here(*node, "--backup-to", url).err
+    assert run_here("backup", "stop", "--data", "data").code == 0
+    assert "begun to join" in run_here(*node).err
 
 
 def test_a_server_starts_and_restarts_if_cron_ships_its_directory(
