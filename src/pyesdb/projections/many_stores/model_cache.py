@@ -85,9 +85,19 @@ class _IdleEntries:
     def __init__(self, limit: int) -> None:
         self.limit = limit
         self.close_times = OrderedDict[_Entry, float]()
+        self.first_time = inf
+        """The first entry's time. A worker reads it for each turn, without the mutex."""
 
-    def first(self) -> tuple[_Entry, float] | None:
-        return next(iter(self.close_times.items()), None)
+    def first(self) -> _Entry:
+        return next(iter(self.close_times))
+
+    def add(self, entry: _Entry) -> None:
+        self.close_times[entry] = time.monotonic() + IDLE_S
+        self.first_time = min(self.first_time, self.close_times[entry])
+
+    def discard(self, entry: _Entry) -> None:
+        if self.close_times.pop(entry, None) == self.first_time:
+            self.first_time = next(iter(self.close_times.values()), inf)
 
 
 class ModelCache:
@@ -171,7 +181,7 @@ class ModelCache:
             entries = self._entries.setdefault(key, [])
             for entry in entries:
                 if key.path or not entry.users:
-                    self._idle(key).close_times.pop(entry, None)
+                    self._idle(key).discard(entry)
                     break
             else:
                 entry = _Entry(key, OpenModel(target, is_async=self._is_async))
@@ -188,13 +198,13 @@ class ModelCache:
             if entry.is_dropped:
                 return self._remove(entry)
             idle = self._idle(entry.key)
-            idle.close_times[entry] = time.monotonic() + IDLE_S
+            idle.add(entry)
             if len(idle.close_times) > idle.limit:
-                return self._remove(next(iter(idle.close_times)))
+                return self._remove(idle.first())
             return None
 
     def _remove(self, entry: _Entry) -> _Entry:
-        self._idle(entry.key).close_times.pop(entry, None)
+        self._idle(entry.key).discard(entry)
         entries = self._entries[entry.key]
         entries.remove(entry)
         if not entries:
@@ -204,11 +214,11 @@ class ModelCache:
     async def _close(self, entry: _Entry) -> None:
         await self._run(entry.key, self._disconnect(entry), None)
 
-    def _remove_first(self, is_due: Callable[[float], bool]) -> _Entry | None:
+    def _remove_first(self, until: float) -> _Entry | None:
         with self._mutex:
             for idle in self._connections, self._files:
-                if (first := idle.first()) and is_due(first[1]):
-                    return self._remove(first[0])
+                if idle.close_times and idle.first_time <= until:
+                    return self._remove(idle.first())
             return None
 
     async def drop(self, key: ModelKey) -> None:
@@ -223,19 +233,15 @@ class ModelCache:
 
     def next_close_time(self) -> float:
         """When `close_idle` has work (monotonic), or inf."""
-        with self._mutex:
-            oldest = self._files.first(), self._connections.first()
-            early_time = self._early_close_time()
-        return min([early_time, *(first[1] for first in oldest if first)])
+        return min(self._files.first_time, self._connections.first_time, self._early_close_time())
 
     def _early_close_time(self) -> float:
-        first = self._files.first()
-        return max(first[1] - IDLE_S + EARLY_S, self._next_early_close) if first else inf
+        return max(self._files.first_time - IDLE_S + EARLY_S, self._next_early_close)
 
     async def close_idle(self) -> None:
         """Close the idle read models that are due. Some may remain for the next call."""
         now = time.monotonic()
-        while entry := self._remove_first(lambda close_time: close_time <= now):
+        while entry := self._remove_first(now):
             await self._close(entry)
             self._closed_count += 1
             if self._closed_count % RETURN_MEMORY_AFTER == 0:
@@ -249,7 +255,7 @@ class ModelCache:
         with self._mutex:
             if self._early_close_time() > start:
                 return
-            entry = self._remove(next(iter(self._files.close_times)))
+            entry = self._remove(self._files.first())
             self._next_early_close = start + EARLY_PAUSE_S
         await self._close(entry)
         pause_s = min(IDLE_S, EARLY_PAUSE_FACTOR * (time.monotonic() - start))
@@ -259,7 +265,7 @@ class ModelCache:
         """Close all read models. Call this after the last transaction."""
         if self._is_forked():
             return
-        entries = list(iter(lambda: self._remove_first(lambda _: True), None))
+        entries = list(iter(lambda: self._remove_first(inf), None))
         files = [entry for entry in entries if entry.key.path]
         async with AsyncExitStack() as stack:  # a cancellation must not leave the others open
             stack.callback(self._threads.shutdown, wait=False)

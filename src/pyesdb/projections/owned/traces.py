@@ -37,10 +37,12 @@ def add_traces(losses: Losses, rows: OwnedRows, *, has_rows: bool) -> Losses:
 
 def lacks_traces(ownership: Ownership, losses: Losses) -> bool:
     """Whether a removal may need a record that is missing. A plain column needs none."""
-    recorded = dict(losses.values)
-    lacks_value = any(owned.value and owned.key not in recorded for owned in ownership.owned)
-    has_keys = any(len(owned.path) > 1 for owned in ownership.owned)
-    return lacks_value or (has_keys and not losses.has_had_rows)
+    for owned in ownership.owned:
+        if owned.value and owned.key not in dict(losses.values):
+            return True
+        if len(owned.path) > 1 and not losses.has_had_rows:
+            return True
+    return False
 
 
 async def resolve_recorded_rows(

@@ -41,6 +41,7 @@ class ThreadShares:
         self._groups = groups
         self._threads = threads
         self._busy_threads = Counter(dict.fromkeys(groups.values(), 0))
+        self._free_threads = threads
         self._consumer_count = list(groups.values()).count(CONSUMERS)
         self._consumer_threads: dict[str, int] = {}
         """The threads of each consumer that has any."""
@@ -49,6 +50,7 @@ class ThreadShares:
 
     def add(self, name: str, threads: int, model: Model = None) -> None:
         """Record that a plan has taken (1) or released (-1) a thread."""
+        self._free_threads -= threads
         self._busy_threads[self._groups[name]] += threads
         if self._groups[name] is CONSUMERS and (
             own := self._consumer_threads.pop(name, 0) + threads
@@ -75,6 +77,8 @@ class ThreadShares:
         group, busy = self._groups[name], self._busy_threads
         if self._is_serial and group is CONSUMERS and busy[CONSUMERS]:
             return False
+        if self._free_threads > self._threads // 2:
+            return True
         idle_groups = [other for other, threads in busy.items() if not threads]
         if group is not CONSUMERS:
             reserved = len(idle_groups) if busy[group] else idle_groups.count(CONSUMERS)
@@ -84,7 +88,7 @@ class ThreadShares:
             reserved = bool(busy[CONSUMERS] and idle_groups and self._threads > 3)
         if group is CONSUMERS and not reserved:
             return True
-        return self._threads - busy.total() > min(reserved, self._threads // 2)
+        return self._free_threads > reserved
 
 
 class FairQueue(Generic[J]):

@@ -260,7 +260,7 @@ class Schedule:
             fresh, slow = [self._fresh], self._slow_queues
             self._turn_count += 1
             for queue in fresh + slow if self._turn_count % BACKLOG_EVERY else slow + fresh:
-                if jobs := queue.pop(TURN_JOBS_MAX):
+                if queue and (jobs := queue.pop(TURN_JOBS_MAX)):
                     if queue is slow[0]:
                         slow.reverse()
                     self._first_jobs[jobs[0]] = jobs[0].model
