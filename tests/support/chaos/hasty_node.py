@@ -1,19 +1,23 @@
 """Runs a node that does all the time what others do now and then.
 
-    python hasty_node.py [share] [shorten] [scrub=STORE] python -m pyesdb.cli serve ...
+    python hasty_node.py [share] [shorten] [scrub=STORE] [observe=FOLDER] python -m pyesdb.cli ...
 
 `share`: its stores share streams by default, and it retires a stream after some seconds.
 `shorten`: it removes entries from all logs as soon as every node has applied them.
 `scrub`: it reads the log of a store again and again, so it cannot miss a damaged replica by chance.
+`observe`: it records elections and the stream of each store in the logs of elections.py.
 """
 
 import os
 import sys
+import time
+from pathlib import Path
 from typing import Any
 
 from pyesdb.cli.app import main
 from pyesdb.cluster.upkeep import log_scrubbing, rotation, truncation
 from pyesdb.cluster.upkeep.log_scrubbing import LogScrubber
+from pyesdb.engine.node.cluster.log_records import LogRecords
 
 
 def scrub_only(store: str) -> None:
@@ -30,6 +34,24 @@ def scrub_only(store: str) -> None:
     log_scrubbing.EVERY_S = log_scrubbing.REPAIR_RETRY_S = log_scrubbing.PAUSE_S = 0.0
 
 
+def observe(folder: Path) -> None:
+    """nats-server does not know which store a stream has, and the catalog keeps no history."""
+    os.environ["PYESDB_NATS_SERVER"] = str(folder / "nats-server")
+    refresh = LogRecords.refresh
+    recorded: set[tuple[int, str]] = set()
+
+    def refresh_and_record(self: LogRecords) -> None:
+        refresh(self)
+        for incarnation in (0, *self.with_streams()):
+            period = self.of(incarnation).current
+            if period and period.stream and (incarnation, period.stream) not in recorded:
+                recorded.add((incarnation, period.stream))
+                with (folder / "periods.log").open("a", encoding="utf-8") as log:
+                    log.write(f"{time.monotonic():.3f} {incarnation} {period.stream}\n")
+
+    LogRecords.refresh = refresh_and_record
+
+
 if __name__ == "__main__":
     serve = sys.argv.index("serve")
     for word in sys.argv[:serve]:
@@ -42,4 +64,6 @@ if __name__ == "__main__":
             truncation.KEPT = truncation.PAUSE_US = 0
         elif word.startswith("scrub="):
             scrub_only(word.removeprefix("scrub="))
+        elif word.startswith("observe="):
+            observe(Path(word.removeprefix("observe=")))
     main(sys.argv[serve:], prog_name="pyesdb")

@@ -48,6 +48,18 @@ class Wait(NamedTuple):
     end: float
 
 
+class Pause(NamedTuple):
+    """A time in which none of these stores acknowledged a write, though programs tried."""
+
+    stores: tuple[str, ...]
+    begin: float
+    end: float
+
+    @property
+    def seconds(self) -> float:
+        return self.end - self.begin
+
+
 class Event(NamedTuple):
     """An event as a node has it."""
 
@@ -119,30 +131,16 @@ def check_order(writes: Iterable[Write], seen: Iterable[Seen], events: Iterable[
             raise Broken(f"{call} began after the end of {of}")
 
 
-def longest_pause(
-    acknowledged: Iterable[float], healthy: Iterable[tuple[float, float]]
-) -> tuple[float, float]:
-    """The longest time without an acknowledged write while a majority was healthy, and its begin.
-
-    `healthy`: the times from begin to end when that was so.
-    """
-    times = sorted(acknowledged)
-    longest = 0.0, 0.0
-    for begin, end in healthy:
-        inside = [begin, *[time for time in times if begin < time < end], end]
-        for before, after in pairwise(inside):
-            longest = max(longest, (after - before, before))
-    return longest
+def list_gaps(stores: tuple[str, ...], acknowledged: Iterable[float]) -> list[Pause]:
+    """The times before, between and after the acknowledged writes to busy stores."""
+    return [Pause(stores, *gap) for gap in pairwise([-inf, *sorted(acknowledged), inf])]
 
 
-def longest_wait(
-    waits: Iterable[Wait], healthy: Sequence[tuple[float, float]]
-) -> tuple[float, str]:
-    """The longest wait for one store while a majority was healthy, and that store."""
-    parts = [
-        (min(wait.end, end) - max(wait.begin, begin), wait.store)
-        for wait in waits
+def clip_pauses(pauses: Iterable[Pause], healthy: Sequence[tuple[float, float]]) -> list[Pause]:
+    """The parts of pauses in which a majority was healthy. `healthy` has those times."""
+    return [
+        Pause(pause.stores, max(pause.begin, begin), min(pause.end, end))
+        for pause in pauses
         for begin, end in healthy
-        if wait.begin < end and begin < wait.end
+        if pause.begin < end and begin < pause.end
     ]
-    return max(parts, default=(0.0, ""))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from random import Random
 
@@ -12,14 +13,16 @@ import pyesdb
 from pyesdb.model.errors import Corrupt, Unavailable
 from pyesdb.model.results import CopyState
 from tests.support.chaos.combined import COMBINED
+from tests.support.chaos.elections import Elections, prepare_logs
 from tests.support.chaos.faults import FAULTS
 from tests.support.chaos.history import (
     Broken,
     Event,
+    Pause,
     check_events,
     check_order,
-    longest_pause,
-    longest_wait,
+    clip_pauses,
+    list_gaps,
 )
 from tests.support.chaos.load import CONSUMED, SHARED, Load, as_event
 from tests.support.chaos.machines import Machines
@@ -30,8 +33,6 @@ from tests.support.chaos.tenants import STORES
 
 SETTLE_S = 60.0
 """How long the nodes may take to have the same entries after the last fault."""
-PAUSE_MAX_S = 10.0
-"""How long a store may take no writes while a majority is healthy."""
 
 
 def run(
@@ -40,11 +41,12 @@ def run(
     seconds: float,
     say: Callable[[str], None],
     faults: Sequence[str],
-    pause_max_s: float = PAUSE_MAX_S,
     count: int = 3,
     machines: Machines | None = None,
     tenants: int = STORES,
     raft_group: str = "both",
+    *,
+    checks_pauses: bool = True,
 ) -> None:
     """Raises Broken if a rule does not hold. `faults`: their names; `count`: that of the nodes.
 
@@ -53,8 +55,10 @@ def run(
     nodes = Nodes(folder, count, machines, SPARES if CHANGES.keys() & faults else 0)
     load = Load(nodes.address, seed, tenants)
     stores = *SHARED, *load.tenants.stores
-    if raft_group != "own":
-        for name in (*nodes.names, *nodes.spares):
+    prepare_logs(folder.resolve())
+    for name in (*nodes.names, *nodes.spares):
+        nodes.hurry(name, f"observe={folder.resolve()}")
+        if raft_group != "own":
             nodes.hurry(name, "share")
     try:
         began = time.monotonic()
@@ -70,23 +74,20 @@ def run(
                     db.create_store(store)
             for store in stores[1::2] if raft_group == "both" else ():
                 db.update_store(store, raft_group="own")
+            incarnations = {store: db.store(store).info().incarnation for store in stores}
+        read_elections = partial(Elections, folder, incarnations)
         running = time.monotonic()
         load.start()
         try:
-            _inject(nodes, load, seed, seconds, say, [one for one in faults if one != TAKE_OVER])
+            repeated = [one for one in faults if one != TAKE_OVER]
+            _inject(nodes, load, seed, seconds, say, repeated, read_elections)
             healthy = _since(nodes, running)  # until here, programs have tried to write
         finally:
             load.stop()
         _check(nodes, load, say)
         say(f"shared streams seen between faults: {len(nodes.shared_streams)}")
-        pause, at = longest_pause(load.acknowledged(), healthy)
-        say(f"the longest pause of all writes with a healthy majority: {pause:.1f} s")
-        if pause > pause_max_s:
-            raise Broken(f"no write for {pause:.1f} s, from {at:.1f} on, though two nodes ran")
-        pause, store = longest_wait(load.tenants.waits, healthy)
-        say(f"the longest pause of one store with a healthy majority: {pause:.1f} s")
-        if pause > pause_max_s:
-            raise Broken(f"{store} took no write for {pause:.1f} s, though two nodes ran")
+        if checks_pauses:
+            read_elections().check(_list_pauses(load, healthy))
     finally:
         nodes.stop()
 
@@ -109,6 +110,7 @@ def _inject(
     seconds: float,
     say: Callable[[str], None],
     faults: Sequence[str],
+    read_elections: Callable[[], Elections],
 ) -> None:
     """One fault after the other, each when writes go on after the one before."""
     begin = time.monotonic()
@@ -126,10 +128,18 @@ def _inject(
         _wait_for_writes(load)
         if ended := nodes.ended():  # a later fault would restart the node, and hide its crash
             raise Broken(f"nodes have ended by themselves, with these exit codes: {ended}")
-        since = _since(nodes, at)
-        pause = longest_pause(load.acknowledged(), since)[0]
-        wait, store = longest_wait(list(load.tenants.waits), since)
-        say(f"         all writes paused for {pause:.1f} s; those of {store} for {wait:.1f} s")
+        pauses = _list_pauses(load, _since(nodes, at))
+        elections = read_elections()
+        longest = max(pauses, key=lambda pause: pause.seconds)
+        say(f"         the longest pause: {elections.describe(longest)}")
+        for problem in elections.list_unexplained(pauses)[:3]:
+            say(f"         too long: {problem}")
+
+
+def _list_pauses(load: Load, healthy: Sequence[tuple[float, float]]) -> list[Pause]:
+    """The pauses of the busy stores together, and of each other store, with a healthy majority."""
+    waits = [Pause((wait.store,), wait.begin, wait.end) for wait in list(load.tenants.waits)]
+    return clip_pauses([*list_gaps(SHARED, load.acknowledged()), *waits], healthy)
 
 
 def _since(nodes: Nodes, at: float) -> list[tuple[float, float]]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -21,6 +22,7 @@ def test_no_event_is_lost_or_doubled_when_nodes_are_killed(program: Path, tmp_pa
     assert program.exists()
     said: list[str] = []
     faults = ["kill_node", "kill_leader", "damage_store"]
-    run(tmp_path, 1, 0, said.append, faults, pause_max_s=600, tenants=3)
+    run(tmp_path, 1, 0, said.append, faults, tenants=3, checks_pauses=False)
     assert sum("; all nodes run after" in line for line in said) == len(faults), said
     assert "shared streams seen between faults: 0" not in said
+    assert any(re.search("rounds of elections: [1-9]", line) for line in said), said

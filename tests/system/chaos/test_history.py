@@ -7,13 +7,13 @@ import pytest
 from tests.support.chaos.history import (
     Broken,
     Event,
+    Pause,
     Seen,
-    Wait,
     Write,
     check_events,
     check_order,
-    longest_pause,
-    longest_wait,
+    clip_pauses,
+    list_gaps,
 )
 
 A = Write("shop", "s", "a", 1, 2, "stored", 0, 1)
@@ -90,12 +90,12 @@ def test_writes_that_took_effect_in_the_wrong_order_are_noticed() -> None:
 
 
 def test_pauses_count_only_while_a_majority_is_healthy() -> None:
-    assert longest_pause([1, 2, 8, 9], [(0, 3), (7.5, 10)]) == (1, 9)
-    assert longest_pause([1, 2], [(0, 3), (4, 10)]) == (6, 4)
-    assert longest_pause([], []) == (0, 0)
+    gaps = list_gaps(("a",), [8, 1, 2])
+    pauses = clip_pauses(gaps, [(0, 3), (7.5, 10)])
+    assert [pause[1:] for pause in pauses] == [(0, 1), (1, 2), (2, 3), (7.5, 8), (8, 10)]
 
 
 def test_one_stalled_store_is_detected_while_others_continue() -> None:
-    waits = [Wait("a", 1, 2), Wait("b", 2, 20), Wait("a", 15, 16)]
-    assert longest_wait(waits, [(0, 3), (8, 30)]) == (12, "b")
-    assert longest_wait(waits, [(21, 30)]) == (0, "")
+    waits = [Pause(("a",), 4, 5), Pause(("b",), 4, 20), Pause(("a",), 15, 16)]
+    assert clip_pauses(waits, [(8, 30)]) == [Pause(("b",), 8, 20), Pause(("a",), 15, 16)]
+    assert clip_pauses(waits, [(21, 30)]) == []
