@@ -25,20 +25,27 @@ class ReleaseCluster(LocalCluster):
     source = CURRENT
     takes_over = False
     """Whether the first node's directory may hold the database of a single server."""
+    descriptors: int | None = None
+    """A lower limit on the open files of each node."""
 
     def _start(self, cluster: Cluster) -> LocalNode:
         wrapper = ["env", f"PYTHONPATH={self.source}"]
+        if self.descriptors:
+            wrapper += ["prlimit", f"--nofile={self.descriptors}"]
         if self.takes_over and cluster.node == self.members[0].name:
             wrapper += ["sh", "-c", 'exec "$@" --take-over', "sh"]
         return LocalNode(cluster, self.folder, wrapper)
 
 
 @contextmanager
-def nodes(folder: Path, source: Path = CURRENT) -> Iterator[ReleaseCluster]:
+def nodes(
+    folder: Path, source: Path = CURRENT, descriptors: int | None = None
+) -> Iterator[ReleaseCluster]:
     """Start three nodes. They are stopped after."""
     jetstream.check_installed()
     running = ReleaseCluster(folder / "data")
     running.source = source
+    running.descriptors = descriptors
     try:
         running.start()
         yield running
