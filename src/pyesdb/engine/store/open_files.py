@@ -174,11 +174,14 @@ class OpenFiles:
 
         A read connection would be a second open, because a command's append follows its load.
         """
-        is_small = self.sizes is SMALL and not self._is_replica
+        is_small = self.sizes is SMALL
         if is_small and not self.is_open and not size_of(f"{self._applier.file.path}-wal"):
             self._queue.run_if_idle(self._load_if_closed)
 
     def _load_if_closed(self) -> None:
+        queue = self._queue
+        if not (isinstance(queue, WriteQueue) or queue.follower.state.is_working):
+            return
         if not self._applier.is_open:
             self._applier.load()
 
@@ -190,8 +193,10 @@ class OpenFiles:
         return self._readers.read_nowait(question, 1 << 20)
 
     def lend(self, question: Callable[[Reader], T]) -> list[T]:
-        """See `Lend`. A replica lends nothing, because callers would delay the applying thread."""
-        return [] if self._is_replica else self.read_with_writer(question)
+        """See `Lend`. A replica prefers a read connection, which never delays its entries."""
+        if self._is_replica and self._readers.open_count:
+            return []
+        return self.read_with_writer(question)
 
     def read_with_writer(self, question: Callable[[Reader], T]) -> list[T]:
         """Return [answer], or [] if the write connection is busy. Writes wait for the read.

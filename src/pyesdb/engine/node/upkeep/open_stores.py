@@ -41,6 +41,8 @@ LIGHT_CHECKS_MAX = 50
 """`resize` examines at most this many stores that have small caches and were only lightly used."""
 IDLE_CHECKS_MAX = 500
 """Batch size of `close_idle`, which stops after a batch in which no store was closed."""
+ACTIVE_S = 10.0
+"""An evicted store was still active if its last use is more recent than this."""
 _CLOSERS = 8
 """Threads that close stores at shutdown. They mostly wait for the disk."""
 _NOTHING = Usage()
@@ -103,6 +105,7 @@ class OpenStores:
         self._crowded_until = 0.0
         """Until then, only busy stores get large caches. The number of open stores is no
         criterion, because shrinking closes stores that are still active."""
+        self._evicts_active_until = 0.0
         self._expiring: set[StoreRuntime] = set()
         """The open stores that have a `max_age`, or were active since the last expiry run."""
         self._recently_closed: set[StoreRuntime] = set()
@@ -206,6 +209,13 @@ class OpenStores:
             if runtime is not but and runtime.last_active == last_active and self.close(runtime):
                 with self._mutex:
                     self.budget.on_evicted(runtime.incarnation, limit)
+                    until = max(self._evicts_active_until, last_active + ACTIVE_S)
+                    self._evicts_active_until = until
+
+    @property
+    def evicts_active_stores(self) -> bool:
+        """Whether stores are currently evicted within seconds of their last use."""
+        return time.monotonic() < self._evicts_active_until
 
     def expects_reopening(self, runtime: StoreRuntime) -> bool:
         """Whether a closing store is being evicted, while evicted stores keep reopening."""

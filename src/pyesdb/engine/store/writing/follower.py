@@ -76,6 +76,11 @@ class ReplicaState(NamedTuple):
     open_error: PyesdbError | None = None
     """While starting: why the last attempt to open the file failed. Each call tries again."""
 
+    @property
+    def is_working(self) -> bool:
+        """Whether the replica has neither failed to apply an entry, nor been closed."""
+        return self.phase in ("starting", "following")
+
 
 class LogFollower:
     """Applies the entries of a log. One thread at a time uses the file.
