@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Iterator
 from datetime import timedelta
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -309,3 +310,28 @@ def test_stores_that_keep_reopening_get_their_summaries_from_the_next_sample(
         sample(db)
     with pyesdb.open(data_dir) as db:
         assert [summary.position for summary in summarize(db, *"abc").values()] == [4, 4, 4]
+
+
+def test_a_sample_without_time_skips_the_files_and_checks_them_first_the_next_time(
+    data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock, checked = [0.0], list[str]()
+    status_of = statistics.status_of
+
+    def check_slowly(node: Any, record: Any) -> Any:
+        clock[0] += statistics.BUDGET_S + statistics.CHECKS_S
+        checked.append(record.store_id)
+        return status_of(node, record)
+
+    monkeypatch.setattr(statistics, "time", SimpleNamespace(monotonic=lambda: clock[0]))
+    monkeypatch.setattr(statistics, "status_of", check_slowly)
+    monkeypatch.setattr(statistics, "_can_reuse_sample", lambda *_, **__: False)
+    with pyesdb.open(data_dir, durability="os") as db:
+        ids = sorted([db.store().id, db.create_store("a").id, db.create_store("b").id])
+        sample(db)
+        assert sorted(checked) == ids, "a store that was never checked has no status to keep"
+        checked.clear()
+        for calls in range(1, 7):
+            assert [store.status.value for store in sample(db).stores] == ["running"] * 3
+            assert len(checked) == calls
+        assert sorted(checked[3:]) == ids

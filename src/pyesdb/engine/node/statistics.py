@@ -11,6 +11,7 @@ import os
 import time
 from contextlib import suppress
 from functools import partial
+from math import inf
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -33,6 +34,9 @@ from pyesdb.platform.mutexes import new_lock
 
 BUDGET_S = 5.0
 """Each call reads changed stores for at most this long. Unread stores keep their old sample."""
+CHECKS_S = 5.0
+"""After its budget, a call checks the files of the remaining stores for at most this long. On a
+busy node each system call waits for the GIL, so thousands of checks could outlast a scrape."""
 
 Stamp = tuple[int, ...]
 """The size and modification time of a store's file and of its WAL."""
@@ -59,6 +63,8 @@ class StoreSampler:
         """Held while all stores are sampled, so that two callers do not read the same stores."""
         self._cache: dict[int, _CachedSample] = {}
         """The latest sample of each store, by incarnation."""
+        self._skipped_at: dict[int, float] = {}
+        """Since when calls have had no time to check a store. These stores come first."""
 
     def handlers(self) -> tuple[Handler[Any], ...]:
         """Return the handlers of the requests for statistics."""
@@ -83,6 +89,7 @@ class StoreSampler:
             records = [r for r in node.catalog.records().values() if r.exists and _is_here(node, r)]
             for incarnation in set(self._cache).difference([r.incarnation for r in records]):
                 del self._cache[incarnation]
+                self._skipped_at.pop(incarnation, None)
                 node.use_summaries().forget(incarnation)
             candidates = [
                 self._load_sample(node, record) for record in records if visible(record.store_id)
@@ -90,8 +97,13 @@ class StoreSampler:
             deadline = time.monotonic() + BUDGET_S
             first_reads_left_s = BUDGET_S if first_reads_s is None else first_reads_s
             samples: list[StoreSample] = []
-            for cached in sorted(candidates, key=_read_priority):
+            for cached in sorted(candidates, key=self._read_priority):
                 started = time.monotonic()
+                if started >= deadline + CHECKS_S and _seems_healthy(node, cached):
+                    self._skipped_at.setdefault(cached.record.incarnation, started)
+                    samples.append(cached.sample)
+                    continue
+                self._skipped_at.pop(cached.record.incarnation, None)
                 may_read = started < deadline and (cached.read_at > 0 or first_reads_left_s > 0)
                 keeps_status = first_reads_s is not None or _is_plain_and_readable(cached.path)
                 if keeps_status and _can_reuse_sample(node, cached, may_read=may_read):
@@ -101,6 +113,12 @@ class StoreSampler:
                 if not cached.read_at:
                     first_reads_left_s -= time.monotonic() - started
             return sorted(samples, key=lambda sample: sample.figures.store_id)
+
+    def _read_priority(self, cached: _CachedSample) -> tuple[bool, float, float, int]:
+        """Sort skipped stores first, failed ones last, and others by their sample's age."""
+        skipped_at = self._skipped_at.get(cached.record.incarnation, inf)
+        changed_at = max(cached.checked_stamp[1::2], default=0)
+        return bool(cached.sample.reason), skipped_at, cached.read_at, -changed_at
 
     def sample_store(self, node: Node, record: Record) -> StoreSample | None:
         """Sample one store without waiting for `all`. Returns None if this node has no replica."""
@@ -151,9 +169,12 @@ def _is_here(node: Node, record: Record) -> bool:
     return is_assigned or node.layout.folder(record.store_id).exists()
 
 
-def _read_priority(cached: _CachedSample) -> tuple[bool, float, int]:
-    """Sort failed stores last, and otherwise by the age of their sample and their last change."""
-    return bool(cached.sample.reason), cached.read_at, -max(cached.checked_stamp[1::2], default=0)
+def _seems_healthy(node: Node, cached: _CachedSample) -> bool:
+    """Whether a store passed its last check, and has reported no fault since. Needs no file."""
+    runtime = node.running(cached.record.store_id)
+    if runtime is not None and runtime.health.failure:
+        return False
+    return bool(cached.checked_stamp) and not cached.sample.reason
 
 
 def _is_plain_and_readable(path: str) -> bool:
