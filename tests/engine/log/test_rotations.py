@@ -232,6 +232,37 @@ def test_old_streams_retire_one_at_a_time(
     cluster.upkeep_until(lambda: not cluster.streams)
 
 
+@pytest.mark.parametrize(
+    ("stores_per_age", "age_s", "is_retired"),
+    [
+        (1000, 599, False),
+        (1000, 600, True),
+        (1, 1199, False),
+        (1, 1200, True),
+        (0.01, 3600, True),
+        (1, -600, True),
+    ],
+)
+def test_the_age_limit_grows_with_the_awake_stores_up_to_an_hour(
+    cluster: SharingCluster,
+    monkeypatch: pytest.MonkeyPatch,
+    *,
+    stores_per_age: float,
+    age_s: int,
+    is_retired: bool,
+) -> None:
+    node = cluster.nodes[0]
+    write(cluster, 1, 2)
+    created = node.records.now() - age_s * 10**6
+    with monkeypatch.context() as patch:
+        patch.setattr(rotation, "STORES_PER_AGE", stores_per_age)
+        patch.setattr(rotation, "parse_deadline", lambda _: created + rotation.LIFE_US)
+        patch.setattr(node.records, "now", lambda: created + age_s * 10**6)
+        node.sleeping.rotation.run()
+    cluster.settle()
+    assert bool(cluster.retired) == is_retired
+
+
 @pytest.mark.slow
 def test_only_the_newest_shared_streams_wait_for_a_node_that_is_down(
     cluster: SharingCluster, monkeypatch: pytest.MonkeyPatch

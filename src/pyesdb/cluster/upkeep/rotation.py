@@ -20,8 +20,19 @@ MESSAGES_MAX = 50_000
 """A stream is retired at BYTES_MAX or MESSAGES_MAX. This bounds startup reads and index size."""
 AGE_S = 600.0
 """A stream is retired at this age, so deleted data disappears even without an erasure."""
+STORES_PER_AGE = 1_000
+AGES_MAX = 6
+"""With more awake stores, the age limit grows in proportion, up to this multiple of AGE_S.
+
+A retirement opens each of its stores on all nodes, and the store's next write must wake it. At a
+fixed age, that work would grow with the number of stores, and leave no time for calls.
+"""
 STALLED_S = 30.0
 """Old streams retire one at a time, unless no store has left the previous one for this long."""
+
+
+def _compute_age_max_s(awake_stores: int) -> float:
+    return AGE_S * min(max(1.0, awake_stores / STORES_PER_AGE), AGES_MAX)
 
 
 class StreamRotation:
@@ -43,7 +54,8 @@ class StreamRotation:
         listed, in_use = self._records.listed.streams, self._records.shared_streams()
         due = [key for key in listed if self._is_large(key)]
         if not self._is_emptying(in_use.difference(listed)) and not due:
-            due = [key for key in listed if self._is_old(key)][:1]
+            age_max_s = _compute_age_max_s(sum(map(self._records.count_stores, listed)))
+            due = [key for key in listed if self._is_old(key, age_max_s)][:1]
         if due and not self._is_retiring:
             self._is_retiring = True
             self._records.retire(due, self._on_retired)
@@ -60,10 +72,11 @@ class StreamRotation:
         messages, size = self._replication.shared.size(key)
         return messages >= MESSAGES_MAX or size >= BYTES_MAX
 
-    def _is_old(self, key: str) -> bool:
-        """True if a stream is older than AGE_S, or a wrong clock has dated it AGE_S ahead."""
+    def _is_old(self, key: str, age_max_s: float) -> bool:
+        """True if a stream has reached the age limit, or a wrong clock has dated it AGE_S ahead."""
         created = (parse_deadline(key) or 0) - LIFE_US
-        return abs(self._records.now() - created) >= AGE_S * 1e6
+        age_s = (self._records.now() - created) / 1e6
+        return not -AGE_S < age_s < age_max_s
 
     def _is_emptying(self, retired: frozenset[str]) -> bool:
         count, now = sum(map(self._records.count_stores, retired)), time.monotonic()
