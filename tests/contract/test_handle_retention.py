@@ -128,6 +128,22 @@ def test_a_snapshot_completes_the_current_state_but_no_earlier_one(db: Any) -> N
         store.state(COUNTER, STREAM, as_of=7)
 
 
+@pytest.mark.parametrize("size", [1, 2, 5])
+@pytest.mark.parametrize("level", ["store", "stream"])
+def test_a_max_count_below_the_interval_loses_no_state(db: Any, level: str, size: int) -> None:
+    store = db.create_store("a", max_count=3 if level == "store" else 100)
+    if level == "stream":
+        store.set_stream_metadata(STREAM, max_count=3, missing_ok=True)
+    for calls in range(1, 9):
+        handled = store.handle(COUNTER, STREAM, lambda _: new_events(size), snapshot_every=50)
+        assert handled.state == calls * size
+
+
+def test_a_max_count_gives_a_window_no_earlier_snapshot(db: Any) -> None:
+    store = db.create_store("a", max_count=3)
+    assert [add(store, WINDOW, snapshot_every=50) for _ in range(6)] == [1, 2, 3, 4, 4, 4]
+
+
 def test_a_selector_folds_the_events_that_it_finds(own_store: Any) -> None:
     own_store.append(STREAM, new_events(3))
     hide_the_first_event(own_store, "truncation")

@@ -5,7 +5,7 @@ from contextlib import suppress
 from copy import copy
 from typing import Generic, TypeVar
 
-from pyesdb.deciders.decider import Decider, new_state
+from pyesdb.deciders.decider import Decider, needs_all_events, new_state
 from pyesdb.deciders.snapshots import SnapshotCodec, get_first_version
 from pyesdb.model.errors import RequestError
 from pyesdb.model.events import RecordedEvent, to_bodies_or_events, to_body_or_event
@@ -186,6 +186,14 @@ class Fold(Generic[S]):
     def has_only_visible_events(self, at: StreamVersion) -> bool:
         """Return True if all events of the state were visible at the load."""
         return self.visible_from is not None and self.visible_from <= self.count_missing(at)
+
+    def may_reach_max_count(self, count: int, loaded_version: StreamVersion) -> bool:
+        """Return True if the state needs all events, and `max_count` may be at most `count`."""
+        if not self.has_limit or needs_all_events(self._decider) is False:
+            return False
+        if not isinstance(loaded_version, int):
+            return True
+        return count >= loaded_version + 1 - (self.visible_from or 0)  # so many were visible
 
     @property
     def stored_count(self) -> int:
