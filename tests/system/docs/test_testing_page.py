@@ -29,11 +29,11 @@ def run_tests(code: str, server: Server, folder: Path) -> str:
 
 def test_two_tests_pass_with_a_schema_each(postgres: Server, tmp_path: Path) -> None:
     output = run_tests(program(HOWTO / "testing.md"), postgres, tmp_path)
-    assert "\n8 passed in " in output, output
+    assert "\n4 passed in " in output, output
 
 
 def test_the_second_test_fails_in_a_shared_schema(postgres: Server, tmp_path: Path) -> None:
     code = program(HOWTO / "testing.md").replace("%3D{schema}", f"%3D{postgres.schema()}")
     output = run_tests(code, postgres, tmp_path)
-    assert "\n1 failed, 7 passed in " in output, output
+    assert "\n1 failed, 3 passed in " in output, output
     assert "HistoryChanged" in output
