@@ -236,10 +236,13 @@ class Streams:
     def _select_range(
         self, stream: str, gt: int | None, lte: int | None, *, desc: bool, limit: int | None
     ) -> list[RecordedEvent]:
-        base = self.base(stream)
+        cached_base = self._bases.get(stream)
+        base = self._refresh_base(stream) if cached_base is None else cached_base
         if base is None:
             return []
-        events = self._read_range(stream, base, gt, lte, desc=desc, limit=limit)
+        # In a cluster, reading the base took a barrier, and a client never sees an older state.
+        consistency = "local" if cached_base is None else None
+        events = self._read_range(stream, base, gt, lte, consistency, desc=desc, limit=limit)
         if events:
             current_base: int | None = originator_version(events[0]) - events[0].version
         else:  # a base never increases, so without `lte` no event can have been missed
@@ -255,6 +258,7 @@ class Streams:
         base: int,
         gt: int | None,
         lte: int | None,
+        consistency: Literal["local"] | None = None,
         *,
         desc: bool,
         limit: int | None,
@@ -269,6 +273,7 @@ class Streams:
             limit=limit,
             backwards=desc,
             missing_ok=True,
+            consistency=consistency,
         ).to_list()
 
     def notification(self, event: RecordedEvent) -> Notification:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Callable, Generator, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from datetime import UTC, datetime
 from importlib import import_module
 from pathlib import Path
@@ -176,6 +176,21 @@ def test_a_booking_takes_one_barrier(
         booked = client.put(f"{course}/bookings/{ada.json()['customer']}")
         assert booked.json()["status"] == "reserved"
         assert barriers == ["hall-bern"]
+
+
+def test_eventsourcing_takes_one_barrier_for_a_range_of_events(
+    served: Served, barriers: list[str]
+) -> None:
+    stored = library("eventsourcing.persistence").StoredEvent
+    adapter, id_ = import_module("pyesdb.eventsourcing"), uuid4()
+    with closing(adapter.PyesdbDatastore(served.url(1), "shop")) as writer:
+        events = [stored(id_, version, "T", b"{}") for version in (1, 2)]
+        adapter.PyesdbAggregateRecorder(writer).insert_events(events)
+    with closing(adapter.PyesdbDatastore(served.url(0), "shop")) as reader:
+        for _ in "unknown base", "cached base":
+            barriers.clear()
+            assert adapter.PyesdbAggregateRecorder(reader).select_events(id_, gt=1) == events[1:]
+            assert barriers == ["shop"]
 
 
 @contextmanager
