@@ -42,8 +42,8 @@ def start(folder: Path, options: argparse.Namespace) -> Generator[Application]:
 
 def measure(application: Application, tenants: int, seconds: float) -> None:
     """Start the worker, and print the figures of each part."""
-    before = application.cpu_s()
     application.start_workers(1, [*WORK, application.url])
+    before = application.cpu_s()
     for name in ("first", "second"):
         began = time.perf_counter()
         application.warm_up()
