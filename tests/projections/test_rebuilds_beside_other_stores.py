@@ -6,6 +6,7 @@ import asyncio
 import threading
 from collections.abc import Generator
 from contextlib import contextmanager
+from functools import partial
 from math import inf
 from typing import Any
 
@@ -15,6 +16,7 @@ from pyesdb import NewEvent
 from pyesdb.projections import CheckpointsLost
 from pyesdb.projections.drivers.postgres import PostgresModel
 from pyesdb.projections.many_stores.rebuild_step import RebuildStep
+from pyesdb.projections.rebuilds.guard import RebuildGuard
 from pyesdb.projections.transactions import setups
 from pyesdb.worker import AsyncWorker, Worker
 from pyesdb.worker.scheduling import rebuild_shares
@@ -320,6 +322,26 @@ def test_a_worker_adds_three_statements_to_the_rebuild_of_a_store(
     assert turns.run(turns.change("t-b"), may_rebuild=False)[0].wait_s < inf
     turns.finish(turns.change("t-b"))
     assert (len(statements), count_rebuilt(kit)) == (3, 2)
+
+
+@on("psycopg", "async-psycopg")
+@pytest.mark.parametrize("is_asked", [False, True])
+def test_rebuilds_share_a_session(
+    workers: Workers, monkeypatch: pytest.MonkeyPatch, is_asked: bool
+) -> None:
+    kit = workers.kit
+    build(kit, {f"t-{number}": 1 for number in range(6)})
+    sessions = list[int]()
+    begin = RebuildGuard.begin
+
+    async def note_session(guard: RebuildGuard, previous: Any) -> None:
+        await begin(guard, previous)
+        sessions.append(guard.rows.model.tx.info.backend_pid)
+
+    monkeypatch.setattr(RebuildGuard, "begin", note_session)
+    worker = new_worker(kit, declare(kit), concurrency=1)
+    kit.call(partial(worker.rebuild, "totals") if is_asked else worker.run_until_idle)
+    assert (len(set(sessions[1:])), count_rebuilt(kit)) == (1, 6)
 
 
 @on("psycopg")

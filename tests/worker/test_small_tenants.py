@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import sqlite3
 from collections import Counter
+from contextlib import closing
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 import pyesdb
 from pyesdb import NewEvent, select
@@ -17,7 +19,7 @@ from pyesdb.worker import scan
 from pyesdb.worker.consumers import polling
 from pyesdb.worker.jobs import stores
 from tests.support.server.tools import serving
-from tests.support.summaries import is_quiet, run_until_quiet
+from tests.support.summaries import close_stores, is_quiet, run_until_quiet
 from tests.support.worker.harness import Harness, counted
 
 STORES = 12
@@ -34,12 +36,13 @@ def consuming(rig: Harness, event_type: str = "E", **options: Any) -> Any:
     return worker
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("is_async", [False, True])
-def test_a_first_start_needs_seven_calls_for_each_store(
-    local: Harness, monkeypatch: pytest.MonkeyPatch, *, is_async: bool
-) -> None:
-    create_stores(local)
+def projecting(rig: Harness, version: int) -> Any:
+    worker = rig.worker()
+    worker.projection(rig.projection(version), into=rig.into("all"))
+    return worker
+
+
+def count_calls(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     calls, send = Counter[str](), RemoteConnection.call
 
     def count(connection: RemoteConnection, call: Any, *args: Any, **options: Any) -> Any:
@@ -47,14 +50,25 @@ def test_a_first_start_needs_seven_calls_for_each_store(
         calls["describe"] += b"DescribeStore" in call.body
         return send(connection, call, *args, **options)
 
+    monkeypatch.setattr(RemoteConnection, "call", count)
+    # A watch that has just started also reports the files that this process has just written.
+    monkeypatch.setattr(CommitDetector, "iter_changed", lambda *_: iter(()))
+    return calls
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_first_start_needs_seven_calls_for_each_store(
+    local: Harness, monkeypatch: pytest.MonkeyPatch, *, is_async: bool
+) -> None:
+    create_stores(local)
+    calls = count_calls(monkeypatch)
+
     async def fetch_no_summaries(*_: object) -> dict[str, Any]:
         return {}
 
     monkeypatch.setattr(scan, "fetch_summaries", fetch_no_summaries)  # as after an import
-    monkeypatch.setattr(RemoteConnection, "call", count)
     monkeypatch.setattr(stores, "LOOKUP_S", 30)
-    # A watch that has just started also reports the files that this process has just written.
-    monkeypatch.setattr(CommitDetector, "iter_changed", lambda *_: iter(()))
     with serving(local.db, authenticate=lambda _: Identity("test")) as server:
         rig = Harness(local.db, server.url(), local.folder, is_async=is_async)
         worker = consuming(rig)
@@ -101,6 +115,40 @@ def test_an_event_that_arrives_during_the_first_visit_is_handled(rig: Harness) -
     assert (rig.handled, info.lag, info.in_flight) == ([("t-0", 1), ("t-0", 2)], 0, 0)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_new_version_needs_three_calls_for_each_store(
+    local: Harness, monkeypatch: pytest.MonkeyPatch, *, is_async: bool
+) -> None:
+    create_stores(local)
+    projecting(local, 1).run_until_idle()
+    close_stores(local.db)
+    calls = count_calls(monkeypatch)
+    with serving(local.db, authenticate=lambda _: Identity("test")) as server:
+        rig = Harness(local.db, server.url(), local.folder, is_async=is_async)
+        run_until_quiet(rig, projecting(rig, 2))
+    assert projecting(local, 2).behind("counts") == []
+    assert (calls["find"], calls["query"], calls["describe"]) == (STORES, 2 * STORES, 0)
+
+
+def test_a_stale_summary_does_not_hide_lost_events_from_a_rebuild(
+    local: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    create_stores(local, 1)
+    projecting(local, 1).run_until_idle()
+    close_stores(local.db)
+    with closing(sqlite3.connect(local.into("all"), isolation_level=None)) as connection:
+        connection.execute("UPDATE counts SET n = 2")
+        connection.execute("UPDATE pyesdb_checkpoint SET position = 2")
+    summarize = scan.to_head_summary
+    monkeypatch.setattr(scan, "to_head_summary", lambda s: replace(summarize(s), position=2))
+    worker = projecting(local, 2)
+    with local.running(worker):
+        local.until(lambda: worker.status().failures or is_quiet(worker))
+        assert counted(local.into("all"), "t-0") == (2, 1)
+        assert "has lost events" in worker.status().failures[0].error
+
+
 def test_a_rebuild_opens_a_shared_read_model_once_for_each_store(
     local: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -128,5 +176,5 @@ def test_a_rebuild_opens_a_shared_read_model_once_for_each_store(
     worker.rebuild("counts", on_progress=lambda *_: totals.append(counts.copy()))
     last_store = totals[-1] - totals[-2]
     assert last_store["openings"] == 1
-    assert last_store["statements"] <= 76
+    assert last_store["statements"] <= 63
     assert counted(model, "t-4") == (1, 1)

@@ -37,9 +37,14 @@ class ModelKey(NamedTuple):
     """The file, if it is opened here, and not by the application."""
 
 
+def is_address(target: Target) -> bool:
+    """Whether a target is the address of a database server."""
+    return isinstance(target, str) and "://" in target
+
+
 def to_key(target: Target) -> ModelKey:
     """Return the key of a target. An invalid target is reported when it is opened."""
-    if isinstance(target, str) and "://" in target:
+    if is_address(target):
         return ModelKey(target, POSTGRES, TRANSACTIONS_MAX)
     if isinstance(target, str) or hasattr(target, "__fspath__"):
         path = os.fspath(target)
@@ -56,7 +61,7 @@ def to_key(target: Target) -> ModelKey:
 
 def read_model(target: Target, *, is_async: bool, stays_open: bool = False) -> ReadModel:
     """Create a target's read model. Workers pass `stays_open`. Raises RequestError."""
-    if isinstance(target, str) and "://" in target:
+    if is_address(target):
         return _model_from_url(target, is_async=is_async)
     if isinstance(target, str | os.PathLike):
         path = _check_path(target)

@@ -130,7 +130,7 @@ class ModelCache:
         key: ModelKey,
         target: Target,
         transaction: Callable[[OpenModel], Coroutine[object, None, T]],
-        caller: Stoppable,
+        caller: Stoppable | None = None,
     ) -> T:
         """Run one transaction, on a thread if it would block the event loop.
 

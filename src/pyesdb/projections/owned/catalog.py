@@ -2,13 +2,14 @@
 
 import re
 from collections.abc import Sequence
+from hashlib import blake2b
 from itertools import groupby
 from typing import Literal
 
 import msgspec
 
 from pyesdb.projections.ownership import TableName, quote
-from pyesdb.projections.read_models.interface import SQLITE, ReadModel
+from pyesdb.projections.read_models.interface import SQLITE, ReadModel, Row
 from pyesdb.projections.read_models.marker import HOME
 
 Kind = Literal["string", "integer", "float", "uuid", "other"]
@@ -167,6 +168,11 @@ SELECT t.name, k.id, p.name, on_delete, (SELECT foreign_keys FROM pragma_foreign
 FROM sqlite_master t CROSS JOIN pragma_foreign_key_list(t.name, 'main') k CROSS JOIN sqlite_master p
 WHERE t.type = 'table' AND t.rootpage > 0 AND p.type = 'table' AND p.name = k."table" COLLATE NOCASE
 AND (t.name = :name OR k."table" = :name COLLATE NOCASE) ORDER BY 1, 2, k.seq"""
+_SQLITE_SCHEMA = """SELECT group_concat(sql, ';'), (SELECT foreign_keys FROM pragma_foreign_keys)
+FROM sqlite_master WHERE type IN ('table', 'index')"""
+_CACHED_MAX = 1_000
+_cached_rows: dict[tuple[bytes, str, str], Sequence[Row]] = {}
+"""The results of the statements above, by a digest of the schema, from which they all follow."""
 _SQLITE_ATTACHED = "SELECT lower(name) FROM pragma_database_list WHERE seq > 1"
 _EXTERNAL_CONTENT = re.compile(r"\bfts[45]\b.*[(,]\s*content\s*=", re.IGNORECASE | re.DOTALL)
 
@@ -177,6 +183,7 @@ class Catalog:
     def __init__(self, model: ReadModel) -> None:
         self._model = model
         self._tables: dict[TableName, TableInfo | None] = {}
+        self._schema = b""
 
     async def load(self, names: Sequence[TableName]) -> None:
         """Read several tables, with one statement in PostgreSQL."""
@@ -208,16 +215,16 @@ class Catalog:
                     Relation(name, name.quoted, listed), [], [], [], obstacle="outside"
                 )
             return None
-        row = await model.fetch(_SQLITE_TABLE, name=name.table)
-        if row is None:
+        rows = await self._query_sqlite(_SQLITE_TABLE, name.table)
+        if not rows:
             return None
-        table, is_virtual, definition = row
-        rows = await model.fetch_all(_SQLITE_COLUMNS, name=table)
+        table, is_virtual, definition = rows[0]
+        rows = await self._query_sqlite(_SQLITE_COLUMNS, table)
         columns = [Column(column, _to_sqlite_kind(declared)) for column, declared, _ in rows]
         places = sorted((place, column) for column, _, place in rows if place)
         keys = [tuple(column for _, column in places)]
         indexes: list[tuple[str | None, ...]] = []
-        parts = await model.fetch_all(_SQLITE_INDEXES, name=table)
+        parts = await self._query_sqlite(_SQLITE_INDEXES, table)
         for (_, is_unique), group in groupby(parts, lambda row: row[:2]):
             index = tuple(column for _, _, column, _ in group)
             indexes.append(index)
@@ -233,9 +240,21 @@ class Catalog:
             info.obstacle = "content"
         return info
 
+    async def _query_sqlite(self, statement: str, table: str) -> Sequence[Row]:
+        """Each store's first batch and each rebuild would repeat these costly pragmas."""
+        if not self._schema:
+            schema = tuple(await self._model.fetch(_SQLITE_SCHEMA))
+            self._schema = blake2b(repr(schema).encode()).digest()
+        key = self._schema, statement, table
+        if (rows := _cached_rows.get(key)) is None:
+            if len(_cached_rows) >= _CACHED_MAX:
+                _cached_rows.clear()
+            rows = _cached_rows[key] = await self._model.fetch_all(statement, name=table)
+        return rows
+
     async def _read_sqlite_keys(self, table: str) -> list[ForeignKey]:
         keys: list[ForeignKey] = []
-        rows = await self._model.fetch_all(_SQLITE_FOREIGN_KEYS, name=table)
+        rows = await self._query_sqlite(_SQLITE_FOREIGN_KEYS, table)
         for (child, _, parent, action, is_enforced), group in groupby(rows, lambda row: row[:5]):
             columns, targets = zip(*(row[5:] for row in group), strict=True)
             if all(targets):  # SQLite accepts a key that refers to no column

@@ -52,6 +52,9 @@ OBSERVED_TABLES_MAX = 100
 have tables for each store, and the cost of triggers grows with the square of their number."""
 _REAL_TABLES = "SELECT name FROM sqlite_master WHERE type = 'table' AND rootpage > 0"
 _FILE_TRIGGERS = "SELECT sql FROM sqlite_master WHERE type = 'trigger'"
+_ANY_TRIGGER = (
+    f"{_FILE_TRIGGERS} UNION ALL SELECT sql FROM sqlite_temp_master WHERE type = 'trigger'"
+)
 _OPERATIONS = "INSERT", "UPDATE", "DELETE"
 _CREATE_COUNTS = "CREATE TEMP TABLE IF NOT EXISTS pyesdb_counts (id INTEGER PRIMARY KEY, rows)"
 """This table is never dropped, because any unfinished query would make that fail."""
@@ -118,6 +121,10 @@ class SqliteCounter:
         del changes
         return set(await self._model.list_writes())
 
+    async def has_triggers(self) -> bool:
+        """Whether a trigger may carry a change into another table."""
+        return bool(await self._model.fetch(_ANY_TRIGGER))
+
     async def select_tables(self, preferred: set[str]) -> set[str]:
         """Return the tables that can get triggers. In a large file, these are the `preferred`
         tables and the tables that the file's own triggers write.
@@ -175,6 +182,10 @@ class PostgresCounter:
         if self._has_counted:
             return True
         return (await self._model.fetch("SELECT current_setting('track_counts')"))[0] == "on"
+
+    async def has_triggers(self) -> bool:
+        """See `SqliteCounter.has_triggers`. Observing costs nothing, so this need not be known."""
+        return True
 
     async def select_tables(self, preferred: set[str]) -> set[str]:
         """See `SqliteCounter.select_tables`. The statistics cover all tables."""
