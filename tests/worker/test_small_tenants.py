@@ -176,5 +176,5 @@ def test_a_rebuild_opens_a_shared_read_model_once_for_each_store(
     worker.rebuild("counts", on_progress=lambda *_: totals.append(counts.copy()))
     last_store = totals[-1] - totals[-2]
     assert last_store["openings"] == 1
-    assert last_store["statements"] <= 63
+    assert last_store["statements"] <= 49
     assert counted(model, "t-4") == (1, 1)
