@@ -183,10 +183,6 @@ class PostgresCounter:
             return True
         return (await self._model.fetch("SELECT current_setting('track_counts')"))[0] == "on"
 
-    async def has_triggers(self) -> bool:
-        """See `SqliteCounter.has_triggers`. Observing costs nothing, so this need not be known."""
-        return True
-
     async def select_tables(self, preferred: set[str]) -> set[str]:
         """See `SqliteCounter.select_tables`. The statistics cover all tables."""
         return preferred
