@@ -19,7 +19,7 @@ from pyesdb.worker import scan
 from pyesdb.worker.consumers import polling
 from pyesdb.worker.jobs import stores
 from tests.support.server.tools import serving
-from tests.support.summaries import close_stores, is_quiet, run_until_quiet
+from tests.support.summaries import close_stores, is_quiet, run_until_quiet, summarize
 from tests.support.worker.harness import Harness, counted
 
 STORES = 12
@@ -140,8 +140,12 @@ def test_a_stale_summary_does_not_hide_lost_events_from_a_rebuild(
     with closing(sqlite3.connect(local.into("all"), isolation_level=None)) as connection:
         connection.execute("UPDATE counts SET n = 2")
         connection.execute("UPDATE pyesdb_checkpoint SET position = 2")
-    summarize = scan.to_head_summary
-    monkeypatch.setattr(scan, "to_head_summary", lambda s: replace(summarize(s), position=2))
+    stale = replace(summarize(local.db, "t-0")["t-0"], position=2)
+
+    async def fetch_stale_summary(*_: object) -> dict[str, Any]:
+        return {"t-0": stale}
+
+    monkeypatch.setattr(scan, "fetch_summaries", fetch_stale_summary)
     worker = projecting(local, 2)
     with local.running(worker):
         local.until(lambda: worker.status().failures or is_quiet(worker))
