@@ -62,12 +62,18 @@ class Append:
         if created is not None and to_us(created, "created") < 0:
             raise RequestError(f"created must not be before 1970, but is {created}.")
         self.created = created
-        self.events = [events] if isinstance(events, NewEvent) else list(to_event_list(events))
         self.first_version = first_version
         if first_version is not None:
             if stream is None or expected is not StreamState.ANY:
                 raise RequestError("first_version needs a stream, and excludes expected")
             expected = _version_before(first_version)
+        self.stream = stream
+        self.expected = expected
+        if isinstance(events, NewEvent):  # the usual case
+            self.events = [events]
+            self._part = build_part(stream, events, expected)
+            return
+        self.events = list(to_event_list(events))
         object_classes = set(filter(kind_of, set(map(type, self.events)) - {NewEvent}))
         # the other events are checked now, independently of the types
         plain_events = self.events
@@ -75,8 +81,6 @@ class Append:
             plain_events = [event for event in self.events if type(event) not in object_classes]
         part = build_part(stream, plain_events, expected)
         self._part = None if object_classes else part
-        self.stream = stream
-        self.expected = expected
 
     def part(
         self, types: EventEncoder | None, command_id: object, offset: int = 0

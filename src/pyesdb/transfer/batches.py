@@ -1,39 +1,55 @@
 """Groups a source's events into the appends of one transaction. Their order never changes."""
 
+# pyright: reportPrivateUsage=false
+
 from collections.abc import Iterator
 from datetime import datetime
-from typing import Protocol
+from typing import IO
 
 import msgspec
+from msgspec.structs import replace
 
 import pyesdb
-from pyesdb.transfer import export_format
+from pyesdb.model.events import Record
 from pyesdb.transfer.sources import SourceEvent
+from pyesdb.transfer.spool import write_block
 
 
-class BatchPart(msgspec.Struct, gc=False):
-    """The arguments of one `Append`."""
+class BatchPart(msgspec.Struct, array_like=True, gc=False):
+    """The arguments of one `Append`. Its events were checked, and need no second validation."""
 
     stream: str | None
-    events: list[pyesdb.NewEvent]
+    records: list[Record]
     first_version: int | None
     created: datetime | None
 
+    def to_append(self) -> pyesdb.Append:
+        """Return the part for `append_many`, which takes a single event faster than a list."""
+        records, to_event = self.records, pyesdb.NewEvent._of
+        events = to_event(records[0]) if len(records) == 1 else list(map(to_event, records))
+        return pyesdb.Append(
+            self.stream, events, first_version=self.first_version, created=self.created
+        )
 
-class Batch(Protocol):
-    """`count` events for one transaction. `position` is that of the last one in their source."""
 
-    count: int
-    position: int
+_decode_parts = msgspec.msgpack.Decoder(list[BatchPart]).decode
 
-    @property
-    def first_stream(self) -> str:
-        """The stored stream name of the first event."""
-        ...
+
+class SavedBatch:
+    """The parts of one transaction, in a spool. `position` is the source's, after these events."""
+
+    def __init__(self, spool: IO[bytes], parts: list[BatchPart], count: int, position: int) -> None:
+        block = msgspec.msgpack.encode(parts)
+        self._spool = spool
+        self._offset = write_block(spool, block)
+        self.size = len(block)
+        self.count = count
+        self.position = position
 
     def appends(self) -> list[pyesdb.Append]:
-        """Return the batch as appends for `append_many`."""
-        ...
+        """Read the batch as appends for `append_many`."""
+        self._spool.seek(self._offset)
+        return [part.to_append() for part in _decode_parts(self._spool.read(self.size))]
 
 
 class ImportBatch:
@@ -81,18 +97,6 @@ class ImportBatch:
         """Return an empty batch with the same limits."""
         return ImportBatch(self._events_max, self._bytes_max, keep_versions=self._keep_versions)
 
-    @property
-    def first_stream(self) -> str:
-        """The stored stream name of the batch's first event."""
-        return self.events[0].stream or export_format.EVENTS
-
-    def appends(self) -> list[pyesdb.Append]:
-        """Return the batch as appends for `append_many`."""
-        return [
-            pyesdb.Append(p.stream, p.events, first_version=p.first_version, created=p.created)
-            for p in self.parts()
-        ]
-
     def parts(self) -> list[BatchPart]:
         """Join the consecutive events that can share an append."""
         parts: list[BatchPart] = []
@@ -100,10 +104,10 @@ class ImportBatch:
         for item in self.events if self.count == len(self.events) else self._flatten():
             created = item.created
             if last is not None and last.stream == item.stream and last.created == created:
-                last.events.append(item.event)
+                last.records.append(item.event._record)
                 continue
             first = item.version if item.stream in self._next_versions else None
-            last = BatchPart(item.stream, [item.event], first, created)
+            last = BatchPart(item.stream, [item.event._record], first, created)
             parts.append(last)
         return parts
 
@@ -111,4 +115,4 @@ class ImportBatch:
         for item in self.events:
             yield item
             for stream, event in item.others:
-                yield item._replace(stream=stream, event=event)
+                yield replace(item, stream=stream, event=event)

@@ -7,7 +7,6 @@ a crash. No write hides an event that the target has, except for a limit that th
 from collections.abc import Iterable
 from contextlib import suppress
 from datetime import datetime
-from hashlib import blake2b
 from typing import Literal
 
 import msgspec
@@ -20,7 +19,7 @@ from pyesdb.transfer.export_format import decode_metadata, is_json_text
 from pyesdb.transfer.limits import Stream, TargetStreams, find_stream
 from pyesdb.transfer.sources import SourceEvent
 from pyesdb.transfer.stream_records import StreamRecord, get_limits
-from pyesdb.transfer.tracking import advance
+from pyesdb.transfer.tracking import advance, to_mark
 
 LimitChoice = Literal["keep", "drop"] | None
 PLACEHOLDER = "$Omitted"
@@ -222,8 +221,7 @@ class StreamCarrier:
         return self._store.tracked(self._to_mark(record)) or 0
 
     def _to_mark(self, record: StreamRecord) -> str:
-        digest = blake2b(f"{self._source} {record.stream}".encode(), digest_size=16)
-        return f"import-snapshots:{digest.hexdigest()}"
+        return to_mark("import-snapshots", f"{self._source} {record.stream}")
 
 
 def _needs_limits(record: StreamRecord, present: tuple[float | None, int | None]) -> bool:

@@ -11,7 +11,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta, tzinfo
 from functools import cache, lru_cache
-from typing import NamedTuple
 from uuid import UUID
 
 import msgspec
@@ -77,7 +76,7 @@ class Item(msgspec.Struct, frozen=True, gc=False):
         return 2 * len(self.values)
 
 
-class Numbers(NamedTuple):
+class Numbers(msgspec.Struct, frozen=True, gc=False):
     """An event's version and global position in its old store."""
 
     version: int | None = None
@@ -88,7 +87,7 @@ class Numbers(NamedTuple):
     """Whether the old store is known never to give two events the same numbers."""
 
 
-class Row(NamedTuple):
+class Row(msgspec.Struct, frozen=True, gc=False):
     """An event read from a file."""
 
     stream: str | None

@@ -2,7 +2,6 @@
 
 import warnings
 from collections.abc import Callable
-from hashlib import blake2b
 from typing import Literal
 
 import pyesdb
@@ -12,6 +11,7 @@ from pyesdb.transfer.plan import Plan
 from pyesdb.transfer.results import ImportResult
 from pyesdb.transfer.sources import StoreEvents
 from pyesdb.transfer.spool import open_spool
+from pyesdb.transfer.tracking import to_mark
 from pyesdb.transfer.transforming import Transform
 
 
@@ -120,7 +120,7 @@ def _warn_of_subscriptions(source: pyesdb.Store) -> None:
 
 def _bind_source_id(target: pyesdb.Store, source_id: str, origin: str) -> None:
     """Record which source a name stands for, because transformed events cannot prove that."""
-    mark = f"copy-origin:{blake2b(f'{origin} {source_id}'.encode(), digest_size=16).hexdigest()}"
+    mark = to_mark("copy-origin", f"{origin} {source_id}")
     if target.tracked(mark):
         return
     if position := target.tracked(source_id):

@@ -2,6 +2,8 @@
 
 from datetime import UTC, datetime, timedelta
 
+from msgspec.structs import replace
+
 import pyesdb
 from pyesdb.model.error_text import named
 from pyesdb.model.names import SCHEDULE_PREFIX
@@ -39,6 +41,9 @@ class CreatedTimes:
         """
         if time is None:
             raise pyesdb.InvalidEvent("The event has no time, so `created` cannot be kept.")
+        if self.last <= time <= self._now:  # the usual case
+            self.last = time
+            return time
         if time > self._now:
             self._now = read_clock()
         if not _EPOCH <= time <= self._now + ADJUSTMENT_MAX:
@@ -79,7 +84,7 @@ class Dating:
             return event
         if self._keep_created is False:
             self.redated += event.created is not None and event.created < self._yesterday
-            return event._replace(created=None)
+            return replace(event, created=None)
         try:
             created = self.times.assign(event.created)
         except pyesdb.InvalidEvent as error:
@@ -87,7 +92,7 @@ class Dating:
         if created is None:
             raise self._to_order_error(event)
         self.oldest = self.oldest or created
-        return event if created == event.created else event._replace(created=created)
+        return event if created == event.created else replace(event, created=created)
 
     def _to_order_error(self, event: SourceEvent) -> pyesdb.RequestError:
         newest = self._newest

@@ -9,10 +9,11 @@ from collections.abc import Iterable, Iterator
 
 import pyesdb
 from pyesdb.runtime.telemetry.tracing import untraced
-from pyesdb.transfer.batches import Batch, ImportBatch
+from pyesdb.transfer.batches import ImportBatch, SavedBatch
 from pyesdb.transfer.carrying import LimitChoice, StreamCarrier
 from pyesdb.transfer.created import ADJUSTMENT_MAX, DATE_TODAY, Dating, read_clock
 from pyesdb.transfer.errors import SourceConflict
+from pyesdb.transfer.export_format import EVENTS
 from pyesdb.transfer.limits import find_stream
 from pyesdb.transfer.results import ImportResult
 from pyesdb.transfer.shared_history import SharedHistory
@@ -37,7 +38,7 @@ class BatchWriter:
         self.source, self.recorded = tracking.source, tracking.read()
         self.events = self.duplicates = 0
 
-    def store(self, batch: Batch) -> None:
+    def store(self, batch: SavedBatch) -> None:
         """Store a batch after the last batch.
 
         Tracked positions must increase but may skip numbers, and a concurrent import of the same
@@ -54,9 +55,9 @@ class BatchWriter:
         self.head = result.position or self.head
 
     @untraced()
-    def _append(self, batch: Batch) -> pyesdb.AppendManyResult:
-        stream = pyesdb.select.stream(batch.first_stream)
+    def _append(self, batch: SavedBatch) -> pyesdb.AppendManyResult:
         appends = batch.appends()
+        stream = pyesdb.select.stream(appends[0].stream or EVENTS)
         while True:  # the loop repeats only if another writer has appended to that stream
             try:
                 return self._store.append_many(
@@ -192,15 +193,17 @@ class Transfer:
         events = self._reader.events(self.recorded, source)
         events = _verify_resume_point(self.store, source, self._reader, events, self._reused)
         batch = self._first_batch.new_empty()
+        continues = self._reader.continues
         for event in map(dating.apply, self._shared.filter(events, self.recorded)):
-            if not batch.fits(event) or tracking.has_boundary(batch.position, event.position):
+            has_new_name = continues and tracking.has_boundary(batch.position, event.position)
+            if has_new_name or not batch.fits(event):
                 yield batch
                 batch = batch.new_empty()
             batch.add(event)
         if batch.count:
             yield batch
 
-    def write(self, batches: Iterable[Batch]) -> ImportResult:
+    def write(self, batches: Iterable[SavedBatch]) -> ImportResult:
         """Store the batches, and record how far the source was read."""
         writer, tracking = self._writer, self._tracking
         self.streams.begin(self._dating.oldest)

@@ -6,7 +6,6 @@ Invariant: an import restores the same bytes.
 
 # pyright: reportPrivateUsage=false
 
-from collections.abc import Iterable
 from datetime import datetime
 from functools import lru_cache
 from hashlib import blake2b
@@ -15,6 +14,9 @@ from uuid import UUID
 import msgspec
 
 import pyesdb
+from pyesdb.model import names
+from pyesdb.model.commands import encoded_size
+from pyesdb.model.formats import encoding
 from pyesdb.model.formats.encoding import Json, JsonDict
 from pyesdb.model.formats.json_text import escape_separators
 
@@ -23,8 +25,8 @@ WITH_STREAMS = 2
 """The version of an export that has `stream_records`. Others stay readable for older releases."""
 LINE_BYTES_MAX = 4 << 20
 """A line fits an event of 1 MiB and its names, even as base64 or with every quote escaped."""
-JSON = "application/json"
-EVENTS = "$events"
+JSON = encoding.JSON
+EVENTS = names.EVENTS
 HEADER_KEY = b'{"pyesdb_export":'
 RECORD_KEYS = b'{"pyesdb_stream":', b'{"pyesdb_snapshot":'
 TRAILER_KEY = b'{"pyesdb_export_end":'
@@ -148,16 +150,6 @@ def _get_metadata(event: pyesdb.RecordedEvent) -> JsonDict:
     return decode_metadata(stored) if stored else {}
 
 
-def get_raw_metadata(event: pyesdb.NewEvent | pyesdb.RecordedEvent) -> bytes:
-    """Return the metadata as JSON, with all its digits, or b"" if there is none."""
-    return event._record[5] if isinstance(event, pyesdb.NewEvent) else event._metadata
-
-
-def count_stored_bytes(events: Iterable[pyesdb.NewEvent]) -> int:
-    """Return the size of one append's events, as `max_bytes` counts it."""
-    return len(msgspec.msgpack.encode([event._record for event in events]))
-
-
 def can_embed_as_json(data: bytes, content_type: str) -> bool:
     """True if the data is JSON that fits into a line unchanged: no line breaks or outer spaces."""
     if not content_type.startswith(JSON) or b"\n" in data or b"\r" in data:
@@ -216,8 +208,7 @@ def is_json(content_type: str) -> bool:
 
     Exports also write types such as application/json-seq that way; see `can_embed_as_json`.
     """
-    media = content_type.partition(";")[0].strip().lower()
-    return content_type.startswith(JSON) or media in (JSON, "text/json") or media.endswith("+json")
+    return content_type.startswith(JSON) or encoding.is_json(content_type)
 
 
 def copy_of(event: pyesdb.RecordedEvent) -> pyesdb.NewEvent:
@@ -253,7 +244,7 @@ def get_time_us(event: pyesdb.NewEvent) -> int | None:
 
 def size_of(event: pyesdb.NewEvent) -> int:
     """Return the most bytes that an event adds to an append."""
-    return len(msgspec.msgpack.encode(event._record)) + 1
+    return encoded_size(event._record) + 1
 
 
 @lru_cache(maxsize=65536)

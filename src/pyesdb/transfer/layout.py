@@ -12,9 +12,11 @@ from typing import Any, NamedTuple
 from zoneinfo import ZoneInfo
 
 import msgspec
+from msgspec.structs import replace
 
 import pyesdb
 from pyesdb.model.error_text import named
+from pyesdb.model.events import raw_metadata
 from pyesdb.model.names import check_store_id, is_store_id_prefix
 from pyesdb.transfer import export_format
 from pyesdb.transfer.cells import (
@@ -27,7 +29,6 @@ from pyesdb.transfer.cells import (
     parse_time,
     to_year_first,
 )
-from pyesdb.transfer.export_format import get_raw_metadata
 
 Columns = Mapping[str, str | Sequence[str]]
 FIELDS = export_format.Line.__struct_fields__
@@ -256,8 +257,8 @@ class Layout:
         if self.store_by:
             to_store_id(self.prefix, rewritten.tenant)
         if rewritten.metadata or rewritten.data:
-            return row._replace(tenant=rewritten.tenant, event=_add_columns(row.event, rewritten))
-        return row._replace(tenant=rewritten.tenant)
+            return replace(row, tenant=rewritten.tenant, event=_add_columns(row.event, rewritten))
+        return replace(row, tenant=rewritten.tenant)
 
 
 class Rewritten(NamedTuple):
@@ -314,7 +315,7 @@ def _refuse_unclear_string(row: Row, raw: bytes, *, has_json_values: bool) -> No
             "its bytes, add --data-as bytea. " + keep
         )
     # `pyesdb read` prints a position, and a query would have converted metadata and tags too.
-    is_bare = row.numbers.position is None and not (event.tags or get_raw_metadata(event))
+    is_bare = row.numbers.position is None and not (event.tags or raw_metadata(event))
     is_string = event.content_type == export_format.JSON and event.data.startswith(b'"')
     if has_json_values and is_bare and is_string and find_json(msgspec.json.decode(event.data)):
         raise pyesdb.InvalidEvent(
@@ -334,7 +335,7 @@ def _follow(value: msgspec.Raw | None, keys: list[str]) -> msgspec.Raw | None:
 
 
 def _add_columns(event: pyesdb.NewEvent, rewritten: Rewritten) -> pyesdb.NewEvent:
-    metadata = export_format.decode_metadata(get_raw_metadata(event) or b"{}")
+    metadata = export_format.decode_metadata(raw_metadata(event) or b"{}")
     for name, raw in rewritten.metadata.items():
         value = _decode_exactly(raw)
         if metadata.setdefault(name, value) not in (value, _to_text(raw)):

@@ -9,12 +9,13 @@ import pyesdb
 from pyesdb.model.calls.administration import ListStores
 from pyesdb.model.calls.browsing import ROWS_MAX, StreamRow
 from pyesdb.model.calls.queries import allow_stale_reads
+from pyesdb.model.commands import encoded_size
+from pyesdb.model.events import record_bytes
 from pyesdb.transfer.batches import BatchPart
 from pyesdb.transfer.created import DATE_TODAY, read_clock
-from pyesdb.transfer.export_format import EVENTS, count_stored_bytes, get_raw_metadata
+from pyesdb.transfer.export_format import EVENTS
 from pyesdb.transfer.stream_records import list_streams
 
-_EVENT_OVERHEAD_BYTES = 32
 _SINGLE_STREAMS = 10
 """So many streams are always asked for by name, because that is cheaper than a list."""
 
@@ -78,10 +79,10 @@ class Limits:
             raise pyesdb.StoreFrozen(f"Store {self._store_id!r} is frozen. Nothing was stored.")
         config = self._config
         if size > config.max_event_bytes:
-            sizes = (_count_bytes(event) for part in parts for event in part.events)
+            sizes = (record_bytes(record) for part in parts for record in part.records)
             self._check("max_event_bytes", config.max_event_bytes, max(sizes))
         if config.max_bytes is not None or size > config.max_append_bytes:
-            stored_bytes = sum(count_stored_bytes(part.events) for part in parts)
+            stored_bytes = sum(encoded_size(part.records) for part in parts)
             self._bytes += stored_bytes
             self._check("max_append_bytes", config.max_append_bytes, stored_bytes)
         if self._stats.streams or self._counts_streams or self._max_age is not None:
@@ -129,8 +130,3 @@ class Limits:
 def check_room(db: pyesdb.Database, store_ids: Collection[str]) -> None:
     """Raise LimitExceeded if `max_stores` does not allow these new stores."""
     db._administer(ListStores(min(store_ids), None, system=False, exact=True, room=len(store_ids)))
-
-
-def _count_bytes(event: pyesdb.NewEvent) -> int:
-    names = len(event.type) + sum(map(len, event.tags))
-    return len(event.data) + len(get_raw_metadata(event)) + names + _EVENT_OVERHEAD_BYTES

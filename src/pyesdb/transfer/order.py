@@ -4,25 +4,25 @@ Only what is certainly wrong is refused. Global numbers are often assigned befor
 blocks, so they count only where the versions do not decide.
 """
 
-import sqlite3
 import warnings
 from collections import defaultdict
 from hashlib import blake2b
-from typing import NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 import pyesdb
 from pyesdb.model.error_text import named
 from pyesdb.transfer.cells import Numbers, Row
 from pyesdb.transfer.created import CreatedTimes
 from pyesdb.transfer.layout import Layout
+from pyesdb.transfer.spool import SpillingMap
 
 _STREAMS_IN_MEMORY = 200_000
 _WITHOUT_VERSIONS = "stream", "position", "position"
 
 
-class _Stream(NamedTuple):
+class _Stream(msgspec.Struct, array_like=True):
     """A stream's last row. The file has had every version from `first` to `complete_to`."""
 
     line: int
@@ -32,37 +32,8 @@ class _Stream(NamedTuple):
     complete_to: int
 
 
-class _Streams:
-    """A mapping in bounded memory. It moves its entries to a temporary file when it is full."""
-
-    def __init__(self) -> None:
-        self._newest: dict[bytes, _Stream] = {}
-        self._file: sqlite3.Connection | None = None
-
-    def get(self, key: bytes) -> _Stream | None:
-        stream = self._newest.get(key)
-        if stream is None and self._file is not None:
-            row = self._file.execute("SELECT value FROM stream WHERE key = ?", (key,)).fetchone()
-            return row and _Stream(*msgspec.json.decode(row[0]))
-        return stream
-
-    def put(self, key: bytes, stream: _Stream) -> None:
-        self._newest[key] = stream
-        if len(self._newest) < _STREAMS_IN_MEMORY:
-            return
-        rows = ((key, msgspec.json.encode(self._newest[key])) for key in sorted(self._newest))
-        try:
-            if self._file is None:
-                self._file = sqlite3.connect("")
-                self._file.execute("CREATE TABLE stream (key PRIMARY KEY, value) WITHOUT ROWID")
-            self._file.executemany("REPLACE INTO stream VALUES (?, ?)", rows)
-        except sqlite3.Error as error:
-            raise OSError(f"A temporary file cannot be written: {error}") from error
-        self._newest.clear()
-
-    def close(self) -> None:
-        if self._file is not None:
-            self._file.close()
+_encode = msgspec.json.Encoder().encode  # JSON, because a file's number may have more than 64 bits
+_decode = msgspec.json.Decoder(_Stream).decode
 
 
 class OrderCheck:
@@ -71,7 +42,7 @@ class OrderCheck:
     def __init__(self, layout: Layout, *, keep_created: bool = False, warns: bool = True) -> None:
         self._keep_created = keep_created
         self._layout = layout
-        self._streams = _Streams()
+        self._streams = SpillingMap[bytes, bytes](_STREAMS_IN_MEMORY)
         self._positions: dict[str | None, int] = {}
         self._times = defaultdict[str | None, CreatedTimes](CreatedTimes)
         self._has_warned = not warns
@@ -90,13 +61,13 @@ class OrderCheck:
             return
         if self._layout.ignores_version:
             version = None
-            row = row._replace(numbers=Numbers(None, position, row.numbers.fields))
+            row = replace(row, numbers=Numbers(None, position, row.numbers.fields))
             self._warn_of_falling_position(row, store)
         layout = self._layout
         is_own_table = not (layout.is_default or layout.ignores_version or row.numbers.are_unique)
         if is_own_table and version is None and position is not None:
             version = position  # nothing else confirms the order of the stream
-            row = row._replace(numbers=Numbers(version, position, _WITHOUT_VERSIONS))
+            row = replace(row, numbers=Numbers(version, position, _WITHOUT_VERSIONS))
         if row.stream is not None and (version is not None or row.tenant != store):
             self._check_stream(row, line, store)
         if version is None:
@@ -122,7 +93,9 @@ class OrderCheck:
     def _check_stream(self, row: Row, line: int, store: str | None) -> None:
         name = f"{store}\0{row.stream}\0{row.numbers.fields[1]}"
         key = blake2b(name.encode(), digest_size=16).digest()
-        last, version = self._streams.get(key), row.numbers.version
+        saved = self._streams.get(key)
+        last = None if saved is None else _decode(saved)
+        version = row.numbers.version
         if last is not None and last.tenant != row.tenant:
             raise pyesdb.InvalidEvent(
                 f"Stream {row.stream!r} has events of the tenant {row.tenant!r:.60}, and of "
@@ -138,7 +111,7 @@ class OrderCheck:
             if version <= last.version:
                 is_repeated = version == last.version or first <= version <= last.complete_to
                 self._on_lower_version(row, last, store, is_repeated=is_repeated)
-        self._streams.put(key, _Stream(line, row.tenant, version, first, complete_to))
+        self._streams.put(key, _encode(_Stream(line, row.tenant, version, first, complete_to)))
 
     def _on_lower_version(
         self, row: Row, last: _Stream, store: str | None, *, is_repeated: bool

@@ -9,6 +9,8 @@ from contextlib import suppress
 from typing import NamedTuple
 from uuid import UUID
 
+from msgspec.structs import replace
+
 import pyesdb
 from pyesdb.model.formats.encoding import JsonDict
 from pyesdb.transfer.cells import (
@@ -134,7 +136,8 @@ class ForeignFormat(NamedTuple):
         row = self.read(cells)
         omitted = cells.list_unread(f"{self.fields} {self.derived}")
         tenant = cells.value(*TENANT_FIELDS)
-        return row._replace(
+        return replace(
+            row,
             omitted=omitted,
             tenant=None if tenant is None else str(tenant),
             time_field=self.time_field,

@@ -7,53 +7,24 @@ A dry run makes the plan and ends there, so it makes the same checks and calls a
 
 from base64 import b64encode
 from collections.abc import Callable, Iterator, Sequence
-from datetime import UTC, datetime
+from datetime import UTC
 from itertools import islice
-from operator import attrgetter
 from typing import IO
 
 import msgspec
 
 import pyesdb
 from pyesdb.model.calls.queries import allow_stale_reads
-from pyesdb.transfer.batches import BatchPart
+from pyesdb.model.events import Record, raw_metadata
+from pyesdb.transfer.batches import BatchPart, SavedBatch
 from pyesdb.transfer.engine import Transfer
-from pyesdb.transfer.export_format import EVENTS, get_raw_metadata, is_json
+from pyesdb.transfer.export_format import EVENTS, is_json
 from pyesdb.transfer.limits import Limits
 from pyesdb.transfer.results import ImportResult, PreviewedEvent
-from pyesdb.transfer.spool import write_block
 
 PREVIEW_EVENTS = 5
 _OVERHEAD_BYTES = 32
 """The limit on an event counts at most so many bytes more than the event has in a spool."""
-
-Record = tuple[str, bytes, int | None, str | None, bytes, bytes, tuple[str, ...]]
-"""The fields of a `NewEvent`, which need no second validation."""
-_SavedPart = tuple[str | None, list[Record], int | None, datetime | None]
-_encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(list[_SavedPart]).decode
-_get_record = attrgetter("_record")
-
-
-def _to_saved(part: BatchPart) -> _SavedPart:
-    return part.stream, [*map(_get_record, part.events)], part.first_version, part.created
-
-
-class _SavedBatch(msgspec.Struct):
-    spool: IO[bytes]
-    offset: int
-    size: int
-    first_stream: str
-    count: int
-    position: int
-
-    def appends(self) -> list[pyesdb.Append]:
-        self.spool.seek(self.offset)
-        to_event = pyesdb.NewEvent._of
-        return [
-            pyesdb.Append(stream, [*map(to_event, records)], first_version=first, created=created)
-            for stream, records, first, created in _decode(self.spool.read(self.size))
-        ]
 
 
 class Plan:
@@ -70,7 +41,7 @@ class Plan:
         self._duplicates = 0
         self._position = transfer.recorded
         self._first_events: list[PreviewedEvent] = []
-        self._batches: list[_SavedBatch] = []
+        self._batches: list[SavedBatch] = []
         try:
             self._add_batches(spool)
             transfer.streams.check_rest()
@@ -83,20 +54,17 @@ class Plan:
         limits = None
         for batch in transfer.read_batches():
             parts = batch.parts()
-            saved = _encode([_to_saved(part) for part in parts])
+            saved = SavedBatch(spool, parts, batch.count, batch.position)
+            self._batches.append(saved)
             if not self.events and self._is_duplicate(parts):
                 self._duplicates += batch.count
             else:
                 limits = limits or Limits(transfer.store, transfer.info, self._store_id)
-                limits.add(parts, batch.count, len(saved) + _OVERHEAD_BYTES)
+                limits.add(parts, batch.count, saved.size + _OVERHEAD_BYTES)
                 transfer.streams.check(batch.events)
                 self._add_previews(parts)
                 self.events += batch.count
                 self._position = batch.position
-            place = spool, write_block(spool, saved), len(saved)
-            self._batches.append(
-                _SavedBatch(*place, batch.first_stream, batch.count, batch.position)
-            )
 
     def predict(self) -> ImportResult:
         """Return the result of a dry run."""
@@ -111,7 +79,7 @@ class Plan:
         """Return the source's position after so many batches."""
         return self._batches[batches - 1].position
 
-    def _report(self, on_progress: Callable[[int, int], None]) -> Iterator[_SavedBatch]:
+    def _report(self, on_progress: Callable[[int, int], None]) -> Iterator[SavedBatch]:
         for done, batch in enumerate(self._batches):
             if done:
                 on_progress(done, len(self._batches))
@@ -122,21 +90,22 @@ class Plan:
         """True if the events are already the last of their streams."""
         if self.transfer.was_empty:
             return False
-        ids: dict[str, list[object]] = {}
+        ids: dict[str, list[bytes]] = {}
         for part in parts:
-            ids.setdefault(part.stream or EVENTS, []).extend(event.id for event in part.events)
+            ids.setdefault(part.stream or EVENTS, []).extend(record[1] for record in part.records)
         store = self.transfer.store
         for stream, expected in ids.items():
             last = store.read(stream, backwards=True, limit=len(expected), missing_ok=True)
-            if [event.id for event in last] != expected[::-1]:
+            if [event.id.bytes for event in last] != expected[::-1]:
                 return False
         return True
 
     def _add_previews(self, parts: Sequence[BatchPart]) -> None:
-        events = (self._preview(part, event) for part in parts for event in part.events)
+        events = (self._preview(part, record) for part in parts for record in part.records)
         self._first_events += islice(events, PREVIEW_EVENTS - len(self._first_events))
 
-    def _preview(self, part: BatchPart, event: pyesdb.NewEvent) -> PreviewedEvent:
+    def _preview(self, part: BatchPart, record: Record) -> PreviewedEvent:
+        event = pyesdb.NewEvent._of(record)
         is_text = is_json(event.content_type) or event.content_type.startswith("text/")
         data = event.data if is_text else b64encode(event.data)
         return PreviewedEvent(
@@ -148,6 +117,6 @@ class Plan:
             created=part.created and part.created.astimezone(UTC),
             content_type=event.content_type,
             tags=event.tags,
-            metadata=get_raw_metadata(event).decode() or "{}",
+            metadata=raw_metadata(event).decode() or "{}",
             data=data.decode(errors="replace"),
         )

@@ -2,10 +2,9 @@
 
 # pyright: reportPrivateUsage=false
 
-import sqlite3
-
 import pyesdb
 from pyesdb.transfer.cells import Row
+from pyesdb.transfer.spool import SpillingMap
 
 _KEYS_IN_MEMORY = 10_000
 _FILTER_BYTES = 1 << 21
@@ -19,9 +18,8 @@ class RepeatedIds:
 
     def __init__(self) -> None:
         self.count = 0
-        self._newest: dict[int, int] = {}
+        self._contents = SpillingMap[int, int](_KEYS_IN_MEMORY)
         self._filter = bytearray(_FILTER_BYTES)
-        self._file: sqlite3.Connection | None = None
 
     def is_repeat(self, row: Row, store: str | None) -> bool:
         """True if the row's stream has had this event. Raises InvalidEvent for other content."""
@@ -30,12 +28,10 @@ class RepeatedIds:
         # A time that was taken from `created` may be that of the delivery.
         content = hash((record[:2], record[3:]) if row.lacks_time else record)
         index, bit = (key >> 3) % _FILTER_BYTES, 1 << (key & 7)
-        earlier = self._find(key) if self._filter[index] & bit else None
+        earlier = self._contents.get(key) if self._filter[index] & bit else None
         if earlier is None:
             self._filter[index] |= bit
-            self._newest[key] = content
-            if len(self._newest) == _KEYS_IN_MEMORY:
-                self._move_to_file()
+            self._contents.put(key, content)
             return False
         if earlier != content:
             raise pyesdb.InvalidEvent(
@@ -45,25 +41,6 @@ class RepeatedIds:
         self.count += 1
         return True
 
-    def _find(self, key: int) -> int | None:
-        if key in self._newest or self._file is None:
-            return self._newest.get(key)
-        row = self._file.execute("SELECT content FROM event WHERE key = ?", (key,)).fetchone()
-        return row and row[0]
-
-    def _move_to_file(self) -> None:
-        try:
-            if self._file is None:
-                self._file = sqlite3.connect("")
-                self._file.execute("CREATE TABLE event (key INTEGER PRIMARY KEY, content)")
-            keys = sorted(self._newest)
-            rows = zip(keys, map(self._newest.get, keys), strict=True)
-            self._file.executemany("INSERT INTO event VALUES (?, ?)", rows)
-        except sqlite3.Error as error:
-            raise OSError(f"A temporary file cannot be written: {error}") from error
-        self._newest.clear()
-
     def close(self) -> None:
         """Delete the temporary file."""
-        if self._file is not None:
-            self._file.close()
+        self._contents.close()

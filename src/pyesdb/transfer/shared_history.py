@@ -3,12 +3,14 @@
 from collections.abc import Iterator
 from functools import lru_cache
 
+from msgspec.structs import replace
+
 import pyesdb
 from pyesdb.model.error_text import named
 from pyesdb.transfer.errors import SourceConflict
 from pyesdb.transfer.export_format import EVENTS
 from pyesdb.transfer.limits import find_stream
-from pyesdb.transfer.sources import SourceEvent, read_visible
+from pyesdb.transfer.sources import SourceEvent
 
 _CACHED_STREAMS_MAX = 65_536
 
@@ -37,13 +39,13 @@ class SharedHistory:
         if after >= self._end:
             yield from events
             return
-        _, visible = read_visible(self._target, after=after, before=self._end + 1)
+        visible = self._target.read_all(after=after, before=self._end + 1, hidden=False)
         positions = (event.position for event in visible)
         shown = 0
         for event in events:
             if event.position > self._end:
                 is_renumbered = event.stream in self._restored_streams
-                yield event._replace(version=None) if is_renumbered else event
+                yield replace(event, version=None) if is_renumbered else event
                 continue
             self.position = event.position
             while shown < event.position:
@@ -58,7 +60,7 @@ class SharedHistory:
                 yield event
             else:  # the target has used its version, so it returns at the end of its stream
                 self._restored_streams.add(event.stream)
-                yield event._replace(version=None)
+                yield replace(event, version=None)
 
     def _read_stream_state(self, stream: str) -> str | None:
         info = find_stream(self._target, stream)

@@ -1,11 +1,12 @@
 """Exports and stores as event sources. The target tracks their increasing positions."""
 
+from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import datetime
 from hashlib import blake2b
 from itertools import chain
-from typing import Any, NamedTuple, Protocol
+from typing import NamedTuple
 from uuid import UUID
 
 import msgspec
@@ -21,7 +22,7 @@ _NEWER_EXPORT = "it was written by a newer version of pyesdb: upgrade pyesdb"
 _CACHED_STREAMS_MAX = 65_536
 
 
-class SourceEvent(NamedTuple):
+class SourceEvent(msgspec.Struct, frozen=True, gc=False):
     """An event with its stream, its position in the source, and its minimum size in bytes."""
 
     position: int
@@ -48,7 +49,7 @@ class SkippedEvent(NamedTuple):
     id: UUID
 
 
-class EventSource(Protocol):
+class EventSource(ABC):
     """The interface through which the import engine reads events.
 
     `names` holds the default tracking name, followed by names that earlier imports may have used.
@@ -58,28 +59,25 @@ class EventSource(Protocol):
     """
 
     names: tuple[str, ...]
-    continues: tuple[export_format.EarlierSource, ...]
-    after: int
-    last_skipped: SkippedEvent | None
-    skipped: int
+    continues: tuple[export_format.EarlierSource, ...] = ()
+    after: int = 0
+    last_skipped: SkippedEvent | None = None
+    skipped: int = 0
 
+    @abstractmethod
     def events(self, resume_at: int, source: str) -> Iterator[SourceEvent]:
         """Yield the events after a position."""
-        ...
 
-    def on_stored(self, position: int) -> None:
+    def on_stored(self, position: int) -> None:  # noqa: B027  (ids are usually sufficient proof)
         """Called at the end, when everything up to a position is stored."""
-        ...
 
 
-class ExportFile:
+class ExportFile(EventSource):
     """An export with header and trailer. Positions refer to the exported store."""
 
     def __init__(self, lines: LineReader, first: bytes, *, allow_partial: bool) -> None:
         self.lines = lines
         self.first = _crlf_to_lf(first)
-        self.last_skipped: SkippedEvent | None = None
-        self.skipped = 0
         self._allow_partial = allow_partial
         try:
             self.header = export_format.decode_header(first)
@@ -111,9 +109,6 @@ class ExportFile:
     def _accepting_cut(self) -> suppress:
         errors = [TruncatedExport] if self._allow_partial else []
         return suppress(*errors)
-
-    def on_stored(self, position: int) -> None:
-        """Nothing to record: the ids of the events are sufficient proof."""
 
     def events(self, resume_at: int, source: str) -> Iterator[SourceEvent]:
         """Yield the events after a position, and then check the trailer."""
@@ -195,7 +190,7 @@ def _crlf_to_lf(line: bytes) -> bytes:
     return line[:-2] + b"\n" if line.endswith(b"\r\n") else line
 
 
-class StoreEvents:
+class StoreEvents(EventSource):
     """Reads events from another store, using that store's positions."""
 
     def __init__(
@@ -215,8 +210,6 @@ class StoreEvents:
         self.names, self.continues = (header.source,), header.continues
         self.after = after
         self.is_selection = header.select is not None
-        self.last_skipped: SkippedEvent | None = None
-        self.skipped = 0
 
     def read_records(self) -> list[StreamRecord]:
         """Read the selected streams."""
@@ -252,19 +245,15 @@ class StoreEvents:
 
     def _find_last_stored(self, resume_at: int) -> None:
         """Find the last event that an earlier run stored. An event visible now was visible then."""
-        _, events = read_visible(
-            self._store, before=resume_at + 1, select=self._select, backwards=True
-        )
-        last = next(events, None)
+        last = self._store.read_all(
+            before=resume_at + 1, select=self._select, backwards=True, hidden=False
+        ).first()
         if last is not None:
             self.last_skipped = SkippedEvent(last.position, last.stream, last.id)
 
     def progress(self) -> tuple[int, int]:
         """Return the current position and the source store's head."""
         return self._last_position, self._head
-
-    def on_stored(self, position: int) -> None:
-        """Nothing to record: the ids of the events are sufficient proof."""
 
 
 class VisibleEvents:
@@ -279,7 +268,8 @@ class VisibleEvents:
         self, store: pyesdb.Store, select: pyesdb.Selector | None, after: int, before: int | None
     ) -> None:
         self._store, self._select, self._before = store, select, before
-        self.head, self._visible = read_visible(store, after=after, before=before, select=select)
+        self._visible = store.read_all(after=after, before=before, select=select, hidden=False)
+        self.head = self._visible.head
         self._begun_streams: set[str] = set()
         self._all: Iterator[pyesdb.RecordedEvent] | None = None
         self._next: pyesdb.RecordedEvent | None = None
@@ -308,9 +298,3 @@ class VisibleEvents:
             if event.position > after and event.stream in self._begun_streams:
                 yield event
             self._next = next(self._all, None)
-
-
-def read_visible(store: pyesdb.Store, **options: Any) -> tuple[int, Iterator[pyesdb.RecordedEvent]]:
-    """Return the head and the visible events of a `read_all` with these options."""
-    events = store.read_all(hidden=False, **options)
-    return events.head, iter(events)

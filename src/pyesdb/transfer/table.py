@@ -11,6 +11,8 @@ from hashlib import blake2b
 from itertools import takewhile
 from uuid import UUID
 
+from msgspec.structs import replace
+
 import pyesdb
 from pyesdb.model.error_text import named
 from pyesdb.transfer import export_format
@@ -24,9 +26,9 @@ from pyesdb.transfer.repeats import (
     stored_start_error,
     to_table_mark,
 )
-from pyesdb.transfer.sources import SkippedEvent, SourceEvent
+from pyesdb.transfer.sources import EventSource, SourceEvent
+from pyesdb.transfer.tracking import POSITION_MAX, advance
 
-POSITION_MAX = 1 << 62
 _OTHER_TABLE = "If it is another table, give it its own source name with --source (source_id)."
 
 
@@ -100,12 +102,8 @@ class _UnmarkedImport:
         return False
 
 
-class TableDump:
+class TableDump(EventSource):
     """One dump as an event source."""
-
-    after: int = 0
-    continues: tuple[export_format.EarlierSource, ...] = ()
-    last_skipped: SkippedEvent | None = None
 
     def __init__(
         self, store: pyesdb.Store, file: HeaderlessFile, source_id: str | None, *, is_sorted: bool
@@ -131,7 +129,6 @@ class TableDump:
         """Other dumps have stored this file's rows up to here, wherever they are in the file."""
         self._order = _RowOrder(store, self._mark)
         self._highest = 0
-        self.skipped = 0
         self._untracked_ids = (
             set[UUID]() if source_id or self._cursor else self._read_untracked_ids()
         )
@@ -211,7 +208,7 @@ class TableDump:
         event = row.event
         key = f"{row.stream}\n{event.type}\n{export_format.get_time_us(event)}\n".encode()
         id_ = derive_event_id(self._table, position, key + normalise_json(event.data))
-        return row._replace(event=export_format.with_id(event, id_))
+        return replace(row, event=export_format.with_id(event, id_))
 
     def _refuse_gap(self, lowest: int) -> None:
         if not self._count and 0 < self._cursor < lowest - 1:
@@ -224,11 +221,11 @@ class TableDump:
     def begin(self) -> None:
         """Mark this file before its first batch is stored."""
         if self._is_counted:
-            self._advance(f"{self._mark}:overlap", self._overlap_to)
-            self._advance(self._order.name, max(self._highest, 1))
-            self._advance(self._order.rows_name, self._order.rows)
-            self._advance(f"{self._table}:begun", self._highest)
-        self._advance(self._mark, 1)
+            advance(self._store, f"{self._mark}:overlap", self._overlap_to)
+            advance(self._store, self._order.name, max(self._highest, 1))
+            advance(self._store, self._order.rows_name, self._order.rows)
+            advance(self._store, f"{self._table}:begun", self._highest)
+        advance(self._store, self._mark, 1)
 
     def _refuse_unfinished(self) -> None:
         """An interrupted dump that is tracked by its rows has stored rows past the cursors."""
@@ -249,11 +246,8 @@ class TableDump:
         """Let the next dump continue after this one."""
         highest = max([self._highest, *self._file.repeated_to.values()])
         if highest > self._cursor:
-            self._advance(self._unsorted_name if self._is_counted else self._sorted_name, highest)
-
-    def _advance(self, name: str, position: int) -> None:
-        if (self._store.tracked(name) or 0) < position < POSITION_MAX:
-            self._store.append(None, [], tracking=(name, position))
+            name = self._unsorted_name if self._is_counted else self._sorted_name
+            advance(self._store, name, highest)
 
     def _to_row_error(self, _: int, problem: str) -> SourceConflict:
         return self._conflict(

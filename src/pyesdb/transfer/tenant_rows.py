@@ -11,10 +11,10 @@ from uuid import UUID
 import msgspec
 
 import pyesdb
+from pyesdb.model.events import Record
 from pyesdb.transfer.cells import Numbers, Row
-from pyesdb.transfer.plan import Record
 from pyesdb.transfer.spool import write_block
-from pyesdb.transfer.table import POSITION_MAX
+from pyesdb.transfer.tracking import POSITION_MAX
 
 _BUFFER_BYTES = 32 << 20
 _LENGTH_BYTES = 4

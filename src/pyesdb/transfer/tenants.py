@@ -18,7 +18,7 @@ from msgspec.structs import replace
 import pyesdb
 from pyesdb.model.error_text import named
 from pyesdb.model.names import SCHEDULE_PREFIX
-from pyesdb.transfer import engine, export_format
+from pyesdb.transfer import engine
 from pyesdb.transfer.cells import Row
 from pyesdb.transfer.csv_and_json import HeaderlessFile, derive_event_id
 from pyesdb.transfer.errors import SourceConflict
@@ -35,10 +35,10 @@ from pyesdb.transfer.plan import PREVIEW_EVENTS, Plan
 from pyesdb.transfer.reading import InputLines, open_input
 from pyesdb.transfer.repeats import StoredEventCheck
 from pyesdb.transfer.results import ImportedStore, ImportResult
-from pyesdb.transfer.sources import SkippedEvent, SourceEvent
+from pyesdb.transfer.sources import EventSource, SourceEvent
 from pyesdb.transfer.spool import open_spool
-from pyesdb.transfer.table import POSITION_MAX
 from pyesdb.transfer.tenant_rows import RowsByTenant, Tenant
+from pyesdb.transfer.tracking import advance
 
 _OWNER = "import-tenant"
 """A store tracks a digest of its tenant's name under this name."""
@@ -194,13 +194,8 @@ def _begin_stores(
             if not _check_owner(store, tenant):
                 store.append(None, [], tracking=(_OWNER, _digest_name(tenant)))
             if plan.events and (first := tenant.first_numbers.position):
-                _advance(store, f"{name}:from", first)
-                _advance(store, f"{name}:to", tenant.last_position or first)
-
-
-def _advance(store: pyesdb.Store, name: str, position: int) -> None:
-    if (store.tracked(name) or 0) < position < POSITION_MAX:
-        store.append(None, [], tracking=(name, position))
+                advance(store, f"{name}:from", first)
+                advance(store, f"{name}:to", tenant.last_position or first)
 
 
 def _fill_stores(plans: Mapping[str, Plan], progress: Progress) -> dict[str, ImportResult]:
@@ -227,7 +222,7 @@ def _pass_repeats(
     for store_id, plan in plans.items():
         position = file.repeated_to.get(rows.tenants[store_id].name)
         if position and plan.transfer.store.tracked(cursor):
-            _advance(plan.transfer.store, cursor, position)
+            advance(plan.transfer.store, cursor, position)
 
 
 def _read_file(
@@ -316,16 +311,12 @@ def _refuse_gap(name: str, rows: RowsByTenant, layout: Layout, imported_to: int)
         )
 
 
-class _TenantEvents:
+class _TenantEvents(EventSource):
     """One tenant's rows as an event source.
 
     Their positions are the table's own, if those increase. Otherwise the rows are counted, under
     another name. Each row up to the tracked position must be in the store, with the same content.
     """
-
-    after: int = 0
-    continues: tuple[export_format.EarlierSource, ...] = ()
-    last_skipped: SkippedEvent | None = None
 
     def __init__(
         self,
@@ -341,7 +332,6 @@ class _TenantEvents:
         by_position, by_count = f"{name}:position", f"{name}:rows"
         self._is_counted = tenant.last_position is None or bool(store.tracked(by_count))
         self.names: tuple[str, ...] = (by_count if self._is_counted else by_position,)
-        self.skipped = 0
         if self._is_counted and (position := store.tracked(by_position)):
             raise _conflict(by_position, position, "these rows have no increasing positions")
 
@@ -363,9 +353,6 @@ class _TenantEvents:
                 lookup.finish()
             yield SourceEvent(position, row.stream, event, size, None, row.created)
         lookup.finish()
-
-    def on_stored(self, position: int) -> None:
-        """Nothing to record: the ids of the events are sufficient proof."""
 
 
 def _conflict(source: str, position: int, reason: str) -> SourceConflict:

@@ -13,6 +13,8 @@ from pyesdb.transfer.errors import SourceConflict
 from pyesdb.transfer.export_format import EarlierSource, source_of
 from pyesdb.transfer.sources import EventSource, SkippedEvent
 
+POSITION_MAX = 1 << 62
+
 
 class Tracking:
     """A source's progress in a target. `names` and `continues` are as in `EventSource`.
@@ -56,7 +58,7 @@ class Tracking:
 
     def has_boundary(self, last: int, position: int) -> bool:
         """Whether the event after position `last` has another name, and so needs a new batch."""
-        return bool(self._continues and last) and self.name_at(last) != self.name_at(position)
+        return bool(last) and self.name_at(last) != self.name_at(position)
 
     def read(self) -> int:
         """Return the position up to which the target has the source's events.
@@ -144,8 +146,7 @@ class ReusedPositions:
 
     def _to_mark(self, name: str) -> str:
         history = name.rpartition(":")[0]  # without the digest, because a selection may change
-        digest = blake2b(f"{history} {self._source_id}".encode(), digest_size=16)
-        return f"source-history:{digest.hexdigest()}"
+        return to_mark("source-history", f"{history} {self._source_id}")
 
 
 def find_inherited(target: pyesdb.Store, name: str, continues: tuple[EarlierSource, ...]) -> int:
@@ -166,9 +167,14 @@ def find_inherited(target: pyesdb.Store, name: str, continues: tuple[EarlierSour
     return max([ancestors.get(name, 0), *shared])
 
 
+def to_mark(kind: str, subject: str) -> str:
+    """Return a tracking name for a fact about a subject, which the name does not reveal."""
+    return f"{kind}:{blake2b(subject.encode(), digest_size=16).hexdigest()}"
+
+
 def advance(store: pyesdb.Store, name: str, position: int) -> None:
     """Record a position under a name, unless the store has that position or a later one."""
-    if (store.tracked(name) or 0) < position:
+    if (store.tracked(name) or 0) < position < POSITION_MAX:
         with suppress(pyesdb.TrackingConflict):
             store.append(None, [], tracking=(name, position))
 

@@ -28,7 +28,7 @@ def child(batch: int, place: str) -> None:
         threading.Timer(batch / 1000, die).start()
         left = 0
 
-    def append(self: engine.BatchWriter, found: engine.Batch) -> Any:
+    def append(self: engine.BatchWriter, found: engine.SavedBatch) -> Any:
         nonlocal left
         left -= 1
         if left == 0 and place == "before":

@@ -10,6 +10,7 @@ import json
 import math
 from collections import Counter, deque
 from collections.abc import Mapping
+from functools import lru_cache
 from typing import Any, TypeAlias, TypeGuard, TypeVar, cast, get_origin
 
 import msgspec
@@ -216,6 +217,7 @@ def _check_decodable(metadata: bytes, what: str) -> bytes:
     return metadata if document else b""
 
 
+@lru_cache(maxsize=64)
 def is_json(content_type: str) -> bool:
     """True for a JSON content type, including one with the suffix +json (RFC 6839)."""
     base = content_type.partition(";")[0].strip().lower()

@@ -29,6 +29,7 @@ from pyesdb.transfer.kurrent.groups import import_group
 from pyesdb.transfer.kurrent.positions import get_old_position
 from pyesdb.transfer.kurrent.source import KurrentSource, SourceStream
 from pyesdb.transfer.kurrent.streams import TargetStreams, target_changed_error
+from pyesdb.transfer.limits import find_stream
 from pyesdb.transfer.results import ImportedGroup, ImportResult
 from pyesdb.transfer.sources import SourceEvent
 
@@ -301,7 +302,7 @@ class _Import:
         stream, revision, old = event.stream_name, event.stream_position, event.commit_position
         if stream in self._next_revisions:
             self._store_batch()
-        info = self._target.info(stream)
+        info = find_stream(self._store, stream)
         next_revision = 0 if info is None else info.version + 1
         if revision < next_revision:
             if any(e.id == event.id for e in positions.events_at(self._store, self._name, old)):
@@ -361,10 +362,10 @@ class _Import:
             return
         self._batch = self._new_batch()
         try:
-            appends = batch.appends() or [pyesdb.Append(None, [])]
+            appends = [part.to_append() for part in batch.parts()] or [pyesdb.Append(None, [])]
             result = self._store.append_many(appends, tracking=tracking)
         except pyesdb.WrongExpectedVersion as error:
-            self._target.check(self._target.info(error.stream))
+            self._target.check(find_stream(self._store, error.stream))
             raise pyesdb.TrackingConflict(
                 f"Another import of {self._name!r} is running. No event is stored twice. Repeat "
                 "this import when the other one has ended.",
@@ -384,7 +385,7 @@ class _Import:
         for stream, hidden in self._changed_streams.items():
             state = self._states[stream] = self._source.stream(stream)
             try:
-                info = self._target.info(stream)
+                info = find_stream(self._store, stream)
             except pyesdb.InvalidStreamName:  # refused only if the stream has a visible event
                 continue
             has_revision = info is not None and info.version >= 0

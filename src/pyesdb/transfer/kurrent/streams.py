@@ -15,6 +15,7 @@ from pyesdb.transfer.engine import BATCH
 from pyesdb.transfer.errors import TargetChanged
 from pyesdb.transfer.kurrent.positions import get_old_position, to_position_tag
 from pyesdb.transfer.kurrent.source import SourceStream
+from pyesdb.transfer.limits import find_stream
 
 _AGE_MAX_S = 100 * 365 * 86_400
 
@@ -24,14 +25,6 @@ class TargetStreams:
 
     def __init__(self, store: pyesdb.Store, source: str, events_max: int) -> None:
         self._store, self._source, self._events_max = store, source, min(events_max, BATCH)
-
-    @allow_stale_reads()
-    def info(self, stream: str) -> pyesdb.StreamInfo | None:
-        """Return the state of a stream, or None if the store has never had the stream."""
-        try:
-            return self._store.stream_info(stream)
-        except pyesdb.StreamNotFound:
-            return None
 
     @allow_stale_reads()
     def check(self, info: pyesdb.StreamInfo | None) -> None:
@@ -46,7 +39,7 @@ class TargetStreams:
 
     def hide_before(self, stream: str, revision: int, old_position: int) -> None:
         """Hide the events below a revision, and advance the stream to at least that revision."""
-        info = self.info(stream)
+        info = find_stream(self._store, stream)
         self.check(info)
         next_revision = revision - 1 if info is None or info.version < 0 else info.version + 1
         self.fill(stream, next_revision, revision, old_position)
@@ -71,7 +64,7 @@ class TargetStreams:
 
     def apply_state(self, stream: str, source: SourceStream, metadata: JsonDict) -> None:
         """Apply the state of the source's stream, unless the target already has that state."""
-        store, info = self._store, self.info(stream)
+        store, info = self._store, find_stream(self._store, stream)
         last = -1 if info is None else info.version
         expected = last if last >= 0 else pyesdb.StreamState.NO_STREAM
         if source.state == "tombstoned":

@@ -147,7 +147,7 @@ def _watch_calls(passed: Passed) -> None:
     store, put, run_steps = engine.BatchWriter.store, new_file.rename_into_place, pages.run_steps
     scavenge = scavenging._remove_events
 
-    def stored(self: engine.BatchWriter, batch: engine.ImportBatch) -> None:
+    def stored(self: engine.BatchWriter, batch: engine.SavedBatch) -> None:
         store(self, batch)
         passed("import: between two batches")
 
