@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import io
+import sys
 from itertools import groupby
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -29,11 +31,12 @@ def test_an_export_asks_nothing_about_single_streams(
 ) -> None:
     a, _ = two
     a.append_many([Append(f"s-{n}", NewEvent("T")) for n in range(100)])
+    a.tombstone_stream("s-6")
     a.delete_stream("s-7")
     queries: list[object] = []
     ask = pyesdb.Store._ask
     monkeypatch.setattr(pyesdb.Store, "_ask", lambda *args: queries.append(args) or ask(*args))
-    assert export_events(a, io.BytesIO()).events == 99
+    assert export_events(a, io.BytesIO()).events == 98
     assert len(queries) == 1  # the list of streams
 
 
@@ -50,3 +53,24 @@ def test_a_stream_that_is_hidden_during_a_copy_gets_no_hole(two: Two) -> None:
     copy_events(a, b, batch=200, keep_versions=True, on_progress=hide)
     runs = groupby(event.stream for event in b.read_all(hidden=True))
     assert [(name, len(list(run))) for name, run in runs] == [("x", 1), ("y", 5000), ("x", 2)]
+
+
+@pytest.mark.parametrize(("is_export", "calls_max"), [(False, 70), (True, 58)])
+def test_a_row_takes_few_calls(two: Two, tmp_path: Path, is_export: bool, calls_max: int) -> None:
+    a, b = two
+    file = lines(tmp_path / "x", *counted(2_000))
+    if is_export:
+        import_events(a, file)
+        export_events(a, file, overwrite=True)
+    calls = 0
+
+    def count(_frame: Any, event: str, _argument: Any) -> None:
+        nonlocal calls
+        calls += event == "call"
+
+    sys.setprofile(count)
+    try:
+        import_events(b, file)
+    finally:
+        sys.setprofile(None)
+    assert calls / 2_000 < calls_max

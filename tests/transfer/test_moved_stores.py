@@ -20,7 +20,8 @@ from pyesdb.transfer import ImportResult, TruncatedExport, copy_events, export_e
 from tests.support.server.tools import serving
 
 THEN = datetime(2021, 3, 4, 12, tzinfo=UTC)
-STREAMS = "plain", "truncated", "emptied", "uncovered", "revived", "gone", "counted", "aging", "new"
+USED = "plain", "truncated", "emptied", "uncovered", "revived", "gone", "counted", "aging", "closed"
+STREAMS = *USED, "new", "noted"
 Move = Callable[..., ImportResult]
 
 
@@ -45,13 +46,16 @@ def snapshot_and_truncate(store: pyesdb.Store, stream: str) -> None:
 
 
 def fill(store: pyesdb.Store) -> None:
-    for day, stream in enumerate(STREAMS[:-1]):
+    for day, stream in enumerate(USED):
         deposit(store, stream, 4, THEN + timedelta(days=day))
     for stream in "truncated", "emptied":
         snapshot_and_truncate(store, stream)
     store.record_snapshot("own", "truncated", 4, b"\xff\n", {"exact": 1})
     store.truncate_stream("uncovered", before_version=2)
+    for stream in "plain", "emptied", "revived", "closed", "counted", "noted":
+        store.set_stream_metadata(stream, custom={"owner": stream}, missing_ok=True)
     store.delete_stream("revived")
+    store.delete_stream("closed")
     store.tombstone_stream("gone")
     store.handle(ACCOUNT, "counted", decide, snapshot_every=1)
     store.set_stream_metadata("counted", max_count=2)
@@ -76,7 +80,7 @@ def ask(store: pyesdb.Store) -> dict[object, object]:
     def read_info(stream: str) -> object:
         info = store.stream_info(stream)
         versions = None if info.state == "tombstoned" else (info.first_version, info.version)
-        return info.state, versions, info.max_age, info.max_count
+        return info.state, versions, info.max_age, info.max_count, info.custom
 
     reads: list[Callable[[str], object]] = [
         lambda stream: describe(store.read(stream)),
@@ -215,8 +219,10 @@ def test_a_selection_shows_nothing_of_other_events(
     source: pyesdb.Store, target: pyesdb.Store, move: Move
 ) -> None:
     fill(source)
-    assert b"pyesdb_s" not in export(source, select=select.stream("plain"))
+    deposit(source, "other")
+    assert b"pyesdb_s" not in export(source, select=select.stream("other"))
     assert b"pyesdb_snapshot" not in export(source, select=select.event_type("T"))
+    assert b"owner" not in export(source, select=select.event_type("T"))
     move(select.stream("uncovered") | select.stream("revived"))
     assert [event.version for event in target.read_all()] == [0, 1, 0]
 
@@ -239,7 +245,12 @@ def test_a_repeat_brings_back_no_snapshot_and_hides_no_event(
     move(limits="keep")
     target.delete_snapshot("own", "truncated")
     source.tombstone_stream("plain")
+    source.delete_stream("uncovered")
+    source.set_stream_metadata("aging", custom={"owner": "Ada"})
+    target.set_stream_metadata("aging", custom=None)
     move()
+    assert target.stream_info("aging").custom == {}
+    assert target.stream_info("uncovered").count == 2
     assert target.list_snapshots("own") == []
     assert target.stream_info("plain").count == 5
 
@@ -301,10 +312,8 @@ def test_a_transfer_of_an_earlier_release_continues_by_its_rules(
 def test_only_an_export_with_streams_has_the_new_format(source: pyesdb.Store) -> None:
     deposit(source, "s")
     source.record_snapshot("own", "s", 0, {})
-    deposit(source, "deleted")
-    source.delete_stream("deleted")
     assert export(source).startswith(b'{"pyesdb_export":1,')
-    source.tombstone_stream("deleted")
+    source.delete_stream("s")
     assert export(source).startswith(b'{"pyesdb_export":2,')
 
 
@@ -361,12 +370,73 @@ def test_a_token_without_manage_is_refused_a_tombstone_before_the_events(
             assert target.stats().events == 1
 
 
-def test_a_transform_may_use_a_name_that_the_source_has_tombstoned(
-    source: pyesdb.Store, target: pyesdb.Store
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("settings", "remedy"),
+    [({"max_count": 5}, {"limits": "drop"}), ({"custom": {"a": 1}}, {"keep_versions": False})],
+)
+def test_a_token_without_manage_is_refused_metadata_before_the_events(
+    source: pyesdb.Store, tmp_path: Path, settings: dict[str, Any], remedy: dict[str, Any]
+) -> None:
+    deposit(source, "closed")
+    source.delete_stream("closed")
+    deposit(source, "s")
+    source.set_stream_metadata("s", **settings)
+    with pyesdb.open(tmp_path / "data") as served, serving(served) as server:
+        target = served.create_store("target")
+        token = operations.add_token(served, "app", stores=["*"], may=["read", "write"])
+        with pyesdb.open(server.url(token)) as remote:
+            with pytest.raises(pyesdb.AccessDenied, match="manage"):
+                copy_events(source, remote.store("target"), limits="keep")
+            assert target.verify().entries == 0
+            assert copy_events(source, remote.store("target"), **remedy).events == 1
+
+
+@pytest.mark.parametrize("has_events", [False, True])
+def test_streams_without_events_count_towards_max_streams(
+    db: pyesdb.Database, source: pyesdb.Store, has_events: bool
+) -> None:
+    if has_events:
+        deposit(source, "s")
+    snapshot_and_truncate(source, "emptied")
+    deposit(source, "closed")
+    source.delete_stream("closed")
+    source.tombstone_stream("gone", missing_ok=True)
+    source.set_stream_metadata("new", max_count=1, missing_ok=True)
+    source.set_stream_metadata("noted", custom={"owner": "Ada"}, missing_ok=True)
+    needed = 5 + has_events
+    small = db.create_store("small", max_streams=needed - 1)
+    for dry_run in True, False:
+        with pytest.raises(pyesdb.LimitExceeded, match=f"at least {needed}"):
+            import_events(small, BytesIO(export(source)), limits="keep", dry_run=dry_run)
+    assert small.verify().entries == 0
+    copy_events(source, db.create_store("exact", max_streams=needed), limits="keep")
+    copy_events(source, db.create_store("archive", max_streams=needed - 1), limits="drop")
+
+
+def test_a_repeat_brings_back_no_name_that_the_target_has_erased(
+    source: pyesdb.Store, target: pyesdb.Store, move: Move
+) -> None:
+    for number in range(12):  # so many that the transfer lists the target's streams
+        deposit(source, f"closed-{number}")
+        source.delete_stream(f"closed-{number}")
+        source.tombstone_stream(f"gone-{number}", missing_ok=True)
+    move()
+    target.scavenge()
+    entries = target.verify().entries
+    move()
+    assert target.verify().entries == entries
+    assert b"closed" not in export(target)
+
+
+@pytest.mark.parametrize("hide", [pyesdb.Store.delete_stream, pyesdb.Store.tombstone_stream])
+def test_a_transform_may_use_a_name_that_the_source_has_deleted(
+    source: pyesdb.Store, target: pyesdb.Store, hide: Callable[[pyesdb.Store, str], object]
 ) -> None:
     deposit(source, "s")
-    source.tombstone_stream("t", missing_ok=True)
-    copy_events(source, target, transform=lambda event: ("t", event))
+    deposit(source, "t")
+    hide(source, "t")
+    copy_events(source, target, transform=lambda event: ("t", event), keep_versions=True)
     assert target.stream_info("t").count == 1
 
 
@@ -421,6 +491,32 @@ def test_a_copy_of_the_store_does_not_get_back_a_snapshot_that_it_has_erased(
     source.truncate_stream("s", before_version=1)
     copy_events(source, copy)
     assert copy.list_snapshots() == []
+
+
+@pytest.mark.parametrize("source_id", [None, "undo"])
+def test_a_snapshot_does_not_undo_a_redaction_in_a_copy_of_the_store(
+    db: pyesdb.Database, source: pyesdb.Store, source_id: str | None
+) -> None:
+    source.append("s", NewEvent("Joined", {"name": "Ada"}))
+    source.record_snapshot("own", "s", 0, {"name": "Ada"})
+    source.truncate_stream("s", before_version=1)
+    deposit(source, "s")
+    copy = db.copy_store("source", "copy")
+    db.update_store("copy", allow_redaction=True)
+    copy.delete_snapshot("own", "s")
+    copy.redact(1, data={"name": ""}, reason="request")
+    copy_events(source, copy, source_id=source_id)
+    assert copy.list_snapshots() == []
+
+
+def test_a_deletion_does_not_take_the_snapshot_of_an_emptied_stream(
+    source: pyesdb.Store, target: pyesdb.Store, move: Move
+) -> None:
+    snapshot_and_truncate(source, "s")
+    move()
+    source.delete_stream("s")
+    move()
+    assert target.state(ACCOUNT, "s").state == 7
 
 
 def test_a_selection_of_types_needs_no_snapshot(

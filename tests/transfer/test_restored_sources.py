@@ -152,10 +152,8 @@ def test_a_restored_target_gets_only_the_later_events(
     assert archive.letters == "abcd"
 
 
-@pytest.mark.parametrize(("is_deleted", "expected"), [(False, "abc"), (True, "ababc")])
-def test_a_transfer_back_repeats_the_shared_events_only_if_they_are_hidden(
-    archive: Archive, is_deleted: bool, expected: str
-) -> None:
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_a_transfer_back_repeats_no_shared_event(archive: Archive, is_deleted: bool) -> None:
     archive.keep_versions = False
     archive.write("ab")
     archive.back_up()
@@ -164,8 +162,36 @@ def test_a_transfer_back_repeats_the_shared_events_only_if_they_are_hidden(
     archive.store = archive.db.store("acme")
     if is_deleted:
         archive.store.delete_stream("s")
-    archive.transfer("moved")
-    assert archive.letters == expected
+        with pytest.raises(SourceConflict, match="lacks event 1"):
+            archive.transfer("moved")
+    archive.transfer("moved", "own" if is_deleted else None)
+    assert archive.letters == "abc"
+
+
+@pytest.mark.parametrize("erasure", ["person", "person returns", "deletion", "redaction"])
+def test_an_own_source_name_brings_back_no_erased_value(archive: Archive, erasure: str) -> None:
+    store = archive.store = archive.db.store("acme")
+    archive.db.update_store("acme", allow_redaction=True)
+    archive.write("a")
+    store.append("person", NewEvent("Joined", {"name": "Ada"}))
+    store.append("other", NewEvent("E", "x"))
+    archive.back_up()
+    archive.restore(as_="before")
+    if erasure == "redaction":
+        store.redact(2, data={"name": ""}, reason="request")
+        store.truncate_stream("person", before_version=1)
+    elif erasure == "deletion":
+        store.delete_stream("person")
+    else:
+        store.erase_person("p1", streams=["person"], reason="request")
+    if erasure == "person returns":
+        store.append("person", NewEvent("Joined", {"name": "Bo"}))
+    store.truncate_stream("s", before_version=1)
+    store.scavenge()
+    result = archive.transfer("before", "undo")
+    assert all(b"Ada" not in event.data for event in store.read_all(hidden=True))
+    assert [event.json() for event in store.read("s")] == ["a"]
+    assert "erased them: 1." in result.warnings[0]
 
 
 def test_a_selection_brings_a_deleted_stream_back_into_a_restored_target(archive: Archive) -> None:
@@ -192,8 +218,7 @@ def test_lost_events_return_only_under_an_own_source_name(
     with pytest.raises(SourceConflict, match=r"lacks event 1 of 's'.+--source.+--after 4"):
         archive.transfer("before")
     results = [archive.transfer("before", "undo") for _ in range(2)]
-    assert [(result.events, len(result.warnings)) for result in results] == [(2, 1), (0, 0)]
-    assert "erase them again" in results[0].warnings[0]
+    assert [(result.events, len(result.warnings)) for result in results] == [(2, 0), (0, 0)]
     assert [event.json() for event in archive.store.read("s")] == list("cdab")
 
 
@@ -207,7 +232,7 @@ def test_a_named_transfer_brings_back_no_tombstoned_or_later_erased_events(
     archive.store = archive.db.store("acme")
     archive.store.tombstone_stream("person")
     archive.store.scavenge()
-    assert "tombstoned" in archive.transfer("moved", "nightly").warnings[0]
+    assert "left out" in archive.transfer("moved", "nightly").warnings[0]
     archive.store.truncate_stream("s", before_version=1)
     archive.db.store("moved").append("s", NewEvent("E", "c"))
     assert archive.transfer("moved", "nightly").events == 1

@@ -1,4 +1,4 @@
-"""Gives a target's streams the versions, tombstones, snapshots and limits of their source.
+"""Gives a target's streams the versions, deletions, snapshots and metadata of their source.
 
 Invariants: `check` and `check_rest` raise before the first write. Each write can be repeated after
 a crash. No write hides an event that the target has, except for a limit that the caller keeps.
@@ -31,12 +31,14 @@ _LEAVE_OUT = "Leave the stream out, or move only its visible events, as CloudEve
 class StreamCarrier:
     """Checks and completes the streams of one run.
 
-    `is_first` says that the target has no events of the source so far.
+    `is_first` says that the target has no events of the source so far. `has_erased` says that it
+    has erased values from a history that it shares with the source.
     """
 
     def __init__(
         self,
         store: pyesdb.Store,
+        targets: TargetStreams,
         source: str,
         records: Iterable[StreamRecord],
         *,
@@ -44,6 +46,7 @@ class StreamCarrier:
         limits: LimitChoice,
         is_transformed: bool,
         is_first: bool,
+        has_erased: bool,
     ) -> None:
         self._store = store
         self._source = source
@@ -51,20 +54,19 @@ class StreamCarrier:
         self._limits = limits
         self._is_transformed = is_transformed
         self._is_first = is_first
+        self._has_erased = has_erased
         self._unseen = {record.stream: record for record in records}
-        self._targets: TargetStreams | None = None
+        self._targets = targets
         self._next_versions: dict[str, int] = {}
         self._carried: dict[str, StreamRecord] = {}
         self._beginnings: list[StreamRecord] = []
         """The streams that must exist before their first event, or have none."""
-
-    def _find_target(self, stream: str) -> Stream | None:
-        if self._targets is None:
-            self._targets = TargetStreams(self._store, self._store.stats().streams, needs_all=True)
-        return self._targets.get(stream)
+        self._new_streams: list[str] = []
+        self._managed: str | None = None
+        """One of the streams that get a tombstone or metadata."""
 
     def _find_next_version(self, stream: str) -> int:
-        target = self._find_target(stream)
+        target = self._targets.get(stream)
         return 0 if target is None else target.version + 1
 
     def check(self, events: Iterable[SourceEvent]) -> None:
@@ -89,27 +91,28 @@ class StreamCarrier:
                 self._next_versions[event.stream] = event.version + 1
 
     def _check_transformed(self, stream: str, version: int, *, is_changed: bool) -> None:
-        if (unseen := self._unseen.get(stream)) and unseen.state == "tombstoned":
+        if (unseen := self._unseen.get(stream)) and unseen.state != "active":
             del self._unseen[stream]  # the transform uses this name for another stream
         record = self._carried.get(stream)
         if is_changed and record and any(s.version >= version for s in record.snapshots):
             problem = f"It would undo the repair, because the transform changes version {version}"
             raise _snapshot_error(record, problem, _LEAVE_OUT)
 
-    def check_rest(self) -> None:
-        """Check the streams of which the run stores no event."""
+    def check_rest(self) -> list[str]:
+        """Check the streams without new events. Return all that the carrier would create."""
         for record in self._unseen.values():
             if not record.has_events:
                 self._add(record, record.first_version)
-            elif target := self._find_target(record.stream):  # an earlier run was here
+            elif target := self._targets.get(record.stream):  # an earlier run was here
                 has_same_start = target.first_version == record.first_version > 0
                 if not (has_same_start or target.version == record.version):
                     record.snapshots = []  # that run may have renumbered the stream
                 self._add(record, target.version + 1)
+        return self._new_streams
 
     def _add(self, record: StreamRecord, version: int) -> None:
         """Accept a stream whose next event would have this version in the source."""
-        target = self._find_target(record.stream)
+        target = self._targets.get(record.stream) or self._targets.ask(record.stream)
         if target is not None and target.state == "tombstoned":
             return
         next_version = self._find_next_version(record.stream)
@@ -125,20 +128,48 @@ class StreamCarrier:
                 raise _version_error(record.stream, version, next_version)
         if self._limits is None and _needs_limits(record, get_limits(target)):
             raise _limits_error(record)
+        self._carry(record, target, version)
+
+    def _carry(self, record: StreamRecord, target: Stream | None, version: int) -> None:
+        """Choose what the target gets of a checked stream."""
         if self._is_transformed:  # the other snapshots may have events that the transform changes
             is_needed = record.needs_snapshot and not self._read_mark(record)
             covering = [s for s in record.snapshots if s.version >= record.first_version - 1]
             oldest = {snapshot.source: snapshot for snapshot in reversed(covering)}
             record.snapshots = list(oldest.values()) if is_needed else []
+        if self._has_erased and target is not None:
+            record.snapshots = []  # they may have those values
+        if record.custom and not self._takes_custom(record.stream):
+            record.custom = ""
         self._carried[record.stream] = record
-        if self._keeps_versions and record.state == "active" and version == record.first_version:
-            if target is None or not next_version:
-                needs_beginning = record.is_revived or not record.has_events
-            else:  # a crash may have come between the two writes of `begin`
-                is_begun = target.state == "active" and not (has_gap or self._has_events(target))
-                needs_beginning = is_begun and (record.is_revived or target.count > 0)
-            if needs_beginning:
-                self._beginnings.append(record)
+        is_new_tombstone = record.state == "tombstoned" and target is None
+        is_managed = is_new_tombstone or record.custom or self._gets_limits(record, target)
+        if is_managed:
+            self._managed = record.stream
+        is_begun = version == record.first_version > 0 and self._needs_beginning(record, target)
+        if is_begun:
+            self._beginnings.append(record)
+        if target is None and (is_managed or is_begun):
+            self._new_streams.append(record.stream)
+
+    def _takes_custom(self, stream: str) -> bool:
+        """A stream keeps metadata that was ever changed, because that may have been an erasure."""
+        if self._is_transformed or not self._keeps_versions:
+            return False
+        target = self._targets.ask(stream)
+        return target is None or not target.revision
+
+    def _needs_beginning(self, record: StreamRecord, target: Stream | None) -> bool:
+        if not self._keeps_versions or record.state == "tombstoned":
+            return False
+        if target is None or target.version < 0:
+            return record.is_revived or not record.has_events
+        # A crash may have come between the writes of `begin`.
+        if target.state != "active" or target.version + 1 != record.first_version:
+            return False
+        if record.state == "deleted" and self._store.list_snapshots(stream=record.stream):
+            return False  # the target has truncated this stream, and needs its snapshot
+        return not self._has_events(target) and (record.is_revived or target.count > 0)
 
     @allow_stale_reads()
     def _has_events(self, target: Stream | None) -> bool:
@@ -151,19 +182,19 @@ class StreamCarrier:
 
     @allow_stale_reads()
     def begin(self, oldest: datetime | None) -> None:
-        """Store what precedes the events. `oldest` is the first `created` that the run keeps.
-
-        Tombstones come first, so that a token without `manage` is refused before it stores events.
-        """
+        """Store what precedes the events. `oldest` is the first `created` that the run keeps."""
         store = self._store
+        if self._managed is not None:
+            _check_manage(store, self._managed)
         for name, record in self._carried.items():
-            if record.state == "tombstoned" and self._find_target(name) is None:
+            if record.state == "tombstoned" and self._targets.get(name) is None:
                 store.tombstone_stream(name, expected=pyesdb.StreamState.NO_STREAM, missing_ok=True)
         is_recent = oldest is None or oldest > read_clock() - ADJUSTMENT_MAX
         for record in self._beginnings:
             name, first = record.stream, record.first_version
             if not self._find_next_version(name):
                 self._create(name, first, None if is_recent else oldest)
+            self._store_custom(record)
             if record.is_revived:
                 store.delete_stream(name, expected=first - 1)
             elif store.stream_info(name).count:
@@ -181,7 +212,8 @@ class StreamCarrier:
     def finish(self) -> None:
         """Store what needs the events first. A limit comes last, because it may hide events."""
         for record in self._carried.values():
-            if record.state == "tombstoned":
+            self._store_custom(record)
+            if not (record.snapshots or self._gets_limits(record, None)):
                 continue
             target = find_stream(self._store, record.stream)
             if self._keeps_versions and target is not None and target.state == "active":
@@ -196,6 +228,12 @@ class StreamCarrier:
                     max_count=record.max_count,
                     missing_ok=True,
                 )
+
+    def _store_custom(self, record: StreamRecord) -> None:
+        if record.custom:
+            custom = decode_metadata(record.custom)
+            self._store.set_stream_metadata(record.stream, custom=custom, missing_ok=True)
+            record.custom = ""
 
     def _gets_limits(self, record: StreamRecord, target: Stream | None) -> bool:
         return self._limits == "keep" and _needs_limits(record, get_limits(target))
@@ -222,6 +260,19 @@ class StreamCarrier:
 
     def _to_mark(self, record: StreamRecord) -> str:
         return to_mark("import-snapshots", f"{self._source} {record.stream}")
+
+
+def _check_manage(store: pyesdb.Store, stream: str) -> None:
+    """Raise AccessDenied without the right `manage`, by a truncation that hides nothing."""
+    try:
+        with suppress(pyesdb.StreamNotFound, pyesdb.StreamDeleted):
+            store.truncate_stream(stream, before_version=0)
+    except pyesdb.AccessDenied as error:
+        error.add_note(
+            "Tombstones, limits and custom metadata need that right. Nothing was stored. --limits "
+            "drop omits limits, and --no-keep-versions (keep_versions=False) custom metadata."
+        )
+        raise
 
 
 def _needs_limits(record: StreamRecord, present: tuple[float | None, int | None]) -> bool:

@@ -14,7 +14,7 @@ from pyesdb.transfer.carrying import LimitChoice, StreamCarrier
 from pyesdb.transfer.created import ADJUSTMENT_MAX, DATE_TODAY, Dating, read_clock
 from pyesdb.transfer.errors import SourceConflict
 from pyesdb.transfer.export_format import EVENTS
-from pyesdb.transfer.limits import find_stream
+from pyesdb.transfer.limits import TargetStreams, find_stream
 from pyesdb.transfer.results import ImportResult
 from pyesdb.transfer.shared_history import SharedHistory
 from pyesdb.transfer.sources import EventSource, ExportFile, SkippedEvent, SourceEvent, StoreEvents
@@ -154,19 +154,24 @@ class Transfer:
             min(BATCH_BYTES, self.info.config.max_append_bytes),
             keep_versions=keep_versions,
         )
+        counts_streams = self.info.config.max_streams is not None
+        needs_all = bool(records) or keep_versions or counts_streams
+        self.targets = TargetStreams(store, needs_all=needs_all)
+        self._shared = SharedHistory(
+            store, inherited, self._writer.source, is_named=source is not None
+        )
         self.streams = StreamCarrier(
             store,
+            self.targets,
             self._writer.source,
             records,
             keeps_versions=keep_versions,
             limits=limits,
             is_transformed=is_transformed,
             is_first=self._is_new and not (inherited or reader.after),
+            has_erased=bool(self._shared.erased_types),
         )
         self._dating = Dating(store, keep_created=keep_created)
-        self._shared = SharedHistory(
-            store, inherited, self._writer.source, is_named=source is not None
-        )
         self._reused = ReusedPositions(store, reader, source, inherited)
 
     def _open(self, store: pyesdb.Store) -> None:

@@ -49,7 +49,7 @@ def import_events(
     """Import a file's events in order. Repeating the import never stores an event twice.
 
     Ids, types, data, metadata, tags, content types, times and `created` are kept. An export also
-    gives its versions, tombstones and snapshots. Positions are new.
+    gives its versions, deletions, snapshots and custom stream metadata. Positions are new.
 
     The whole input is checked and compared with the store before anything is stored. Meanwhile its
     events wait in a temporary file. Input with two readings is refused, and the error names the

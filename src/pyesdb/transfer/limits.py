@@ -2,7 +2,7 @@
 
 # pyright: reportPrivateUsage=false
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from datetime import timedelta
 
 import pyesdb
@@ -34,43 +34,47 @@ def find_stream(store: pyesdb.Store, name: str) -> pyesdb.StreamInfo | None:
 class TargetStreams:
     """Describes a store's streams. It lists them all once that takes fewer calls than asking."""
 
-    def __init__(self, store: pyesdb.Store, count: int, *, needs_all: bool) -> None:
+    def __init__(self, store: pyesdb.Store, *, needs_all: bool) -> None:
         self._store = store
         self._needs_all = needs_all
-        self._questions_max = _SINGLE_STREAMS + count // ROWS_MAX
+        self.stats = store.stats()
+        self._questions_max = _SINGLE_STREAMS + self.stats.streams // ROWS_MAX
         self._streams: dict[str, Stream | None] = {}
-        self._is_listed = not count
+        self._is_listed = not self.stats.streams
 
     def get(self, name: str) -> Stream | None:
         """Without `needs_all`, the result may be None for a stream that accepts every event."""
         if self._is_listed or name in self._streams:
             return self._streams.get(name)
-        if len(self._streams) == self._questions_max:
-            self._list()
-            return self._streams.get(name)
-        self._streams[name] = find_stream(self._store, name)
-        return self._streams[name]
-
-    def _list(self) -> None:
-        for row in list_streams(self._store):
-            if self._needs_all or row.state == "tombstoned" or row.max_age is not None:
-                self._streams[row.stream] = row
+        if len(self._streams) < self._questions_max:
+            return self.ask(name)
+        for page in list_streams(self._store):
+            for row in page.streams:
+                if self._needs_all or row.state == "tombstoned" or row.max_age is not None:
+                    self._streams[row.stream] = row
         self._is_listed = True
+        return self._streams.get(name)
+
+    def ask(self, name: str) -> pyesdb.StreamInfo | None:
+        """Unlike the list, this also finds a stream whose name a scavenge has erased."""
+        info = find_stream(self._store, name) if self.stats.streams else None
+        self._streams[name] = info
+        return info
 
 
 class Limits:
     """Counts what a store would hold after each batch. `store_id` names it in errors."""
 
-    def __init__(self, store: pyesdb.Store, info: pyesdb.StoreInfo, store_id: str) -> None:
+    def __init__(self, streams: TargetStreams, info: pyesdb.StoreInfo, store_id: str) -> None:
         self._store_id = store_id
         self._config = config = info.config
         self._is_frozen = info.status == "frozen"
         self._max_age = None if config.max_age is None else timedelta(seconds=config.max_age)
-        self._stats = stats = store.stats()
+        self._stats = stats = streams.stats
         self._events = stats.events
         self._bytes = stats.bytes
         self._counts_streams = config.max_streams is not None
-        self._streams = TargetStreams(store, stats.streams, needs_all=self._counts_streams)
+        self._streams = streams
         self._new_streams: set[str] = set()
 
     def add(self, parts: Sequence[BatchPart], count: int, size: int) -> None:
@@ -91,9 +95,14 @@ class Limits:
         self._events += count
         self._check("max_events", config.max_events, self._events)
         self._check("max_bytes", config.max_bytes, self._bytes)
+        self.add_streams(())
+
+    def add_streams(self, names: Iterable[str]) -> None:
+        """Count new streams, which may have no events."""
+        self._new_streams.update(names)
         if self._new_streams:
             streams = self._stats.streams + len(self._new_streams)
-            self._check("max_streams", config.max_streams, streams)
+            self._check("max_streams", self._config.max_streams, streams)
 
     def _add_part(self, part: BatchPart) -> None:
         name = part.stream or EVENTS

@@ -42,16 +42,16 @@ class Plan:
         self._position = transfer.recorded
         self._first_events: list[PreviewedEvent] = []
         self._batches: list[SavedBatch] = []
+        limits = Limits(transfer.targets, transfer.info, store_id)
         try:
-            self._add_batches(spool)
-            transfer.streams.check_rest()
+            self._add_batches(spool, limits)
+            limits.add_streams(transfer.streams.check_rest())
         except (pyesdb.RequestError, pyesdb.WrongExpectedVersion):
             transfer.check_cursor()  # the other run's events may be the reason
             raise
 
-    def _add_batches(self, spool: IO[bytes]) -> None:
+    def _add_batches(self, spool: IO[bytes], limits: Limits) -> None:
         transfer = self.transfer
-        limits = None
         for batch in transfer.read_batches():
             parts = batch.parts()
             saved = SavedBatch(spool, parts, batch.count, batch.position)
@@ -59,7 +59,6 @@ class Plan:
             if not self.events and self._is_duplicate(parts):
                 self._duplicates += batch.count
             else:
-                limits = limits or Limits(transfer.store, transfer.info, self._store_id)
                 limits.add(parts, batch.count, saved.size + _OVERHEAD_BYTES)
                 transfer.streams.check(batch.events)
                 self._add_previews(parts)

@@ -1,11 +1,15 @@
 """Compares the events that a restore has given to both a source and its target."""
 
+# pyright: reportPrivateUsage=false
+
 from collections.abc import Iterator
 from functools import lru_cache
 
 from msgspec.structs import replace
 
 import pyesdb
+from pyesdb.model.calls.queries import LoadStream, Progress, allow_stale_reads
+from pyesdb.model.erasures import ANY_TYPE, digest_type
 from pyesdb.model.error_text import named
 from pyesdb.transfer.errors import SourceConflict
 from pyesdb.transfer.export_format import EVENTS
@@ -18,8 +22,8 @@ _CACHED_STREAMS_MAX = 65_536
 class SharedHistory:
     """The positions up to `end`, at which both stores once had the same events.
 
-    The target may have hidden or scavenged some of them since. That may have been an erasure, so
-    they return only under the caller's own `source_id`.
+    The target may have hidden or scavenged some of them since. They return only under the caller's
+    own `source_id`, and only if that cannot have been an erasure.
     """
 
     def __init__(self, target: pyesdb.Store, end: int, name: str, *, is_named: bool) -> None:
@@ -27,9 +31,12 @@ class SharedHistory:
         self._end = end
         self._name = name
         self._is_named = is_named
-        self._read_state = lru_cache(_CACHED_STREAMS_MAX)(self._read_stream_state)
+        self._find = lru_cache(_CACHED_STREAMS_MAX)(self._find_stream)
         self._left_out = 0
         self._restored_streams: set[str | None] = set()
+        erasures = target._ask(Progress(with_erasures=True)).erasures if end else None
+        self.erased_types = {key for key, times in (erasures or {}).items() if times.changed}
+        """The digests of the types in which the target has erased values."""
         self.skipped = 0
         self.position = 0
         """The last shared position that was compared."""
@@ -41,6 +48,7 @@ class SharedHistory:
             return
         visible = self._target.read_all(after=after, before=self._end + 1, hidden=False)
         positions = (event.position for event in visible)
+        redacted = self.erased_types
         shown = 0
         for event in events:
             if event.position > self._end:
@@ -52,23 +60,33 @@ class SharedHistory:
                 shown = next(positions, self._end + 1)
             if shown == event.position:
                 self.skipped += 1
-            elif self._read_state(event.stream or EVENTS) == "tombstoned":
-                self._left_out += 1
-            elif not self._is_named:
+                continue
+            state, begins_at = self._find(event.stream or EVENTS)
+            if state != "tombstoned" and not self._is_named:
                 raise self._to_lost_error(event)
-            elif self._read_state(event.stream or EVENTS) is None:
+            may_be_redacted = ANY_TYPE in redacted or digest_type(event.event.type) in redacted
+            if state is None:
                 yield event
+            elif may_be_redacted or (event.version or 0) < begins_at:
+                self._left_out += 1
             else:  # the target has used its version, so it returns at the end of its stream
                 self._restored_streams.add(event.stream)
                 yield replace(event, version=None)
 
-    def _read_stream_state(self, stream: str) -> str | None:
+    @allow_stale_reads()
+    def _find_stream(self, stream: str) -> tuple[str | None, int]:
+        """Return a stream's state, and the version below which it may have been deleted."""
         info = find_stream(self._target, stream)
-        return info and info.state
+        if info is None:
+            return None, 0
+        if info.state != "active":
+            return info.state, info.version + 1
+        begins_at = self._target._ask(LoadStream(stream)).begins_at
+        return info.state, info.first_version if begins_at is None else begins_at
 
     def _to_lost_error(self, event: SourceEvent) -> SourceConflict:
         remedy = (
-            "To store such events, even if they were erased, add --source NAME (source_id), and "
+            "To store those that were not deleted or erased, add --source NAME (source_id), and "
             "--no-keep-created (keep_created=False) if the target has newer ones. "
             f"To leave them out, export or copy with --after {self._end} (after={self._end})."
         )
@@ -81,16 +99,11 @@ class SharedHistory:
         )
 
     def list_warnings(self) -> tuple[str, ...]:
-        """Return warnings of the hidden events that have returned, and of those that cannot."""
-        warnings: list[str] = []
-        if self._restored_streams:
-            stream = min(name or EVENTS for name in self._restored_streams)
-            warnings.append(
-                f"The transfer has brought back events that the target had hidden, as in "
-                f"{stream!r}. If they were erased, erase them again."
-            )
-        if self._left_out:
-            warnings.append(
-                f"Events left out, as their streams are tombstoned: {self._left_out:,}."
-            )
-        return tuple(warnings)
+        """Return a warning of the hidden events that have not returned."""
+        if not self._left_out:
+            return ()
+        warning = (
+            "Events left out, as the target has deleted or may have erased them: "
+            f"{self._left_out:,}. To store them anyway, transfer a selection of their streams."
+        )
+        return (warning,)

@@ -1,4 +1,4 @@
-"""What a stream has besides its visible events: a beginning, a tombstone, limits and snapshots."""
+"""What a stream has besides its visible events: a beginning, a deletion, metadata and snapshots."""
 
 # pyright: reportPrivateUsage=false
 
@@ -8,8 +8,9 @@ from typing import Literal
 import msgspec
 
 import pyesdb
-from pyesdb.model.calls.browsing import ROWS_MAX, StreamRow, StreamRows
+from pyesdb.model.calls.browsing import ROWS_MAX, StreamPage, StreamRow, StreamRows
 from pyesdb.model.calls.queries import LoadStream, allow_stale_reads
+from pyesdb.model.results import stored_metadata
 from pyesdb.transfer.export_format import EVENTS, RECORD_KEYS
 
 _PART_BYTES = 1 << 20
@@ -33,6 +34,8 @@ class StreamRecord(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=Tru
     first_version: int
     max_age: float | None = None
     max_count: int | None = None
+    custom: str = ""
+    """The custom metadata as JSON, if there is any."""
     is_revived: bool = False
     """The events before `first_version` were deleted, so its state does not need them."""
     needs_snapshot: bool = False
@@ -53,59 +56,67 @@ def get_limits(stream: StreamRow | pyesdb.StreamInfo | None) -> tuple[float | No
     return max_age, stream.max_count
 
 
-def list_streams(store: pyesdb.Store) -> Iterator[StreamRow]:
+def list_streams(store: pyesdb.Store) -> Iterator[StreamPage]:
     """Yield all streams, also the deleted ones whose names no scavenge has erased."""
     after = ""
     while after is not None:
         page = store._ask(StreamRows(after=after, limit=ROWS_MAX, deleted=True))
-        yield from page.streams
+        yield page
         after = page.next
 
 
 def read_records(store: pyesdb.Store, select: pyesdb.Selector | None) -> list[StreamRecord]:
     """Return the records of the selected streams.
 
-    A stream that is selected in part has no snapshots, because they would show the other events.
+    A stream that is selected in part has no snapshots and no custom metadata, because they may show
+    the other events.
     """
     store._wait(None, None, None)  # a list takes no barrier, so it could lack a new tombstone
-    return _read_local_records(store, select)
+    records: list[StreamRecord] = []
+    for page in list_streams(store):
+        for row in page.streams:
+            has_custom = row.stream in page.with_custom
+            is_plain = row.state != "tombstoned" and get_limits(row) == (None, None)
+            if row.stream == EVENTS or (is_plain and not (row.first_version or has_custom)):
+                continue
+            if record := _read_selected(store, row, select, has_custom=has_custom):
+                records.append(record)
+    return records
 
 
 @allow_stale_reads()
-def _read_local_records(store: pyesdb.Store, select: pyesdb.Selector | None) -> list[StreamRecord]:
-    records: list[StreamRecord] = []
-    for row in list_streams(store):
-        is_truncated = row.state == "active" and row.first_version > 0
-        has_limit = row.max_age is not None or row.max_count is not None
-        if row.stream == EVENTS or not (is_truncated or has_limit or row.state == "tombstoned"):
-            continue
-        if select is None or any(clause.matches_stream(row.stream) for clause in select.clauses):
-            records.append(_read_record(store, row, has_limit=has_limit))
-            continue
-        stream = pyesdb.select.stream(row.stream)
-        if store.read_all(select=select & stream, limit=1, hidden=True).first():
-            record = _read_record(store, row, has_limit=has_limit)
-            record.snapshots = []
-            if record.needs_snapshot:  # a selection that omits events does not move the state
-                record.needs_snapshot = _count(store, select & stream) == _count(store, stream)
-            records.append(record)
-    return records
+def _read_selected(
+    store: pyesdb.Store, row: StreamRow, select: pyesdb.Selector | None, *, has_custom: bool
+) -> StreamRecord | None:
+    if select is None or any(clause.matches_stream(row.stream) for clause in select.clauses):
+        return _read_record(store, row, has_custom=has_custom)
+    stream = pyesdb.select.stream(row.stream)
+    if not store.read_all(select=select & stream, limit=1, hidden=True).first():
+        return None
+    record = _read_record(store, row, has_custom=False)
+    record.snapshots = []
+    if record.needs_snapshot:  # a selection that omits events does not move the state
+        record.needs_snapshot = _count(store, select & stream) == _count(store, stream)
+    return record
 
 
 def _count(store: pyesdb.Store, select: pyesdb.Selector) -> int:
     return sum(1 for _ in store.read_all(select=select, hidden=True))
 
 
-def _read_record(store: pyesdb.Store, row: StreamRow, *, has_limit: bool) -> StreamRecord:
+def _read_record(store: pyesdb.Store, row: StreamRow, *, has_custom: bool) -> StreamRecord:
     record = StreamRecord(row.stream, row.state, row.version, row.first_version, *get_limits(row))
+    if has_custom and row.state != "tombstoned":
+        record.custom = stored_metadata(store.stream_info(row.stream)).decode()
     if row.state != "active":
+        record.is_revived = row.state == "deleted"
         return record
     if row.first_version:
         record.is_revived = store._ask(LoadStream(row.stream)).begins_at == row.first_version
     is_truncated = row.first_version > 0 and not record.is_revived
-    if is_truncated or has_limit:
+    if is_truncated or get_limits(row) != (None, None):
         for snapshot in store.list_snapshots(stream=row.stream):
-            metadata = (snapshot._metadata or msgspec.json.encode(snapshot.metadata)).decode()
+            metadata = stored_metadata(snapshot).decode()
             record.snapshots.append(
                 SnapshotRecord(snapshot.source, snapshot.version, metadata, snapshot.data)
             )

@@ -152,16 +152,12 @@ class ReusedPositions:
 def find_inherited(target: pyesdb.Store, name: str, continues: tuple[EarlierSource, ...]) -> int:
     """Return the position up to which a restore or a copy has given both stores the same events.
 
-    The name of a selection matches no history. If the source was restored from the target, and the
-    target has hidden all shared events, the transfer is meant to bring them back.
+    The name of a selection matches no history.
     """
     history = source_of(target, None)
     ancestors = {e.source: e.position for e in history.continues}
     for earlier in continues:
         if earlier.source == history.source:
-            visible = target.read_all(before=earlier.position + 1, limit=1, hidden=False).first()
-            if visible is None:
-                return 0
             ancestors[earlier.source] = earlier.position
     shared = [min(e.position, ancestors.get(e.source, 0)) for e in continues]
     return max([ancestors.get(name, 0), *shared])

@@ -42,8 +42,8 @@ SELECT id, name FROM type WHERE name >= ? ORDER BY name LIMIT ?;
 SELECT count(*) FROM event WHERE type = ? AND position > ? AND position <= ?;
 
 -- name: streams_from
-SELECT s.name, s.state, s.first, s.swept, s.created, s.touched, s.max_age, s.max_count, NULL,
-    max(e.version, s.first - 1), e.created
+SELECT s.name, s.state, s.first, s.swept, s.created, s.touched, s.max_age, s.max_count,
+    length(s.custom), max(e.version, s.first - 1), e.created
 FROM stream_heads s LEFT JOIN event e ON e.position = s.head
 WHERE s.name >= ? AND s.name < ? ORDER BY s.name;
 

@@ -189,11 +189,13 @@ class StreamRow(msgspec.Struct, frozen=True):
     max_count: int | None
 
 
-class StreamPage(msgspec.Struct, frozen=True):
+class StreamPage(msgspec.Struct, frozen=True, omit_defaults=True):
     """Streams, by name."""
 
     streams: list[StreamRow]
     next: str | None
+    with_custom: frozenset[str] = frozenset()
+    """The streams that have custom metadata. A server of 0.6.0 names none."""
 
 
 class StreamRows(Query[StreamPage], frozen=True):

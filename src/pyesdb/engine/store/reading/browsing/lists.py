@@ -59,7 +59,8 @@ def stream_rows(reader: Reader, query: b.StreamRows, text: str = "") -> b.Stream
     names = _lower_bound(query.after, query.prefix), query.prefix + TOP
     rows, last = page_of(reader.scan("streams_from", *names), keep, query.limit)
     streams = [b.StreamRow(**stream_fields(row[0], row)) for row in rows]
-    return b.StreamPage(streams, last[0] if last else None)
+    with_custom = frozenset(row[0] for row in rows if row[8])
+    return b.StreamPage(streams, last[0] if last else None, with_custom)
 
 
 def snapshot_rows(reader: Reader, query: b.SnapshotRows) -> b.SnapshotPage:
