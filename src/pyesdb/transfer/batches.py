@@ -10,7 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 import pyesdb
-from pyesdb.model.events import Record
+from pyesdb.transfer.export_format import Record
 from pyesdb.transfer.sources import SourceEvent
 from pyesdb.transfer.spool import write_block
 
@@ -92,10 +92,6 @@ class ImportBatch:
         self._bytes += event.size
         self.count += 1 + len(event.others)
         self.position = event.position
-
-    def new_empty(self) -> "ImportBatch":
-        """Return an empty batch with the same limits."""
-        return ImportBatch(self._events_max, self._bytes_max, keep_versions=self._keep_versions)
 
     def parts(self) -> list[BatchPart]:
         """Join the consecutive events that can share an append."""

@@ -18,9 +18,8 @@ import msgspec
 import pyesdb
 from pyesdb.model.formats.encoding import Json, JsonDict, is_array, is_object
 from pyesdb.model.formats.timestamps import parse_timestamp
-from pyesdb.transfer.export_format import JSON, decode_metadata, is_json_text
+from pyesdb.transfer.export_format import JSON, decode_fields, decode_metadata, is_json_text
 
-_decode_fields = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _decode_value = msgspec.json.Decoder().decode
 _WORD = re.compile(r"(?<=[a-z0-9])(?=[A-Z])")
 _BETWEEN_WORDS = re.compile(r"[-_\s]*[-\s][-_\s]*")
@@ -131,7 +130,7 @@ class Cells:
 
     def __init__(self, raw: bytes, new_id: NewId) -> None:
         self.new_id = new_id
-        fields = {normalise_name(name): value for name, value in _decode_fields(raw).items()}
+        fields = {normalise_name(name): value for name, value in decode_fields(raw).items()}
         self.names = set(fields)
         """The names of all fields, including those that are null."""
         self._fields = {name: value for name, value in fields.items() if bytes(value) != b"null"}

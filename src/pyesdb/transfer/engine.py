@@ -6,6 +6,7 @@ failed batch, so the stored events are always a prefix.
 """
 
 from collections.abc import Iterable, Iterator
+from functools import partial
 
 import pyesdb
 from pyesdb.runtime.telemetry.tracing import untraced
@@ -149,7 +150,8 @@ class Transfer:
             if limits or not is_old:
                 records = reader.read_records()
         keep_versions = bool(keep_versions)
-        self._first_batch = ImportBatch(
+        self._new_batch = partial(
+            ImportBatch,
             min(batch_events, self.info.config.max_append_events),
             min(BATCH_BYTES, self.info.config.max_append_bytes),
             keep_versions=keep_versions,
@@ -197,13 +199,13 @@ class Transfer:
         source, tracking, dating = self._writer.source, self._tracking, self._dating
         events = self._reader.events(self.recorded, source)
         events = _verify_resume_point(self.store, source, self._reader, events, self._reused)
-        batch = self._first_batch.new_empty()
+        batch = self._new_batch()
         continues = self._reader.continues
         for event in map(dating.apply, self._shared.filter(events, self.recorded)):
             has_new_name = continues and tracking.has_boundary(batch.position, event.position)
             if has_new_name or not batch.fits(event):
                 yield batch
-                batch = batch.new_empty()
+                batch = self._new_batch()
             batch.add(event)
         if batch.count:
             yield batch

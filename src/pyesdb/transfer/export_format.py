@@ -14,8 +14,6 @@ from uuid import UUID
 import msgspec
 
 import pyesdb
-from pyesdb.model import names
-from pyesdb.model.commands import encoded_size
 from pyesdb.model.formats import encoding
 from pyesdb.model.formats.encoding import Json, JsonDict
 from pyesdb.model.formats.json_text import escape_separators
@@ -26,11 +24,13 @@ WITH_STREAMS = 2
 LINE_BYTES_MAX = 4 << 20
 """A line fits an event of 1 MiB and its names, even as base64 or with every quote escaped."""
 JSON = encoding.JSON
-EVENTS = names.EVENTS
+EVENTS = "$events"
 HEADER_KEY = b'{"pyesdb_export":'
 RECORD_KEYS = b'{"pyesdb_stream":', b'{"pyesdb_snapshot":'
 TRAILER_KEY = b'{"pyesdb_export_end":'
 
+Record = tuple[str, bytes, int | None, str | None, bytes, bytes, tuple[str, ...]]
+"""The fields of a `NewEvent`."""
 _NOTHING = msgspec.Raw(b"")
 
 
@@ -90,6 +90,7 @@ decode_line = msgspec.json.Decoder(Line, float_hook=_raw_number).decode
 decode_metadata = msgspec.json.Decoder(JsonDict, float_hook=_raw_number).decode
 decode_header = msgspec.json.Decoder(Header).decode
 decode_trailer = msgspec.json.Decoder(Trailer).decode
+decode_fields = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _decode_json = msgspec.json.Decoder().decode
 
 
@@ -148,6 +149,11 @@ def event_to_line(event: pyesdb.RecordedEvent) -> Line:
 def _get_metadata(event: pyesdb.RecordedEvent) -> JsonDict:
     stored = event._metadata
     return decode_metadata(stored) if stored else {}
+
+
+def get_raw_metadata(event: pyesdb.NewEvent) -> bytes:
+    """Return the metadata as JSON, with all its digits, or b"" if there is none."""
+    return event._record[5]
 
 
 def can_embed_as_json(data: bytes, content_type: str) -> bool:
@@ -231,20 +237,14 @@ def with_defaults(event: pyesdb.NewEvent, id_: UUID, time: datetime) -> pyesdb.N
     return start._with_record((*start._record[:3], *record[3:]))
 
 
-def with_id(event: pyesdb.NewEvent, id_: UUID) -> pyesdb.NewEvent:
-    """Copy an event with another id."""
-    record = event._record
-    return pyesdb.NewEvent._of((record[0], id_.bytes, *record[2:]))
-
-
-def get_time_us(event: pyesdb.NewEvent) -> int | None:
-    """Return an event's time in microseconds since 1970, if it has one."""
-    return event._record[2]
+def to_event(record: Record, id_: UUID | None = None) -> pyesdb.NewEvent:
+    """Return the event of a checked record, perhaps with another id."""
+    return pyesdb.NewEvent._of(record if id_ is None else (record[0], id_.bytes, *record[2:]))
 
 
 def size_of(event: pyesdb.NewEvent) -> int:
     """Return the most bytes that an event adds to an append."""
-    return encoded_size(event._record) + 1
+    return len(msgspec.msgpack.encode(event._record)) + 1
 
 
 @lru_cache(maxsize=65536)

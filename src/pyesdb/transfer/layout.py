@@ -16,7 +16,6 @@ from msgspec.structs import replace
 
 import pyesdb
 from pyesdb.model.error_text import named
-from pyesdb.model.events import raw_metadata
 from pyesdb.model.names import check_store_id, is_store_id_prefix
 from pyesdb.transfer import export_format
 from pyesdb.transfer.cells import (
@@ -29,12 +28,12 @@ from pyesdb.transfer.cells import (
     parse_time,
     to_year_first,
 )
+from pyesdb.transfer.export_format import decode_fields, get_raw_metadata
 
 Columns = Mapping[str, str | Sequence[str]]
 FIELDS = export_format.Line.__struct_fields__
 TIME_FIELDS = "time", "created", "timestamp", "time_stamp", "created_date", "recorded_at", "updated"
 """The fields that hold a time in any format."""
-_decode_fields = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _NULL = msgspec.Raw(b"null")
 _BYTEA = re.compile(rb'\\x(?:[0-9a-f]{2})*+|"\\\\x((?:[0-9a-f]{2})*+)"')
 """A bytea of PostgreSQL, as a text or as a JSON string."""
@@ -188,7 +187,7 @@ class Layout:
 
     def decode(self, raw: bytes) -> dict[str, msgspec.Raw]:
         """Return a row's values by the file's names, and those at the named paths."""
-        values = _decode_fields(raw)
+        values = decode_fields(raw)
         if self._paths:
             columns = {normalise_name(name): value for name, value in values.items()}
             for path in self._paths:
@@ -315,7 +314,7 @@ def _refuse_unclear_string(row: Row, raw: bytes, *, has_json_values: bool) -> No
             "its bytes, add --data-as bytea. " + keep
         )
     # `pyesdb read` prints a position, and a query would have converted metadata and tags too.
-    is_bare = row.numbers.position is None and not (event.tags or raw_metadata(event))
+    is_bare = row.numbers.position is None and not (event.tags or get_raw_metadata(event))
     is_string = event.content_type == export_format.JSON and event.data.startswith(b'"')
     if has_json_values and is_bare and is_string and find_json(msgspec.json.decode(event.data)):
         raise pyesdb.InvalidEvent(
@@ -330,12 +329,12 @@ def _follow(value: msgspec.Raw | None, keys: list[str]) -> msgspec.Raw | None:
         data = b"" if value is None else bytes(value)
         if data.startswith(b'"'):
             data = find_json(msgspec.json.decode(data)) or b""
-        value = _decode_fields(data).get(key) if data.startswith(b"{") else None
+        value = decode_fields(data).get(key) if data.startswith(b"{") else None
     return value
 
 
 def _add_columns(event: pyesdb.NewEvent, rewritten: Rewritten) -> pyesdb.NewEvent:
-    metadata = export_format.decode_metadata(raw_metadata(event) or b"{}")
+    metadata = export_format.decode_metadata(get_raw_metadata(event) or b"{}")
     for name, raw in rewritten.metadata.items():
         value = _decode_exactly(raw)
         if metadata.setdefault(name, value) not in (value, _to_text(raw)):

@@ -5,17 +5,19 @@
 from collections.abc import Collection, Iterable, Sequence
 from datetime import timedelta
 
+import msgspec
+
 import pyesdb
 from pyesdb.model.calls.administration import ListStores
 from pyesdb.model.calls.browsing import ROWS_MAX, StreamRow
 from pyesdb.model.calls.queries import allow_stale_reads
-from pyesdb.model.commands import encoded_size
-from pyesdb.model.events import record_bytes
 from pyesdb.transfer.batches import BatchPart
 from pyesdb.transfer.created import DATE_TODAY, read_clock
-from pyesdb.transfer.export_format import EVENTS
+from pyesdb.transfer.export_format import EVENTS, Record
 from pyesdb.transfer.stream_records import list_streams
 
+_EVENT_OVERHEAD_BYTES = 32
+"""The limit on an event counts so many bytes more than its data, metadata and names have."""
 _SINGLE_STREAMS = 10
 """So many streams are always asked for by name, because that is cheaper than a list."""
 
@@ -78,15 +80,16 @@ class Limits:
         self._new_streams: set[str] = set()
 
     def add(self, parts: Sequence[BatchPart], count: int, size: int) -> None:
-        """Count a batch of `count` events and at most `size` bytes. Raises what the store would."""
+        """Count a batch of `count` events in `size` encoded bytes. Raises what the store would."""
         if self._is_frozen:
             raise pyesdb.StoreFrozen(f"Store {self._store_id!r} is frozen. Nothing was stored.")
         config = self._config
+        size += _EVENT_OVERHEAD_BYTES
         if size > config.max_event_bytes:
-            sizes = (record_bytes(record) for part in parts for record in part.records)
+            sizes = (_count_bytes(record) for part in parts for record in part.records)
             self._check("max_event_bytes", config.max_event_bytes, max(sizes))
         if config.max_bytes is not None or size > config.max_append_bytes:
-            stored_bytes = sum(encoded_size(part.records) for part in parts)
+            stored_bytes = sum(len(msgspec.msgpack.encode(part.records)) for part in parts)
             self._bytes += stored_bytes
             self._check("max_append_bytes", config.max_append_bytes, stored_bytes)
         if self._stats.streams or self._counts_streams or self._max_age is not None:
@@ -139,3 +142,8 @@ class Limits:
 def check_room(db: pyesdb.Database, store_ids: Collection[str]) -> None:
     """Raise LimitExceeded if `max_stores` does not allow these new stores."""
     db._administer(ListStores(min(store_ids), None, system=False, exact=True, room=len(store_ids)))
+
+
+def _count_bytes(record: Record) -> int:
+    type_, _, _, _, data, metadata, tags = record
+    return len(data) + len(metadata) + len(type_) + sum(map(len, tags)) + _EVENT_OVERHEAD_BYTES

@@ -3,8 +3,6 @@
 A dry run makes the plan and ends there, so it makes the same checks and calls as its import.
 """
 
-# pyright: reportPrivateUsage=false
-
 from base64 import b64encode
 from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC
@@ -15,16 +13,13 @@ import msgspec
 
 import pyesdb
 from pyesdb.model.calls.queries import allow_stale_reads
-from pyesdb.model.events import Record, raw_metadata
 from pyesdb.transfer.batches import BatchPart, SavedBatch
 from pyesdb.transfer.engine import Transfer
-from pyesdb.transfer.export_format import EVENTS, is_json
+from pyesdb.transfer.export_format import EVENTS, Record, get_raw_metadata, is_json, to_event
 from pyesdb.transfer.limits import Limits
 from pyesdb.transfer.results import ImportResult, PreviewedEvent
 
 PREVIEW_EVENTS = 5
-_OVERHEAD_BYTES = 32
-"""The limit on an event counts at most so many bytes more than the event has in a spool."""
 
 
 class Plan:
@@ -59,7 +54,7 @@ class Plan:
             if not self.events and self._is_duplicate(parts):
                 self._duplicates += batch.count
             else:
-                limits.add(parts, batch.count, saved.size + _OVERHEAD_BYTES)
+                limits.add(parts, batch.count, saved.size)
                 transfer.streams.check(batch.events)
                 self._add_previews(parts)
                 self.events += batch.count
@@ -104,7 +99,7 @@ class Plan:
         self._first_events += islice(events, PREVIEW_EVENTS - len(self._first_events))
 
     def _preview(self, part: BatchPart, record: Record) -> PreviewedEvent:
-        event = pyesdb.NewEvent._of(record)
+        event = to_event(record)
         is_text = is_json(event.content_type) or event.content_type.startswith("text/")
         data = event.data if is_text else b64encode(event.data)
         return PreviewedEvent(
@@ -116,6 +111,6 @@ class Plan:
             created=part.created and part.created.astimezone(UTC),
             content_type=event.content_type,
             tags=event.tags,
-            metadata=raw_metadata(event).decode() or "{}",
+            metadata=get_raw_metadata(event).decode() or "{}",
             data=data.decode(errors="replace"),
         )

@@ -1,23 +1,25 @@
 """Exports and stores as event sources. The target tracks their increasing positions."""
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from datetime import datetime
+from functools import partial
 from hashlib import blake2b
 from itertools import chain
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 from uuid import UUID
 
 import msgspec
 
 import pyesdb
 from pyesdb.transfer import export_format
-from pyesdb.transfer.errors import InvalidExport, TruncatedExport
+from pyesdb.transfer.errors import TruncatedExport
 from pyesdb.transfer.reading import LineReader
 from pyesdb.transfer.stream_records import StreamRecord, add_line, read_records
 from pyesdb.transfer.transforming import Transform, apply_transform
 
+T = TypeVar("T")
 _NEWER_EXPORT = "it was written by a newer version of pyesdb: upgrade pyesdb"
 _CACHED_STREAMS_MAX = 65_536
 
@@ -79,10 +81,7 @@ class ExportFile(EventSource):
         self.lines = lines
         self.first = _crlf_to_lf(first)
         self._allow_partial = allow_partial
-        try:
-            self.header = export_format.decode_header(first)
-        except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-            raise self._to_file_error(error) from None
+        self.header = self._decode(export_format.decode_header, first)
         if self.header.pyesdb_export not in (export_format.VERSION, export_format.WITH_STREAMS):
             raise lines.invalid(_NEWER_EXPORT)
         self.names, self.continues = (self.header.source,), self.header.continues
@@ -98,10 +97,7 @@ class ExportFile(EventSource):
                 if not raw.startswith(export_format.RECORD_KEYS):
                     self._raw_lines = chain([raw], self._raw_lines)
                     return records
-                try:
-                    add_line(records, raw)
-                except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-                    raise self._to_file_error(error) from None
+                self._decode(partial(add_line, records), raw)
             return records
         self._raw_lines = iter(())
         return []  # the last stream may lack a part of its snapshot
@@ -120,7 +116,7 @@ class ExportFile(EventSource):
         for raw in self._raw_lines:
             if raw.startswith(export_format.RECORD_KEYS):
                 continue
-            line = self._decode_line(raw)
+            line = self._decode(export_format.decode_line, raw)
             last = self._check_position(line, last)
             if line.id is None:
                 raise self.lines.invalid("every event of an export must have an id")
@@ -149,17 +145,14 @@ class ExportFile(EventSource):
             yield raw
         raise self.lines.truncated_error("its last line, which marks it as complete, is missing")
 
-    def _decode_line(self, raw: bytes) -> export_format.Line:
+    def _decode(self, decode: Callable[[bytes], T], raw: bytes) -> T:
         try:
             raw.decode()  # the decoder does not check the encoding of data
-            return export_format.decode_line(raw)
+            return decode(raw)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-            raise self._to_file_error(error) from None
-
-    def _to_file_error(self, error: Exception) -> InvalidExport:
-        if not self.lines.has_line_end:
-            return self.lines.truncated_error("its last line is incomplete")
-        return self.lines.invalid(str(error))
+            if not self.lines.has_line_end:
+                raise self.lines.truncated_error("its last line is incomplete") from None
+            raise self.lines.invalid(str(error)) from None
 
     def _check_position(self, line: export_format.Line, last: int) -> int:
         position = line.position
@@ -171,10 +164,7 @@ class ExportFile(EventSource):
         return position
 
     def _check_trailer(self, raw: bytes, count: int, digest: str) -> None:
-        try:
-            trailer = export_format.decode_trailer(raw)
-        except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-            raise self._to_file_error(error) from None
+        trailer = self._decode(export_format.decode_trailer, raw)
         if (trailer.pyesdb_export_end, trailer.blake2b) != (count, digest):
             raise self.lines.invalid(
                 f"the file was changed after it was written: the number of events ({count:,} "

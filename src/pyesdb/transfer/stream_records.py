@@ -10,7 +10,6 @@ import msgspec
 import pyesdb
 from pyesdb.model.calls.browsing import ROWS_MAX, StreamPage, StreamRow, StreamRows
 from pyesdb.model.calls.queries import LoadStream, allow_stale_reads
-from pyesdb.model.results import stored_metadata
 from pyesdb.transfer.export_format import EVENTS, RECORD_KEYS
 
 _PART_BYTES = 1 << 20
@@ -107,7 +106,8 @@ def _count(store: pyesdb.Store, select: pyesdb.Selector) -> int:
 def _read_record(store: pyesdb.Store, row: StreamRow, *, has_custom: bool) -> StreamRecord:
     record = StreamRecord(row.stream, row.state, row.version, row.first_version, *get_limits(row))
     if has_custom and row.state != "tombstoned":
-        record.custom = stored_metadata(store.stream_info(row.stream)).decode()
+        info = store.stream_info(row.stream)
+        record.custom = (info._custom or msgspec.json.encode(info.custom)).decode()
     if row.state != "active":
         record.is_revived = row.state == "deleted"
         return record
@@ -116,7 +116,7 @@ def _read_record(store: pyesdb.Store, row: StreamRow, *, has_custom: bool) -> St
     is_truncated = row.first_version > 0 and not record.is_revived
     if is_truncated or get_limits(row) != (None, None):
         for snapshot in store.list_snapshots(stream=row.stream):
-            metadata = stored_metadata(snapshot).decode()
+            metadata = (snapshot._metadata or msgspec.json.encode(snapshot.metadata)).decode()
             record.snapshots.append(
                 SnapshotRecord(snapshot.source, snapshot.version, metadata, snapshot.data)
             )

@@ -1,20 +1,19 @@
 """Adds the options that a refused table lacks to its error, after trying them on a sample."""
 
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, suppress
+from contextlib import closing, suppress
 
 import msgspec
 
 from pyesdb.transfer.cells import COLUMNS_MAX, ROW_ERRORS, Cells, Item, Read, get_no_id
 from pyesdb.transfer.errors import InvalidExport
-from pyesdb.transfer.export_format import LINE_BYTES_MAX
+from pyesdb.transfer.export_format import LINE_BYTES_MAX, decode_fields
 from pyesdb.transfer.layout import Layout
 from pyesdb.transfer.obstacles import Obstacles
 from pyesdb.transfer.order import OrderCheck
 
 _SAMPLE_ROWS = 1_000
 """So many rows are searched for obstacles. Later rows count only if they have a new key."""
-_decode_fields = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
 ESCAPES_CHOICE = (
@@ -48,7 +47,7 @@ class Sample:
             raw = item.values
             self._has_nulls = self._has_nulls or item.with_null_texts is not None
             try:
-                names = _decode_fields(raw).keys()
+                names = decode_fields(raw).keys()
             except ROW_ERRORS:
                 continue
             if len(names) > COLUMNS_MAX:
@@ -94,10 +93,8 @@ class Sample:
     def _try_layout(self, layout: Layout, build_reader: Callable[[Layout], Read]) -> list[str]:
         """Return the first problem of each kind."""
         problems: dict[str, str] = {}
-        with suppress(InvalidExport), ExitStack() as stack:
+        with suppress(InvalidExport), closing(OrderCheck(layout, warns=False)) as order:
             read = build_reader(layout)
-            order = OrderCheck(layout, warns=False)
-            stack.callback(order.close)
             for line, raw in self._rows:
                 try:
                     order.add(read(raw, get_no_id), line)

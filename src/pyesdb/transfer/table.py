@@ -205,10 +205,11 @@ class TableDump(EventSource):
 
     def _derive_id(self, row: Row, position: int) -> Row:
         """The content is part of the id, so that the rows of two stores get different ids."""
-        event = row.event
-        key = f"{row.stream}\n{event.type}\n{export_format.get_time_us(event)}\n".encode()
-        id_ = derive_event_id(self._table, position, key + normalise_json(event.data))
-        return replace(row, event=export_format.with_id(event, id_))
+        record = row.event._record  # pyright: ignore[reportPrivateUsage]
+        type_, _, time_us, _, data, _, _ = record
+        key = f"{row.stream}\n{type_}\n{time_us}\n".encode()
+        id_ = derive_event_id(self._table, position, key + normalise_json(data))
+        return replace(row, event=export_format.to_event(record, id_))
 
     def _refuse_gap(self, lowest: int) -> None:
         if not self._count and 0 < self._cursor < lowest - 1:

@@ -6,13 +6,11 @@ from array import array
 from collections.abc import Iterator
 from datetime import datetime
 from typing import IO
-from uuid import UUID
 
 import msgspec
 
-import pyesdb
-from pyesdb.model.events import Record
 from pyesdb.transfer.cells import Numbers, Row
+from pyesdb.transfer.export_format import Record
 from pyesdb.transfer.spool import write_block
 from pyesdb.transfer.tracking import POSITION_MAX
 
@@ -30,11 +28,6 @@ class SavedRow(msgspec.Struct, array_like=True):
     created: datetime | None
     version: str
     """As text, because a file's number may have more than 64 bits."""
-
-    def to_event(self, id_: UUID) -> pyesdb.NewEvent:
-        """Return the event. It gets `id_` unless the file gave it an id."""
-        record = self.record
-        return pyesdb.NewEvent._of(record if self.own_id else (record[0], id_.bytes, *record[2:]))
 
 
 _encode = msgspec.msgpack.Encoder().encode

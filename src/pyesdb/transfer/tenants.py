@@ -18,7 +18,7 @@ from msgspec.structs import replace
 import pyesdb
 from pyesdb.model.error_text import named
 from pyesdb.model.names import SCHEDULE_PREFIX
-from pyesdb.transfer import engine
+from pyesdb.transfer import engine, export_format
 from pyesdb.transfer.cells import Row
 from pyesdb.transfer.csv_and_json import HeaderlessFile, derive_event_id
 from pyesdb.transfer.errors import SourceConflict
@@ -343,7 +343,8 @@ class _TenantEvents(EventSource):
         for count, (row, size) in enumerate(self._rows.read(self._tenant), 1):
             position = count if self._is_counted else row.position
             key = f"{self._tenant.name}\n{row.stream}\n{row.version}"
-            event = row.to_event(derive_event_id(source, position, key.encode()))
+            id_ = None if row.own_id else derive_event_id(source, position, key.encode())
+            event = export_format.to_event(row.record, id_)
             if position <= resume_at:
                 expected = Row(row.stream, event, own_id=True, recorded=row.created)
                 lookup.add(position, expected, size)

@@ -42,10 +42,8 @@ class Tracking:
             if self._read(own, earlier) or self.read() < after:
                 self._names, self._continues = own, earlier
         elif inherited and target.tracked(name := f"{names[0]}+{inherited}"):
-            self._names = (
-                name,
-                *names,
-            )  # an earlier transfer has skipped that history with `after`
+            # An earlier transfer has skipped that history with `after`.
+            self._names = (name, *names)
 
     @property
     def source(self) -> str:
@@ -129,8 +127,7 @@ class ReusedPositions:
         if self._source_id is None or not self._shared_positions:
             return
         with suppress(pyesdb.PyesdbError):  # the record only prevents a needless refusal
-            mark = self._to_mark(self._reader.names[0])
-            self._target.append(None, [], tracking=(mark, position))
+            advance(self._target, self._to_mark(self._reader.names[0]), position)
 
     def _read_known_position(self) -> int:
         """Return the position up to which the name cannot have counted another history's events."""
