@@ -270,10 +270,11 @@ def test_wait_for_waits_for_the_rebuild_after_an_erasure(local: Harness, erasure
         club.store.erase_person("ada", streams=["ada"], reason="request 1")
     else:
         club.redact("ada")
-    with pytest.raises(DeadlineExceeded, match="outdated"):
-        club.people.wait_for(club.store, club.path, 3, timeout=0)
+    for position in (0, 3):
+        with pytest.raises(DeadlineExceeded, match=r"is not ready after 0 s\. .*outdated"):
+            club.people.wait_for(club.store, club.path, position, timeout=0)
     with local.running(club.worker):
-        club.people.wait_for(club.store, club.path, 3, timeout=60)
+        club.people.wait_for(club.store, club.path, 0, timeout=60)
         assert "ada" not in club.names()
 
 
