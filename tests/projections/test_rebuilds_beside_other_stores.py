@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from pyesdb import NewEvent
-from pyesdb.projections import CheckpointsLost
+from pyesdb.projections import CheckpointsLost, Projection
 from pyesdb.projections.drivers.postgres import PostgresModel
 from pyesdb.projections.many_stores.rebuild_step import RebuildStep
 from pyesdb.projections.rebuilds.guard import RebuildGuard
@@ -342,6 +342,19 @@ def test_rebuilds_share_a_session(
     worker = new_worker(kit, declare(kit), concurrency=1)
     kit.call(partial(worker.rebuild, "totals") if is_asked else worker.run_until_idle)
     assert (len(set(sessions[1:])), count_rebuilt(kit)) == (1, 6)
+
+
+@on("psycopg")
+def test_rebuilds_keep_their_prepared_statements(workers: Workers) -> None:
+    kit = workers.kit
+    build(kit, {f"t-{number}": 1 for number in range(9)})
+    projection = Projection("totals", version=2)
+    projection.owns("totals", store="store")
+    plans = list[Any]()
+    query = "SELECT max(generic_plans) FROM pg_prepared_statements WHERE statement ~ 'is_hom[e]'"
+    projection.on("Counted")(lambda tx, _: plans.extend(tx.execute(query).fetchone()))
+    kit.call(new_worker(kit, projection, concurrency=1).run_until_idle)
+    assert plans[-1] >= 2
 
 
 @on("psycopg")

@@ -148,9 +148,11 @@ SELECT place, CAST(json_build_object('relation', {_relation("c.oid")},
     'deferred_triggers', coalesce({_DEFERRED_TRIGGERS}, '[]'),
     'obstacle', {_OBSTACLE}, 'is_partitioned', c.relkind = 'p') AS text)
 FROM (SELECT {HOME} AS home OFFSET 0) AS checkpoints,
-    unnest(string_to_array(:names, chr(10))) WITH ORDINALITY AS names (name, place),
+    unnest(string_to_array(convert_from(decode(':names', 'hex'), 'UTF8'), chr(10)))
+    WITH ORDINALITY AS names (name, place),
     LATERAL (SELECT * FROM pg_class WHERE oid = to_regclass(name) OFFSET 0) AS c
 WHERE c.relkind IN ('r', 'p', 'f')"""
+"""With a parameter, each execution would be planned again, at several times the cost."""
 _decode = msgspec.json.Decoder(TableInfo).decode
 
 _SQLITE_TABLE = """SELECT name, rootpage = 0, sql FROM sqlite_master
@@ -194,7 +196,8 @@ class Catalog:
                 self._remember(name, await self._read_sqlite_table(name))
         elif names:
             lines = "\n".join(name.quoted for name in names)
-            for place, text in await self._model.fetch_all(_POSTGRES, names=lines):
+            statement = _POSTGRES.replace(":names", lines.encode().hex())
+            for place, text in await self._model.fetch_all(statement):
                 self._remember(names[int(place) - 1], _decode(text))
 
     def _remember(self, name: TableName, info: TableInfo | None) -> None:
