@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import threading
 from collections.abc import Callable, Generator, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
 from datetime import UTC, datetime
 from importlib import import_module
+from math import inf
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
@@ -18,7 +21,10 @@ import pyesdb
 from pyesdb import NewEvent, operations, transfer
 from pyesdb.cluster.logs.stream_log import StreamLog
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.store.reading import answers
 from pyesdb.engine.store.runtime import StoreRuntime
+from pyesdb.model.calls.queries import LastVersion
+from pyesdb.server.calls import queries
 from pyesdb.server.calls.queries import ClientQueries
 from pyesdb.wire.messages import LATEST
 from tests.support.cluster.copies import last_entry
@@ -198,18 +204,22 @@ def isolated(nodes: Nodes) -> Generator[None]:
     """The first node applies no entries during the block."""
     connection, deliver = nodes.replications[0]._connection, StreamLog._run_delivery
     held: list[Callable[[], None]] = []
+    mutex, has_ended = threading.Lock(), threading.Event()
 
     def hold(self: StreamLog, *args: Any) -> None:
-        if self._connection is connection:
-            held.append(lambda: deliver(self, *args))
-        else:
-            deliver(self, *args)
+        with mutex:  # a delivery that was queued during the block may begin after it
+            if self._connection is connection and not has_ended.is_set():
+                held.append(lambda: deliver(self, *args))
+                return
+        deliver(self, *args)
 
     try:
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(StreamLog, "_run_delivery", hold)
             yield
     finally:
+        with mutex:
+            has_ended.set()
         for delivery in held:
             delivery()
 
@@ -233,17 +243,54 @@ def test_a_read_never_shares_a_barrier_that_was_sent_before_it_began(served: Ser
                 await writer.store("shop").append("s", NewEvent("E"))
                 late = [asyncio.create_task(store.version("s")) for _ in range(20)]
                 await asyncio.to_thread(until, lambda: reaches(count_waiting(queue), 21))
-                first = queue._in_flight.batches[0].calls
-                assert len(first) == 1
+                assert [call.callers for call in queue._in_flight.batches[0].calls] == [1]
+                assert len(list_waiting(queue)) < 21  # reads that arrive together share a call
             await early
             return [*await asyncio.gather(*late)]
 
     assert asyncio.run(read()) == [1] * 20
 
 
-def count_waiting(queue: Any) -> int:
+def list_waiting(queue: Any) -> list[Any]:
     with queue._mutex:
-        return len(queue._queued) + sum(len(batch.calls) for batch in queue._in_flight.batches)
+        sent = [call for batch in queue._in_flight.batches for call in batch.calls]
+        return [*queue._queued, *sent]
+
+
+def count_waiting(queue: Any) -> int:
+    return sum(call.callers for call in list_waiting(queue))
+
+
+@pytest.mark.parametrize(("is_written", "versions"), [(False, [0]), (True, [0, 1])])
+def test_an_answer_that_was_read_during_its_barrier_counts_only_without_a_write(
+    served: Served, monkeypatch: pytest.MonkeyPatch, is_written: bool, versions: list[int]
+) -> None:
+    read: list[object] = []
+    answer = answers._ANSWERS[LastVersion]
+
+    def record(*args: Any) -> object:
+        read.append(answer(*args))
+        return read[-1]
+
+    monkeypatch.setattr(queries, "EXCESS_MAX_S", inf)  # a busy machine would pause quick queries
+    with (
+        pyesdb.open(served.url(0), timeout=60) as db,
+        pyesdb.open(served.url(1), timeout=60) as writer,
+        ThreadPoolExecutor(1) as pool,
+    ):
+        store, other = db.store("shop"), writer.store("shop")
+        other.info()
+        store.version("s")
+        store.version("s")
+        monkeypatch.setitem(answers._ANSWERS, LastVersion, record)
+        with isolated(served.nodes):
+            if is_written:
+                other.append("s", NewEvent("E"))
+            version = pool.submit(store.version, "s")
+            until(lambda: read)
+            assert not version.done()
+        assert version.result() == versions[-1]
+    assert read == versions
 
 
 def test_an_isolated_node_answers_no_default_read_of_a_removed_token(served: Served) -> None:

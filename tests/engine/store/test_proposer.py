@@ -525,6 +525,23 @@ def test_a_barrier_waits_briefly_to_collect_the_reads_of_many_callers(cluster: C
     assert [call.answer for call in reads] == [Done()] * 18
 
 
+def test_a_group_of_reads_counts_as_many_callers(cluster: Cluster) -> None:
+    proposer = cluster.members[0].proposer
+
+    def post_group(size: int) -> Call:
+        call = Call(proposer.barrier())
+        call.posted.callers = size
+        proposer.post(call.posted)
+        return call
+
+    first = post_group(30)
+    while first.answer is None:
+        cluster.log.step()
+    for _ in range(3):
+        post_group(10)
+    assert [len(sent.calls) for sent in proposer._in_flight.batches] == [3]
+
+
 def test_an_action_has_exclusive_use_of_the_file_while_nothing_is_in_flight(
     cluster: Cluster,
 ) -> None:
