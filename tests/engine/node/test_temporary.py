@@ -7,6 +7,9 @@ from pathlib import Path
 
 import pytest
 
+import pyesdb
+from pyesdb.engine.machine.transaction import Tx
+
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.skipif(not shutil.which("strace"), reason="it needs strace: apt install strace"),
@@ -36,3 +39,12 @@ def test_only_a_lasting_database_is_synced(tmp_path: Path, target: str, is_synce
     inside = [line for line in syncs if "/outside" not in line]
     assert len(syncs) - len(inside) == 2, "the backup and its directory"
     assert bool(inside) == is_synced, inside
+
+
+def test_a_temporary_catalog_needs_no_migration(monkeypatch: pytest.MonkeyPatch) -> None:
+    raises = list[object]()
+    migrate = Tx.migrate
+    monkeypatch.setattr(Tx, "migrate", lambda tx: (raises.append(tx), migrate(tx)))
+    with pyesdb.open(":memory:") as db:
+        db.create_store("shop").append("s", pyesdb.NewEvent("E"))
+    assert raises == []

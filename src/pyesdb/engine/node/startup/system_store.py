@@ -7,6 +7,7 @@ import os
 import time
 from pathlib import Path
 
+from pyesdb.engine.machine.state import MACHINE_VERSION
 from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.catalog.incarnations import random_start_position
 from pyesdb.engine.node.context import Context
@@ -31,7 +32,13 @@ def ensure_system_file(node: Context, path: Path, begins: int = 0) -> None:
         has_stores = any(not name.startswith(".") for name in os.listdir(node.layout.stores))
         if has_stores and node.replication is None:  # a cluster node can replay the catalog's log
             raise catalog_lost_error(path)
-        identity = {"database": node.database, "store": SYSTEM, "incarnation": 0}
+        identity: dict[str, int | str] = {
+            "database": node.database,
+            "store": SYSTEM,
+            "incarnation": 0,
+        }
+        if node.is_temporary:  # this saves each test with the fixtures a migration
+            identity["machine"] = MACHINE_VERSION
         after = random_start_position() if node.replication is None else begins
         key = None if node.replication else node.keys.for_new(SYSTEM)  # every node must read it
         reconcile.make_file(node.layout, identity, key, after)
