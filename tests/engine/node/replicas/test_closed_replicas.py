@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -84,3 +85,32 @@ def test_acks_do_not_wait_while_active_replicas_are_evicted(
     until(evict)
     node.open_stores._evicts_active_until = now
     assert node.feeds._should_delay_acks(now)
+
+
+def test_a_read_does_not_overtake_an_entry_that_waits_for_the_file(
+    closed: pyesdb.Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    runtime: Any = runtime_of(closed)
+    follower = runtime.queue.follower
+    assert closed.version("s") == 0
+    is_waiting, may_wake = threading.Event(), threading.Event()
+
+    def wake_late() -> None:
+        follower._mutex.release()
+        is_waiting.set()
+        may_wake.wait(30)
+        follower._mutex.acquire()
+
+    def start_applying(_: object) -> None:
+        applying.start()
+        assert is_waiting.wait(30)
+
+    monkeypatch.setattr(follower._file_released, "wait", wake_late)
+    applying = threading.Thread(target=lambda: follower.run_exclusively(list, wait=True))
+    try:
+        until(lambda: runtime.files.lend(start_applying))
+        assert runtime.files.lend(lambda _: None) == []
+    finally:
+        may_wake.set()
+        applying.join()
+    until(lambda: runtime.files.lend(lambda _: None))

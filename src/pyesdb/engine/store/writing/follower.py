@@ -108,6 +108,8 @@ class LogFollower:
         self._file_released = threading.Condition(self._mutex)
         self.file_user: Pause | None = None
         """The thread that is using the file, to apply entries or to run an exclusive action."""
+        self._waiters: set[Pause] = set()
+        """The threads that wait for the file. They go first, so reads cannot starve them."""
 
     def change(self, event: Event, error: PyesdbError | None = None, entry: int = 0) -> None:
         """Make the transition for an event. No other method assigns `state`."""
@@ -166,9 +168,10 @@ class LogFollower:
         user = Pause()
         try:
             with self._mutex:
+                if not wait and (self.file_user is not None or self._waiters):
+                    return False
                 while self.file_user is not None:
-                    if not wait:
-                        return False
+                    self._waiters.add(user)
                     self._file_released.wait()
                 self.file_user = user
             action()
@@ -178,6 +181,7 @@ class LogFollower:
 
     def _release_file(self, user: Pause) -> None:
         with self._mutex:
+            self._waiters.discard(user)
             if self.file_user is user:
                 self.file_user = None
                 self._file_released.notify_all()
