@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from pyesdb import Decider, IncompleteState, RequestError, select
+from pyesdb import AsyncStore, Decider, IncompleteState, RequestError, Store, select
 from pyesdb.api.state_loading import StateLoader
 from tests.support.contract.tools import new_events, one
 
@@ -137,6 +137,19 @@ def test_a_max_count_below_the_interval_loses_no_state(db: Any, level: str, size
     for calls in range(1, 9):
         handled = store.handle(COUNTER, STREAM, lambda _: new_events(size), snapshot_every=50)
         assert handled.state == calls * size
+
+
+@pytest.mark.parametrize("limit", [{"max_age": 3600}, {"max_count": 1000}], ids=["age", "count"])
+def test_a_distant_limit_adds_no_call_to_a_command(
+    db: Any, limit: dict[str, int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = db.create_store("a", **limit)
+    calls: list[object] = []
+    for cls in Store, AsyncStore:
+        monkeypatch.setattr(cls, "stream_info", lambda *args: calls.append(args))
+        monkeypatch.setattr(cls, "info", lambda *args: calls.append(args))
+    assert [add(store, snapshot_every=50) for _ in range(3)] == [1, 2, 3]
+    assert calls == []
 
 
 def test_a_max_count_gives_a_window_no_earlier_snapshot(db: Any) -> None:

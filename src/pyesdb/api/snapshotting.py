@@ -98,21 +98,16 @@ class SnapshotWriter(Generic[S]):
             return
         last_snapshot = fold.base if fold.source == self._codec.source else -1
         uncovered = part.version - last_snapshot
-        is_due = uncovered >= self._interval
-        may_be_due = fold.may_reach_max_count(uncovered, loaded_version)
-        if not (is_due or may_be_due or self._had_long_load):
+        is_due = uncovered >= self._interval or fold.is_at_max_count(uncovered)
+        if not (is_due or self._had_long_load):
             return
         if fold.stored_count != part.count:  # a scavenge removed events, so the state is incomplete
             return
         if not isinstance(loaded_version, int):  # there was no stream, so nothing can outdate it
             fold.loaded_at = part.position or 0
         try:
-            if may_be_due and not is_due:  # the next append must hide no uncovered event
-                info = await result_of(self._store.stream_info(self._stream))
-                max_count = await self._read_max_count(info)
-                is_due = max_count is not None and uncovered >= max_count
-            if is_due or (self._had_long_load and await self._read_base(fold) is None):
-                await self._record(fold, part.version)  # also if the long load's snapshot is gone
+            if is_due or await self._read_base(fold) is None:  # the long load's snapshot is gone
+                await self._record(fold, part.version)
         except Exception as error:  # noqa: BLE001  (the command has succeeded in any case)
             self._log_failure(f"for the stream of the event at position {part.position}", error)
 
@@ -202,14 +197,9 @@ class SnapshotWriter(Generic[S]):
             return False
         if fold.snapshot is not None:  # a deletion drops snapshots, and retention does not
             return True
-        max_count = await self._read_max_count(info)
+        config = (await result_of(self._store.info())).config
+        max_count = config.max_count if info.max_count is None else info.max_count
         return max_count is None or info.count < max_count  # otherwise retention hid the events
-
-    async def _read_max_count(self, info: StreamInfo) -> int | None:
-        """Return the stream's own `max_count`, or else its store's."""
-        if info.max_count is not None:
-            return info.max_count
-        return (await result_of(self._store.info())).config.max_count
 
 
 def _is_first_report(decider_name: str, problem: str) -> bool:

@@ -121,6 +121,7 @@ class StateLoader(Generic[S]):
         codec = self.codec
         loaded = await self._ask(q.LoadStream(stream, codec.source, codec.prefix))
         has_limit = loaded.has_limit
+        max_count = loaded.max_count
         if has_limit and codec.version is None and self._call.snapshot_every:
             raise e.RequestError(_NEEDS_VERSION)
         if substitute := await self._find_substitute(codec, stream, loaded):
@@ -132,6 +133,7 @@ class StateLoader(Generic[S]):
         if fold.snapshot is not None and self._call.types is not None:
             self._call.types.check_snapshot(fold.snapshot, fold.types)
         fold.has_limit = has_limit
+        fold.max_count = max_count
         return fold, loaded
 
     def _new_fold(self, loaded: q.LoadedPage) -> Fold[S]:

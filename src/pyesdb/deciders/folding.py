@@ -52,6 +52,7 @@ class Fold(Generic[S]):
         """The version at which the stream has begun again after a deletion, or 0."""
         self.has_limit = False
         """Whether a retention limit applies to the stream. Only a load with a codec asks."""
+        self.max_count: int | None = None
 
     def start(self, snapshot: Snapshot | None) -> bool:
         """Load the state from a snapshot. Return False if the caller must fold from scratch."""
@@ -187,13 +188,11 @@ class Fold(Generic[S]):
         """Return True if all events of the state were visible at the load."""
         return self.visible_from is not None and self.visible_from <= self.count_missing(at)
 
-    def may_reach_max_count(self, count: int, loaded_version: StreamVersion) -> bool:
-        """Return True if the state needs all events, and `max_count` may be at most `count`."""
-        if not self.has_limit or needs_all_events(self._decider) is False:
+    def is_at_max_count(self, uncovered: int) -> bool:
+        """Return True if the next append would hide a needed event that no snapshot covers."""
+        if self.max_count is None or needs_all_events(self._decider) is False:
             return False
-        if not isinstance(loaded_version, int):
-            return True
-        return count >= loaded_version + 1 - (self.visible_from or 0)  # so many were visible
+        return uncovered >= self.max_count
 
     @property
     def stored_count(self) -> int:

@@ -115,7 +115,7 @@ SELECT until FROM stream_hiding WHERE stream = (SELECT id FROM stream WHERE name
 SELECT version FROM stream_beginning WHERE stream = (SELECT id FROM stream WHERE name = ?);
 
 -- name: stream_limits
-SELECT (SELECT coalesce(max_age, max_count) FROM stream WHERE name = ?),
+SELECT (SELECT max_age FROM stream WHERE name = ?1), (SELECT max_count FROM stream WHERE name = ?1),
     (SELECT value FROM meta WHERE key = 'settings');
 
 -- name: any_to_leave_out
