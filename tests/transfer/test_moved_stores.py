@@ -509,6 +509,43 @@ def test_a_snapshot_does_not_undo_a_redaction_in_a_copy_of_the_store(
     assert copy.list_snapshots() == []
 
 
+def copy_with_redaction(db: pyesdb.Database, source: pyesdb.Store) -> pyesdb.Store:
+    position = source.append("person", NewEvent("Joined", {"name": "Ada"})).position
+    db.update_store("source", allow_redaction=True)
+    source.redact(position, data={"name": ""}, reason="request")
+    return db.copy_store("source", "copy")
+
+
+def test_a_resumed_copy_into_a_store_with_a_redaction_keeps_the_snapshot_of_a_new_stream(
+    db: pyesdb.Database, source: pyesdb.Store
+) -> None:
+    copy = copy_with_redaction(db, source)
+    deposit(source, "s", 4)
+    snapshot_and_truncate(source, "s")
+    deposit(source, "s", 2)
+
+    def interrupt(_position: int, _head: int) -> None:
+        raise InterruptedError
+
+    with pytest.raises(InterruptedError):
+        copy_events(source, copy, batch=1, on_progress=interrupt)
+    assert copy_events(source, copy).events == 1
+    assert copy.state(ACCOUNT, "s").state == source.state(ACCOUNT, "s").state
+
+
+def test_a_copy_warns_of_a_new_snapshot_that_it_leaves_out(
+    db: pyesdb.Database, source: pyesdb.Store
+) -> None:
+    deposit(source, "s")
+    source.set_stream_metadata("s", max_count=5)
+    copy = copy_with_redaction(db, source)
+    source.handle(ACCOUNT, "s", decide, snapshot_every=1)
+    deposit(source, "s")
+    source.record_snapshot("own", "s", 2, {})
+    assert "'s'" in copy_events(source, copy).warnings[0]
+    assert copy_events(source, copy).warnings == ()
+
+
 def test_a_deletion_does_not_take_the_snapshot_of_an_emptied_stream(
     source: pyesdb.Store, target: pyesdb.Store, move: Move
 ) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from datetime import UTC, datetime
 from io import BytesIO
 from pathlib import Path
 from typing import Any
@@ -162,8 +163,10 @@ def test_a_transfer_back_repeats_no_shared_event(archive: Archive, is_deleted: b
     archive.store = archive.db.store("acme")
     if is_deleted:
         archive.store.delete_stream("s")
-        with pytest.raises(SourceConflict, match="lacks event 1"):
-            archive.transfer("moved")
+        for source_id in None, "own":
+            with pytest.raises(SourceConflict, match="lacks event 1"):
+                archive.transfer("moved", source_id)
+        archive.transfer("moved", "own", after=2)
     archive.transfer("moved", "own" if is_deleted else None)
     assert archive.letters == "abc"
 
@@ -188,10 +191,43 @@ def test_an_own_source_name_brings_back_no_erased_value(archive: Archive, erasur
         store.append("person", NewEvent("Joined", {"name": "Bo"}))
     store.truncate_stream("s", before_version=1)
     store.scavenge()
-    result = archive.transfer("before", "undo")
+    with pytest.raises(SourceConflict, match=r"event 2 of 'person'.+may have been erased"):
+        archive.transfer("before", "undo")
+    assert store.tracked("undo") is None
+    archive.transfer("before", "undo", select=select.stream("s"))
     assert all(b"Ada" not in event.data for event in store.read_all(hidden=True))
     assert [event.json() for event in store.read("s")] == ["a"]
-    assert "erased them: 1." in result.warnings[0]
+
+
+def test_a_redaction_of_another_event_does_not_drop_a_truncated_one(archive: Archive) -> None:
+    store = archive.store = archive.db.store("acme")
+    archive.db.update_store("acme", allow_redaction=True)
+    archive.write("ab")
+    store.append("person", NewEvent("E", {"name": "Ada"}))
+    archive.back_up()
+    archive.restore(as_="before")
+    store.redact(3, data={"name": ""}, reason="request")
+    store.truncate_stream("s", before_version=1)
+    with pytest.raises(SourceConflict, match=r"event 1 of 's'.+may have been erased"):
+        archive.transfer("before", "undo")
+    archive.transfer("before", "undo", select=select.stream("s"), before=2)
+    assert [event.json() for event in store.read("s")] == list("ba")
+
+
+@pytest.mark.parametrize("keep_versions", [None, False])
+def test_the_truncated_last_events_of_a_stream_return(
+    archive: Archive, keep_versions: bool | None
+) -> None:
+    archive.keep_versions = keep_versions
+    time = datetime(2021, 3, 4, tzinfo=UTC)
+    archive.db.store("acme").append("s", [NewEvent("E", letter, time=time) for letter in "abc"])
+    archive.back_up()
+    archive.restore(as_="before")
+    archive.store = archive.db.store("acme")
+    archive.store.truncate_stream("s", before_version=3)
+    results = [archive.transfer("before", name) for name in ("undo", "undo", "again")]
+    assert [(result.events, result.duplicates) for result in results] == [(3, 0), (0, 0), (0, 3)]
+    assert [event.json() for event in archive.store.read("s")] == list("abc")
 
 
 def test_a_selection_brings_a_deleted_stream_back_into_a_restored_target(archive: Archive) -> None:

@@ -22,6 +22,7 @@ from pyesdb.transfer.stream_records import StreamRecord, get_limits
 from pyesdb.transfer.tracking import advance, to_mark
 
 LimitChoice = Literal["keep", "drop"] | None
+_CREATED = "import-created"
 PLACEHOLDER = "$Omitted"
 """The event type of empty placeholders, which occupy the versions of skipped events."""
 _RENUMBERED = "With new versions, the stream would look complete without them"
@@ -64,6 +65,7 @@ class StreamCarrier:
         self._new_streams: list[str] = []
         self._managed: str | None = None
         """One of the streams that get a tombstone or metadata."""
+        self.warnings: tuple[str, ...] = ()
 
     def _find_next_version(self, stream: str) -> int:
         target = self._targets.get(stream)
@@ -137,8 +139,8 @@ class StreamCarrier:
             covering = [s for s in record.snapshots if s.version >= record.first_version - 1]
             oldest = {snapshot.source: snapshot for snapshot in reversed(covering)}
             record.snapshots = list(oldest.values()) if is_needed else []
-        if self._has_erased and target is not None:
-            record.snapshots = []  # they may have those values
+        if self._has_erased and target is not None and target.version >= 0:
+            self._drop_shared_snapshots(record, target)
         if record.custom and not self._takes_custom(record.stream):
             record.custom = ""
         self._carried[record.stream] = record
@@ -151,6 +153,18 @@ class StreamCarrier:
             self._beginnings.append(record)
         if target is None and (is_managed or is_begun):
             self._new_streams.append(record.stream)
+
+    def _drop_shared_snapshots(self, record: StreamRecord, target: Stream) -> None:
+        """They may have erased values, unless an earlier run has created the stream."""
+        if not record.snapshots or self._store.tracked(self._to_mark(record, _CREATED)):
+            return
+        if any(snapshot.version > target.version for snapshot in record.snapshots):
+            warning = (
+                f"Snapshots left out, as of {record.stream!r}: they may have values that the "
+                "target has erased. Take new ones there, before it hides their events."
+            )
+            self.warnings = (warning,)
+        record.snapshots = []
 
     def _takes_custom(self, stream: str) -> bool:
         """A stream keeps metadata that was ever changed, because that may have been an erasure."""
@@ -189,6 +203,8 @@ class StreamCarrier:
         for name, record in self._carried.items():
             if record.state == "tombstoned" and self._targets.get(name) is None:
                 store.tombstone_stream(name, expected=pyesdb.StreamState.NO_STREAM, missing_ok=True)
+            if self._has_erased and record.snapshots:
+                advance(store, self._to_mark(record, _CREATED), 1)
         is_recent = oldest is None or oldest > read_clock() - ADJUSTMENT_MAX
         for record in self._beginnings:
             name, first = record.stream, record.first_version
@@ -258,8 +274,8 @@ class StreamCarrier:
     def _read_mark(self, record: StreamRecord) -> int:
         return self._store.tracked(self._to_mark(record)) or 0
 
-    def _to_mark(self, record: StreamRecord) -> str:
-        return to_mark("import-snapshots", f"{self._source} {record.stream}")
+    def _to_mark(self, record: StreamRecord, kind: str = "import-snapshots") -> str:
+        return to_mark(kind, f"{self._source} {record.stream}")
 
 
 def _check_manage(store: pyesdb.Store, stream: str) -> None:

@@ -39,7 +39,7 @@ def copy_events(
 
     If one store was restored or copied from the other, a copy without `select`, `after` and
     `transform` leaves out the events that both have. If `target` has lost some of them, the copy
-    is refused. With a `source_id`, it stores those that `target` has not deleted or erased.
+    is refused. With a `source_id`, it stores them again, unless they may have been erased.
 
     A repeated call resumes after the stored events. A copy has the same tracking name as an import
     of an export with the same selection, so each can resume the other. The call also raises the

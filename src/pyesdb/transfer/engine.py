@@ -32,8 +32,9 @@ _NEW_RULES = "import-keeps"
 class BatchWriter:
     """Stores batches under a source name. Detects another import of the same source."""
 
-    def __init__(self, store: pyesdb.Store, tracking: Tracking) -> None:
+    def __init__(self, store: pyesdb.Store, tracking: Tracking, inherited: int) -> None:
         self._store = store
+        self._inherited = inherited
         self._tracking = tracking
         self.head = _read_head(store)  # before the cursor is read: see `store`
         self.source, self.recorded = tracking.source, tracking.read()
@@ -59,14 +60,17 @@ class BatchWriter:
     def _append(self, batch: SavedBatch) -> pyesdb.AppendManyResult:
         appends = batch.appends()
         stream = pyesdb.select.stream(appends[0].stream or EVENTS)
-        while True:  # the loop repeats only if another writer has appended to that stream
+        is_lost = batch.position <= self._inherited
+        while True:
             try:
-                return self._store.append_many(
+                result = self._store.append_many(
                     appends,
                     tracking=(self._tracking.name_at(batch.position), batch.position),
                     condition=pyesdb.AppendCondition(stream, after=self.head),
                 )
-            except pyesdb.ConditionFailed:
+                if not (result.duplicate and is_lost and self._continue_hidden_stream(appends)):
+                    return result
+            except pyesdb.ConditionFailed:  # another writer has appended to that stream
                 self.check_cursor(self.recorded)
             except pyesdb.WrongExpectedVersion:
                 self.check_cursor(self.recorded)
@@ -84,6 +88,17 @@ class BatchWriter:
                     pyesdb.Append(a.stream, a.events, first_version=a.first_version)
                     for a in appends
                 ]
+
+    def _continue_hidden_stream(self, appends: list[pyesdb.Append]) -> bool:
+        """Give one part its exact version, or the store takes it for a repeat of hidden events."""
+        for index, part in enumerate(appends):
+            info = find_stream(self._store, part.stream) if part.stream else None
+            if info is not None and not info.count:
+                appends[index] = pyesdb.Append(
+                    part.stream, part.events, first_version=info.version + 1, created=part.created
+                )
+                return True
+        return False
 
     def check_cursor(self, expected: int) -> None:
         """Raise if another import of the same source has moved the cursor past a position."""
@@ -183,7 +198,7 @@ class Transfer:
             names, continues = (self._source,), ()
         self.store = store
         self._tracking = Tracking(store, names, continues, reader.after, self._inherited)
-        self._writer = BatchWriter(store, self._tracking)
+        self._writer = BatchWriter(store, self._tracking, self._inherited)
 
     def replace_stand_in(self, store: pyesdb.Store) -> None:
         """Write to a new store, for which an empty one has stood in while the source was read."""
@@ -248,7 +263,7 @@ class Transfer:
             self._reader.skipped + self._shared.skipped,
             duplicates,
             max(position, self._shared.position),
-            warnings=warnings + self._shared.list_warnings(),
+            warnings=warnings + self._shared.list_warnings() + self.streams.warnings,
             adjusted=self._dating.times.adjusted,
             redated=min(self._dating.redated, events),
         )

@@ -23,7 +23,7 @@ class SharedHistory:
     """The positions up to `end`, at which both stores once had the same events.
 
     The target may have hidden or scavenged some of them since. They return only under the caller's
-    own `source_id`, and only if that cannot have been an erasure.
+    own `source_id`. If that may have been an erasure, the transfer is refused.
     """
 
     def __init__(self, target: pyesdb.Store, end: int, name: str, *, is_named: bool) -> None:
@@ -48,7 +48,6 @@ class SharedHistory:
             return
         visible = self._target.read_all(after=after, before=self._end + 1, hidden=False)
         positions = (event.position for event in visible)
-        redacted = self.erased_types
         shown = 0
         for event in events:
             if event.position > self._end:
@@ -62,13 +61,14 @@ class SharedHistory:
                 self.skipped += 1
                 continue
             state, begins_at = self._find(event.stream or EVENTS)
-            if state != "tombstoned" and not self._is_named:
-                raise self._to_lost_error(event)
-            may_be_redacted = ANY_TYPE in redacted or digest_type(event.event.type) in redacted
-            if state is None:
-                yield event
-            elif may_be_redacted or (event.version or 0) < begins_at:
+            erased_types = self.erased_types & {ANY_TYPE, digest_type(event.event.type)}
+            may_be_erased = bool(erased_types) or (event.version or 0) < begins_at
+            if state == "tombstoned":
                 self._left_out += 1
+            elif may_be_erased or not self._is_named:
+                raise self._to_lost_error(event, may_be_erased=may_be_erased)
+            elif state is None:
+                yield event
             else:  # the target has used its version, so it returns at the end of its stream
                 self._restored_streams.add(event.stream)
                 yield replace(event, version=None)
@@ -84,10 +84,13 @@ class SharedHistory:
         begins_at = self._target._ask(LoadStream(stream)).begins_at
         return info.state, info.first_version if begins_at is None else begins_at
 
-    def _to_lost_error(self, event: SourceEvent) -> SourceConflict:
+    def _to_lost_error(self, event: SourceEvent, *, may_be_erased: bool) -> SourceConflict:
+        choice = "add --source NAME (source_id)"
+        if may_be_erased:
+            choice = "which may have been erased, select them with --stream and --before (select)"
         remedy = (
-            "To store those that were not deleted or erased, add --source NAME (source_id), and "
-            "--no-keep-created (keep_created=False) if the target has newer ones. "
+            f"To store such events, {choice}. "
+            "Add --no-keep-created (keep_created=False) if the target has newer ones. "
             f"To leave them out, export or copy with --after {self._end} (after={self._end})."
         )
         return SourceConflict(
@@ -99,11 +102,7 @@ class SharedHistory:
         )
 
     def list_warnings(self) -> tuple[str, ...]:
-        """Return a warning of the hidden events that have not returned."""
+        """Return a warning of the hidden events that cannot return."""
         if not self._left_out:
             return ()
-        warning = (
-            "Events left out, as the target has deleted or may have erased them: "
-            f"{self._left_out:,}. To store them anyway, transfer a selection of their streams."
-        )
-        return (warning,)
+        return (f"Events left out, as their streams are tombstoned: {self._left_out:,}.",)
