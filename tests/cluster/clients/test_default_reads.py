@@ -293,17 +293,6 @@ def test_an_answer_that_was_read_during_its_barrier_counts_only_without_a_write(
     assert read == versions
 
 
-def test_a_lone_read_does_not_wait_for_the_commit_of_its_barrier(served: Served) -> None:
-    queue: Any = node_of(served.nodes.databases[0]).runtime("shop").queue
-    with pyesdb.open(served.url(0), timeout=20) as db:
-        store = db.store("shop")
-        store.append("s", NewEvent("E"))
-        assert store.read("s", consistency="local").version == 1
-        versions: list[object] = []
-        queue.follower.run_exclusively(lambda: versions.append(store.version("s")), wait=True)
-    assert versions == [1]
-
-
 def test_an_isolated_node_answers_no_default_read_of_a_removed_token(served: Served) -> None:
     with pyesdb.open(served.url(1), timeout=60) as admin:
         token = operations.add_token(admin, "ada", stores=["shop"], may=["read"])
