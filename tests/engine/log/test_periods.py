@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -10,8 +11,9 @@ from typing import Any
 import pytest
 
 from pyesdb.cluster.upkeep import sleeping
+from pyesdb.engine.log.contract import LogStatus, State
 from pyesdb.engine.log.periods import End, LogRecord, Period
-from pyesdb.engine.node.cluster.periods import log_of
+from pyesdb.engine.node.cluster.periods import StorePeriodSource, log_of
 from pyesdb.engine.store.reading import progress
 from pyesdb.engine.store.writing.known_state import parse_last_close
 from pyesdb.model import commands as c
@@ -312,6 +314,25 @@ def test_a_node_follows_a_period_although_its_catalog_was_unreadable_at_first(
     first.post(append(1))
     cluster.settle()
     assert (errors, second.entry) == ([], 1)
+
+
+@pytest.mark.parametrize("is_awake", [True, False], ids=["awake", "asleep"])
+@pytest.mark.parametrize("state", [State.NO_LEADER, State.UNCONFIRMED, State.FULL, State.GONE])
+def test_a_replica_that_starts_during_an_outage_of_the_catalog_follows_its_log(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch, state: State, *, is_awake: bool
+) -> None:
+    writer, late = cluster.nodes[:2]
+    writer.post(append(1))
+    cluster.settle()
+    if not is_awake:
+        cluster.fall_asleep()
+    with monkeypatch.context() as outage:
+        outage.setattr(StorePeriodSource, "status", LogStatus(state, time.monotonic() - 3600))
+        late.restart(late.system.applier.newest_entry, late.entry)
+        assert late.store.health.log_state is (State.OPEN if is_awake else state)
+    writer.post(append(2))
+    cluster.settle()
+    assert late.entry == writer.entry >= 2
 
 
 def test_calls_to_a_sealed_sleeping_store_are_refused(cluster: SimulatedCluster) -> None:

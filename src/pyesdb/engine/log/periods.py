@@ -251,14 +251,17 @@ class PeriodLog:
 
     @property
     def status(self) -> LogStatus:
-        """See `log.contract.Log`. A sleeping store accepts batches if the catalog does."""
+        """See `log.contract.Log`. A sleeping store accepts batches if the catalog does.
+
+        Before `start`, the log reports no outage, because an outage would prevent that start.
+        """
         stream, period = self._stream, self._following[0]
         if stream is not None:
             status = stream.status
             if status.state is State.GONE and period in self._source.record().get_period_ends():
                 return LogStatus(State.BEHIND, status.since)  # other nodes have its entries
             return status
-        if self._status is _OPEN:
+        if self._status is _OPEN and self._starts:
             state, since, _ = self._source.status
             if state in (State.NO_LEADER, State.UNCONFIRMED, State.FULL, State.GONE):
                 return LogStatus(state, since)

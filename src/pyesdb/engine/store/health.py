@@ -85,6 +85,11 @@ class Health:
         return state.error or self._follower.log.status.error or state.open_error
 
     @property
+    def is_starting(self) -> bool:
+        """Whether a replica has not begun to follow its log, with or without an error."""
+        return self._follower is not None and self._follower.state.phase == "starting"
+
+    @property
     def stop_error(self) -> PyesdbError | None:
         """The error that has stopped a replica until the process restarts, if any."""
         return None if self._follower is None else self._follower.stop_error

@@ -17,6 +17,7 @@ from pyesdb.engine.node.lifecycle import stores as lifecycle
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.node.replicas import reconciler
+from pyesdb.engine.store.writing.follower import LogFollower
 from tests.support.purging import begin_purge
 from tests.support.replicated.nodes import replicate
 from tests.support.waiting import until
@@ -46,6 +47,24 @@ def test_an_error_of_one_store_does_not_end_the_thread(
     monkeypatch.setattr(Node, "runtime_in_any_state", runtime)
     database.create_store("shop").append("s", NewEvent("E"))
     until(lambda: bool(raised) and "shop" in node.reconciler._unsettled)
+
+
+def test_a_replica_that_has_missed_its_start_without_an_error_is_started_again(
+    database: pyesdb.Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    database.create_store("shop").append("s", NewEvent("E"))
+    node: Any = node_of(database)
+    node.reconciler.stop()
+    node.close_removed(node.catalog.get("shop"), pyesdb.StoreStarting("It is being copied."))
+    manual = reconciler.Reconciler(node)
+    monkeypatch.setattr(node.write_pool, "run", lambda _: False)  # so the caller opens the file
+    with monkeypatch.context() as patch:
+        patch.setattr(LogFollower, "open", lambda _: None)  # as if another thread used the file
+        manual.reconcile_all()
+    follower = node.running("shop").queue.follower
+    assert follower.state.phase == "starting"
+    manual.reconcile_all()
+    assert follower.state.phase == "following"
 
 
 def test_a_call_during_the_replacement_of_a_replica_gets_a_retryable_error(
