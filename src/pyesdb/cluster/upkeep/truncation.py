@@ -97,7 +97,7 @@ class LogTruncator:
             first = find_first_needed(log, hosts, applied) - margin
             if first > log.first:
                 self._truncate_before(log, first)
-                del self._retry_at[log.incarnation]
+                self._retry_at.pop(log.incarnation, None)  # JetStream may list a stream twice
 
     def remove_up_to(self, entries: Mapping[LogSize, int]) -> list[LogSize]:
         """Truncate each log past the given entry. Return the logs whose entry is still needed."""
