@@ -1,7 +1,7 @@
 """Compares a store's rows in one table before and after a replay.
 
-Both states are copied into a temporary table, which the rollback removes. The database sorts and
-compares them, so this process needs no memory for the rows.
+Both states are copied into a temporary table. The database sorts and compares them, so this process
+needs no memory for the rows.
 """
 
 import math
@@ -56,7 +56,7 @@ def _list_key_columns(table: OwnedTable) -> list[Column]:
 
 
 class Comparison:
-    """Call `copy_stored`, replay the events, and call `compare`."""
+    """Call `copy_stored`, replay the events, and call `compare`. Before a commit, call `clear`."""
 
     def __init__(self, rows: OwnedRows, table: OwnedTable) -> None:
         self._rows = rows
@@ -85,16 +85,20 @@ class Comparison:
             )
         if self._is_sqlite:  # without types, so that no value is converted
             names = "".join(f", c{index}" for index in range(len(self._key + self._others)))
-            await self._model.execute(f"CREATE TEMP TABLE {self._copy} (side{names})")
+            await self._model.execute(f"CREATE TEMP TABLE IF NOT EXISTS {self._copy} (side{names})")
         else:
             if not (await self._model.fetch(_MAY_COPY))[0]:
                 raise pyesdb.RequestError(
                     "A check needs temporary tables. Run GRANT TEMPORARY ON DATABASE for this role."
                 )
             [self._formats] = await self._model.fetch(_READ_FORMATS)
-            query = self._select_rows(_STORED)
-            await self._model.execute(f"CREATE TEMP TABLE {self._copy} AS {query} WITH NO DATA")
+            query = f"{self._select_rows(_STORED)} WITH NO DATA"
+            await self._model.execute(f"CREATE TEMP TABLE {self._copy} ON COMMIT DROP AS {query}")
         return await self._copy_rows(_STORED)
+
+    async def clear(self) -> None:
+        """Delete the copies. In SQLite, any unfinished query would make DROP fail."""
+        await self._model.execute(f"DELETE FROM {self._copy}")
 
     async def _copy_rows(self, side: int) -> int:
         query = f"{self._select_rows(side)} WHERE {self._table.select_rows('t')}"
