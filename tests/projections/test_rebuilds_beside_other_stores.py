@@ -18,7 +18,7 @@ from pyesdb.projections.drivers.postgres import PostgresModel
 from pyesdb.projections.many_stores.rebuild_step import RebuildStep
 from pyesdb.projections.rebuilds.guard import RebuildGuard
 from pyesdb.projections.transactions import setups
-from pyesdb.worker import AsyncWorker, Worker
+from pyesdb.worker import AsyncWorker, SomeStoresFailed, Worker
 from pyesdb.worker.scheduling import rebuild_shares
 from tests.support.projections.kits import LONGEST_S, TABLE, Kit
 from tests.support.projections.turns import Turns, Workers, on
@@ -342,6 +342,41 @@ def test_rebuilds_share_a_session(
     worker = new_worker(kit, declare(kit), concurrency=1)
     kit.call(partial(worker.rebuild, "totals") if is_asked else worker.run_until_idle)
     assert (len(set(sessions[1:])), count_rebuilt(kit)) == (1, 6)
+
+
+@on("psycopg", "async-psycopg-pool", "sqlite-connection")
+def test_loaded_rows_of_several_stores_are_compared_in_one_session(workers: Workers) -> None:
+    kit = workers.kit
+    turns = workers.new(declare(kit))
+    turns.start("abc")
+    for store_id in "abc":
+        kit.change(f"INSERT INTO totals VALUES ('{store_id}', '{store_id}', 7, 1)")
+        turns.finish(turns.append(store_id, 7))
+    assert kit.checkpoint() == [1, 1, 1]
+    assert kit.totals() == dict.fromkeys("abc", (7, 1))
+    if not kit.schema:  # a copy would outlast an erasure
+        query = "SELECT name FROM sqlite_temp_master WHERE name GLOB 'pyesdb_check_*'"
+        [(name,)] = kit.target.execute(query).fetchall()
+        assert not kit.target.execute(f"SELECT * FROM {name}").fetchall()
+
+
+@on("psycopg")
+def test_a_failed_rebuild_leaves_no_lock_for_the_next_store(workers: Workers) -> None:
+    kit = workers.kit
+    build(kit, {f"t-{number}": 1 for number in range(4)})
+    projection = Projection("totals")
+    projection.owns("totals", store="store")
+
+    @projection.on("Counted")
+    def lock(tx: Any, event: Any) -> None:
+        tx.execute("SET LOCAL lock_timeout = '5s'")  # without it, a regression would hang
+        tx.execute("SELECT pg_advisory_lock(hashtext(current_schema()))")
+        assert event.store != "t-1"
+        tx.execute("SELECT pg_advisory_unlock_all()")
+
+    with pytest.raises(SomeStoresFailed) as failed:
+        new_worker(kit, projection).rebuild("totals", keep_going=True)
+    assert list(failed.value.errors) == ["t-1"]
 
 
 @on("psycopg")
