@@ -14,6 +14,7 @@ import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.client.connection import RemoteConnection
 from pyesdb.engine.node.upkeep.commit_detector import CommitDetector
+from pyesdb.projections.rebuilds.guard import RebuildGuard
 from pyesdb.server.access.rights import Identity
 from pyesdb.worker import scan
 from pyesdb.worker.consumers import polling
@@ -151,6 +152,27 @@ def test_a_stale_summary_does_not_hide_lost_events_from_a_rebuild(
         local.until(lambda: worker.status().failures or is_quiet(worker))
         assert counted(local.into("all"), "t-0") == (2, 1)
         assert "has lost events" in worker.status().failures[0].error
+
+
+def test_a_rebuild_includes_an_event_that_follows_its_summary(
+    local: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    create_stores(local, 1)
+    projecting(local, 1).run_until_idle()
+    close_stores(local.db)
+    has_summary, remove_rows = list[bool](), RebuildGuard.remove_rows
+
+    async def append_once(guard: RebuildGuard) -> None:
+        if not has_summary:
+            local.db.store("t-0").append("s", NewEvent("E"))
+        has_summary.append(guard._declared.store_summary is not None)
+        await remove_rows(guard)
+
+    monkeypatch.setattr(RebuildGuard, "remove_rows", append_once)
+    worker = projecting(local, 2)
+    run_until_quiet(local, worker)
+    assert (has_summary, worker.behind("counts")) == ([True, False], [])
+    assert counted(local.into("all"), "t-0") == (2, 3)
 
 
 def test_a_rebuild_opens_a_shared_read_model_once_for_each_store(
