@@ -65,6 +65,25 @@ FROM event WHERE position > ? AND position < ? ORDER BY position LIMIT ?;
 SELECT position, stream, version, type, id, created, time, content_type, data, metadata, tags
 FROM event WHERE position > ? AND position < ? ORDER BY position DESC LIMIT ?;
 
+-- name: shown_forwards
+-- Begins past a run of hidden events (if ?4) and system events (if ?5), of at most ?6 positions.
+SELECT position, stream, version, type, id, created, time, content_type, data, metadata, tags
+FROM event WHERE position < ?2 AND position >= (
+    SELECT e.position FROM event e LEFT JOIN stream s ON s.id = e.stream
+    WHERE e.position > ?1 AND e.position < ?2 AND (e.position - ?1 > ?6
+        OR (?4 AND e.version < s.first OR ?5 AND s.name GLOB '$*' AND s.name <> '$events') IS NOT 1)
+    ORDER BY e.position LIMIT 1)
+ORDER BY position LIMIT ?3;
+
+-- name: shown_backwards
+SELECT position, stream, version, type, id, created, time, content_type, data, metadata, tags
+FROM event WHERE position > ?1 AND position <= (
+    SELECT e.position FROM event e LEFT JOIN stream s ON s.id = e.stream
+    WHERE e.position > ?1 AND e.position < ?2 AND (?2 - e.position > ?6
+        OR (?4 AND e.version < s.first OR ?5 AND s.name GLOB '$*' AND s.name <> '$events') IS NOT 1)
+    ORDER BY e.position DESC LIMIT 1)
+ORDER BY position DESC LIMIT ?3;
+
 -- name: events_at
 SELECT position, stream, version, type, id, created, time, content_type, data, metadata, tags
 FROM event WHERE position IN (?);
