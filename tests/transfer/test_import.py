@@ -12,6 +12,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.transfer import (
+    InvalidExport,
     SourceConflict,
     copy_events,
     engine,
@@ -288,3 +289,14 @@ def test_batches_are_counted_from_one(two: Two, tmp_path: Path, batch: Any) -> N
         import_events(two[0], lines(tmp_path / "x", *counted(1)), batch=batch)
     with pytest.raises(pyesdb.RequestError, match="batch"):
         copy_events(*two, batch=batch)
+
+
+def test_a_damaged_export_is_refused_for_its_damage(two: Two, tmp_path: Path) -> None:
+    source, target = two
+    source.append("a", [NewEvent("Placed"), NewEvent("Paid")])
+    path = export(source, tmp_path / "shop.jsonl")
+    start, key, rest = path.read_bytes().rpartition(b'"created":"20')
+    path.write_bytes(start + key + b"00" + rest[2:])
+    with pytest.raises(InvalidExport, match="changed after it was written"):
+        import_events(target, path)
+    assert target.stats().events == 0

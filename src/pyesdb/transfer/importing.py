@@ -138,7 +138,12 @@ def import_events(
                 limits=limits,
                 is_continued=isinstance(reader, TableDump) and reader.is_continued,
             )
-            plan = Plan(transfer, spool, store.id)
+            try:
+                plan = Plan(transfer, spool, store.id)
+            except (pyesdb.RequestError, pyesdb.ConflictError) as error:
+                if isinstance(events, ExportFile) and not isinstance(error, InvalidExport):
+                    events.check_rest()  # damage may be the cause, and needs another remedy
+                raise
             if isinstance(reader, TableDump) and plan.events and not dry_run:
                 reader.begin()
             result = plan.predict() if dry_run else plan.run(progress.on_stored)

@@ -102,6 +102,12 @@ class ExportFile(EventSource):
         self._raw_lines = iter(())
         return []  # the last stream may lack a part of its snapshot
 
+    def check_rest(self) -> None:
+        """Raise InvalidExport if the unread lines and the trailer show that the file is damaged."""
+        with self._accepting_cut():
+            for _ in self._raw_lines:
+                pass
+
     def _accepting_cut(self) -> suppress:
         errors = [TruncatedExport] if self._allow_partial else []
         return suppress(*errors)
