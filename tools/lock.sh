@@ -1,10 +1,10 @@
 #!/bin/sh
-# Writes requirements/*.txt: every dependency pinned with hashes, for all supported Pythons,
+# Writes requirements/*.txt: every dependency pinned with hashes, for all platforms,
 # without index lines. Run by `make lock`; `make lock UPGRADE=--upgrade` moves to newer releases.
 set -eu
 cd "$(dirname "$0")/.."
 uv=${UV:-.venv/bin/uv}
-python="--universal --python-version 3.11"
+python="--universal --python-version 3.15"
 lock() {
     out=$1
     shift
@@ -32,7 +32,7 @@ lock lowest --resolution lowest-direct pyproject.toml --extra eventsourcing \
     --extra postgres --extra sqlalchemy --extra django --extra backup --extra client --extra server \
     --extra cluster --extra cluster-init --extra mcp --extra kurrent --extra kurrent-import requirements/lowest.in
 # Not universal: pip evaluates markers for the machine that it runs on, also with --platform.
-python="--python-platform windows --python-version 3.11"
+python="--python-platform windows --python-version 3.15"
 lock windows -c requirements/check.txt pyproject.toml --extra server --extra backup requirements/windows.in
 npm install --silent --prefix requirements --package-lock-only --omit-lockfile-registry-resolved
 echo "requirements/package-lock.json"
