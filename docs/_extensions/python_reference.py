@@ -115,7 +115,7 @@ def parameters_of(value):
     """Return the parameters of a function or of a class's constructor."""
     try:
         return inspect.signature(value).parameters
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return {}
 
 

@@ -237,5 +237,5 @@ async def feed(
         async with store.follow(select.event_type(OrderPlaced), after=after) as follower:
             async for event in follower:
                 yield ServerSentEvent(data=event.json(), event=event.type, id=str(event.cursor))
-    except (pyesdb.HistoryChanged, pyesdb.StoreRemoved):
+    except pyesdb.HistoryChanged, pyesdb.StoreRemoved:
         yield ServerSentEvent(data={}, event="reload", id="")  # "" clears the last id

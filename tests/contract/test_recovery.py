@@ -469,7 +469,7 @@ def test_recovery_and_erasure_have_one_winner(data_dir: Path) -> None:
                 start.wait(30)
                 try:
                     call()
-                except (pyesdb.StoreNotFound, pyesdb.StoreAlreadyExists):
+                except pyesdb.StoreNotFound, pyesdb.StoreAlreadyExists:
                     return False
                 return True
 

@@ -132,7 +132,7 @@ def whole(command: c.Command) -> c.Command | None:
             command = msgspec.structs.replace(command, appends=parts)
         command = msgspec.structs.replace(command, digest=c.recompute_digest(command))
         return c.decode_entry(c.encode_entry(c.Entry(1, 1, [command]))).commands[0]
-    except (UnicodeEncodeError, OverflowError, pyesdb.NewerFormat):
+    except UnicodeEncodeError, OverflowError, pyesdb.NewerFormat:
         return None
 
 

@@ -199,7 +199,7 @@ def test_no_bytes_break_a_decoder(data: bytes) -> None:
     for decoder in (m.decode_client_messages, m.from_server):
         try:
             assert isinstance(decoder(data), list)
-        except (msgspec.MsgspecError, ValueError, RecursionError):
+        except msgspec.MsgspecError, ValueError, RecursionError:
             pass
     decoders = codec.decode_command, codec.decode_outcome, codec.decode_query
     for decoder in (*decoders, codec.decode_request, codec.decode_job):

@@ -52,6 +52,6 @@ async def _is_confirmed(backend: Backend, request: a.Request[bool]) -> bool:
 async def _explain_bucket(backend: Backend, store_id: str) -> list[str]:
     try:
         obstacles = await result_of(backend.administer(a.ExplainBackupErasure(store_id)))
-    except (AccessDenied, Unavailable):
+    except AccessDenied, Unavailable:
         obstacles = ["An administrator's purge shows why."]
     return ["A bucket may still have the data.", *obstacles]

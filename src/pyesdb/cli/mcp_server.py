@@ -243,7 +243,7 @@ def _to_fields(name: str, start: bytes, size: int, content_type: str) -> dict[st
     if is_json(content_type):
         try:
             return {name: msgspec.json.decode(text, type=msgspec.Raw)}  # Raw keeps numbers exact
-        except (msgspec.DecodeError, RecursionError):
+        except msgspec.DecodeError, RecursionError:
             pass  # stored data may be invalid JSON, which must not break out of its field
     return {f"{name}{suffix}": text}
 

@@ -173,7 +173,7 @@ class Dialer:
             return _upgrade_error(address, error.response, token, self.database)
         except (ssl.SSLError, ConnectionResetError, InvalidMessage, EOFError) as error:
             return ConnectionLost(_explain_abort(address, error))
-        except (InvalidProxy, ValueError):  # their messages may contain the password
+        except InvalidProxy, ValueError:  # their messages may contain the password
             if not is_proxied:
                 raise
             return ConnectionLost(
@@ -264,7 +264,7 @@ async def uses_proxy(host: str, port: int, *, tls: bool) -> bool:
         async with asyncio.timeout(_LOOKUP_S):
             loop = asyncio.get_running_loop()
             addresses = await loop.getaddrinfo(host, port, type=SOCK_STREAM)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return True
     return not all(_is_loopback(str(address[0])) for *_, address in addresses)
 

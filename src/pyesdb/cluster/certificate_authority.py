@@ -92,7 +92,7 @@ def read_key(path: Path) -> Key:
     """Read a private key. Raises RequestError, OSError."""
     try:
         key = serialization.load_pem_private_key(path.read_bytes(), None)
-    except (ValueError, TypeError, UnsupportedAlgorithm):
+    except ValueError, TypeError, UnsupportedAlgorithm:
         key = None
     if not isinstance(key, Key):
         raise RequestError(
@@ -106,7 +106,7 @@ def read_certificate(path: Path) -> Certificate | None:
     """Return a file's only certificate. None if it is missing or has other content."""
     try:
         (certificate,) = x509.load_pem_x509_certificates(path.read_bytes())
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return None
     return certificate
 
@@ -124,7 +124,7 @@ def is_signed_by(certificate: Certificate, issuer: Certificate) -> bool:
     """True if the certificate has the issuer's name and signature."""
     try:
         certificate.verify_directly_issued_by(issuer)
-    except (ValueError, TypeError, InvalidSignature):
+    except ValueError, TypeError, InvalidSignature:
         return False
     return True
 

@@ -224,7 +224,7 @@ def _needs_ipv6(name: str) -> bool:
 def _resolve_host(name: str) -> list[IPv4Address | IPv6Address]:
     try:
         results = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return []
     return [ip_address(address[0]) for *_, address in results]
 

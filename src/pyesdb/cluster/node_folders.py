@@ -224,7 +224,7 @@ def _read_record(folder: Path) -> _Record | None:
     if (text := _read_text(path)) is not None:
         try:
             return msgspec.json.decode(text, type=_Record)
-        except (msgspec.DecodeError, RecursionError):
+        except msgspec.DecodeError, RecursionError:
             raise RequestError(
                 f"{path} is damaged. {_UNCHANGED} Delete this file, and repeat the command with "
                 "--cluster, --nodes and any --name."
@@ -509,7 +509,7 @@ def _update_nodes(path: Path, record: _Record) -> str:
         for candidate in (text, _NODES_LINE.sub(line, text, count=1)):
             if tomllib.loads(candidate) == expected:
                 return candidate
-    except (tomllib.TOMLDecodeError, KeyError, TypeError, RecursionError):
+    except tomllib.TOMLDecodeError, KeyError, TypeError, RecursionError:
         pass
     raise RequestError(
         f"{path} is not valid TOML, or its table [{SERVE}] lacks the line {line}. {_UNCHANGED} "

@@ -197,7 +197,7 @@ def _parse_list(name: str, text: str) -> object:
     if text.lstrip().startswith("["):
         try:
             return json.loads(text)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             raise InvalidConfig(
                 f'{name} must be a JSON list like ["a", "b"] or a comma-separated list, not '
                 f"{text!r:.60}."

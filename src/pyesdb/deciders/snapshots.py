@@ -208,7 +208,7 @@ def _find_state_classes(initial_state: object, evolve: Callable[..., object]) ->
     """Return the classes in evolve's return annotation and the initial state's class, by name."""
     try:
         hint = get_type_hints(unwrap_function(evolve)).get("return")
-    except (NameError, TypeError, AttributeError):
+    except NameError, TypeError, AttributeError:
         hint = None
     members = get_args(hint) if get_origin(hint) in (Union, UnionType) else (hint,)
     kinds: dict[str, object] = {}

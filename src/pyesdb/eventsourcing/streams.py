@@ -42,7 +42,7 @@ def content_type(state: bytes) -> str | None:
     if state[:1] in (b"{", b"["):
         try:
             msgspec.json.decode(state.decode(), type=msgspec.Raw)
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             return None
         return "application/json"
     return None

@@ -352,7 +352,7 @@ def _find_init_hooks(cls: Any) -> Iterator[object]:
 def _resolve_hints(cls: type) -> dict[str, object]:
     try:
         return get_type_hints(cls)
-    except (NameError, TypeError, AttributeError):
+    except NameError, TypeError, AttributeError:
         return _get_raw_annotations(cls)
 
 
@@ -360,7 +360,7 @@ def _get_raw_annotations(cls: type) -> dict[str, object]:
     """Return a class's annotations, as strings if one uses a TYPE_CHECKING-only name."""
     try:
         return dict(getattr(cls, "__annotations__", None) or {})
-    except (NameError, TypeError, AttributeError):
+    except NameError, TypeError, AttributeError:
         if sys.version_info >= (3, 14):  # annotations are evaluated lazily, on access
             from annotationlib import Format, get_annotations
 

@@ -155,7 +155,7 @@ def _find_file(name: str) -> Path | None:
         return None  # most imported names are attributes of a module
     try:
         spec = find_spec(package)
-    except (ImportError, ValueError):  # a module that no import has created has no spec
+    except ImportError, ValueError:  # a module that no import has created has no spec
         return None
     if spec is None:
         return None

@@ -103,7 +103,7 @@ class BackupSchedule:
         try:
             with self._record_lock:
                 record_catalog(self._db, self._directory, always=always, lists_stores=lists_stores)
-        except (pyesdb.DatabaseClosed, pyesdb.Forked):
+        except pyesdb.DatabaseClosed, pyesdb.Forked:
             raise
         except (pyesdb.PyesdbError, OSError) as error:
             logger.error("Templates, tokens and erasures were not recorded for backups: %s", error)
@@ -118,7 +118,7 @@ class BackupSchedule:
                     # A list of all stores costs too much for each change.
                     self._record_catalog(always=False, lists_stores=False)
                     recorded_position = position
-            except (pyesdb.DatabaseClosed, pyesdb.Forked):
+            except pyesdb.DatabaseClosed, pyesdb.Forked:
                 return
             except pyesdb.PyesdbError as error:  # `back_up_due` reports an unreadable catalog
                 logger.debug("The catalog cannot be read: %s", error)
@@ -148,7 +148,7 @@ class BackupSchedule:
         while not self._stop.is_set():
             try:
                 self.back_up_due()
-            except (_ShutdownError, pyesdb.DatabaseClosed, pyesdb.Forked):
+            except _ShutdownError, pyesdb.DatabaseClosed, pyesdb.Forked:
                 return
             except Exception:  # noqa: BLE001  (the next check tries again)
                 logger.exception("The scheduled backups failed.")

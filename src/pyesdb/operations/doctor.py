@@ -275,7 +275,7 @@ def _check_store(
     if has_failed or info.status in (pyesdb.StoreStatus.RUNNING, pyesdb.StoreStatus.FROZEN):
         try:
             stats = db.store_stats(store_id)
-        except (pyesdb.StoreRemoved, pyesdb.NotFound):
+        except pyesdb.StoreRemoved, pyesdb.NotFound:
             return  # removed meanwhile
         except pyesdb.PyesdbError as error:
             yield _report_open_failure(store_id, to_message(error), is_in_use=is_in_use)

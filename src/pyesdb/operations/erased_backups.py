@@ -96,7 +96,7 @@ def _count_round(path: Path, round_s: float) -> int:
     """Increment and return a mark's round count. Do not increment if the last round is recent."""
     try:
         counter = msgspec.json.decode(path.read_bytes(), type=_Mark)
-    except (msgspec.MsgspecError, UnicodeDecodeError, FileNotFoundError):  # a write was interrupted
+    except msgspec.MsgspecError, UnicodeDecodeError, FileNotFoundError:  # a write was interrupted
         counter = _Mark()
     if abs(now_us() - counter.counted_us) >= round_s * 1e6:  # the clock may have been set back
         counter = _Mark(counter.rounds + 1, now_us())

@@ -95,7 +95,7 @@ def check_types(
                     counts = {"events": row.events + 1, "stores": row.stores + (key not in seen)}
                     problems[key] = msgspec.structs.replace(row, **counts)
                     seen.add(key)
-        except (pyesdb.DatabaseClosed, pyesdb.ConnectionLost, pyesdb.Unauthenticated):
+        except pyesdb.DatabaseClosed, pyesdb.ConnectionLost, pyesdb.Unauthenticated:
             raise  # no other store could be read either
         except pyesdb.PyesdbError as error:
             failed[id_] = str(error)

@@ -101,7 +101,7 @@ class Connections:
     ) -> Response:
         try:
             response = connection.handle_request(request)  # an error closes the connection
-        except (ConnectionError, httpcore.RemoteProtocolError):
+        except ConnectionError, httpcore.RemoteProtocolError:
             # an endpoint with malformed headers would otherwise get the same event forever
             if status := _FINAL_STATUS.search(stream.received):
                 return Response(int(status[1]), {}, b"")

@@ -181,5 +181,5 @@ def _parse_date(text: str) -> float | None:
     try:
         fields = parsedate_tz(text)
         return None if fields is None else float(mktime_tz(fields))
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None

@@ -219,7 +219,7 @@ class StreamCarrier:
     def _create(self, stream: str, first_version: int, created: datetime | None) -> None:
         try:
             self._store.append_many([pyesdb.Append(stream, [], first_version=first_version)])
-        except (pyesdb.RequestError, pyesdb.NewerFormat):  # machine version 6 needs an event
+        except pyesdb.RequestError, pyesdb.NewerFormat:  # machine version 6 needs an event
             event = pyesdb.NewEvent(PLACEHOLDER)
             start = pyesdb.Append(stream, event, first_version=first_version - 1, created=created)
             self._store.append_many([start])

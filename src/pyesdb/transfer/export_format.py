@@ -169,7 +169,7 @@ def is_json_text(data: bytes) -> bool:
     """True if the bytes are valid JSON."""
     try:
         _decode_json(data)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
         return False
     return True
 

@@ -41,7 +41,7 @@ class Plan:
         try:
             self._add_batches(spool, limits)
             limits.add_streams(transfer.streams.check_rest())
-        except (pyesdb.RequestError, pyesdb.WrongExpectedVersion):
+        except pyesdb.RequestError, pyesdb.WrongExpectedVersion:
             transfer.check_cursor()  # the other run's events may be the reason
             raise
 

@@ -63,7 +63,7 @@ def _has_same_encoding(new: object, old: object) -> bool:
         # unlike JSON, msgpack distinguishes bytes from text
         left = _packer.encode(fill_omitted_fields(new))
         right = _packer.encode(fill_omitted_fields(old))
-    except (TypeError, ValueError, OverflowError, RecursionError):
+    except TypeError, ValueError, OverflowError, RecursionError:
         return False
     return left == right or _unpacker.decode(left) == _unpacker.decode(right)
 
@@ -165,7 +165,7 @@ def _converts_to(value: object, other: object) -> bool:
         return False
     try:
         converted = msgspec.convert(value, type(other), strict=False)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return False
     return _is_equal(converted, other) or (
         type(converted) is datetime and _is_same_scalar(converted, other)
@@ -213,5 +213,5 @@ def _compared_fields(cls: Any) -> tuple[str, ...]:
 def _json_key(key: object) -> str:
     try:
         return str(msgspec.to_builtins(key))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return str(key)

@@ -154,7 +154,7 @@ def inspect_hint(hint: Any) -> mi.Type | None:
         return mi.DictType(mi.AnyType(), item) if hasattr(origin, "keys") else mi.ListType(item)
     try:
         return mi.type_info(hint)
-    except (TypeError, NameError):
+    except TypeError, NameError:
         return None
 
 

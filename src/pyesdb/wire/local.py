@@ -61,5 +61,5 @@ def find_local_token(host: str, port: int) -> tuple[str, Secret]:
 def _read_token(path: Path) -> Secret:
     try:
         return Secret(path.read_text("utf-8").strip())
-    except (OSError, UnicodeDecodeError):
+    except OSError, UnicodeDecodeError:
         return Secret("")

@@ -50,7 +50,7 @@ class Load:
         while not self._ends.is_set():
             try:
                 return call()
-            except (errors.WrongCurrentVersionError, errors.AccessDeniedError):
+            except errors.WrongCurrentVersionError, errors.AccessDeniedError:
                 raise
             except errors.KurrentDBClientError:
                 time.sleep(0.05)

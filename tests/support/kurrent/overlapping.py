@@ -81,7 +81,7 @@ class Senders:
                             clients[node] = stack.enter_context(self._kurrent[node]())
                         call, metadata = random.choice(CALLS), b'{"trace": "%d"}' % trace
                         append_numbers(clients[node], call, numbers, metadata=metadata)
-                except (httpx.HTTPError, errors.KurrentDBClientError):
+                except httpx.HTTPError, errors.KurrentDBClientError:
                     time.sleep(0.01)
                 else:
                     acked += numbers

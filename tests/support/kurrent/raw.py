@@ -104,7 +104,7 @@ class RawClient:
         """Send bytes. Returns False if the server has closed the connection."""
         try:
             self.socket.sendall(data)
-        except (ConnectionError, ssl.SSLError):
+        except ConnectionError, ssl.SSLError:
             return False
         return True
 
@@ -178,7 +178,7 @@ class RawClient:
         assert not self.is_closed, "the server has closed the connection"
         try:
             data = self.socket.recv(1 << 20)
-        except (ConnectionError, ssl.SSLError):
+        except ConnectionError, ssl.SSLError:
             data = b""
         self.is_closed = not data
         unread = self._unread

@@ -26,7 +26,7 @@ def _literal(value: object) -> str:
     """Its text; "None" for what has no place in another process, as a store."""
     try:
         ast.literal_eval(repr(value))
-    except (SyntaxError, ValueError):
+    except SyntaxError, ValueError:
         return "None"
     return repr(value)
 

@@ -102,7 +102,7 @@ def sources(tmp_path_factory: pytest.TempPathFactory) -> Sources:
         command = ["git", "archive", version, *_UNPACKED]
         try:
             archive = subprocess.check_output(command, cwd=ROOT)
-        except (FileNotFoundError, subprocess.CalledProcessError):
+        except FileNotFoundError, subprocess.CalledProcessError:
             absent("history", f"git cannot find commit {version} in this copy")
         folder = tmp_path_factory.mktemp(version)
         with tarfile.open(fileobj=io.BytesIO(archive)) as tar:

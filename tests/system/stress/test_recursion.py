@@ -44,7 +44,7 @@ def test_a_recursion_error_at_any_point_of_an_append_corrupts_nothing(data_dir: 
             room = sys.getrecursionlimit() - depth() - left
             try:
                 deep(room, lambda left=left: append(f"deep-{left}"))
-            except (RecursionError, pyesdb.PyesdbError):
+            except RecursionError, pyesdb.PyesdbError:
                 ended += 1
             for other in [pool.submit(append, f"other-{left}-{n}") for n in range(2)]:
                 other.result(60)

@@ -76,7 +76,7 @@ def serve_console(
         port = listener.getsockname()[1]
         try:
             local = stack.enter_context(local_token(_HOST, port))
-        except (OSError, RuntimeError):  # the link works without the token's file
+        except OSError, RuntimeError:  # the link works without the token's file
             local = new_secret()
         link = LoginLink(None if current().json else click.echo)
         options = ServiceOptions(

@@ -138,7 +138,7 @@ def _parse_parameter(pair: str) -> tuple[str, Any]:
         raise click.UsageError(f"--param {pair!r} is not NAME=VALUE, like type=OrderPlaced")
     try:
         parsed = json.loads(value, parse_constant=str)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return name, value
     return name, value if isinstance(parsed, (list, dict)) else parsed
 

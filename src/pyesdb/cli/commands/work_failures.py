@@ -28,7 +28,7 @@ def visit_stores(store_ids: Sequence[str], visit: Callable[[str | None], None]) 
     for store_id in store_ids:
         try:
             visit(store_id)
-        except (click.Abort, click.ClickException):  # a declined question ends the command
+        except click.Abort, click.ClickException:  # a declined question ends the command
             raise
         except Exception as error:  # noqa: BLE001  (it is reported after the other stores)
             errors[store_id] = error

@@ -110,5 +110,5 @@ def _run(work: Iterator[tuple[pyesdb.Store, FlightBatch]], source: str, *, hold_
 if __name__ == "__main__":
     try:
         main()
-    except (KeyboardInterrupt, BrokenPipeError):  # the demo was interrupted, or has ended
+    except KeyboardInterrupt, BrokenPipeError:  # the demo was interrupted, or has ended
         sys.exit(1)

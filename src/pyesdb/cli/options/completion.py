@@ -82,5 +82,5 @@ def _read_candidates(
         with pyesdb.open(target, create=False, read_only=True, config=config) as db:
             names = read(db, getattr(settings, "store", None))
             return [CompletionItem(name) for name in names if name.startswith(word)]
-    except (pyesdb.PyesdbError, OSError):
+    except pyesdb.PyesdbError, OSError:
         return []

@@ -142,7 +142,7 @@ class ServerGroup:
         count = len(self.list_connected()) + 1
         try:
             offsets = asyncio.run(_read_clock_offsets(self._settings, count))
-        except (OSError, Error, ValueError, KeyError):
+        except OSError, Error, ValueError, KeyError:
             return {}
         return {to_node_name(name): seconds for name, seconds in offsets.items()}
 

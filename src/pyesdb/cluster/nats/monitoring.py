@@ -38,7 +38,7 @@ class Monitor(NamedTuple):
                 return None
             body = json.loads(answer.read())
             return msgspec.convert(body, dict[str, object])
-        except (OSError, http.client.HTTPException, ValueError, msgspec.ValidationError):
+        except OSError, http.client.HTTPException, ValueError, msgspec.ValidationError:
             return None
         finally:
             connection.close()

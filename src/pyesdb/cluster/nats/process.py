@@ -91,7 +91,7 @@ def find_server_pid(folder: Path) -> int | None:
     """Return the pid of the server whose files are in `folder`, or None if it is not running."""
     try:
         pid = int((folder / PID).read_text())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return pid if is_server_in(folder, pid) else None
 

@@ -57,7 +57,7 @@ class EntryCipher:
         """Decrypt a body, and verify its header. Raises Corrupt."""
         try:
             return self._cipher.decrypt(body[:_NONCE_BYTES], body[_NONCE_BYTES:], header)
-        except (self._invalid_tag, ValueError):  # ValueError: the body is shorter than a nonce
+        except self._invalid_tag, ValueError:  # ValueError: the body is shorter than a nonce
             raise Corrupt("An entry cannot be decrypted with the store's key.") from None
 
 

@@ -95,5 +95,5 @@ def read_report(base: Path) -> Report | None:
     """Read a shipper's last report. A copied directory has the report of the original."""
     try:
         return msgspec.json.decode((base / FILE_NAME).read_bytes(), type=Report)
-    except (OSError, msgspec.MsgspecError, UnicodeDecodeError):
+    except OSError, msgspec.MsgspecError, UnicodeDecodeError:
         return None

@@ -111,7 +111,7 @@ class Compactor:
             self.connection.set_busy_timeout(_BUSY_MS)
             try:
                 busy = self.connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()[0][0]
-            except (apsw.BusyError, apsw.LockedError):
+            except apsw.BusyError, apsw.LockedError:
                 return False
             return not busy
 

@@ -140,7 +140,7 @@ class LockFile:
             try:
                 if self._fd >= 0:
                     locks.lockf(self._fd, locks.UNLOCK, 2, _GATE)
-            except (OSError, ValueError):  # closed meanwhile: no lock is held any more
+            except OSError, ValueError:  # closed meanwhile: no lock is held any more
                 if not self._is_closed:
                     raise
             self._clear_owner()

@@ -129,7 +129,7 @@ def run(request: SqlRequest) -> SqlResult:
                 f"The statement produced a value of more than {limits.SQL_RESULT_BYTES_MAX:,} "
                 "bytes. Aggregate fewer rows, or shorten values with substr()."
             ) from None
-        except (MemoryError, apsw.NoMemError):
+        except MemoryError, apsw.NoMemError:
             raise InvalidSql(
                 f"The statement needs more than {limits.SQL_MEMORY_BYTES_MAX >> 20} MiB of memory. "
                 "Sort or group fewer rows: add a condition or a LIMIT."

@@ -86,6 +86,6 @@ def _to_stored_form(text: str) -> str | None:
         moment = datetime.fromisoformat(text)
         if moment.tzinfo is not None:
             moment = moment.astimezone(UTC).replace(tzinfo=None)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return text if _START.fullmatch(text) else None
     return moment.isoformat(timespec="microseconds") + "Z"

@@ -45,7 +45,7 @@ def read_reason(path: Path) -> str:
     try:
         note = msgspec.json.decode((path.parent / NAME).read_bytes(), type=_DamageRecord)
         return note.reason if note.inode == path.stat().st_ino else ""
-    except (OSError, msgspec.MsgspecError, UnicodeDecodeError):
+    except OSError, msgspec.MsgspecError, UnicodeDecodeError:
         return ""
 
 

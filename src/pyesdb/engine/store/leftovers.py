@@ -83,7 +83,7 @@ def local_cleaned_count(path: Path) -> int:
     """Return the store's removal count as of this node's last rewrite of its replica."""
     try:
         return int(cleaned_count_path(path).read_bytes() or 0)
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return 0
 
 

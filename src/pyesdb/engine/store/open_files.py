@@ -91,7 +91,7 @@ class OpenFiles:
         """Whether another process may be in the middle of a commit; True if that is unknown."""
         try:
             return self._lock is None or self._lock.holder() is not None
-        except (PyesdbError, OSError):
+        except PyesdbError, OSError:
             return True
 
     def set_sizes(self, sizes: CacheSizes) -> None:

@@ -134,6 +134,6 @@ def _may_omit(hint: Any, seen: set[type]) -> bool:
         return bool(omitted) or kind_of(cls) is None
     try:
         hints = get_type_hints(cls)
-    except (NameError, TypeError, AttributeError):
+    except NameError, TypeError, AttributeError:
         return True
     return any(_may_omit(hints.get(name, object), seen) for name in names)

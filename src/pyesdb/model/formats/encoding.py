@@ -349,7 +349,7 @@ def check_keys(value: object) -> None:
     """
     try:
         _encode_with_string_keys(value)
-    except (TypeError, ValueError, OverflowError, RecursionError):
+    except TypeError, ValueError, OverflowError, RecursionError:
         json.loads(_encode_unmerged(value), object_pairs_hook=_refuse_repeated, parse_int=str)
 
 

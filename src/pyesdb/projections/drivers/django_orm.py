@@ -71,7 +71,7 @@ class DjangoModel(LibraryModel):
         try:
             await self.borrow_connection()
             await self.fetch("SELECT 1")
-        except (self._db.OperationalError, self._db.InterfaceError):
+        except self._db.OperationalError, self._db.InterfaceError:
             self._db.connections[self._alias].close()
             await self.borrow_connection()
 

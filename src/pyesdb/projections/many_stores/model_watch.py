@@ -96,7 +96,7 @@ def _read_file_state(path: str) -> list[tuple[int, int, int]]:
     for name in path, f"{path}-wal":
         try:
             stat = os.stat(name)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             continue
         if stat.st_size:
             states.append((stat.st_ino, stat.st_size, stat.st_mtime_ns))

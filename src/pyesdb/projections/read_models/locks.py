@@ -100,7 +100,7 @@ def _open_lock_file(database: str) -> int:
 def _try_lock(descriptor: int, key: int) -> bool:
     try:
         locks.lockf(descriptor, locks.EXCLUSIVE | locks.NO_WAIT, 1, key)
-    except (BlockingIOError, PermissionError):  # POSIX allows both for a lock of another process
+    except BlockingIOError, PermissionError:  # POSIX allows both for a lock of another process
         return False
     return True
 

@@ -33,7 +33,7 @@ def cache_read_model(path: str) -> None:
 def _file_state(path: str) -> tuple[int, ...]:
     try:
         stat = os.stat(path)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ()
     return stat.st_dev, stat.st_ino, stat.st_size, stat.st_mtime_ns, stat.st_ctime_ns
 
@@ -75,7 +75,7 @@ def _has_store_tables(path: str) -> bool:
     """Whether a file has the tables of a store. The file is opened read-only."""
     try:
         stat = os.stat(path)
-    except (OSError, ValueError):  # missing, or not a path: reported when it is opened
+    except OSError, ValueError:  # missing, or not a path: reported when it is opened
         return False
     inode = stat.st_dev, stat.st_ino
     if inode in _store_connections:

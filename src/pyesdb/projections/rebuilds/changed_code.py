@@ -19,7 +19,7 @@ async def try_handlers(
     result = None
     try:
         result = await check()
-    except (pyesdb.DatabaseClosed, pyesdb.Forked):
+    except pyesdb.DatabaseClosed, pyesdb.Forked:
         raise
     except pyesdb.Ended:  # after a stop, the next run checks the store
         return

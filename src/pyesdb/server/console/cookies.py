@@ -52,7 +52,7 @@ class Cookies:
         try:
             encoded = base64.urlsafe_b64decode(payload + "==")
             expires, value = msgspec.json.decode(encoded, type=tuple[int, list[str]])
-        except (ValueError, msgspec.MsgspecError):
+        except ValueError, msgspec.MsgspecError:
             return []
         return value if clock.now_us() < expires else []
 

@@ -140,7 +140,7 @@ async def log_out(handles: HandlePool, logouts: Logouts, visit: Visit) -> Respon
             await _end_session(handles, logouts, visit)
     except Unauthenticated:
         pass  # the session has already ended
-    except (PyesdbError, TimeoutError):
+    except PyesdbError, TimeoutError:
         error = Unavailable(
             "This browser is logged out, but the logout may not have been recorded. If the "
             "session's cookie may have been copied, rotate the token."

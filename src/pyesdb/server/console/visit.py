@@ -108,7 +108,7 @@ def find_time_zone(name: str) -> tzinfo | None:
         return None
     try:
         return UTC if name == "UTC" else ZoneInfo(name)
-    except (KeyError, ValueError, OSError):
+    except KeyError, ValueError, OSError:
         return None
 
 
@@ -116,7 +116,7 @@ async def attempt(call: Awaitable[T]) -> T | PyesdbError:
     """Return a call's result or its error, so that a page can show the error inline."""
     try:
         return await call
-    except (StoreRemoved, Unauthenticated):
+    except StoreRemoved, Unauthenticated:
         raise  # these errors affect the whole page
     except PyesdbError as error:
         return error

@@ -65,7 +65,7 @@ async def _store_events(
             check_writable(stream)
             parts = [Append(stream, events, expected=expected)]
             [(revision, position)] = await store_parts(request, parts)
-    except (e.StreamTombstoned, e.StreamDeleted):
+    except e.StreamTombstoned, e.StreamDeleted:
         raise stream_deleted(stream) from None
     if position is None or not events:
         position = await request.head()

@@ -180,7 +180,7 @@ class Sampler:
             started_at = time.thread_time()
             try:
                 outcome = self.sample(HURRIED_FIRST_READS_S if is_urgent else FIRST_READS_S)
-            except (DatabaseClosed, Ended, Forked):
+            except DatabaseClosed, Ended, Forked:
                 return
             except Exception as error:  # noqa: BLE001  (the next sample may succeed)
                 outcome = "changed"

@@ -68,7 +68,7 @@ class StoreWalk:
         for index, store_id in enumerate(store_ids):
             try:
                 await visit(self._database.store(store_id, types=self._worker.types))
-            except (StoreNotFound, StoreRemoved):
+            except StoreNotFound, StoreRemoved:
                 pass
             except Exception as error:
                 if not keep_going or self._is_fatal(error, store_id, store_ids[index - 1]):

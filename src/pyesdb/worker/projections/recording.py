@@ -87,7 +87,7 @@ class ProjectionRecorder:
             return RETRY_S
         try:
             pause_s = await result_of(self._backend.administer(request))
-        except (AccessDenied, DatabaseClosed, Forked):  # a read-only database is not scavenged
+        except AccessDenied, DatabaseClosed, Forked:  # a read-only database is not scavenged
             return RETRY_MAX_S
         except PyesdbError as error:
             if not isinstance(error, NewerFormat | Unavailable | OutcomeUnknown):

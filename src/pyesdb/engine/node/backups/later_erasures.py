@@ -50,7 +50,7 @@ def detach(path: Path, keys: Keys) -> Erasures:
         connection.execute(statement("drop_meta"), (_ATTACHED,))
     try:
         return msgspec.msgpack.decode(rows[0][0], type=Erasures)
-    except (msgspec.MsgspecError, TypeError):
+    except msgspec.MsgspecError, TypeError:
         raise Corrupt("The backup's records of erasures are damaged. Use another backup.") from None
 
 

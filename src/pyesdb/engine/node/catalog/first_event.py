@@ -24,7 +24,7 @@ def check_before_append(check: Callable[[], None]) -> Generator[None]:
     with bind_variable(_check, check):
         try:
             yield
-        except (ConflictError, NotFound, RequestError):
+        except ConflictError, NotFound, RequestError:
             if _check.get() is not None:
                 check()
             raise

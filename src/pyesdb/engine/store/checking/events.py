@@ -197,7 +197,7 @@ class EventCheck:
     def _decode_tags(self, row: Row) -> tuple[str, ...]:
         try:
             return decode_tags(row[TAGS])
-        except (PyesdbError, TypeError):
+        except PyesdbError, TypeError:
             self.findings.add("tags", f"position {row[POSITION]}", "its tags are not a list")
             return ()
 

@@ -66,7 +66,7 @@ def run_sql(
     store.ask(head)  # opens the file, which recovers its WAL or repairs it if necessary
     try:
         return cipher.open_with_key(store.path, store.readers.keys, run)
-    except (InvalidSql, DeadlineExceeded):
+    except InvalidSql, DeadlineExceeded:
         raise
     except PyesdbError:
         store.ask(head)  # raises a more precise error if the store was removed meanwhile

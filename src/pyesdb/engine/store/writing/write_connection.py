@@ -167,7 +167,7 @@ class WriteConnection:
         """Whether the file at the store's path is the one that was opened last."""
         try:
             return self._stat_inode() == self._inode
-        except (MovedError, PyesdbError):
+        except MovedError, PyesdbError:
             return False
 
     def _stat_wal_inode(self) -> int:

@@ -15,7 +15,7 @@ from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
 async def _store_exists(visit: Visit, store_id: str) -> bool:
     try:
         await visit.handle.administer(a.DescribeStore(store_id))
-    except (StoreNotFound, StoreRemoved):
+    except StoreNotFound, StoreRemoved:
         return False
     return True
 

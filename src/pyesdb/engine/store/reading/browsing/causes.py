@@ -47,7 +47,7 @@ def _parse_event(position: int, id_: bytes, metadata: bytes) -> _Event:
         decoded = _metadata.decode(metadata or b"{}")
         correlation = bytes(decoded.correlation_id)
         cause = _uuid.decode(decoded.causation_id)
-    except (msgspec.MsgspecError, ValueError, RecursionError):
+    except msgspec.MsgspecError, ValueError, RecursionError:
         pass
     return _Event(position, UUID(bytes=id_), cause, correlation)
 
