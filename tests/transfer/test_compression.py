@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import gzip
 import io
-import sys
 import tracemalloc
+from compression import zstd
 from pathlib import Path
 
 import pytest
@@ -19,11 +19,6 @@ from pyesdb.transfer import (
     import_events,
 )
 from tests.support.transfer.fixtures import counted, fill, kept, lines
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
 
 Two = tuple[pyesdb.Store, pyesdb.Store]
 PACKERS = {"gzip": gzip.compress, "zstd": zstd.compress}

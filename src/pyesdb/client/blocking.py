@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import socket
 import ssl
+import threading
 import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, cast
@@ -25,7 +26,6 @@ from websockets.uri import parse_uri
 from pyesdb.client.link import GRACE_S, Link, OutgoingCall
 from pyesdb.model.access import Secret
 from pyesdb.model.errors import HistoryChanged, PyesdbError, Unavailable
-from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.telemetry.log import client_logger as logger
 from pyesdb.runtime.telemetry.tracing import trace_context
 from pyesdb.wire import messages as m
@@ -69,7 +69,7 @@ class BlockingConnection:
 
     def __init__(self, link: Link) -> None:
         self._link = link
-        self._mutex = new_lock()
+        self._mutex = threading.Lock()
         link.reconnector.blocking_call_waits = self._mutex.locked
         self._socket: socket.socket | None = None
         self._welcome: m.Welcome | None = None

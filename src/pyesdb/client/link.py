@@ -36,7 +36,6 @@ from pyesdb.model.errors import (
     Unavailable,
 )
 from pyesdb.platform.forks import make_fork_mark
-from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.telemetry.log import client_logger as logger
 from pyesdb.runtime.telemetry.tracing import trace_context
 from pyesdb.wire import messages as m
@@ -181,7 +180,7 @@ class Link:
         self._fork_mark = make_fork_mark()
         self._thread_id = threading.get_ident()
         """The id of the event loop's thread."""
-        self._mutex = new_lock()
+        self._mutex = threading.Lock()
         self._new: deque[PendingCall] = deque()
         """New calls that the event loop has not picked up yet."""
         self._is_wake_pending = False

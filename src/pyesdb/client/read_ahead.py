@@ -8,6 +8,7 @@ Invariants:
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -18,7 +19,6 @@ from pyesdb.client.connection import OnDone, RemoteConnection
 from pyesdb.client.link import OutgoingCall
 from pyesdb.model.calls.queries import ReadState
 from pyesdb.model.errors import PyesdbError
-from pyesdb.platform.mutexes import new_lock
 from pyesdb.wire import codec
 
 AFTER_PAGES = 3
@@ -30,7 +30,7 @@ class _Prefetch:
 
     def __init__(self, connection: RemoteConnection, sent: OutgoingCall) -> None:
         self.body = sent.body
-        self._mutex = new_lock()
+        self._mutex = threading.Lock()
         self._answer: tuple[bytes, int, PyesdbError | None] | None = None
         self._on_done: OnDone | None = None
         self.cancel = connection.call(sent, self._on_answer)

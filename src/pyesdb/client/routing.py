@@ -15,13 +15,13 @@ Invariants:
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from pyesdb.model.limits import POSITION_MAX, PROCESSES_MAX
-from pyesdb.platform.mutexes import new_lock
 from pyesdb.wire.processes import find_owner
 
 if TYPE_CHECKING:
@@ -63,7 +63,7 @@ class HomeLinks:
         self._address, self._link_to = address, link_to
         self._processes = 1
         self._stores_in_use = used
-        self._mutex = new_lock()
+        self._mutex = threading.Lock()
         self._homes: dict[str, _Home] = {}
 
     def set_processes(self, count: int) -> bool:

@@ -9,6 +9,7 @@ moment could otherwise overtake a newer one.
 
 from __future__ import annotations
 
+import threading
 from contextlib import suppress
 from contextvars import Context
 from typing import TYPE_CHECKING, NamedTuple, Protocol
@@ -16,7 +17,6 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 from pyesdb.client.link import History, Link, OutgoingCall
 from pyesdb.model.errors import PyesdbError, RequestError
 from pyesdb.model.name_hashes import Hashes
-from pyesdb.platform.mutexes import new_rlock
 from pyesdb.runtime.telemetry.log import client_logger as logger
 from pyesdb.wire import messages as m
 
@@ -74,7 +74,7 @@ class RemoteWatch:
 
     def __init__(self, connection: _Connection, history: _History) -> None:
         self._connection, self._history = connection, history
-        self._mutex = new_rlock()
+        self._mutex = threading.RLock()
         self.interest: Interest | None = None
         """What the server has been asked to report, or will be asked next. None: nothing."""
         self.link: Link | None = None

@@ -1,6 +1,7 @@
 """The database of this process, as `settings.PYESDB` describes it."""
 
 import os
+import threading
 from collections.abc import Generator
 from contextlib import contextmanager
 
@@ -13,12 +14,11 @@ import pyesdb
 from pyesdb.django.runners import is_under_test
 from pyesdb.django.settings import read_settings
 from pyesdb.opening import resolve_target
-from pyesdb.platform.mutexes import new_rlock
 
 
 class _ProcessState:
     def __init__(self) -> None:
-        self.mutex = new_rlock()
+        self.mutex = threading.RLock()
         self.database: pyesdb.Database | None = None
         self.overridden: list[pyesdb.Database | None] = []
         """The databases that return when the blocks of `override_settings` end."""

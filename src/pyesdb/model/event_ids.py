@@ -10,23 +10,23 @@ an error never stores its events twice.
 
 # pyright: reportPrivateUsage=false
 
+import threading
 from collections.abc import Sequence
 from uuid import UUID
 
 from pyesdb.model.events import NewEvent, Place, Record
 from pyesdb.model.ids import derived_id, uuid7_bytes
 from pyesdb.platform.forks import on_fork
-from pyesdb.platform.mutexes import new_rlock
 
 _PLACES_MAX = 1000
 """An event tracks at most this many streams. Beyond that, it gets a new id in each stream."""
 
-_lock = new_rlock()  # reentrant: a signal handler may append the very same event
+_lock = threading.RLock()  # reentrant: a signal handler may append the very same event
 
 
 def _after_fork() -> None:
     global _lock
-    _lock = new_rlock()
+    _lock = threading.RLock()
 
 
 on_fork(after_in_child=_after_fork)

@@ -7,7 +7,6 @@ version of Python and of the libraries. A snapshot with a `version=` may be a st
 """
 
 import dis
-import sys
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import date, time, timedelta
@@ -361,10 +360,9 @@ def _get_raw_annotations(cls: type) -> dict[str, object]:
     try:
         return dict(getattr(cls, "__annotations__", None) or {})
     except NameError, TypeError, AttributeError:
-        if sys.version_info >= (3, 14):  # annotations are evaluated lazily, on access
-            from annotationlib import Format, get_annotations
+        from annotationlib import Format, get_annotations
 
-            return get_annotations(cls, format=Format.STRING)
+        return get_annotations(cls, format=Format.STRING)
         raise
 
 

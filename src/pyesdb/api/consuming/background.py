@@ -20,7 +20,6 @@ from pyesdb.model.calls.outcomes import Done, Outcome, Refused, error_of
 from pyesdb.model.commands import Command, Gone, Settle, with_digest
 from pyesdb.model.errors import PyesdbError, SubscriptionRemoved
 from pyesdb.model.ids import uuid7_bytes
-from pyesdb.platform.mutexes import new_rlock
 from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.concurrency.timer import timer
 from pyesdb.runtime.telemetry.log import worker_logger as logger
@@ -49,7 +48,7 @@ class BackgroundSender:
         self._in_flight = in_flight
         self._on_answer = on_answer
         # reentrant, because garbage collection of a task can call `leave` at any point
-        self._mutex = new_rlock()
+        self._mutex = threading.RLock()
         self._fires_at = inf
         """When the timer fires next (monotonic seconds)."""
         self._posted: tuple[Command, Settlements | None] | None = None

@@ -5,6 +5,7 @@ Invariants:
 - The events of every committed claim are in `InFlight`.
 """
 
+import threading
 import time
 from collections.abc import Callable, Generator, Sequence
 from typing import Any, NamedTuple, TypeVar, cast
@@ -22,7 +23,6 @@ from pyesdb.model.events import RecordedEvent
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.limits import CLAIM_EVENTS_MAX
 from pyesdb.model.subscriptions import DeliveredEvent, Lease, to_delivered
-from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.concurrency.blocking import result_of
 from pyesdb.runtime.concurrency.signals import AsyncWaiter, SyncWaiter, Waiter
 
@@ -178,7 +178,7 @@ class ClaimSender:
         """The subscription's cursor, and the position up to which the store was examined."""
         self.unknown: list[SentCommand] = []
         """Commands whose outcome is not known."""
-        self._mutex = new_lock()
+        self._mutex = threading.Lock()
         self._awaited_ids: set[bytes] = set()
         """Ids of the `unknown` commands that a call is waiting for. No other call resends them."""
         self.flushing: list[Waiter] = []

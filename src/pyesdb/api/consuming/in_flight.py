@@ -10,6 +10,7 @@ Invariants:
 - No event is delivered after half of its lease has passed.
 """
 
+import threading
 import time
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -22,7 +23,6 @@ from pyesdb.model.commands import Nack, to_reason
 from pyesdb.model.errors import RequestError
 from pyesdb.model.limits import CLAIM_EVENTS_MAX
 from pyesdb.model.subscriptions import DeliveredEvent, Kept, Lease
-from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.telemetry.clock import now_us
 
 Owner = object
@@ -68,7 +68,7 @@ class InFlight:
     """
 
     def __init__(self, consumer: bytes, kept: Kept, ended: Callable[[Owner], bool]) -> None:
-        self._mutex = new_lock()
+        self._mutex = threading.Lock()
         self._has_ended = ended
         self.ready: deque[DeliveredEvent] = deque()
         self.held: dict[int, LeasedEvent] = {}

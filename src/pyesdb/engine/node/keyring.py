@@ -7,6 +7,7 @@ no key is cached; the source of a closed handle is dropped.
 
 from __future__ import annotations
 
+import threading
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -14,7 +15,6 @@ from pyesdb.engine.sqlite import cipher
 from pyesdb.model.error_text import named
 from pyesdb.model.errors import AccessDenied, PyesdbError
 from pyesdb.model.keys import Key
-from pyesdb.platform.mutexes import new_lock
 
 if TYPE_CHECKING:
     from pyesdb.config.keys import KeySource
@@ -27,7 +27,7 @@ class Keyring:
         self._sources: tuple[KeySource, ...] = ()
         self._handle_sources: list[KeySource] = []
         """The source of each open handle. Unlike `_sources`, this list has duplicates."""
-        self._mutex = new_lock()
+        self._mutex = threading.Lock()
         self._matched_checks: set[tuple[str, str]] = set()
         """Store ids and key checks with a matching key, cached so that listings ask only once."""
         self.add(source)

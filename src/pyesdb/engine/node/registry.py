@@ -8,6 +8,7 @@ from __future__ import annotations
 import atexit
 import os
 import tempfile
+import threading
 from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
@@ -19,7 +20,6 @@ from pyesdb.engine.sqlite.forking import detect_fork, register_child_hook
 from pyesdb.model.errors import DatabaseClosed, DatabaseLocked, Forked
 from pyesdb.platform import IS_WINDOWS
 from pyesdb.platform.files import remove_tree
-from pyesdb.platform.mutexes import new_rlock
 from pyesdb.platform.processes import describe_command, get_host_name
 from pyesdb.runtime.concurrency.groups import close_members
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 _registry: dict[tuple[int, int, bool], Node] = {}
-_registry_lock = new_rlock()
+_registry_lock = threading.RLock()
 
 
 def open_node(
@@ -176,7 +176,7 @@ def _already_open_error(node: Node) -> DatabaseLocked:
 
 def _after_fork(error: Forked) -> None:
     global _registry_lock
-    _registry_lock = new_rlock()
+    _registry_lock = threading.RLock()
     for node in _registry.values():
         node.abandon(error)
     _registry.clear()

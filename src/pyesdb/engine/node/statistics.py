@@ -8,6 +8,7 @@ only if it has no current summary (`summaries.cache`).
 from __future__ import annotations
 
 import os
+import threading
 import time
 from contextlib import suppress
 from functools import partial
@@ -30,7 +31,6 @@ from pyesdb.model.calls.administration import ListFigures
 from pyesdb.model.calls.monitoring import ListSamples, StoreSample
 from pyesdb.model.errors import PyesdbError, StoreStarting
 from pyesdb.model.results import StoreFigures, StoreStatus
-from pyesdb.platform.mutexes import new_lock
 
 BUDGET_S = 5.0
 """Each call reads changed stores for at most this long. Unread stores keep their old sample."""
@@ -59,7 +59,7 @@ class StoreSampler:
     """Caches the most recently read statistics of a node's stores."""
 
     def __init__(self) -> None:
-        self._mutex = new_lock()
+        self._mutex = threading.Lock()
         """Held while all stores are sampled, so that two callers do not read the same stores."""
         self._cache: dict[int, _CachedSample] = {}
         """The latest sample of each store, by incarnation."""

@@ -3,6 +3,7 @@
 import re
 import threading
 from collections.abc import Iterable, Iterator
+from compression import zstd
 from struct import Struct as Layout
 from typing import NamedTuple, TypeVar
 from zlib import crc32
@@ -14,7 +15,6 @@ from pyesdb.engine.shipping.history import Change, History, Part, Point
 from pyesdb.model.backup_folders import AuditEntry, Lineage
 from pyesdb.model.catalog_summary import CatalogSummary
 from pyesdb.model.errors import NewerFormat
-from pyesdb.platform.compression import zstd
 
 T = TypeVar("T")
 VERSION = 1

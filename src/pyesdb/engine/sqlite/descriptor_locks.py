@@ -14,13 +14,13 @@ closing them drops SQLite's own locks. Invariant: no lock outlives the connectio
 """
 
 import os
+import threading
 from contextlib import suppress
 
 from pyesdb.engine.sqlite.forking import InheritedConnection, register_child_hook
 from pyesdb.engine.sqlite.weak_connections import WeakConnections
 from pyesdb.platform.files import READ
 from pyesdb.platform.locks import has_descriptor_locks, is_byte_locked, lock_range, unlock_ranges
-from pyesdb.platform.mutexes import new_rlock
 
 Key = tuple[int, int]
 """Device and inode of a database."""
@@ -43,7 +43,7 @@ class _OpenFile:
 
 
 _files: dict[Key, _OpenFile] = {}
-_mutex = new_rlock()
+_mutex = threading.RLock()
 _has_other_code = True
 
 
@@ -134,7 +134,7 @@ def close_descriptors(key: Key) -> None:
 def _close_in_child(_: object) -> None:
     """In a child: close the descriptors; the parent keeps the locks."""
     global _mutex
-    _mutex = new_rlock()
+    _mutex = threading.RLock()
     files = list(_files.values())
     _files.clear()
     for file in files:

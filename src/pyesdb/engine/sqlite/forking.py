@@ -37,7 +37,6 @@ import apsw
 from pyesdb.engine.sqlite.weak_connections import WeakConnections
 from pyesdb.model.errors import Forked
 from pyesdb.platform.forks import leak, make_fork_mark, on_fork
-from pyesdb.platform.mutexes import new_rlock
 from pyesdb.runtime.concurrency.backoff import Backoff
 
 WAIT_S = 10.0
@@ -58,11 +57,11 @@ _mark = make_fork_mark()
 _thread_state = threading.local()
 """`lock` is this thread's lock. `member` removes the lock from `_locks` when the thread ends."""
 _locks: set[threading.RLock] = set()
-_entry_lock = new_rlock()
+_entry_lock = threading.RLock()
 """Held by a fork, so that no further thread begins to use SQLite."""
-_fork_lock = new_rlock()
+_fork_lock = threading.RLock()
 """Serializes concurrent forks."""
-_detection_lock = new_rlock()
+_detection_lock = threading.RLock()
 open_connections: WeakConnections[InheritedConnection] = WeakConnections()
 """The connections of this process."""
 _raw_files: set[apsw.VFSFile] = set()
@@ -122,7 +121,7 @@ def in_sqlite() -> threading.RLock:
 def _register_thread() -> threading.RLock:
     if _refusal:
         raise Forked(_refusal)
-    lock = new_rlock()
+    lock = threading.RLock()
     member = _LockRegistration(lock)
     with _entry_lock:
         _locks.add(lock)
@@ -248,7 +247,7 @@ def detect_fork() -> None:
 
 def _after_fork_in_child() -> None:
     global _detection_lock
-    _detection_lock = new_rlock()
+    _detection_lock = threading.RLock()
     _reset_in_child(
         f"a thread of its parent was inside SQLite for longer than {WAIT_S:g} s when it "
         "forked. Fork again, or start a new process (multiprocessing: 'spawn')",
@@ -272,7 +271,7 @@ def _reset_in_child(reason: str, error: Forked) -> None:
     if not quiet and not _refusal:
         _refusal = f"This process cannot open a database: {reason}"
     _locks, _thread_state = set[threading.RLock](), threading.local()
-    _entry_lock, _fork_lock, _fork_requested_at = new_rlock(), new_rlock(), None
+    _entry_lock, _fork_lock, _fork_requested_at = threading.RLock(), threading.RLock(), None
     for callback in _child_callbacks:
         callback(error)
     for connection in open_connections:

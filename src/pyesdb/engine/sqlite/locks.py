@@ -22,7 +22,6 @@ from pyesdb.engine.sqlite.forking import register_child_hook
 from pyesdb.model.errors import PyesdbError
 from pyesdb.platform import IS_WINDOWS, locks
 from pyesdb.platform.files import OPEN_OR_CREATE, READ, read_at, remove_file, write_at
-from pyesdb.platform.mutexes import new_lock
 
 _GATE, _LOCK = 0, 1
 _BUSY_ERRNOS = (errno.EACCES, errno.EAGAIN)
@@ -42,12 +41,12 @@ class LockFile:
         self._is_closed = self._has_siblings = False
         self._owner: object = None
         # Always enter this mutex directly: a signal can interrupt a Condition's `with` half-way.
-        self._mutex = new_lock()
+        self._mutex = threading.Lock()
         self._released: threading.Condition | None = None
         """Created lazily to save memory, because a process keeps a lock file for every store."""
         self._waiters: list[object] = []
         """Threads of this process that wait in `acquire`, in order of arrival."""
-        self._open_mutex = new_lock()
+        self._open_mutex = threading.Lock()
         _lock_files.add(self)
 
     def _open(self) -> int:

@@ -16,13 +16,11 @@ from contextlib import ExitStack, contextmanager, suppress
 from importlib import import_module
 from typing import Any, TypeVar
 
-from pyesdb.platform.mutexes import new_lock
-
 T = TypeVar("T")
 
 TURN_WAIT_S = 10.0
 """After this time, a thread continues without the mutex, because its holder may wait for it."""
-_shared_cache_mutex = new_lock()
+_shared_cache_mutex = threading.Lock()
 
 
 class _SharedCacheTurn(threading.local):

@@ -5,6 +5,7 @@ Opening and closing a SQLite file costs several syncs, and far more CPU than a s
 
 import logging
 import os
+import threading
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Coroutine
@@ -13,7 +14,6 @@ from math import inf
 from typing import TypeVar
 
 from pyesdb.platform.forks import leak
-from pyesdb.platform.mutexes import new_lock
 from pyesdb.platform.resources import get_descriptor_limit, get_memory_limit, return_free_memory
 from pyesdb.projections.declaration import Stoppable
 from pyesdb.projections.drivers import sqlite
@@ -74,7 +74,7 @@ class _Entry:
     def __init__(self, key: ModelKey, opened: OpenModel) -> None:
         self.key = key
         self.opened = opened
-        self.mutex = new_lock()
+        self.mutex = threading.Lock()
         self.users = 0
         self.is_dropped = False
 
@@ -109,7 +109,7 @@ class ModelCache:
     def __init__(self, *, is_async: bool) -> None:
         self._is_async = is_async
         self._pid = os.getpid()
-        self._mutex = new_lock()
+        self._mutex = threading.Lock()
         self._entries: dict[ModelKey, list[_Entry]] = {}
         self._files, self._connections = _IdleEntries(files_max()), _IdleEntries(CONNECTIONS_MAX)
         self._threads = ShrinkingPool(_THREADS_MAX, "pyesdb-projection")

@@ -9,18 +9,18 @@ to lock it.
 
 import hashlib
 import os
+import threading
 from contextlib import suppress
 from functools import lru_cache
 
 from pyesdb.platform import locks
 from pyesdb.platform.files import OPEN_OR_CREATE, copy_permissions
-from pyesdb.platform.mutexes import new_lock
 from pyesdb.projections.read_models import inherited
 
 SUFFIX = "-pyesdb"
 _OFFSETS = 1 << 62
 
-_mutex = new_lock()
+_mutex = threading.Lock()
 
 
 class _OpenLockFile:
@@ -108,7 +108,7 @@ def _try_lock(descriptor: int, key: int) -> bool:
 def _reset_after_fork() -> None:
     """Close the inherited lock files in a forked child. The locks belong to the parent."""
     global _mutex
-    _mutex = new_lock()
+    _mutex = threading.Lock()
     for file in _open_files.values():
         file.owners.clear()
         locks.close(file.descriptor)

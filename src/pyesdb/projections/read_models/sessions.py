@@ -5,17 +5,17 @@ tenants can share the connections of a pool. PostgreSQL lets a session take a lo
 `_owners` distinguishes the projectors of this process.
 """
 
+import threading
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
 
-from pyesdb.platform.mutexes import new_lock
 from pyesdb.projections.read_models import inherited, timeouts
 from pyesdb.runtime.concurrency.blocking import resolve
 
 _TRY_LOCK, _UNLOCK = "SELECT pg_try_advisory_lock(%s)", "SELECT pg_advisory_unlock(%s)"
 
-_mutex = new_lock()
+_mutex = threading.Lock()
 """Never held during a blocking call."""
 _sessions: dict[object, "LockSession"] = {}
 
@@ -125,7 +125,7 @@ async def check_alive(connection: Any) -> None:
 def _reset_after_fork() -> None:
     """Drop the parent's sessions in a forked child."""
     global _mutex
-    _mutex = new_lock()
+    _mutex = threading.Lock()
     _sessions.clear()
 
 

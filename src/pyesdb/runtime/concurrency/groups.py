@@ -13,12 +13,12 @@ Invariants:
 from __future__ import annotations
 
 import sys
+import threading
 import time
 from collections.abc import Iterable
 from typing import Protocol
 from weakref import WeakValueDictionary
 
-from pyesdb.platform.mutexes import new_rlock
 from pyesdb.runtime.concurrency.signals import AsyncWaiter, Signal, Waiter
 from pyesdb.runtime.concurrency.weak import live_values
 
@@ -68,7 +68,7 @@ class ConsumerGroup:
         self.open_members: set[int] = set()
         """The `id` of each consumer that has not been closed."""
         # reentrant, because garbage collection may call `leave` while this thread holds the mutex
-        self._mutex = new_rlock()
+        self._mutex = threading.RLock()
         self._turns: dict[object, _Turn] = {}
 
     def join(self, member: GroupMember) -> None:
@@ -129,7 +129,7 @@ class ConsumerGroups:
     """The groups of one store, by the number of the subscription."""
 
     def __init__(self) -> None:
-        self._mutex = new_rlock()
+        self._mutex = threading.RLock()
         self._groups: WeakValueDictionary[int, ConsumerGroup] = WeakValueDictionary()
         self.has_had_group = False
         """Whether a group has ever existed. If not, commits skip the notifications."""

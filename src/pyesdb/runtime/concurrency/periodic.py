@@ -21,7 +21,6 @@ from contextlib import AbstractContextManager, contextmanager
 from msgspec import Struct
 
 from pyesdb.model.errors import DatabaseClosed, PyesdbError
-from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.concurrency.threads import spawn_thread
 from pyesdb.runtime.telemetry.log import logger
 
@@ -63,7 +62,7 @@ class PeriodicTasks:
         self._tasks: dict[str, _Task] = {}
         self._awaited: set[_Task] = set()
         """The tasks for which a thread is waiting."""
-        self._mutex = new_lock()
+        self._mutex = threading.Lock()
         self._changed = threading.Condition(self._mutex)
         self._finished = threading.Condition(self._mutex)
         self._thread_count = 0

@@ -7,11 +7,11 @@ Invariants:
 - Events with unknown names wake all waiters.
 """
 
+import threading
 from collections.abc import Callable, Collection
 from itertools import islice, takewhile
 
 from pyesdb.model.name_hashes import Hashes, NewNames
-from pyesdb.platform.mutexes import new_rlock
 from pyesdb.runtime.concurrency.signals import Signal, Waiter, wake_all
 
 NAMES_MAX = 2048
@@ -25,7 +25,7 @@ class RecentNames:
 
     def __init__(self, on_wait: Callable[[], None], *, is_remote: bool) -> None:
         self._on_wait, self._is_remote = on_wait, is_remote
-        self._mutex = new_rlock()
+        self._mutex = threading.RLock()
         self.followers: dict[int, Hashes | None] = {}
         """The followers that use the record, by `id`. Without any, commits record nothing."""
         self.waiting: dict[Waiter, Hashes] = {}

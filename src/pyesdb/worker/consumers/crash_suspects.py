@@ -5,10 +5,10 @@ A claim already counts as an attempt, so an event cannot wait for its turn in th
 returned without counting, and comes back at a time of its own.
 """
 
+import threading
 import time
 
 from pyesdb.model.subscriptions import LATE, LOST, DeliveredEvent
-from pyesdb.platform.mutexes import new_lock
 
 GAP_S = 2.0
 """The time between two suspects' turns. It includes storing the ack of the earlier one."""
@@ -24,7 +24,7 @@ class CrashSuspects:
     """Lets one suspect at a time run in a worker, across all stores and consumers."""
 
     def __init__(self) -> None:
-        self._mutex = new_lock()
+        self._mutex = threading.Lock()
         self._running: DeliveredEvent | None = None
         self._running_until = self._last_turn = 0.0
 

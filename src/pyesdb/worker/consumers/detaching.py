@@ -4,12 +4,12 @@ The call keeps its thread, its consumer and its events. The job's next turn poll
 consumer id, so the subscription keeps each stream in order, as it does for two processes.
 """
 
+import threading
 import time
 from collections.abc import Callable, Sequence
 
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.subscriptions import DeliveredEvent
-from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.concurrency.timer import timer
 from pyesdb.worker.jobs.state import ActiveTurn, ConsumerJob
 from pyesdb.worker.scheduling.schedule import Schedule
@@ -28,7 +28,7 @@ class SlowCallDetacher:
         self._schedule = schedule
         self._limit = limit
         self._on_detach = on_detach
-        self._mutex = new_lock()
+        self._mutex = threading.Lock()
         self._call_starts: dict[ActiveTurn, float] = {}
         """The start time of each call that is not detached, the earliest first."""
         self._detached: set[ActiveTurn] = set()

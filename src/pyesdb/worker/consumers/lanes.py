@@ -8,12 +8,12 @@ Invariants:
 - A consumer stays open until the last lane that uses it has ended.
 """
 
+import threading
 import time
 from collections.abc import Callable
 from math import inf
 
 from pyesdb.api.consuming.consumer import ConsumerSteps
-from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.telemetry.log import worker_logger as logger
 from pyesdb.worker.consumers import detaching
 from pyesdb.worker.consumers.polling import Poller
@@ -29,7 +29,7 @@ class Lanes:
         self._schedule = schedule
         self._poller = poller
         self._on_start = on_start
-        self._mutex = new_lock()
+        self._mutex = threading.Lock()
 
     def start(self, turn: ActiveTurn, source: Source, due: float) -> None:
         """Make a turn a lane. `due` is when its job must poll next."""

@@ -11,6 +11,7 @@ Invariants:
 - An ack or a nack is kept until it is known to be stored.
 """
 
+import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
@@ -39,7 +40,6 @@ from pyesdb.model.events import Origin
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.raw_ids import with_mark
 from pyesdb.model.subscriptions import DeliveredEvent, Lease
-from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.telemetry.clock import now_us
 
 BATCH_MAX = 200
@@ -52,7 +52,7 @@ class FeedState:
     """The feed's state for all stores. `on_unsent()` is called when a `Pull` becomes due."""
 
     def __init__(self, on_unsent: Callable[[], None]) -> None:
-        self.mutex = new_lock()
+        self.mutex = threading.Lock()
         self._worker_id = urandom(WORKER_ID_BYTES)
         self.consumer = self.new_consumer_id()
         """The id under which the current feed claims."""

@@ -4,12 +4,12 @@ A check reads one checkpoint of each projection, the read model's stamp, and the
 of them has changed, all checkpoints are read again. See `ModelWatch`.
 """
 
+import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterable
 from math import inf
 
-from pyesdb.platform.mutexes import new_lock
 from pyesdb.projections.many_stores.model_watch import ModelWatch
 from pyesdb.projections.many_stores.store_progress import StoreProgress
 from pyesdb.worker.projections.runner import ProjectionRunner
@@ -31,7 +31,7 @@ class ModelChecks:
         self._runner = runner
         self.on_change: Callable[[], None] = lambda: None
         """Called when a read model may have gone back."""
-        self._mutex = new_lock()
+        self._mutex = threading.Lock()
         self._next_check = time.monotonic() + CHECK_S if is_periodic else inf
         self._waiting = deque[ModelWatch]()
 

@@ -6,6 +6,7 @@ calls neither the database nor a read model, so it also works during an outage.
 
 from __future__ import annotations
 
+import threading
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
@@ -13,7 +14,6 @@ from itertools import accumulate, product
 from typing import TYPE_CHECKING, get_args
 
 from pyesdb.model.losses import LossKind
-from pyesdb.platform.mutexes import new_lock
 from pyesdb.worker.status import WorkerStatus
 
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ class RunCounters:
     """The counters of one run, for the consumers and projections with these names. Thread-safe."""
 
     def __init__(self, names: Iterable[str]) -> None:
-        self._mutex = new_lock()
+        self._mutex = threading.Lock()
         self._buckets = {name: [0] * (len(_BOUNDS) + 1) for name in names}
         self._total_s = dict.fromkeys(self._buckets, 0.0)
         self._failures = dict.fromkeys(self._buckets, 0)

@@ -10,6 +10,7 @@ Invariants:
 """
 
 import heapq
+import threading
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Hashable, Iterable
 from dataclasses import replace
@@ -21,7 +22,6 @@ from typing import NamedTuple
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.results import StoreReport, WatchedStore
-from pyesdb.platform.mutexes import new_lock
 from pyesdb.projections.many_stores.store_progress import StoreProgress
 from pyesdb.worker.declaration import Plan, ProjectionPlan
 from pyesdb.worker.jobs.state import ActiveTurn, ConsumerJob, Job, ProjectionJob, Tenant
@@ -82,7 +82,7 @@ class Schedule:
         self.threads = threads
         self.on_turn_end: Callable[[Job], None] = lambda _: None
         """Called after each turn, without the mutex."""
-        self._mutex = new_lock()
+        self._mutex = threading.Lock()
         self._tenants: dict[str, Tenant] = {}
         self._unavailable: dict[str, Tenant] = {}
         """The frozen and removed stores that have had fed events, the earliest removal first."""

@@ -9,6 +9,7 @@ saved states may be lost or damaged at any time.
 
 from __future__ import annotations
 
+import threading
 import zlib
 from contextlib import suppress
 from pathlib import Path
@@ -17,7 +18,6 @@ import msgspec
 
 from pyesdb.model.results import CopyState
 from pyesdb.platform.files import remove_file
-from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 FILE = ".pyesdb.copies"
@@ -71,7 +71,7 @@ class FileStates:
         self._path = base / FILE
         self._states: dict[int, FileState] = {}
         self._has_changed = False
-        self._save_lock = new_lock()
+        self._save_lock = threading.Lock()
 
     def get(self, incarnation: int, stamp: Stamp) -> FileState | None:
         """Return the state of a file, unless it is unknown or the file has changed."""

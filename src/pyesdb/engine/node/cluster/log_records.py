@@ -7,6 +7,7 @@ unless the catalog no longer references the stream.
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Collection
 from functools import partial
 
@@ -27,7 +28,6 @@ from pyesdb.model.commands import SHARED_LIST, Command, RecordLog, with_digest
 from pyesdb.model.errors import Internal, PyesdbError
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.limits import EXPIRES_US, POSITION_MAX
-from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.telemetry.clock import now_us
 
 NEVER_WRITTEN = LogRecord()
@@ -62,7 +62,7 @@ class LogRecords:
         self._system = system
         self._streamless = streamless
         self.id_of = id_of
-        self._mutex = new_lock()
+        self._mutex = threading.Lock()
         self.version = 0
         """The version of the newest record."""
         self._records: dict[int, LogRecord] = {}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import threading
 import time
 import weakref
 from collections.abc import Callable
@@ -29,7 +30,6 @@ from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.engine.store.writing.proposer import Proposer
 from pyesdb.model.commands import Command
 from pyesdb.model.errors import PyesdbError, StoreRemoved, Unavailable
-from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.concurrency.relay import Relay
 from pyesdb.runtime.concurrency.timer import timer
 
@@ -58,7 +58,7 @@ class Periods:
         self.records = LogRecords(system, catalog.streamless, catalog.id_of)
         self.records.listeners.append(self._advance_logs)
         self.shared_waker = SharedStreamWaker(self.records, replication)
-        self._mutex = new_lock()
+        self._mutex = threading.Lock()
         self._has_caught_up = self._is_catching_up = False
         self._position = 0
         """The position in the catalog up to which `_unrecorded` is complete."""

@@ -14,6 +14,7 @@ was erased, or this node neither has nor needs a replica.
 from __future__ import annotations
 
 import os
+import threading
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
@@ -33,7 +34,6 @@ from pyesdb.model.errors import Corrupt
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.patterns import compile_lazily
 from pyesdb.platform.files import OVERWRITE, remove_file, replace_file, write_synced
-from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 FOLDER = "saved"
@@ -58,7 +58,7 @@ class SavedPeriods:
 
     def __init__(self, base: Path) -> None:
         self._folder = base / FOLDER
-        self._mutex = new_lock()
+        self._mutex = threading.Lock()
         """Held while a file is written or deleted."""
         self._periods: dict[int, frozenset[SavedPeriod]] = {}
 

@@ -6,6 +6,7 @@ asleep, its log retries.
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable
 from functools import partial
 
@@ -14,7 +15,6 @@ from pyesdb.engine.log.periods import LogRecord, OnDone, Period
 from pyesdb.engine.node.cluster.log_records import LogRecords, OnWritten
 from pyesdb.engine.node.cluster.replication import NewStream, Replication
 from pyesdb.model.errors import PyesdbError
-from pyesdb.platform.mutexes import new_lock
 
 
 class StreamOffer:
@@ -94,7 +94,7 @@ class SharedStreamWaker:
     def __init__(self, records: LogRecords, replication: Replication) -> None:
         self._records = records
         self._replication = replication
-        self._mutex = new_lock()
+        self._mutex = threading.Lock()
         self._offers: dict[int, StreamOffer] = {}
         self._callbacks: dict[int, list[OnDone]] = {}
         """The callbacks of the stores that wait for a new stream, by number of replicas."""

@@ -10,6 +10,7 @@ on average, however many are open; a store that is open but not used costs `resi
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import Callable, Generator, Iterable
 from concurrent.futures import ThreadPoolExecutor
@@ -23,7 +24,6 @@ from pyesdb.engine.sqlite.forking import open_connections
 from pyesdb.engine.store.cache_sizes import LARGE, SMALL
 from pyesdb.engine.store.open_files import OpenFiles
 from pyesdb.engine.store.runtime import StoreRuntime
-from pyesdb.platform.mutexes import new_lock
 from pyesdb.platform.resources import return_free_memory
 from pyesdb.runtime.telemetry.log import store_logger as logger
 
@@ -80,7 +80,7 @@ class OpenStores:
     def __init__(self, *, read_only: bool) -> None:
         self.budget = ResourceBudget()
         self._read_only = read_only
-        self._mutex = new_lock()
+        self._mutex = threading.Lock()
         self._open: dict[StoreRuntime, _Account] = {}
         self.version = 0
         """Grows when a store opens or closes. Other periodic tasks then examine the stores."""

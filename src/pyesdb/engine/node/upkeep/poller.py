@@ -24,7 +24,6 @@ from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.platform import IS_WINDOWS
-from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.telemetry.log import store_logger as logger
 
 BUSY_POLL_S = 0.02
@@ -52,7 +51,7 @@ class StorePoller:
         """The stores that no call waited for at the last sweep."""
         self._detector = CommitDetector[StoreRuntime](BUSY_S, notices_above=ROTATION_MAX)
         self._polled_at = self._polled_all_at = self._swept_at = -math.inf
-        self._mutex = new_lock()
+        self._mutex = threading.Lock()
         self._changed = threading.Condition(self._mutex)
         self._is_stopped = False
         self._running = False

@@ -8,12 +8,12 @@ Invariants:
 - If a log ends before an entry that a reader was told to wait for, its store is reported again.
 """
 
+import threading
 from typing import NamedTuple
 
 from pyesdb.engine.node.cluster.replication import Replication
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.replicas.files import read_idle_state
-from pyesdb.platform.mutexes import new_lock
 
 UNAPPLIED_S = 30.0
 """How long the feeds wait for a replica that seems to work, but does not apply an entry."""
@@ -31,7 +31,7 @@ class LogEntries:
 
     def __init__(self, node: Context, replication: Replication) -> None:
         self._node, self._replication = node, replication
-        self._mutex = new_lock()
+        self._mutex = threading.Lock()
         self._recorded: dict[int, int] = {}
         """The entry up to which all feeds have got commits or a report."""
         self._described: dict[int, int] = {}

@@ -8,6 +8,7 @@ Invariants:
   redaction, only the worker's next attempt replaces the text.
 """
 
+import threading
 import time
 from collections import Counter
 from collections.abc import Collection
@@ -29,7 +30,6 @@ from pyesdb.model.calls.worker_reports import (
     WorkerState,
 )
 from pyesdb.model.durations import to_datetime
-from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.telemetry.clock import now_us
 
 ENDED_S = 3600.0
@@ -61,7 +61,7 @@ class WorkerRegistry:
     """The workers that have opened a feed on this node. Thread-safe."""
 
     def __init__(self) -> None:
-        self._mutex = new_lock()
+        self._mutex = threading.Lock()
         self._started_at = _now()
         self._workers: dict[tuple[str, bytes], _Worker] = {}
         self._bytes = 0

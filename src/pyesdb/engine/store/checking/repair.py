@@ -35,7 +35,6 @@ from pyesdb.model.commands import RecordSnapshot, with_digest
 from pyesdb.model.error_text import named
 from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.platform.forks import on_fork
-from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.telemetry.log import store_logger as logger
 
 Stamp = tuple[int, ...]
@@ -57,7 +56,7 @@ def try_repair(path: Path, *, read_only: bool = False) -> PageVerdict:
 
     Raises Unavailable if the file may be repairable, but was opened read-only.
     """
-    with _locks.setdefault(path, new_lock()):
+    with _locks.setdefault(path, threading.Lock()):
         try:
             stamp_before = _file_stamp(path)
             cached = _outcomes.get(path)

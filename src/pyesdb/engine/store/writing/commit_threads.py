@@ -9,7 +9,6 @@ import threading
 from collections.abc import Callable
 from queue import Empty, SimpleQueue
 
-from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.concurrency.threads import spawn_thread
 
 IDLE_S = 3.0
@@ -20,7 +19,7 @@ class CommitThreads:
     """A pool for jobs that return nothing and raise nothing."""
 
     def __init__(self) -> None:
-        self._mutex = new_lock()
+        self._mutex = threading.Lock()
         self._jobs = SimpleQueue[Callable[[], None] | None]()
         self._threads: set[threading.Thread] = set()
         self._is_shut_down = False

@@ -27,7 +27,6 @@ from pyesdb.model.errors import (
     StoreFailed,
     Unavailable,
 )
-from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.concurrency.threads import run_despite_signals
 from pyesdb.runtime.telemetry.log import store_logger as logger
@@ -104,7 +103,7 @@ class LogFollower:
         self._on_resume, self._on_error = on_resume, on_error
         self.state = ReplicaState("starting")
         self._reopen_count = 0
-        self._mutex = new_lock()
+        self._mutex = threading.Lock()
         self._file_released = threading.Condition(self._mutex)
         self.file_user: Pause | None = None
         """The thread that is using the file, to apply entries or to run an exclusive action."""

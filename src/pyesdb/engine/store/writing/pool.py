@@ -23,7 +23,6 @@ from typing import NamedTuple, TypeVar
 from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.engine.store.writing.commit_threads import CommitThreads
 from pyesdb.engine.store.writing.pending import AsyncCall, PendingCall, RemoteCall, Wake, wake_all
-from pyesdb.platform.mutexes import new_lock
 from pyesdb.platform.resources import get_descriptor_limit
 from pyesdb.runtime.concurrency.shrinking_pool import ShrinkingPool
 from pyesdb.runtime.concurrency.threads import start_thread
@@ -85,7 +84,7 @@ class _CommitSweep:
         self.steps = 0
         """Changes whenever a store has been prepared, committed or finished."""
         self._committers, self._threads_max = committers, threads_max
-        self._mutex = new_lock()
+        self._mutex = threading.Lock()
         self._prepared: deque[PreparedCommit] = deque()
         self._finish_steps: deque[Work] = deque()
         """The `finish` steps of the stores whose COMMIT has returned."""
@@ -223,7 +222,7 @@ class WritePool:
         self._leaders = ThreadPoolExecutor(LEADERS, thread_name_prefix="pyesdb-write")
         self._committers = CommitThreads()
         self.slow_disk = SlowDiskThreads()
-        self._mutex = new_lock()
+        self._mutex = threading.Lock()
         self._waiting_turns: deque[StoreTurn] = deque()
         self._starting_leaders = 0
         """The number of submitted `_lead` calls that have not started yet."""
