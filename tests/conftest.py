@@ -5,8 +5,6 @@ loop in a thread (tests/support/contract/faces.py). `store` is of each kind in K
 that takes it runs on all TARGETS. Nothing here waits for time.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import shutil

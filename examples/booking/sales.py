@@ -1,7 +1,5 @@
 """The head office's report: one PostgreSQL table for all halls, if BOOKING_SALES_URL is set."""
 
-from __future__ import annotations
-
 import os
 from typing import TYPE_CHECKING
 

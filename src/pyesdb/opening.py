@@ -6,7 +6,7 @@ import os
 from collections.abc import Generator, Mapping
 from os import PathLike
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, TypeGuard, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, TypeGuard
 
 import pyesdb  # for annotations: `get_type_hints` then loads EventTypes
 from pyesdb.api.sync.database import Database
@@ -28,10 +28,7 @@ _DEFAULT_TIMEOUT = float("15")
 """A sentinel, compared by identity: for a server, `timeout=15` differs from omitting it."""
 
 
-T = TypeVar("T")
-
-
-def resolve_target(target: T | None) -> T | str | None:
+def resolve_target[T](target: T | None) -> T | str | None:
     """Return the target. If it is None, return PYESDB_URL or PYESDB_DATA_DIR."""
     if target is None:
         return os.environ.get("PYESDB_URL") or os.environ.get("PYESDB_DATA_DIR") or None

@@ -1,7 +1,5 @@
 """The report shows the stored results, with every loss, and nothing else."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What commands print under --json is what their schema says, for every command that has --json."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

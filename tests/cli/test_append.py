@@ -1,7 +1,5 @@
 """`pyesdb append`."""
 
-from __future__ import annotations
-
 import json
 from decimal import Decimal
 from uuid import uuid4

@@ -1,7 +1,5 @@
 """`pyesdb bench`: the table, where it measures, and what it answers to a bad place."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

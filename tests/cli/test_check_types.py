@@ -1,7 +1,5 @@
 """`pyesdb check-types` and `operations.check_types`."""
 
-from __future__ import annotations
-
 import sys
 from dataclasses import dataclass, field
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """`pyesdb cluster init`: what it writes, and what a later run changes."""
 
-from __future__ import annotations
-
 import codecs
 import shutil
 import stat

@@ -1,7 +1,5 @@
 """`pyesdb cluster add`, `remove` and `status`, against a cluster that follows a script."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Shell completion, through the protocol by which click's scripts ask for words."""
 
-from __future__ import annotations
-
 import pytest
 from click.shell_completion import ShellComplete
 

@@ -1,7 +1,5 @@
 """Every setting is found where people look: the sample file, the page, the flags, `config show`."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

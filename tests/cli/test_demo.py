@@ -3,8 +3,6 @@
 Each load runs once; the tests share what they left.
 """
 
-from __future__ import annotations
-
 import ast
 import gzip
 import shutil

@@ -1,7 +1,5 @@
 """`pyesdb demo --live`, on the flights of two airlines in the first three days."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import signal

@@ -1,7 +1,5 @@
 """Pages with shell blocks for their reader to copy: each runs, and prints what the page says."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Numbers keep their digits and texts their characters, on every path of the command line."""
 
-from __future__ import annotations
-
 import io
 import json
 import re

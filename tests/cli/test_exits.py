@@ -1,7 +1,5 @@
 """Exit codes: one for each family of errors, the same in code and docs."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

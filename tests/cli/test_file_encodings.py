@@ -1,7 +1,5 @@
 """Files and standard input as Windows, spreadsheets and pipelines give them."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`pyesdb serve --admin-token-file` on a directory without a token."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The flights: what a row becomes, in which order, and the data inside the package."""
 
-from __future__ import annotations
-
 import csv
 import gzip
 import hashlib

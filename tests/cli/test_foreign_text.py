@@ -1,7 +1,5 @@
 """JSON from editors and serializers, and for readers that end a line at U+2028."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

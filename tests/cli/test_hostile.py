@@ -1,7 +1,5 @@
 """Input that nobody wants: what it must not do to a database, a terminal, or the next command."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

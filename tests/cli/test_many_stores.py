@@ -1,7 +1,5 @@
 """`--prefix` and `--tag` of the commands that act on a store."""
 
-from __future__ import annotations
-
 import pytest
 
 import pyesdb

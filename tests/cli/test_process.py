@@ -1,7 +1,5 @@
 """The command as a process: environment, encodings, pipes. Other tests run commands in process."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """`pyesdb read` and `pyesdb streams`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 

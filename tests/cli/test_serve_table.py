@@ -1,7 +1,5 @@
 """The table [serve] of a settings file, which holds options of `pyesdb serve`."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """What a program imports at its start, and that importing the rest later is safe."""
 
-from __future__ import annotations
-
 import ast
 import signal
 import subprocess

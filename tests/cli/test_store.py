@@ -1,7 +1,5 @@
 """`pyesdb store ...`."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyesdb.engine.node import scavenging

@@ -1,7 +1,5 @@
 """`pyesdb store ...`: recover, update, freeze, templates, clean, backup, restore, copy."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

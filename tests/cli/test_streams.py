@@ -1,7 +1,5 @@
 """`pyesdb stream`, `snapshot`, `audit`, selections, completion."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.cli.fixtures import Shell

@@ -1,7 +1,5 @@
 """`pyesdb sub ...`."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`pyesdb tail`."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """What a person sees: questions, colours, lines that fit; and what a terminal must never get."""
 
-from __future__ import annotations
-
 import os
 import pty
 import re

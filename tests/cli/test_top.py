@@ -1,7 +1,5 @@
 """`pyesdb top`; tests/operations/test_activity.py has its figures."""
 
-from __future__ import annotations
-
 import os
 import pty
 import signal

@@ -1,7 +1,5 @@
 """`pyesdb export` and `pyesdb import`."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import shlex

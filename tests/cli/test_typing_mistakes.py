@@ -1,7 +1,5 @@
 """Command lines as people type them: units, repeated options, data in the wrong place."""
 
-from __future__ import annotations
-
 import io
 import warnings
 from pathlib import Path

@@ -1,7 +1,5 @@
 """--url: the same answers as from a directory, or a refusal that says where to run the command."""
 
-from __future__ import annotations
-
 import importlib.util
 import re
 import socket

@@ -1,7 +1,5 @@
 """`pyesdb store verify`, `pyesdb store stats`."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A client reconnects to a server that has another database, or an older copy of its directory."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from contextlib import ExitStack

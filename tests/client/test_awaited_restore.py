@@ -1,7 +1,5 @@
 """A running client waits for the restore of a database that has started empty."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The second connection of a synchronous client, which is used by one thread at a time."""
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

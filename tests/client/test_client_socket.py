@@ -1,7 +1,5 @@
 """How the client's WebSocket begins and ends if several frames arrive together."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """A client in a forked process, on an event loop that ends, and in a thread that is interrupted."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

@@ -1,7 +1,5 @@
 """The database of a server behaves like a directory in other event loops, and under gevent."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """How a client enters a server: proxies, refusals, path prefixes, TLS, and files that change."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A client fails over to the members of a cluster that its address does not name."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path

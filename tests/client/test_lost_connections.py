@@ -1,7 +1,5 @@
 """Calls on a network that loses replies, cuts connections and stops: stored once, ended in time."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

@@ -1,7 +1,5 @@
 """A mistyped address never becomes a directory, and its errors never show the token."""
 
-from __future__ import annotations
-
 import traceback
 from pathlib import Path
 from typing import Any

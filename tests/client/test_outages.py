@@ -1,7 +1,5 @@
 """Projections, followers and consumers wait for a server that is away, and can still be stopped."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Parts of a backup of which several are on their way."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A long read has its next page on the way while the caller works."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from itertools import islice

@@ -1,7 +1,5 @@
 """A name whose first address drops all packets is reached at its second address."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import socket

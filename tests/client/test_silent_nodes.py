@@ -1,7 +1,5 @@
 """A client with several hosts leaves one that is silent or cut off, and stays with a slow one."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

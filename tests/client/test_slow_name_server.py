@@ -1,7 +1,5 @@
 """A slow name server hides no running node, and a name without an answer delays no other host."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

@@ -1,7 +1,5 @@
 """A connection on which bytes move is kept, however long a message takes. Calls end in time."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

@@ -1,7 +1,5 @@
 """Calls whose caller, token or connection is gone: the error says what may be stored."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

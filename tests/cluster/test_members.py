@@ -1,7 +1,5 @@
 """Which nodes can form a cluster, and what is wrong with the others."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -1,7 +1,5 @@
 """What a node takes from the others, through their servers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any

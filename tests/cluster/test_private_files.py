@@ -1,7 +1,5 @@
 """Files with passwords, which two starts of a node may write at the same moment."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

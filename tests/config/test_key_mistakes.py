@@ -1,7 +1,5 @@
 """Keys that are configured with a typing error: no store is created without encryption by it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Where keys come from: files, variables, functions; and what is not a key."""
 
-from __future__ import annotations
-
 import base64
 import pickle
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What a file, a mapping and variables say, one setting at a time, and what is refused."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from pathlib import Path
 from typing import Any

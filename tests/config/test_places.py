@@ -1,7 +1,5 @@
 """Where a database lies: the home directory, new directories, file systems that are not local."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """API "Append": one call, its result, its limits."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

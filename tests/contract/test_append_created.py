@@ -1,7 +1,5 @@
 """An append that moves events from another store can keep their `created`."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Any
 from uuid import uuid4

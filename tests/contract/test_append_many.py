@@ -1,7 +1,5 @@
 """API "Append": several streams in one call, all or nothing."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 from uuid import uuid4

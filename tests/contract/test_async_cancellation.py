@@ -1,7 +1,5 @@
 """Asynchronous half: cancelled calls, and handles that meet another event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor

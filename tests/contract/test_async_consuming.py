@@ -1,7 +1,5 @@
 """Consuming with asyncio: tasks, cancellation, a loop that is not blocked."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Following with asyncio: when a follower starts, cancellation, the loop."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """API "Read", asynchronous half: when a read starts, and what is awaited."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import threading

@@ -1,7 +1,5 @@
 """API "Stores": audit() returns who did what, when, and from where."""
 
-from __future__ import annotations
-
 import os
 import socket
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Backup: a consistent file with checksums, written online; nothing is overwritten."""
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import os

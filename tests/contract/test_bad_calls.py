@@ -1,7 +1,5 @@
 """Bad input: every other parameter of every call."""
 
-from __future__ import annotations
-
 import os
 from datetime import timedelta
 from pathlib import Path

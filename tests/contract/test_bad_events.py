@@ -1,7 +1,5 @@
 """Bad input: events, names, tags, metadata."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Any
 

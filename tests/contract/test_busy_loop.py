@@ -1,7 +1,5 @@
 """Async calls on a directory end even if their event loop is never idle."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import selectors

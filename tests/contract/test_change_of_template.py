@@ -1,7 +1,5 @@
 """`update_store(template=)`: a store moves to other settings, as a tenant does to another plan."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

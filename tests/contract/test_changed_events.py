@@ -1,7 +1,5 @@
 """Two releases of an application, with different versions of an event, use one store at once."""
 
-from __future__ import annotations
-
 import pickle
 from dataclasses import dataclass
 from typing import Any

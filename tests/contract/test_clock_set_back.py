@@ -1,7 +1,5 @@
 """API "Subscriptions": after a clock was set back, events are still delivered again."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

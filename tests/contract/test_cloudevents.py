@@ -1,7 +1,5 @@
 """API "Events": CloudEvents 1.0 round-trips equal."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime
 from typing import Any

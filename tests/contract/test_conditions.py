@@ -1,7 +1,5 @@
 """API "Append": dynamic consistency boundaries, AppendCondition."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

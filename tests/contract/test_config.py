@@ -1,7 +1,5 @@
 """API "Opening" and `open(config=)`: its settings apply to the stores that are created."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

@@ -1,7 +1,5 @@
 """API "Following and consuming": no ack is lost, whatever happens; invalid ones are refused."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import threading

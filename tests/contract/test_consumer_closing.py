@@ -1,7 +1,5 @@
 """API "Following and consuming": acks are sent in time, and closing a consumer terminates."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

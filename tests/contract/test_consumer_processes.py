@@ -1,7 +1,5 @@
 """API "Following and consuming": consumers in several processes, some of which are killed."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

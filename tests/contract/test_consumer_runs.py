@@ -1,7 +1,5 @@
 """API "Following and consuming": handling, run with workers, stopping, threads that share one."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections import defaultdict

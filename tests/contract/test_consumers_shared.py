@@ -1,7 +1,5 @@
 """API "Following and consuming": threads that share a consumer, and consumers in one process."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

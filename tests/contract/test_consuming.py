@@ -1,7 +1,5 @@
 """API "Following and consuming": what a consumer receives, and the effect of its acks and nacks."""
 
-from __future__ import annotations
-
 import pickle
 from datetime import timedelta
 from typing import Any

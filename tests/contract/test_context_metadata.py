@@ -1,7 +1,5 @@
 """`Database.store(metadata=)`: keys that each new event of a handle gets."""
 
-from __future__ import annotations
-
 from typing import Any
 from uuid import uuid4
 

@@ -1,7 +1,5 @@
 """Copies: a whole store, its history up to a point, a selection; the source never changes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A damaged store is logged once, and every process reports the status `failed` and the reason."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """API "Events": what may be the data of an event."""
 
-from __future__ import annotations
-
 import enum
 from collections import OrderedDict
 from collections.abc import Iterable

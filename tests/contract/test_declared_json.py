@@ -1,7 +1,5 @@
 """API "Append": bytes that are declared as JSON are JSON."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

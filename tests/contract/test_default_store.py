@@ -1,7 +1,5 @@
 """The default store, which every open creates, can be replaced as long as it is unused."""
 
-from __future__ import annotations
-
 import re
 import threading
 from collections.abc import Callable

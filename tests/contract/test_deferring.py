@@ -1,7 +1,5 @@
 """`consumer.defer`: an event comes again at a time, and is in nothing's way until then."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Any
 

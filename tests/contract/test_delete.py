@@ -1,7 +1,5 @@
 """API "Delete and retention": delete, tombstone, truncate, scavenge."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Any
 

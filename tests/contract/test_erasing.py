@@ -1,7 +1,5 @@
 """Deleted and scavenged data is in no file of the database, and in no later backup or copy."""
 
-from __future__ import annotations
-
 import sqlite3
 import uuid
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """API "Errors": one tree, typed fields, codes, pickling."""
 
-from __future__ import annotations
-
 import pickle
 from typing import Any
 from uuid import uuid4

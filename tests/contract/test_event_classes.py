@@ -1,7 +1,5 @@
 """Event classes in selectors, their tags, and the types of a whole database."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """API "Events": what an event is, new and recorded."""
 
-from __future__ import annotations
-
 import pickle
 from datetime import UTC, datetime, timedelta, timezone
 from typing import Any

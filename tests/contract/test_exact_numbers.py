@@ -1,7 +1,5 @@
 """JSON numbers keep their digits where the library decodes a value and encodes it again."""
 
-from __future__ import annotations
-
 import copy
 import json
 from dataclasses import dataclass

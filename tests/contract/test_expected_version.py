@@ -1,7 +1,5 @@
 """API "Append": the table of expected versions, cell by cell."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

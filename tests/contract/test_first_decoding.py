@@ -1,7 +1,5 @@
 """Threads that decode a type for the first time, all at once."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

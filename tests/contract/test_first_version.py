@@ -1,7 +1,5 @@
 """`Append(first_version=)`: a stream that moves in from another store keeps its versions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """API "Following": catch-up and live in one iterator, on every target."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

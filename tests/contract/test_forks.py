@@ -1,7 +1,5 @@
 """A process that has used a database forks: the child opens it itself, the parent continues."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """API "Stores": a frozen store is read-only in every process, until it is thawed."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Restores and copies that start frozen, which keeps workers from repeating effects."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """API "Toolkit": `store.handle` loads, decides, appends, and retries on a conflict."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """`handle` takes two calls, and returns the state that a fresh load would compute."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Any

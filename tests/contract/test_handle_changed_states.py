@@ -1,7 +1,5 @@
 """A decision that changes its state corrupts neither a snapshot nor the returned state."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any
 

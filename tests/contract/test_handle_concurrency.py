@@ -1,7 +1,5 @@
 """API "Toolkit": concurrent decisions about one stream; none is lost or made twice."""
 
-from __future__ import annotations
-
 import asyncio
 import operator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """A deletion during `handle` is a conflict, and a stream that begins again is complete."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """`handle` with a version that the caller requires, as for If-Match."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 from uuid import uuid4

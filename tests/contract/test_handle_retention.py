@@ -1,7 +1,5 @@
 """A state is the fold of all events since its stream's last deletion, or the call raises."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

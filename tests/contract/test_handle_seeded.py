@@ -3,8 +3,6 @@
 The state lists the version and the value of each folded event, so a model can check it exactly.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Which reads of all streams, followers and consumers get hidden events."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Any
 

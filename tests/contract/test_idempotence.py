@@ -1,7 +1,5 @@
 """API "Append": retries are safe."""
 
-from __future__ import annotations
-
 from typing import Any
 from uuid import UUID, uuid4
 

@@ -1,7 +1,5 @@
 """A read that was ended by Ctrl-C causes no later warnings."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pyesdb

@@ -1,7 +1,5 @@
 """A restore or a recovery repeats what was erased later, unless the caller undoes that."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

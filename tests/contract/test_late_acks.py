@@ -1,7 +1,5 @@
 """API "Subscriptions": a handler that takes longer than ack_timeout and succeeds has handled it."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from typing import Any

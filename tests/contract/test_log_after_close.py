@@ -1,7 +1,5 @@
 """A closed database has no space in use for logs, whichever process used its files last."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A decider folds a long stream once, whatever happens to its calls and to other event types."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

@@ -4,8 +4,6 @@ Other threads may continue to run, and `atexit` calls the registered functions. 
 start threads then, the scripts here prevent it.
 """
 
-from __future__ import annotations
-
 import _thread
 import threading
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Objects of registered classes are read with the content they were appended with, or refused."""
 
-from __future__ import annotations
-
 import logging
 from collections import OrderedDict
 from collections.abc import Sequence
@@ -10,7 +8,7 @@ from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
 from pathlib import Path
-from typing import Annotated, Any, Generic, TypeVar
+from typing import Annotated, Any
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -22,7 +20,6 @@ import pytest
 import pyesdb
 from pyesdb import EventTypes, NewEvent
 
-T = TypeVar("T")
 ID = UUID(int=7)
 ZURICH = ZoneInfo("Europe/Zurich")
 
@@ -138,7 +135,7 @@ class Batch:
     payments: list[Paid]
 
 
-class Boxed(msgspec.Struct, Generic[T], rename="camel", omit_defaults=True, tag=True):
+class Boxed[T](msgspec.Struct, rename="camel", omit_defaults=True, tag=True):
     first_value: T
     second: int = 3
 

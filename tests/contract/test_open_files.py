@@ -1,7 +1,5 @@
 """A file of a store that is open is never opened in another way: that would drop SQLite's locks."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

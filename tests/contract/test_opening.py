@@ -1,7 +1,5 @@
 """API "Opening": targets, defaults, what is created and what is refused."""
 
-from __future__ import annotations
-
 import gc
 import os
 import shutil

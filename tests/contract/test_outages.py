@@ -1,7 +1,5 @@
 """A consumer waits for an unavailable service, and parks only events that fail by themselves."""
 
-from __future__ import annotations
-
 import errno
 import socket
 import sqlite3

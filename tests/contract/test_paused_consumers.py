@@ -1,7 +1,5 @@
 """API "Following and consuming": after a pause, a process does not miss stored events."""
 
-from __future__ import annotations
-
 import time
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """API "Following and consuming": events that cannot be handled are parked, others continue."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

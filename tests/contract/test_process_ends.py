@@ -1,7 +1,5 @@
 """A process that does not close its database ends at once, and its acks are stored."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """API "Opening": several processes, exclusive, fork."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

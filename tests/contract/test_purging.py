@@ -1,7 +1,5 @@
 """A purge erases a whole tenant. The caller decides about its copies, and no source is touched."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

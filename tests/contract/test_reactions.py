@@ -1,7 +1,5 @@
 """`store.state` reads a decider's state; `event.effect_id` makes a repeated reaction harmless."""
 
-from __future__ import annotations
-
 import pickle
 from typing import Any
 from uuid import UUID, uuid4

@@ -1,7 +1,5 @@
 """API "Read": one stream."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Any
 

@@ -1,7 +1,5 @@
 """API "Read": the whole store in the order of its commits."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

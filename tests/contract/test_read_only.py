@@ -1,7 +1,5 @@
 """API "Opening": read_only=True changes and creates nothing."""
 
-from __future__ import annotations
-
 import hashlib
 from pathlib import Path
 from typing import Any

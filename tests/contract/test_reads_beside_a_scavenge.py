@@ -1,7 +1,5 @@
 """A scavenge runs between the two steps of a read: the rows of events, then their names."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

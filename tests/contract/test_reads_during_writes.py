@@ -1,7 +1,5 @@
 """A read of one stream is consistent, even if others change the store while it starts."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """`Store.recover_stream`: what returns, what stays as it is, and what is refused."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """API "Stores": the trash, recovery, and the expiry of removed stores."""
 
-from __future__ import annotations
-
 import shutil
 import threading
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """`Store.redact`: what changes, what stays, and what is refused."""
 
-from __future__ import annotations
-
 import uuid
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Restore: verified before the store appears, overwrites nothing, starts a new history."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

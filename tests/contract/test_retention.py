@@ -1,7 +1,5 @@
 """API "Delete and retention": stream metadata, max_count, max_age."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

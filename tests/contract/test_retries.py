@@ -1,7 +1,5 @@
 """`SubscriptionInfo.retries` shows the events that have failed, and that are delivered again."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """API "Append": which calls are repetitions, and which store another event."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import pickle

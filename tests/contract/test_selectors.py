@@ -1,7 +1,5 @@
 """API "Read": selectors of every kind, alone and combined."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """`restore_backup(replace=True)` sets a store back, and moves the present store to the trash."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from pathlib import Path
 from typing import Any

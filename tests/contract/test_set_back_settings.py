@@ -1,7 +1,5 @@
 """A set-back keeps the present settings, and the longer of two retention limits."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

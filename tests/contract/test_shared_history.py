@@ -1,7 +1,5 @@
 """A restored or copied store says which histories it continues, and claims no other event."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 
@@ -59,7 +57,9 @@ def test_the_record_covers_restores_in_a_row_and_is_cut_with_the_events(
     assert third.continues == (shared(first, 3), shared(second, 7))
     for as_of, positions in {2: (2, 2, 2), 5: (3, 5, 5), 99: (3, 7, 7)}.items():
         copy = db.copy_store("other", f"copy-{as_of}", as_of=as_of)
-        assert copy.info().continues == tuple(map(shared, (first, second, third), positions))
+        assert copy.info().continues == tuple(
+            map(shared, (first, second, third), positions, strict=True)
+        )
 
 
 def test_a_second_attempt_continues_the_first_only_where_both_agree(

@@ -1,7 +1,5 @@
 """API "Following and consuming": acks are sent in time, and waiting events lose no attempts."""
 
-from __future__ import annotations
-
 import logging
 from typing import Any
 

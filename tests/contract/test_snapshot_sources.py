@@ -1,7 +1,5 @@
 """A decider starts from a snapshot only if the same events would produce its state today."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Annotated, Any

@@ -1,7 +1,5 @@
 """API "Snapshots": record, read, list, delete, load."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

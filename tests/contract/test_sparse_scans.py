@@ -1,7 +1,5 @@
 """API "Read": selectors with few matches among many events, scanned in ranges of positions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

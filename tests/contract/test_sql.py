@@ -1,7 +1,5 @@
 """`Store.sql`. Each statement starts a process; tests/engine/sqlite tests the sandbox."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """In SQL, the columns `created` and `time` compare as times, whatever the other value's form."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Any
 

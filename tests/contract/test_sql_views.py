@@ -1,7 +1,5 @@
 """API "Stores": stable read-only SQL views for users and tools."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime
 from pathlib import Path

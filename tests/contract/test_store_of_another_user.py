@@ -1,7 +1,5 @@
 """One store belongs to another user: the others are listed, backed up and continue to work."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

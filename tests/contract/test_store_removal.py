@@ -1,7 +1,5 @@
 """API "Stores": removing, and the state of handles, status and disk afterwards."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """API "Stores": creating, listing, status, configuration."""
 
-from __future__ import annotations
-
 import os
 import time
 from datetime import timedelta

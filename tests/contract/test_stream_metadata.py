@@ -1,7 +1,5 @@
 """The revision of a stream's metadata, and metadata and tombstones of streams without events."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

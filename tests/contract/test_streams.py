@@ -1,7 +1,5 @@
 """API "Read" and "Delete": which streams there are, and what is known about one."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

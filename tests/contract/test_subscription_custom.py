@@ -1,7 +1,5 @@
 """Custom metadata of a subscription, its exclusive creation, and a consumer's changing window."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """API "Subscriptions": what is not handled yet is in `lag` or `in_flight`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A subscription continues under a new name, with another selector."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """API "Following and consuming": persistent subscriptions as such, on every target."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Systems without descriptor locks, though Python has their constants: gVisor, old kernels."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

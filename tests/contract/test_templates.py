@@ -1,7 +1,5 @@
 """API "Stores": templates are settings that stores share; later changes reach them."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Tenants that began as copies of one store share a history, but neither erasures nor purges."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """API "Append": many threads on one store."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any

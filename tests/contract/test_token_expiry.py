@@ -1,7 +1,5 @@
 """The expiry of access tokens, as an administrator sets and sees it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta, timezone
 from typing import Any

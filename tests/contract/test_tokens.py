@@ -1,7 +1,5 @@
 """API "Read": tokens and cursors."""
 
-from __future__ import annotations
-
 import pickle
 from typing import Any
 

@@ -1,7 +1,5 @@
 """One trace from a request to the read model, recorded by OpenTelemetry's SDK."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 from uuid import uuid4

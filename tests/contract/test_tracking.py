@@ -1,7 +1,5 @@
 """API "Append": exactly once without a time limit: tracking=(source, position)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

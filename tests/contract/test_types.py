@@ -1,7 +1,5 @@
 """API "Toolkit": registered objects are appended, and `event.body` is one."""
 
-from __future__ import annotations
-
 import copy
 import pickle
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """API "Stores": update_store changes settings that hold from then on, in every process."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """API `stats`, `verify`: figures of a store, and whether its file has what was written."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """What a restore and a scavenge leave unchanged, and the copies that a scavenge names."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """How long `handle` pauses after a conflict."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """Descriptions of functions and classes. Those behind a snapshot's `version=` never change."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import lru_cache, partial, singledispatchmethod
 from typing import Any

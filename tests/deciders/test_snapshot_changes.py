@@ -14,7 +14,7 @@ from decimal import Decimal
 from enum import StrEnum
 from functools import cached_property
 from pathlib import Path, PurePosixPath
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import attrs
 import msgspec
@@ -23,8 +23,6 @@ import pytest
 
 import pyesdb
 from pyesdb import Decider, NewEvent
-
-T = TypeVar("T")
 
 
 @dataclass
@@ -265,7 +263,7 @@ class SharedValues:
         return self
 
 
-class Box(pydantic.BaseModel, Generic[T]):
+class Box[T](pydantic.BaseModel):
     content: T
 
 

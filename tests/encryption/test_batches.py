@@ -1,7 +1,5 @@
 """The encrypted batches of a cluster's logs, and the periods that a stuck node saves."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

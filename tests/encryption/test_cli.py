@@ -1,7 +1,5 @@
 """`pyesdb key new` and `pyesdb store rekey`, with keys from a configuration file."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 from pathlib import Path

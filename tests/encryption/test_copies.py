@@ -1,7 +1,5 @@
 """Backups and copies of encrypted stores: encrypted too, and nothing without a key."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """An encrypted store is written anew under its key: no file is in plain text at any moment."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A new key for a store that is in use, and what a crash leaves of it."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

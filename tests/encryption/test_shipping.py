@@ -1,7 +1,5 @@
 """Continuous backup of encrypted stores."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """SQL on an encrypted store."""
 
-from __future__ import annotations
-
 import subprocess
 from typing import Any
 

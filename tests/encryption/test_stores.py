@@ -1,7 +1,5 @@
 """Encrypted stores: nothing readable on disk, a wrong key said so, damage found and named."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from typing import Any

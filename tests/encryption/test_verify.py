@@ -1,7 +1,5 @@
 """`verify` and `doctor` on encrypted stores."""
 
-from __future__ import annotations
-
 import os
 import warnings
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Applications of the library: their settings, stores and lives."""
 
-from __future__ import annotations
-
 import gc
 import os
 import threading

@@ -3,8 +3,6 @@
 They are imported with their modules: as names of this one pytest would collect them by themselves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import ClassVar

@@ -1,7 +1,5 @@
 """Test classes of the library once more, with the address of a server as the target."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Iterator
 from pathlib import Path

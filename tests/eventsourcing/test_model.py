@@ -1,7 +1,5 @@
 """The recorder beside the library's own in memory: the same calls, the same answers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 from uuid import UUID

@@ -1,7 +1,5 @@
 """Applications in several processes on one directory, and in one that is killed."""
 
-from __future__ import annotations
-
 import random
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """What the recorders promise beyond the library's own tests."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path

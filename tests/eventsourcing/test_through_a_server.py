@@ -1,7 +1,5 @@
 """Applications whose target is the address of a server."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from decimal import Decimal

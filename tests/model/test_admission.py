@@ -4,8 +4,6 @@ That it accepts what the public classes make is checked on every command of the 
 (tests/support/machine/replay.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, get_args

@@ -1,7 +1,5 @@
 """Two keys that become one text in JSON are refused, wherever the mapping is."""
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from dataclasses import dataclass
 from datetime import date

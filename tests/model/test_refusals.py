@@ -1,7 +1,5 @@
 """The texts of refusals are made where the error is raised, also those of the first release."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -72,7 +72,7 @@ class Mutant:
         return {file: _edited(file, 0, len(texts()[file]), edits) for file in files}
 
 
-def _edited(file: str, start: int, end: int, edits: list["Edit"]) -> str:
+def _edited(file: str, start: int, end: int, edits: list[Edit]) -> str:
     """A part of a file, with the edits that begin in it."""
     text, parts = texts()[file], []
     inside = [edit for edit in edits if edit.definition.file == file and start <= edit.start < end]
@@ -120,7 +120,7 @@ def _to_mutant(name: str, table: Any) -> Mutant:
 class Edit(NamedTuple):
     """Where a fragment begins and ends in the file of its definition, and its replacement."""
 
-    definition: "Definition"
+    definition: Definition
     start: int
     end: int
     replacement: str

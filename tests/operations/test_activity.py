@@ -1,7 +1,5 @@
 """The figures behind `pyesdb top` and the metrics of a server."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import Any

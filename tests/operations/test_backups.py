@@ -1,7 +1,5 @@
 """Backups of all stores with rotation, and the schedule that repeats them."""
 
-from __future__ import annotations
-
 import threading
 from pathlib import Path
 from typing import Any

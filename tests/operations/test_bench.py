@@ -1,7 +1,5 @@
 """`pyesdb.operations.bench`: what is measured, what a figure means, and nothing left behind."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import threading

@@ -1,7 +1,5 @@
 """Clean-up policies: which stores, what happens to them, what the audit says, who is left alone."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """`doctor`: each thing that can be wrong is found with advice; nothing is made or changed."""
 
-from __future__ import annotations
-
 import json
 import os
 import resource

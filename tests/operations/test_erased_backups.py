@@ -1,7 +1,5 @@
 """Backups of erased stores are marked, left out and rotated out. No other backup is."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from pathlib import Path

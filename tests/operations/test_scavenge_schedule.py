@@ -1,7 +1,5 @@
 """Scavenges that a server runs by itself."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 from types import SimpleNamespace

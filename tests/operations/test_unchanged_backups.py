@@ -1,7 +1,5 @@
 """A round links the backup of an unchanged store, and copies every store that has changed."""
 
-from __future__ import annotations
-
 import errno
 import shutil
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`on_batch` passes lists in the store's order, and still names the event that fails."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """One store's `setup`, lock or transaction does not block the other stores of a read model."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Generator
 from contextlib import contextmanager, suppress

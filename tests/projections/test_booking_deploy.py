@@ -1,7 +1,5 @@
 """Two releases of examples/booking run side by side under load, while PostgreSQL restarts."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import sqlite3

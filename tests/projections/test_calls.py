@@ -1,7 +1,5 @@
 """What is refused, and what belongs to one half or one kind of read model."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools
@@ -229,7 +227,6 @@ def test_a_connection_in_a_transaction_is_refused(lite: Kit) -> None:
     connection.close()
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="autocommit= came with Python 3.12")
 def test_a_connection_works_with_autocommit_on_but_not_off(lite: Kit) -> None:
     lite.append("a", 1)
     never = sqlite3.connect(lite.file, autocommit=False)

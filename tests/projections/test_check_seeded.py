@@ -220,7 +220,7 @@ class Canceller:
         return task.cancelled()
 
     @types.coroutine
-    def _forward(self, coroutine: Coroutine[Any, Any, Any]) -> Generator[Any, None, None]:
+    def _forward(self, coroutine: Coroutine[Any, Any, Any]) -> Generator[Any]:
         task = asyncio.current_task()
         assert task is not None
         error: BaseException | None = None

@@ -1,7 +1,5 @@
 """A projection that names event classes, without a worker."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A read model on a connection that its owner uses, too: what is his stays his."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

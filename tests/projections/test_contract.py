@@ -1,7 +1,5 @@
 """What every read model of either half promises."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Two releases of a projection at one checkpoint, changed tables, and stores that are gone."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 from typing import Any

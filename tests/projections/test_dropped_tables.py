@@ -1,7 +1,5 @@
 """Rows and checkpoints that were separated are refused or reported, and never count twice."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import AsyncMock
 

@@ -4,8 +4,6 @@ The flights of January, in a store for each airline, arrive while the read model
 anew. The count comes straight from the csv (pyesdb.cli.demo.independent_count).
 """
 
-from __future__ import annotations
-
 import sqlite3
 import threading
 from pathlib import Path

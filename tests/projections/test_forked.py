@@ -4,8 +4,6 @@ The child is refused the SQLite file of its parent, and undoes nothing there. In
 works beside its parent.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """PostgreSQL ends the transaction of a frozen worker, and leaves the application's alone."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A projection that is interrupted or cancelled at any moment leaves nothing behind."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

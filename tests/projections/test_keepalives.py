@@ -1,7 +1,5 @@
 """The keepalives of a PostgreSQL session. Only a connection over TCP shows their values."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path

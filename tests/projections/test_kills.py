@@ -1,7 +1,5 @@
 """kill -9 of projectors, two that race, rebuilds under load: the totals are exactly right."""
 
-from __future__ import annotations
-
 import random
 import secrets
 import time

@@ -1,7 +1,5 @@
 """Who else uses a SQLite read model is waited for: nobody meets "database is locked"."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sqlite3

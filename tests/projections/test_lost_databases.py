@@ -1,7 +1,5 @@
 """A read model whose server or file goes away under a projection."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sqlite3

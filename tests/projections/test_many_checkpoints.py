@@ -1,7 +1,5 @@
 """A new store's first checkpoint costs the same, however many stores have one already."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 

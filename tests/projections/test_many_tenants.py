@@ -1,7 +1,5 @@
 """Projections of many stores run with few connections: most of them are idle."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path

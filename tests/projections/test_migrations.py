@@ -1,7 +1,5 @@
 """Alembic leaves PyESDB's objects alone, and creates them for a role that may not."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """A worker's read models stay open, within a budget, and only while they are the same."""
 
-from __future__ import annotations
-
 import sqlite3
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Handlers write the models of SQLAlchemy's ORM and of Django exactly once."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import nullcontext, suppress
 from functools import cache, partial

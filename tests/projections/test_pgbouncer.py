@@ -1,7 +1,5 @@
 """Workers, rebuilds and `forget` through PgBouncer in transaction mode."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterator

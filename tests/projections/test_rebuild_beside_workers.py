@@ -1,7 +1,5 @@
 """A rebuild takes the checkpoint from who is at work, and gives it back."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

@@ -1,7 +1,5 @@
 """A worker's rebuilds delay no other store, and cost it few statements."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Generator

@@ -1,7 +1,5 @@
 """A checkpoint continues in a restored store, unless it has handled an event that is lost."""
 
-from __future__ import annotations
-
 import shutil
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What PostgreSQL undoes because of others is tried again; each event still has its effect once."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

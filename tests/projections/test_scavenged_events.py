@@ -1,7 +1,5 @@
 """A projection that passes scavenged events continues, and records that it may have missed them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The calls of an ORM session share their inserts, and give the rows of separate calls."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """One transaction of a worker serves many stores, and each event still takes effect once."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 import threading

@@ -1,7 +1,5 @@
 """A read model that is outdated, incomplete or stuck never looks current."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

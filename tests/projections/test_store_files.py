@@ -1,7 +1,5 @@
 """The file of a store is refused as a read model, however it is named; nothing is written to it."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sqlite3

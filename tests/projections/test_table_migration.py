@@ -1,7 +1,5 @@
 """A table of checkpoints that lacks columns is read as it is, and migrated before any write."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Three releases of a service are deployed under traffic, and one of them is rolled back."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """A worker's shared transactions and open files in real processes."""
 
-from __future__ import annotations
-
 import signal
 import sqlite3
 import subprocess

@@ -1,7 +1,5 @@
 """`wait_for` returns when the read model has everything up to a position."""
 
-from __future__ import annotations
-
 import pytest
 
 import pyesdb

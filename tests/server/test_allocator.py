@@ -1,7 +1,5 @@
 """A server's threads share one heap, so that any thread can reuse an evicted store's memory."""
 
-from __future__ import annotations
-
 import platform
 import re
 import sys

@@ -1,7 +1,5 @@
 """The server spends no time on new connections whose clients have given up, or are about to."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import struct

@@ -1,7 +1,5 @@
 """The certificate of a single server: what is refused, what is warned about, and reloads."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from datetime import UTC, datetime, timedelta

@@ -3,8 +3,6 @@
 The clients never close a connection, not even a refused one. Times are printed, not compared.
 """
 
-from __future__ import annotations
-
 import asyncio
 import resource
 import subprocess

@@ -1,7 +1,5 @@
 """A server holds no descriptor locks, so it must never drop SQLite's own locks."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import sys

@@ -1,7 +1,5 @@
 """Backups that a server makes by itself, and restoring all of them."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

@@ -1,7 +1,5 @@
 """How each protocol reacts to the record of a node's health."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from http.client import HTTPConnection

@@ -1,7 +1,5 @@
 """What each protocol refuses in an overload, what it still serves, and what the operator sees."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socket

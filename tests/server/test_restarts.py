@@ -1,7 +1,5 @@
 """A server with TLS stops without waiting for idle clients, and survives an early SIGHUP."""
 
-from __future__ import annotations
-
 import os
 import signal
 import ssl

@@ -1,7 +1,5 @@
 """A restore of everything brings back templates and access tokens, from the record of a round."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Callable

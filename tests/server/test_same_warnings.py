@@ -1,7 +1,5 @@
 """Every interface reports the same warnings for the same operation."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import json

@@ -1,7 +1,5 @@
 """`pyesdb serve`: safe as it starts, and clear about what is missing."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

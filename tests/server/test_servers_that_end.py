@@ -1,7 +1,5 @@
 """Servers and clients that are stopped or killed under load: nothing is lost or doubled."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal
@@ -57,7 +55,9 @@ class Load:
     def wait_for_more(self, count: int = 20) -> None:
         """Wait until each thread has stored some more."""
         wanted = [number + count for number in self.acknowledged]
-        until(lambda: self.errors or not any(map(int.__lt__, self.acknowledged, wanted)))
+        until(
+            lambda: self.errors or not any(map(int.__lt__, self.acknowledged, wanted, strict=False))
+        )
         assert not self.errors
 
     def stop(self) -> None:

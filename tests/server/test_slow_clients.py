@@ -1,7 +1,5 @@
 """In each protocol, clients that send or read slowly, or that leave, get no call refused."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import ExitStack

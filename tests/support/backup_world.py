@@ -4,8 +4,6 @@ The expected states are read from the live database, never from the bucket or th
 event has a unique text, so a search of all objects shows whether an erasure is true.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

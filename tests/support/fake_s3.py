@@ -1,7 +1,5 @@
 """An S3 server in memory, on loopback, whose faults a test chooses. It has one bucket."""
 
-from __future__ import annotations
-
 import re
 import threading
 from collections.abc import Callable, Iterator

@@ -29,8 +29,6 @@ counted. Work inside one step or line is invisible, such as the copy of a dictio
 subjects exist, `PeriodicTasks` starts no thread: a row runs a task with `PeriodicTasks.run`.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import sys

@@ -6,8 +6,6 @@ All clocks of the process leap by five seconds at one call, another one in each 
 repeats a run). A test that fails says where that was. Children keep their own clocks.
 """
 
-from __future__ import annotations
-
 import os
 import queue
 import random

@@ -4,8 +4,6 @@ They are read before any conftest.py is imported, so modules may use `chosen` wh
 Programs that are not run by pytest get the defaults.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field, fields
 from typing import Any, NoReturn

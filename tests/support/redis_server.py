@@ -1,7 +1,5 @@
 """A Redis server for one test. With `--require redis`, a machine that lacks it fails the test."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Real S3 servers on loopback. Endpoint, region and keys are explicit, so no client searches."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

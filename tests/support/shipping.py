@@ -1,7 +1,5 @@
 """A directory with continuous backup to file://, whose rounds and clock a test controls."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from datetime import datetime

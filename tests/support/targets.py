@@ -1,7 +1,5 @@
 """The faces and kinds of stores that `--target` and `--kind` choose, and the mark `not_on`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

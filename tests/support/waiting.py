@@ -43,5 +43,5 @@ def _exceeds(counts: Any, expected: Any) -> bool:
     if isinstance(counts, tuple | list):
         if len(counts) != len(expected):
             return len(counts) > len(expected)
-        return any(map(_exceeds, counts, expected))
+        return any(map(_exceeds, counts, expected, strict=False))
     return counts is not None and counts > expected

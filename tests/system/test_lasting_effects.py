@@ -1,7 +1,5 @@
 """An effect is stored once, however late it is repeated, and keeps its id after a restore."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

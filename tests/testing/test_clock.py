@@ -1,7 +1,5 @@
 """pyesdb.testing: a clock that stands still."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """pyesdb.testing: given(...).when(...).then(...) for deciders."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The fixtures for pytest: found by pytest, used in a project of a user's, and out of the way."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

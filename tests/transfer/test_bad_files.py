@@ -1,7 +1,5 @@
 """Files that are damaged, cut off or none of ours: a typed error with file and line."""
 
-from __future__ import annotations
-
 import gzip
 import io
 import json

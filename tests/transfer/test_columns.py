@@ -1,7 +1,5 @@
 """The options for a table's columns, and the suggestion that names them."""
 
-from __future__ import annotations
-
 import io
 import json
 from pathlib import Path

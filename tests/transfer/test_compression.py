@@ -1,7 +1,5 @@
 """Compressed files, told by their content: read in bounded memory, or refused by name."""
 
-from __future__ import annotations
-
 import gzip
 import io
 import tracemalloc

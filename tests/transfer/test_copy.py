@@ -1,7 +1,5 @@
 """From store to store, without a file."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The commits and calls of a transfer do not depend on its streams."""
 
-from __future__ import annotations
-
 import io
 import sys
 from itertools import groupby

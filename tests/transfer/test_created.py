@@ -1,7 +1,5 @@
 """Imported and copied events keep their time, and by default also their age."""
 
-from __future__ import annotations
-
 import io
 from contextlib import closing
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Input with two readings is refused before the first write, and an option chooses one."""
 
-from __future__ import annotations
-
 import io
 import json
 from typing import Any

@@ -1,7 +1,5 @@
 """A dry run says what an import would do."""
 
-from __future__ import annotations
-
 import io
 from datetime import UTC, datetime
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Where exports go: files that appear whole or not at all, file objects; and what they select."""
 
-from __future__ import annotations
-
 import errno
 import io
 import json

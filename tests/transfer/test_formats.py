@@ -1,7 +1,5 @@
 """Files that people bring: read where their meaning is certain, else refused by name."""
 
-from __future__ import annotations
-
 import io
 import json
 import tracemalloc

@@ -1,7 +1,5 @@
 """Imports: each event once, in order, whatever was imported before."""
 
-from __future__ import annotations
-
 import io
 import random
 from pathlib import Path

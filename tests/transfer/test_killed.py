@@ -1,7 +1,5 @@
 """An import that is killed again and again, and then repeated, stores each event once."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Events that KurrentDB's clients have returned, as each language writes them in JSON."""
 
-from __future__ import annotations
-
 import io
 import json
 from base64 import b64encode

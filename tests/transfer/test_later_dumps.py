@@ -1,7 +1,5 @@
 """Several dumps of one table go into one store."""
 
-from __future__ import annotations
-
 import io
 import json
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """An event that an earlier version took, called JSON and none, goes everywhere with the others."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

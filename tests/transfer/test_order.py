@@ -1,7 +1,5 @@
 """The versions in a file decide whether its order is right."""
 
-from __future__ import annotations
-
 import io
 from pathlib import Path
 

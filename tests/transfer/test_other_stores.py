@@ -1,7 +1,5 @@
 """Events of other event stores, as their tables, clients and APIs give them."""
 
-from __future__ import annotations
-
 import base64
 import csv
 import io

@@ -1,7 +1,5 @@
 """The suggested command keeps every value of a random table, also over several dumps."""
 
-from __future__ import annotations
-
 import secrets
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """Random values survive the dumps of PostgreSQL and SQLite, or their import stores nothing."""
 
-from __future__ import annotations
-
 import json
 import secrets
 import shlex

@@ -1,7 +1,5 @@
 """A file without a header, imported again: repeated, grown, corrected, rewritten, or another."""
 
-from __future__ import annotations
-
 import io
 import json
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A transfer from a restored store continues or is refused. It stores no event twice."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from io import BytesIO

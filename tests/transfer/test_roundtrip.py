@@ -1,7 +1,5 @@
 """Export, import, export again: equal, whatever the events carry."""
 
-from __future__ import annotations
-
 import gzip
 import io
 import json

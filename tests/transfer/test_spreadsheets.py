@@ -1,7 +1,5 @@
 """Tables that a spreadsheet or pandas has saved are read like the original."""
 
-from __future__ import annotations
-
 import io
 from datetime import UTC, datetime, timedelta
 

@@ -1,7 +1,5 @@
 """One table becomes a store for each tenant."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

@@ -1,7 +1,5 @@
 """`copy_events(transform=)` repairs a history, and resumes exactly."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -6,7 +6,7 @@ import pickle
 import threading
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 import pydantic
@@ -17,8 +17,6 @@ from pyesdb import EventTypes, NewEvent, RecordedEvent, RequestError
 from pyesdb.types import carried
 from tests.support.contract.shop import Renamed, versioned
 from tests.support.contract.tools import named
-
-T = TypeVar("T")
 
 
 @dataclass
@@ -277,7 +275,7 @@ class Outer:
     inner: Inner
 
 
-class Boxed(msgspec.Struct, Generic[T]):
+class Boxed[T](msgspec.Struct):
     value: T
 
 

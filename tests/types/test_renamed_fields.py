@@ -3,7 +3,7 @@
 import pickle
 from collections import deque
 from dataclasses import dataclass, field, make_dataclass
-from typing import Annotated, Any, Generic, Literal, NamedTuple, TypedDict, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple, TypedDict
 
 import attrs
 import msgspec
@@ -15,7 +15,6 @@ from pyesdb import EventTypes, NewEvent
 from pyesdb.testing import given
 from pyesdb.types import codecs
 
-T = TypeVar("T")
 CURRENT = {"total": 100, "rebate": 20}
 RENAMED = {"total": 100, "discount": 20}
 ADDED = {"total": 100}
@@ -59,14 +58,14 @@ class Untagged(pydantic.BaseModel):
 
 
 @dataclass
-class Box(Generic[T]):
+class Box[T]:
     value: T
 
 
 @dataclass
 class Tree:
     leaf: Plain | None
-    branches: "list[Tree]"
+    branches: list[Tree]
 
 
 class Pair(NamedTuple):

@@ -1,6 +1,5 @@
 """A class whose objects cannot be created from stored data gives a typed error with a remedy."""
 
-import sys
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypedDict
 
@@ -16,10 +15,6 @@ from pyesdb.types.carried import resolve
 
 if TYPE_CHECKING:
     from decimal import Decimal
-
-lazy_annotations = pytest.mark.skipif(
-    sys.version_info < (3, 14), reason="annotations are evaluated at once"
-)
 
 
 @attrs.define
@@ -49,7 +44,6 @@ def test_an_attrs_default_with_takes_self_is_reported_as_a_problem(cls: type) ->
         decode_as(b"{}", cls, "the data")
 
 
-@lazy_annotations
 def test_an_annotation_that_only_type_checkers_know_is_reported() -> None:
     @dataclass
     class Paid:
@@ -66,11 +60,10 @@ def test_an_annotation_that_only_type_checkers_know_is_reported() -> None:
     assert describe_shape(Line).endswith("Line{amount: Decimal}")
 
 
-@lazy_annotations
 def test_a_reset_hook_may_have_an_annotation_that_only_type_checkers_resolve() -> None:
     projection: Any = Projection("totals")
 
     @projection.reset
     def empty(connection: Decimal, store_id: str) -> None: ...
 
-    assert projection.reset_hook() == (empty, True)
+    assert projection.reset_hook is empty

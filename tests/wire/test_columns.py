@@ -1,7 +1,5 @@
 """A page of columns has the same events as a page of rows."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """A read in pages, each a query of its own, as a client of a server reads."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Clients and servers of other versions: recorded messages, and messages that mean nothing."""
 
-from __future__ import annotations
-
 import threading
 from collections import defaultdict
 from collections.abc import Iterator
@@ -54,7 +52,7 @@ def alike(old: Any, new: Any) -> bool:
     """Whether a recorded client finds in `new` what it knows. New fields may follow."""
     match old, new:
         case (list(), list()):
-            return len(old) <= len(new) and all(map(alike, old, new))
+            return len(old) <= len(new) and all(map(alike, old, new, strict=False))
         case (dict(), dict()):
             return all(name in new and alike(value, new[name]) for name, value in old.items())
         case (bytes(), bytes()) if len(old) == len(new) == 16:  # an id

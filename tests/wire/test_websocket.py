@@ -1,7 +1,5 @@
 """Messages arrive whole and in order, however the network and proxies divide them."""
 
-from __future__ import annotations
-
 import asyncio
 import tracemalloc
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """`rig`: each half of the worker, on a directory and through a server in this process."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """What a worker's object does for all stores without running: status, rebuilds, and removals."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import sqlite3

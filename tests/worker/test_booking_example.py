@@ -1,7 +1,5 @@
 """examples/booking: its own tests, and its processes on a directory and on a server."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

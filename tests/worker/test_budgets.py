@@ -4,8 +4,6 @@ Both may open 1,024 files. Each stall lets far more bytes pile up than the budge
 the test prints its figures.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """`record_cause`: the events that a consumer appends name their cause and their correlation."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """`Worker.check` and `pyesdb work --check`. Only stores that were checked and agree give code 0."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """`pyesdb work` runs all calls of an AsyncWorker in one event loop."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from pathlib import Path

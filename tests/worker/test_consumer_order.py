@@ -1,7 +1,5 @@
 """A test can reverse the consumers, so that it fails if they rely on an order."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from pyesdb import NewEvent, select

@@ -1,7 +1,5 @@
 """Workers of two releases side by side, and rebuilds after a restore or a purge."""
 
-from __future__ import annotations
-
 import pytest
 
 import pyesdb

@@ -1,7 +1,5 @@
 """A prefix, a tag or a start position that selects nothing gets a warning with the cause."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Which of the feed's claims a worker accepts, and that it loses no ack."""
 
-from __future__ import annotations
-
 import time
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Events that reach a running worker through its feed are treated like those that it polls."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import threading

@@ -1,7 +1,5 @@
 """A handler that hangs, times out or is cancelled affects only its own event."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

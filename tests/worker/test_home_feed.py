@@ -1,7 +1,5 @@
 """In a cluster, each store's home feeds the worker."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from pathlib import Path

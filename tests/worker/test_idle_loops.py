@@ -1,7 +1,5 @@
 """Which idle loop of a worker wakes up, and when."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 from types import SimpleNamespace

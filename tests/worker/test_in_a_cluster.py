@@ -1,7 +1,5 @@
 """A worker that is connected to one node serves the stores of all nodes."""
 
-from __future__ import annotations
-
 import signal
 import threading
 from dataclasses import make_dataclass

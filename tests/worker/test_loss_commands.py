@@ -1,7 +1,5 @@
 """A projection's losses in `behind` and `pyesdb work`, and the commands that end them."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable
 from contextlib import closing

@@ -1,7 +1,5 @@
 """A server loses its disk under a running worker. Only tenants that lose events need a rebuild."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from itertools import count

@@ -1,7 +1,5 @@
 """What a worker reports: its status, its lag, health checks and metrics."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from contextlib import ExitStack

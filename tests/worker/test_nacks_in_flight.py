@@ -1,7 +1,5 @@
 """Until a nack is stored, the machine gives its consumer the next events of that stream."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

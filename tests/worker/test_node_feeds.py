@@ -1,7 +1,5 @@
 """The node's side of a feed. The tests play the worker, and call the periodic check themselves."""
 
-from __future__ import annotations
-
 import gc
 import os
 import time

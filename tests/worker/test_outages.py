@@ -1,7 +1,5 @@
 """A hanging service and a crashing event harm neither other work nor other events."""
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """`pyesdb work` in processes of its own: signals, kills, and writes of other processes."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sqlite3

@@ -1,7 +1,5 @@
 """The new release gets the events that an old worker has passed under their new name."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Any
 

@@ -1,7 +1,5 @@
 """How the threads are shared between the consumers and the read models."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyesdb.worker.scheduling.queues import CONSUMERS, FairQueue, ThreadShares

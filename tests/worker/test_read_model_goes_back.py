@@ -1,7 +1,5 @@
 """A running worker notices a read model that has gone back, although its stores are quiet."""
 
-from __future__ import annotations
-
 import shutil
 import sqlite3
 import time

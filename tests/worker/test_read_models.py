@@ -1,7 +1,5 @@
 """A worker keeps read models open between turns: what it must not repeat or leave behind."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import ExitStack, closing
 from typing import Any

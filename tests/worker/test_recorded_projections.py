@@ -1,7 +1,5 @@
 """A projection that is stopped, failing or out of sight holds a scavenge back by its record."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """An event class gains a name: its consumers keep their place, and its projections miss nothing."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """A client resends the request that opens a feed if its answer is lost, also to another node."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """When a worker reports, and what its node keeps of the reports."""
 
-from __future__ import annotations
-
 import os
 import time
 from datetime import UTC, datetime, timedelta

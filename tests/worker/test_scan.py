@@ -1,7 +1,5 @@
 """A starting worker visits only the stores whose summaries differ from its own state."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from datetime import timedelta

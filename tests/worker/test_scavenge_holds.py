@@ -1,7 +1,5 @@
 """Which events a scavenge keeps for the projections that workers have reported."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from pathlib import Path

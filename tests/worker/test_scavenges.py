@@ -1,7 +1,5 @@
 """A scavenge meets the projections of a running worker, and every interface shows the result."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

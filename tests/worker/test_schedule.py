@@ -1,7 +1,5 @@
 """The order of turns, with a clock that the tests pass in."""
 
-from __future__ import annotations
-
 from math import inf
 from types import SimpleNamespace
 from typing import Any

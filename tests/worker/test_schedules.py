@@ -1,7 +1,5 @@
 """A schedule calls its handler once for each store and due time."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Callable, Iterator

@@ -3,8 +3,6 @@
 A failure names its seed, and --seed=... repeats it. With -s, each step prints its choices.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
 from itertools import product

@@ -3,8 +3,6 @@
 A failure names its seed, and --seed=... repeats it. With -s, each round prints its choices.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

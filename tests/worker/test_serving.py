@@ -1,7 +1,5 @@
 """A worker serves the stores as they come and go, and one tenant cannot stop another."""
 
-from __future__ import annotations
-
 import sqlite3
 import threading
 from contextlib import closing

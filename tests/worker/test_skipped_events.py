@@ -1,7 +1,5 @@
 """Below machine version 7, events that were passed under a new name are the loss "skipped"."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Any

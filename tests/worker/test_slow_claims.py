@@ -1,7 +1,5 @@
 """A store that a turn leaves may be closed, which returns the events that the turn has claimed."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

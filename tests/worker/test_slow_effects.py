@@ -1,7 +1,5 @@
 """`batch` and `parallel` keep each stream's order, and `after` skips only the past."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -1,7 +1,5 @@
 """A server that answers slowly is not a failure of a projection."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The calls, openings and statements that a first start and a rebuild need for each small store."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections import Counter
 from contextlib import closing

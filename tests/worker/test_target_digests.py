@@ -1,7 +1,5 @@
 """The digest of a read model depends on its location, and on nothing else."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A running worker continues with the next token in its token file."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyesdb import NewEvent, select

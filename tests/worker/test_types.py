@@ -1,7 +1,5 @@
 """Handlers for event classes, at run time and for a type checker."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import sqlite3

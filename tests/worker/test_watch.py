@@ -1,7 +1,5 @@
 """The watch of all stores: what it reports, to whom, and that it misses nothing."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

@@ -13,7 +13,6 @@ import sys
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from pathlib import Path
-from typing import TypeVar
 
 import pyesdb
 from benchmarks.measuring.journey_ledger import (
@@ -26,7 +25,6 @@ from benchmarks.measuring.journey_ledger import (
 from benchmarks.measuring.work import BODIES, TYPES
 from pyesdb import Decider, NewEvent
 
-T = TypeVar("T")
 TASKS = 64
 _CREATORS = 8
 _COUNTING = Decider(initial=lambda: 0, evolve=lambda events, _: events + 1)
@@ -34,7 +32,9 @@ _COUNTING = Decider(initial=lambda: 0, evolve=lambda events, _: events + 1)
 Command = Callable[[str], Awaitable[Order]]
 
 
-async def _for_each(items: Iterator[T], call: Callable[[T], Awaitable[object]], tasks: int) -> None:
+async def _for_each[T](
+    items: Iterator[T], call: Callable[[T], Awaitable[object]], tasks: int
+) -> None:
     async def repeat() -> None:
         for item in items:
             await call(item)
@@ -105,7 +105,7 @@ async def main(url: str, count: str) -> None:
     """Answer requests until the input ends. A thread waits for them, so pings are answered."""
     tenants, loop = [f"tenant-{n}" for n in range(int(count))], asyncio.get_running_loop()
 
-    def run(call: Coroutine[None, None, T]) -> T:
+    def run[T](call: Coroutine[None, None, T]) -> T:
         return asyncio.run_coroutine_threadsafe(call, loop).result()
 
     async with pyesdb.open_async(url, timeout=120) as db:

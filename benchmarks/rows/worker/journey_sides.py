@@ -98,7 +98,7 @@ class Application:
         with postgres.driver().connect(server.connection_text()) as connection:
             connection.execute(ledger.TABLE)
 
-    def _start(self, command: Sequence[str]) -> "subprocess.Popen[str]":
+    def _start(self, command: Sequence[str]) -> subprocess.Popen[str]:
         pipe = subprocess.PIPE
         process = subprocess.Popen(
             command, cwd=ROOT, env=self.environment, stdin=pipe, stdout=pipe, text=True
@@ -234,7 +234,7 @@ def compare(
     ]
 
 
-def _stop(process: "subprocess.Popen[str]") -> None:
+def _stop(process: subprocess.Popen[str]) -> None:
     process.terminate()
     try:
         process.communicate(timeout=60)

@@ -1,7 +1,5 @@
 """Builds an append's command from its arguments, and its result from the command's outcome."""
 
-from __future__ import annotations
-
 # pyright: reportPrivateUsage=false
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Literal

@@ -4,17 +4,13 @@ Creating a handle does not look up the store; the handle's first call does. From
 belongs to that incarnation, and rejects a store that is created later under the same id.
 """
 
-from typing import Generic, TypeVar
-
 from pyesdb.api.backend import RunningStore
 from pyesdb.model.error_text import advice, to_message
 from pyesdb.model.errors import HistoryChanged, StoreNotFound, StoreRemoved
 from pyesdb.model.results import StoreInfo
 
-S = TypeVar("S", bound=RunningStore)
 
-
-class Binding(Generic[S]):
+class Binding[S: RunningStore]:
     """The store that a handle is bound to."""
 
     last: S

@@ -6,6 +6,8 @@ Invariants:
 - At most one page of events is in memory.
 """
 
+from __future__ import annotations
+
 import time
 from collections.abc import Callable, Sequence
 from datetime import datetime
@@ -241,7 +243,7 @@ class _StartedFollower(Protocol):
     def _follow(self) -> FollowState: ...
 
 
-def count_removals(follower: _StartedFollower) -> "RemovalCount":
+def count_removals(follower: _StartedFollower) -> RemovalCount:
     """Make a follower count the removed events that it passes. It must not have fetched yet."""
     from pyesdb.api.removal_count import RemovalCount
 

@@ -4,8 +4,6 @@ The client logs a lost connection once, not per follower or consumer. A database
 directory has no outages.
 """
 
-from __future__ import annotations
-
 from pyesdb.api.backend import RunningStore
 from pyesdb.model.errors import DeadlineExceeded
 from pyesdb.runtime.telemetry.log import client_logger as logger

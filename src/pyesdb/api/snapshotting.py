@@ -8,8 +8,6 @@ Invariants:
 
 # pyright: reportPrivateUsage=false
 
-from typing import Generic, TypeVar
-
 from msgspec import Raw
 from msgspec.structs import replace
 
@@ -30,11 +28,10 @@ from pyesdb.model.states import StreamVersion
 from pyesdb.runtime.concurrency.blocking import result_of
 from pyesdb.runtime.telemetry.log import logger
 
-S = TypeVar("S")
 _reported: set[tuple[str, str]] = set()
 
 
-class SnapshotWriter(Generic[S]):
+class SnapshotWriter[S]:
     """Stores a snapshot of a stream when `interval` events have followed its last one."""
 
     def __init__(

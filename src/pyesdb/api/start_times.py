@@ -1,7 +1,6 @@
 """Converts the time in a read's or a follower's `after` into a position or a version."""
 
 from datetime import datetime
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -12,7 +11,6 @@ from pyesdb.model.durations import LAST_US, to_us
 from pyesdb.model.errors import RequestError
 from pyesdb.runtime.concurrency.blocking import result_of
 
-R = TypeVar("R", bound=q.ReadStream | q.ReadAll)
 Backend = StoreBackend | AsyncStoreBackend
 
 
@@ -22,7 +20,9 @@ async def _find_position_and_head(store: Backend, us: int, timeout_s: float | No
     return await result_of(store.ask(PositionsAt((us, LAST_US)), timeout_s))
 
 
-async def start_read_after(store: Backend, read: R, after: object, timeout_s: float | None) -> R:
+async def start_read_after[R: q.ReadStream | q.ReadAll](
+    store: Backend, read: R, after: object, timeout_s: float | None
+) -> R:
     """Restrict a read to the events that were created after a time."""
     if not isinstance(after, datetime):
         raise RequestError(

@@ -8,7 +8,6 @@ events or from a snapshot. Only a decider with `complete=False` gets a state wit
 
 from contextlib import suppress
 from datetime import datetime
-from typing import Generic, TypeVar
 
 from pyesdb.api.decision_store import DecisionStore, for_each
 from pyesdb.api.decisions import DecideCall
@@ -22,7 +21,6 @@ from pyesdb.model.results import Snapshot
 from pyesdb.model.states import StreamState, StreamVersion
 from pyesdb.runtime.concurrency.blocking import result_of
 
-S = TypeVar("S")
 LOADS = 20
 """The limit on load attempts. A gap that persists this long is not caused by a scavenge."""
 _LONG_STREAM = 100
@@ -43,7 +41,7 @@ _NEEDS_VERSION = (
 )
 
 
-class StateLoader(Generic[S]):
+class StateLoader[S]:
     """Loads the states of one call of `handle` or `state`."""
 
     def __init__(self, store: DecisionStore, call: DecideCall[S]) -> None:
@@ -194,7 +192,7 @@ class StateLoader(Generic[S]):
         return loaded
 
 
-def _has_all_visible_events(fold: Fold[S], version: StreamVersion) -> bool:
+def _has_all_visible_events[S](fold: Fold[S], version: StreamVersion) -> bool:
     """False if a scavenge has removed the first events between the two queries of a load."""
     return fold.snapshot is not None or fold.count_missing(version) <= (fold.visible_from or 0)
 

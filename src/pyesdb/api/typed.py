@@ -1,7 +1,9 @@
 """A store's registered types. The `types` package is imported only if a store uses types."""
 
+from __future__ import annotations
+
 from collections.abc import Collection, Mapping
-from typing import TYPE_CHECKING, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Protocol, cast
 
 from pyesdb.model.appends import EventEncoder
 from pyesdb.model.events import BodyDecoder
@@ -11,8 +13,6 @@ from pyesdb.model.selectors import ClassSelector, Selector
 
 if TYPE_CHECKING:
     from pyesdb.types.registry import EventTypes
-
-T = TypeVar("T")
 
 
 class Types(EventEncoder, BodyDecoder, Protocol):
@@ -50,7 +50,7 @@ class Types(EventEncoder, BodyDecoder, Protocol):
         ...
 
 
-def resolve_types(types: "EventTypes | None") -> Types | None:
+def resolve_types(types: EventTypes | None) -> Types | None:
     """Resolve the types registered so far. Raises a RequestError that lists all their problems."""
     if types is None:
         return None
@@ -59,7 +59,7 @@ def resolve_types(types: "EventTypes | None") -> Types | None:
     return resolve(types)
 
 
-def resolve_selector(argument: T, types: Types | None) -> T:
+def resolve_selector[T](argument: T, types: Types | None) -> T:
     """If an argument is a selector, replace its classes by their names. Raises InvalidSelector."""
     if types is not None and isinstance(argument, Selector):
         return cast("T", types.select(argument))

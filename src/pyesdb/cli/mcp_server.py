@@ -7,7 +7,6 @@ ANSWER_BYTES_MAX bytes, so that stored text is always a quoted value.
 from collections.abc import Callable, Mapping, Sequence
 from functools import wraps
 from inspect import cleandoc
-from typing import TypeVar
 
 import msgspec
 from mcp.server.mcpserver import Context, MCPServer
@@ -29,7 +28,6 @@ from pyesdb.model.limits import SQL_ROWS_MAX
 from pyesdb.model.selectors import parse_filters
 from pyesdb.model.sql import VIEWS, to_json_rows
 
-T = TypeVar("T")
 ANSWER_BYTES_MAX = 64 << 10
 _FRAME_BYTES = 4 << 10
 """The bytes reserved for `next`, which may be an escaped name, and for other small fields."""
@@ -114,7 +112,7 @@ class Tools:
     def __init__(self, db: pyesdb.Database) -> None:
         self._db = db
 
-    def _ask(self, store: str, query: Query[T]) -> T:
+    def _ask[T](self, store: str, query: Query[T]) -> T:
         return self._db.store(store or None)._ask(query)  # pyright: ignore[reportPrivateUsage]
 
     def list_stores(self, prefix: str = "", after: str = "") -> str:

@@ -1,7 +1,5 @@
 """Sends a call and waits for its answer, on a thread or in a task."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import deque

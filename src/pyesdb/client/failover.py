@@ -5,8 +5,6 @@ majority. If the link's first host is the home of a store, the link returns to t
 host has recovered. It also returns from a member that the client's address does not name.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine, Generator, Sequence
 from contextlib import contextmanager, suppress

@@ -6,8 +6,6 @@ Invariants:
   deadline. The prefetch's own deadline may have passed while the caller was busy.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

@@ -1,9 +1,6 @@
 """The synchronous and the asynchronous backend for one store on a server."""
 
-from __future__ import annotations
-
 from functools import partial
-from typing import Generic, TypeVar
 
 from pyesdb.api.backend import OnAnswer, OnProgress
 from pyesdb.api.typed import Types
@@ -24,7 +21,6 @@ from pyesdb.runtime.concurrency.changes import notify_consumers
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 
-T = TypeVar("T")
 JOB_S = 30 * 24 * 3600.0
 """The timeout of a job, which is practically unlimited."""
 _WITH_EVENTS = q.Page, q.Examined, q.PollResult
@@ -105,13 +101,13 @@ class RemoteStore:
         command, is_decision = split_decision(command)
         return self._call("command", m.encode(command), limit, command.id, is_decision=is_decision)
 
-    def _query_call(self, query: q.Query[T], timeout_s: float | None) -> OutgoingCall:
+    def _query_call[T](self, query: q.Query[T], timeout_s: float | None) -> OutgoingCall:
         limit = self.timeout_s if timeout_s is None else timeout_s
         applied = m.LATEST if self._needs_barrier(query) else self.history.seen.entry
         body, follows = codec.encode_query(query), type(query) in _FOLLOWING
         return self._call("query", body, limit, applied=applied, follows=follows)
 
-    def _needs_barrier(self, query: q.Query[T]) -> bool:
+    def _needs_barrier[T](self, query: q.Query[T]) -> bool:
         if not self.is_linearizable or isinstance(query, _FROM_ANY_REPLICA):
             return False
         return type(query) in _READS or self.connection.reads_latest()
@@ -123,7 +119,7 @@ class RemoteStore:
             self.connection, lambda state: self._query_call(next_page(state), timeout_s)
         )
 
-    def _call_job(self, job: Job[T]) -> OutgoingCall:
+    def _call_job[T](self, job: Job[T]) -> OutgoingCall:
         if job.CHANGES:
             self.connection.check_writable()
         return self._call("job", m.encode(job), JOB_S)
@@ -167,7 +163,7 @@ class RemoteStore:
             notify_consumers(self.changes.groups, [command])
         return outcome
 
-    def _answer(self, request: q.Query[T] | Job[T], value: Value) -> T:
+    def _answer[T](self, request: q.Query[T] | Job[T], value: Value) -> T:
         self._record_applied(value.applied)
         answer = codec.decode_answer(request, value.body, self._origin)
         if isinstance(answer, _WITH_EVENTS):
@@ -211,7 +207,7 @@ class SyncRemoteStore(RemoteStore):
         outgoing = self._call_command(command, timeout_s)
         return self._decode_outcome(command, call(self.connection, outgoing))
 
-    def ask(
+    def ask[T](
         self, query: q.Query[T], timeout_s: float | None = None, ahead: ReadAhead | None = None
     ) -> T:
         """Run a query and return its result."""
@@ -235,16 +231,13 @@ class SyncRemoteStore(RemoteStore):
         """Create a read that continues after a page."""
         return PagedRead(self, query, timeout_s, page)
 
-    def run(self, job: Job[T], on_progress: OnProgress | None) -> T:
+    def run[T](self, job: Job[T], on_progress: OnProgress | None) -> T:
         """Run a job on the server. If `on_progress` raises an error, the job is cancelled."""
         check_progress(on_progress)
         return self._answer(job, call(self.connection, self._call_job(job), on_progress))
 
 
-R = TypeVar("R", SyncRemoteStore, "AsyncRemoteStore")
-
-
-class _ReadPosition(Generic[R]):
+class _ReadPosition[R: (SyncRemoteStore, AsyncRemoteStore)]:
     """A read's position. Each page is a separate query, so a read survives a lost connection."""
 
     def __init__(
@@ -331,7 +324,7 @@ class AsyncRemoteStore(RemoteStore):
         outgoing = self._call_command(command, timeout_s)
         return self._decode_outcome(command, await call_async(self.connection, outgoing))
 
-    async def ask(
+    async def ask[T](
         self, query: q.Query[T], timeout_s: float | None = None, ahead: ReadAhead | None = None
     ) -> T:
         """Run a query and return its result."""
@@ -357,7 +350,7 @@ class AsyncRemoteStore(RemoteStore):
         """Create a read that continues after a page."""
         return AsyncPagedRead(self, query, timeout_s, page)
 
-    async def run(self, job: Job[T], on_progress: OnProgress | None) -> T:
+    async def run[T](self, job: Job[T], on_progress: OnProgress | None) -> T:
         """Run a job on the server. Cancelling stops the job."""
         value = await call_async(self.connection, self._call_job(job), on_progress)
         return self._answer(job, value)

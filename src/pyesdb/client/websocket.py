@@ -44,7 +44,7 @@ class Handshake(ClientConnection):
     It overrides only the callbacks that asyncio defines.
     """
 
-    socket: "WebSocket"
+    socket: WebSocket
 
     def __init__(
         self, *arguments: Any, on_connected: Callable[[asyncio.Transport], None], **options: Any

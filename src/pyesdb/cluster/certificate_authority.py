@@ -43,7 +43,7 @@ class Authority(NamedTuple):
         key_id = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
         return cls(key, _sign_authority(key, _build_subject(cluster), key_id, until))
 
-    def renew(self, until: datetime) -> "Authority":
+    def renew(self, until: datetime) -> Authority:
         """Return an authority that passes strict checks until `until`; this one, if it suffices.
 
         The key, its id and the name stay the same, so the old and the new certificate verify the

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping
 from functools import cache
-from typing import Any, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Any, Union, get_args, get_origin, get_type_hints
 
 from msgspec import Meta
 from msgspec.structs import replace
@@ -11,10 +11,8 @@ from pyesdb.config.settings import check_settings
 from pyesdb.model.calls.administration import Request
 from pyesdb.model.names import check_template_name
 
-R = TypeVar("R", bound=Request[Any])
 
-
-def validate(request: R) -> R:
+def validate[R: Request[Any]](request: R) -> R:
     """Return the request with its fields in their stored form. Raises a RequestError."""
     values = {
         name: check(value)

@@ -1,9 +1,11 @@
 """Defines `Decider`, and the result types of `Store.handle` and `Store.state`."""
 
+from __future__ import annotations
+
 import inspect
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 
@@ -18,12 +20,11 @@ from pyesdb.model.states import StreamState, StreamVersion
 if TYPE_CHECKING:
     from pyesdb.deciders.snapshots import SnapshotCodec, TypeShapes
 
-S = TypeVar("S")
 _CODECS_MAX = 16
 """The maximum number of snapshot codecs that a decider caches, one per set of event types."""
 
 
-class Decider(Generic[S]):
+class Decider[S]:
     """Computes a state: it starts from `initial()`, and calls `evolve(state, event)` per event.
 
     (The decider pattern is J. Chassaing's.)
@@ -56,7 +57,7 @@ class Decider(Generic[S]):
     initial: Callable[[], S]
     evolve: Callable[[S, Any], S]
     version: int | None
-    _codecs: "dict[TypeShapes | None, SnapshotCodec[S]]"
+    _codecs: dict[TypeShapes | None, SnapshotCodec[S]]
 
     def __init__(
         self,
@@ -100,7 +101,7 @@ def _is_async_or_generator(function: object) -> bool:
     return any(check(candidate) for check in checks for candidate in candidates)
 
 
-def new_state(decider: Decider[S]) -> S:
+def new_state[S](decider: Decider[S]) -> S:
     """Return an initial state that shares nothing mutable with any other."""
     initial: Callable[[], S] | None = getattr(decider, "__isolated_initial__", None)
     if initial is None:
@@ -109,19 +110,19 @@ def new_state(decider: Decider[S]) -> S:
     return initial()
 
 
-def is_first_state_change(decider: Decider[S]) -> bool:
+def is_first_state_change[S](decider: Decider[S]) -> bool:
     """Record that a decision has changed a decider's state. Return True only the first time."""
     has_changed = getattr(decider, "__has_changed_state__", False)
     object.__setattr__(decider, "__has_changed_state__", True)
     return not has_changed
 
 
-def needs_all_events(decider: Decider[S]) -> bool | None:
+def needs_all_events[S](decider: Decider[S]) -> bool | None:
     """Return the argument `complete`. A subclass that skips `__init__` lacks it."""
     return getattr(decider, "__complete__", None)
 
 
-def get_codec(decider: Decider[S], types: "TypeShapes | None") -> "SnapshotCodec[S]":
+def get_codec[S](decider: Decider[S], types: TypeShapes | None) -> SnapshotCodec[S]:
     """Return a decider's snapshot codec. Raises RequestError if its states cannot be stored."""
     if not hasattr(decider, "_codecs"):  # a subclass may skip `__init__`
         object.__setattr__(decider, "_codecs", {})
@@ -137,7 +138,7 @@ def get_codec(decider: Decider[S], types: "TypeShapes | None") -> "SnapshotCodec
     return codec
 
 
-class Handled(msgspec.Struct, Generic[S], frozen=True):
+class Handled[S](msgspec.Struct, frozen=True):
     """The result of `Store.handle`.
 
     `state` includes the new events, and `result` is the result of the append. `retries` counts how
@@ -154,7 +155,7 @@ class Handled(msgspec.Struct, Generic[S], frozen=True):
     etag: str = ""
 
 
-class CurrentState(msgspec.Struct, Generic[S], frozen=True):
+class CurrentState[S](msgspec.Struct, frozen=True):
     """The result of `Store.state`.
 
     For a stream, `version` is the version that the state is based on: pass it as `expected=`. For a

@@ -3,7 +3,6 @@
 import logging
 from contextlib import suppress
 from copy import copy
-from typing import Generic, TypeVar
 
 from pyesdb.deciders.decider import Decider, needs_all_events, new_state
 from pyesdb.deciders.snapshots import SnapshotCodec, get_first_version
@@ -12,11 +11,10 @@ from pyesdb.model.events import RecordedEvent, to_bodies_or_events, to_body_or_e
 from pyesdb.model.results import Snapshot
 from pyesdb.model.states import StreamVersion
 
-S = TypeVar("S")
 logger = logging.getLogger("pyesdb")
 
 
-class Fold(Generic[S]):
+class Fold[S]:
     """A state, and the events folded into it."""
 
     def __init__(self, decider: Decider[S], codec: SnapshotCodec[S] | None) -> None:
@@ -79,7 +77,7 @@ class Fold(Generic[S]):
         self._first_version = self._next_version = snapshot.version + 1
         self._loaded = []
 
-    def restart(self, snapshot: Snapshot | None) -> "Fold[S]":
+    def restart(self, snapshot: Snapshot | None) -> Fold[S]:
         """Return a fold without events, whose state shares no object with this one."""
         fold = Fold(self._decider, self._codec)
         fold.begins_at = self.begins_at
@@ -93,7 +91,7 @@ class Fold(Generic[S]):
             with suppress(Exception):  # this is logged when a snapshot is due
                 self._encoded_state = self._codec.encode(self.state)
 
-    def replay(self) -> "Fold[S] | None":
+    def replay(self) -> Fold[S] | None:
         """Return this fold with a new state. None if neither its events nor its state were kept."""
         fold = copy(self)
         if self._loaded is not None:

@@ -6,28 +6,30 @@ So the queue needs no lock, and a call may stop waiting at any time.
 
 from collections.abc import Callable, Hashable
 from contextvars import ContextVar
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 from pyesdb.platform.forks import on_fork
 
 
-class _Event(Protocol):
+class Event(Protocol):
     """The part of `threading.Event` and `asyncio.Event` that a queue needs."""
 
-    def set(self) -> None: ...
-    def is_set(self) -> bool: ...
+    def set(self) -> None:
+        """Wake the waiters."""
+
+    def is_set(self) -> bool:
+        """Whether `set` was called."""
+        ...
 
 
-E = TypeVar("E", bound=_Event)
-
-_last_tickets: dict[Hashable, "QueueTicket[Any]"] = {}
+_last_tickets: dict[Hashable, QueueTicket[Any]] = {}
 """The last ticket of each queue. A target without conflicts has no queue."""
 on_fork(after_in_child=_last_tickets.clear)
-_current_ticket: ContextVar["QueueTicket[Any] | None"] = ContextVar("joined", default=None)
+_current_ticket: ContextVar[QueueTicket[Any] | None] = ContextVar("joined", default=None)
 """The last ticket with which this thread or task has joined a queue."""
 
 
-class QueueTicket(Generic[E]):
+class QueueTicket[E: Event]:
     """A call's place in the queue for `key`. `new_event` creates a threading or asyncio Event."""
 
     def __init__(self, key: Hashable, new_event: Callable[[], E]) -> None:

@@ -9,7 +9,7 @@ program vouches for its code instead.
 
 from collections.abc import Callable, Iterable, Mapping
 from types import UnionType
-from typing import Any, Generic, Protocol, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Any, Protocol, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -27,7 +27,6 @@ from pyesdb.model.formats import encoding
 from pyesdb.model.formats.encoding import is_array
 from pyesdb.model.results import Snapshot
 
-S = TypeVar("S")
 _NAME_MAX = 120
 _ANNOTATE = (
     "Annotate each field with the type of its values (tuple, not Sequence), and evolve with its "
@@ -54,7 +53,7 @@ class SnapshotData(msgspec.Struct):
     state: msgspec.Raw
 
 
-class SnapshotCodec(Generic[S]):
+class SnapshotCodec[S]:
     """Stores states of a decider. Raises RequestError if the initial state cannot be stored."""
 
     def __init__(

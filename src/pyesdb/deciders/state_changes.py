@@ -7,12 +7,10 @@ Snapshots do not depend on this check.
 
 import logging
 from collections.abc import Callable
-from typing import TypeVar
 
 from pyesdb.deciders.decider import Decider, is_first_state_change
 from pyesdb.model.state_images import Image, describe_change, find_code, take_image
 
-S = TypeVar("S")
 logger = logging.getLogger("pyesdb")
 
 BYTES_PER_CALL = 8
@@ -45,7 +43,7 @@ def take_image_if_due(decide: Callable[..., object], state: object) -> Image | N
     return image
 
 
-def detect_change(
+def detect_change[S](
     decider: Decider[S], decide: Callable[..., object], state: S, image: Image | None
 ) -> bool:
     """Return True if the state differs from its earlier image, and warn once for each decider."""

@@ -1,12 +1,8 @@
 """Chooses among the snapshots that other code of an application has stored for a stream."""
 
-from typing import Generic, TypeVar
-
 from pyesdb.deciders.snapshots import SnapshotCodec, get_first_version
 from pyesdb.model.errors import RequestError
 from pyesdb.model.results import Snapshot
-
-S = TypeVar("S")
 
 _ADOPT = (
     "Their snapshot was stored by other code, without a version. If its state is still right, "
@@ -22,7 +18,7 @@ _KEEP_READABLE = (
 )
 
 
-class Substitutes(Generic[S]):
+class Substitutes[S]:
     """The snapshots of other sources that leave no gap before a stream's first visible version."""
 
     def __init__(

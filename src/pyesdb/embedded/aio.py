@@ -7,7 +7,7 @@ that they never block the loop. Long jobs run in the loop's default executor.
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TypeVar, cast
+from typing import cast
 
 from pyesdb.api.backend import OnProgress
 from pyesdb.api.typed import Types
@@ -26,13 +26,11 @@ from pyesdb.model.states import StreamVersion
 from pyesdb.runtime.concurrency.loops import BoundLoop, Cancellable, on_thread
 from pyesdb.runtime.telemetry.tracing import trace_context
 
-T = TypeVar("T")
-
 
 class PooledRead:
     """A read whose pages are fetched in the pool."""
 
-    def __init__(self, database: "AsyncEmbeddedDatabase", read: Read) -> None:
+    def __init__(self, database: AsyncEmbeddedDatabase, read: Read) -> None:
         self._database = database
         self._read = read
 
@@ -63,7 +61,7 @@ class PooledRead:
 class AsyncEmbeddedStore(LocalStore):
     """The async backend for a local store; see `api.backend.AsyncStoreBackend`."""
 
-    def __init__(self, database: "AsyncEmbeddedDatabase", store: EmbeddedStore) -> None:
+    def __init__(self, database: AsyncEmbeddedDatabase, store: EmbeddedStore) -> None:
         super().__init__(store.node, store.runtime)
         self._database = database
         self._store = store
@@ -90,7 +88,7 @@ class AsyncEmbeddedStore(LocalStore):
             await self._database.run_in_pool(self._store.audit_tombstone)
         return outcome
 
-    def ask(self, query: Query[T], timeout_s: float | None = None) -> Awaitable[T]:
+    def ask[T](self, query: Query[T], timeout_s: float | None = None) -> Awaitable[T]:
         """Run a query."""
         if isinstance(query, Sql):  # the query may take seconds, and must be cancellable
             return self._database.run_long(
@@ -111,7 +109,7 @@ class AsyncEmbeddedStore(LocalStore):
         """Create a read that continues after a page."""
         return PooledRead(self._database, self._store.resume(query, page, timeout_s))
 
-    def run(self, job: Job[T], on_progress: OnProgress | None) -> Awaitable[T]:
+    def run[T](self, job: Job[T], on_progress: OnProgress | None) -> Awaitable[T]:
         """Run a long job. `on_progress` is called on another thread."""
         return self._database.run_long(
             lambda report: self._store.run(job, report if on_progress else None, report.check),
@@ -143,11 +141,13 @@ class AsyncEmbeddedDatabase:
         """The open node. Raises DatabaseClosed after `close`, and Forked in a forked child."""
         return self._database.node
 
-    async def run_in_pool(self, function: Callable[[], T]) -> T:
+    async def run_in_pool[T](self, function: Callable[[], T]) -> T:
         """Run a blocking function in the node's pool."""
         return await self.loop.run(self._database.node.pool, function)
 
-    async def run_long(self, work: Callable[[Cancellable], T], on_progress: OnProgress | None) -> T:
+    async def run_long[T](
+        self, work: Callable[[Cancellable], T], on_progress: OnProgress | None
+    ) -> T:
         """Run long work outside the pool; see `BoundLoop.run_long`."""
         self.check()
         return await self.loop.run_long(work, on_progress)
@@ -159,7 +159,7 @@ class AsyncEmbeddedDatabase:
         store = await self.run_in_pool(lambda: self._database.find(store_id, types, timeout_s))
         return AsyncEmbeddedStore(self, store)
 
-    async def administer(self, request: Request[T], on_progress: OnProgress | None = None) -> T:
+    async def administer[T](self, request: Request[T], on_progress: OnProgress | None = None) -> T:
         """Run an administrative request. `on_progress` is called on another thread."""
         if not request.LONG:
             return await self.run_in_pool(lambda: self._database.administer(request))

@@ -55,7 +55,7 @@ class PyesdbApplicationRecorder(PyesdbAggregateRecorder, ApplicationRecorder):
         return None if last is None else last.position
 
     @translate_errors
-    def subscribe(self, gt: int | None = None, topics: Sequence[str] = ()) -> "PyesdbSubscription":
+    def subscribe(self, gt: int | None = None, topics: Sequence[str] = ()) -> PyesdbSubscription:
         """Subscribe to the stored and the new notifications after `gt`."""
         return PyesdbSubscription(self, gt, topics)
 

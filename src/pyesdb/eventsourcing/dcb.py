@@ -90,7 +90,7 @@ class PyesdbDCBRecorder(PyesdbRecorder, DCBRecorder):
     @translate_errors
     def subscribe(
         self, query: DCBQuery | None = None, *, after: int | None = None
-    ) -> "PyesdbDCBSubscription":
+    ) -> PyesdbDCBSubscription:
         """Subscribe to the stored and the new events past `after` that match the query."""
         return PyesdbDCBSubscription(self, query, after)
 

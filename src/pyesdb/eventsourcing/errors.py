@@ -7,14 +7,10 @@ reload and retry after that error.
 
 from collections.abc import Callable
 from functools import wraps
-from typing import ParamSpec, TypeVar
 
 from eventsourcing import persistence
 
 import pyesdb
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 TABLE: tuple[
     tuple[tuple[type[pyesdb.PyesdbError], ...], type[persistence.PersistenceError]], ...
@@ -47,7 +43,7 @@ def to_library_error(error: pyesdb.PyesdbError) -> persistence.PersistenceError:
     return kind(str(error))
 
 
-def translate_errors(function: Callable[P, R]) -> Callable[P, R]:
+def translate_errors[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     """Decorate a function so that it raises `eventsourcing` errors."""
 
     @wraps(function)

@@ -6,7 +6,7 @@ BANKACCOUNTS_PYESDB_DATA_DIR overrides PYESDB_DATA_DIR. Invariant: no setting is
 
 import os
 import re
-from typing import Any, TypeVar
+from typing import Any
 
 from eventsourcing.dcb.api import DCBRecorder
 from eventsourcing.dcb.persistence import DCBInfrastructureFactory
@@ -29,8 +29,6 @@ from pyesdb.eventsourcing.dcb import PyesdbDCBRecorder
 from pyesdb.eventsourcing.snapshots import PyesdbSnapshotRecorder
 from pyesdb.eventsourcing.streams import OriginatorIdType
 from pyesdb.eventsourcing.tracking import PyesdbProcessRecorder, PyesdbTrackingRecorder
-
-R = TypeVar("R")
 
 _STORE_OF_ADDRESS = re.compile(r"pyesdb://(?:.*@)?+[^/?]*/([^/?]+)", re.IGNORECASE)
 """Everything before the last @ is the token, which may have any character."""
@@ -155,7 +153,7 @@ class PyesdbFactory(
 
     def _read_exact_setting(self, key: str) -> str | None:
         """Return the value of exactly this key, without the application's name."""
-        return self.env[key] if key in self.env else None  # noqa: SIM401  (get() adds a prefix)
+        return self.env[key] if key in self.env else None
 
     def _read_own_setting(self, key: str) -> str | None:
         """Return the application's own value. `pyesdb.open` itself reads process-wide values."""
@@ -231,12 +229,12 @@ class PyesdbFactory(
         except ValueError:
             raise OSError(f"{key} must be 'y' or 'n', not {value!r:.60}.") from None
 
-    def _resolve_class(self, key: str, default: type[R]) -> type[R]:
+    def _resolve_class[R](self, key: str, default: type[R]) -> type[R]:
         topic = self.env.get(key)
         return self._check_subclass(resolve_topic(topic), default) if topic else default
 
     @staticmethod
-    def _check_subclass(candidate: object, base: type[R]) -> type[R]:
+    def _check_subclass[R](candidate: object, base: type[R]) -> type[R]:
         if not (isinstance(candidate, type) and issubclass(candidate, base)):
             raise ProgrammingError(f"{candidate!r} must be a subclass of {base.__name__}.")
         return candidate

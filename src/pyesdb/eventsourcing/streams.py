@@ -124,7 +124,7 @@ class Streams:
                 if expected[stream] == previous:
                     raise
 
-    def _group_by_stream(self, stored_events: Sequence[StoredEvent]) -> "dict[str, Part]":
+    def _group_by_stream(self, stored_events: Sequence[StoredEvent]) -> dict[str, Part]:
         """Group the events by stream. Their versions must be consecutive."""
         parts: dict[str, Part] = {}
         for index, event in enumerate(stored_events):
@@ -143,7 +143,7 @@ class Streams:
     def _append(
         self,
         stored_events: Sequence[StoredEvent],
-        parts: "dict[str, Part]",
+        parts: dict[str, Part],
         expected: dict[str, ExpectedVersion],
         tracking: Tracking | None,
     ) -> list[int]:

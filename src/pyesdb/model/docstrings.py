@@ -4,14 +4,11 @@ In the source, an async method's docstring is "See `Store.read`.", followed by a
 """
 
 from collections.abc import Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 _SECTIONS = ("Args:", "Returns:", "Raises:")
 
 
-def documented_like(original: object) -> Callable[[T], T]:
+def documented_like[T](original: object) -> Callable[[T], T]:
     """Return a decorator that expands the docstrings of a function, or a class and its members."""
 
     def decorate(target: T) -> T:

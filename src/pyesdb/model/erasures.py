@@ -39,7 +39,7 @@ class ErasureTimes(msgspec.Struct, frozen=True, array_like=True, gc=False):
     archived: int = 0
     """The removal of other erased streams, which may have been archived on purpose."""
 
-    def is_after(self, other: "ErasureTimes") -> bool:
+    def is_after(self, other: ErasureTimes) -> bool:
         """Whether an erasure of either kind is later than the other's."""
         return self.changed > other.changed or self.archived > other.archived
 

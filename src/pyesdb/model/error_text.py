@@ -5,8 +5,6 @@
 Interfaces act on the marks, never on the wording. `+` keeps the marks, and an f-string drops them.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Mapping
 from enum import Enum

@@ -7,6 +7,7 @@ version of Python and of the libraries. A snapshot with a `version=` may be a st
 """
 
 import dis
+from annotationlib import Format, get_annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import date, time, timedelta
@@ -360,10 +361,7 @@ def _get_raw_annotations(cls: type) -> dict[str, object]:
     try:
         return dict(getattr(cls, "__annotations__", None) or {})
     except NameError, TypeError, AttributeError:
-        from annotationlib import Format, get_annotations
-
-        return get_annotations(cls, format=Format.STRING)
-        raise
+        return {**get_annotations(cls, format=Format.STRING)}
 
 
 def _fields(cls: Any) -> list[tuple[str, str, str]] | None:

@@ -11,18 +11,17 @@ from copy import deepcopy
 from enum import Enum
 from functools import partial
 from types import MethodType
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from pyesdb.model.errors import RequestError
 from pyesdb.model.event_classes import is_mutable_class, kind_of, name_of
 from pyesdb.model.state_images import find_layout
 
-S = TypeVar("S")
 _MUTABLE_CONTAINERS = list, dict, set, deque, bytearray
 _SCALARS = frozenset((type(None), bool, int, float, str, bytes))
 
 
-def isolate(initial: Callable[[], S]) -> Callable[[], S]:
+def isolate[S](initial: Callable[[], S]) -> Callable[[], S]:
     """Return `initial`, or a function that copies its results if they share a mutable part."""
     first_parts = _find_parts(initial())
     if not first_parts:
@@ -36,7 +35,7 @@ def isolate(initial: Callable[[], S]) -> Callable[[], S]:
     return partial(_copy, initial, list(filter(_is_constant, shared)))
 
 
-def _copy(initial: Callable[[], S], constants: list[object]) -> S:
+def _copy[S](initial: Callable[[], S], constants: list[object]) -> S:
     state = initial()
     try:
         return deepcopy(state, {id(constant): constant for constant in constants})

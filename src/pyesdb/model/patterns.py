@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Callable
-from typing import AnyStr, cast
+from typing import cast
 
 
 class _LazyPattern:
@@ -16,6 +16,6 @@ class _LazyPattern:
         return value
 
 
-def compile_lazily(pattern: AnyStr, flags: int = 0) -> re.Pattern[AnyStr]:
+def compile_lazily[S: (str, bytes)](pattern: S, flags: int = 0) -> re.Pattern[S]:
     """Like `re.compile`. Call the result's methods: the functions of `re` do not accept it."""
-    return cast("re.Pattern[AnyStr]", _LazyPattern(lambda: re.compile(pattern, flags)))
+    return cast("re.Pattern[S]", _LazyPattern(lambda: re.compile(pattern, flags)))

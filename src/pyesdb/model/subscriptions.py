@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Annotated, Any, Generic, Literal, TypedDict, TypeVar, cast
+from typing import Annotated, Any, Literal, TypedDict, cast
 
 import msgspec
 from msgspec.structs import astuple
@@ -80,7 +80,7 @@ class Kept(Rules, frozen=True):
         """Return the number by which consumers identify the current name and selector."""
         return row_id + (self.generation or 0) * GENERATION
 
-    def to_consumer_settings(self) -> "Kept":
+    def to_consumer_settings(self) -> Kept:
         """Return these settings without the fields that consumers do not need."""
         return msgspec.structs.replace(self, custom=msgspec.UNSET, generation=msgspec.UNSET)
 
@@ -267,16 +267,13 @@ def check_share(window: object) -> int | None:
     return None if window is None else _check_window(window)
 
 
-B_co = TypeVar("B_co", covariant=True)
-
-
-class TypedEvent(DeliveredEvent, Generic[B_co], frozen=True, gc=False, eq=False):
+class TypedEvent[B](DeliveredEvent, frozen=True, gc=False, eq=False):
     """For annotations only: the event of a handler that is registered for classes.
 
     `body` has the given class. Only the event of a consumer has `attempt` and `last_reason`.
     """
 
     @property
-    def body(self) -> B_co:
+    def body(self) -> B:
         """The data as an object of the given class; see `RecordedEvent.body`."""
         return super().body

@@ -13,7 +13,7 @@ A new field of a result is therefore published, unless a view omits it or its na
 from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import timedelta
 from inspect import isfunction, ismemberdescriptor
-from typing import Annotated, Any, ClassVar, Self, TypeVar
+from typing import Annotated, Any, ClassVar, Self
 
 import msgspec
 
@@ -50,10 +50,7 @@ def _is_dropped(name: str, value: object) -> bool:
     return is_method or not (name.startswith("__") or ismemberdescriptor(value))
 
 
-V = TypeVar("V", bound=View)
-
-
-def view_of(
+def view_of[V: View](
     result: type[msgspec.Struct],
     *,
     omit: Collection[str] = (),

@@ -21,7 +21,7 @@ class Sample:
     time: datetime = field(default_factory=lambda: to_datetime(now_us()))
     clock: float = field(default_factory=monotonic)
 
-    def rates(self, previous: "Sample | None") -> dict[str, float]:
+    def rates(self, previous: Sample | None) -> dict[str, float]:
         """Return each store's appended events per second since an earlier sample."""
         if previous is None:
             return {}
@@ -33,7 +33,7 @@ class Sample:
             if store.store_id in previous_counts
         }
 
-    def calls(self, previous: "Sample | None") -> dict[tuple[str, datetime], float]:
+    def calls(self, previous: Sample | None) -> dict[tuple[str, datetime], float]:
         """Return each client's calls per second, keyed by its address and connection time."""
         if previous is None:
             return {}

@@ -1,5 +1,7 @@
 """Inspects and administers a cluster, through the node that the client is connected to."""
 
+from __future__ import annotations
+
 from collections.abc import Callable, Mapping
 from os import PathLike
 from typing import TYPE_CHECKING, cast

@@ -29,7 +29,7 @@ class WantedStore(NamedTuple):
     settings: Mapping[str, Any]
 
     @classmethod
-    def of(cls, manifest: Manifest) -> "WantedStore":
+    def of(cls, manifest: Manifest) -> WantedStore:
         """Describe the store in a backup file."""
         identity = manifest.store_id, manifest.incarnation, manifest.chain, manifest.source
         return cls(*identity, extract_settings(manifest))

@@ -4,8 +4,6 @@ Windows cannot rename or delete a file that is open, nor a directory that contai
 scanners and indexers open new files briefly, so these calls are retried on Windows.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

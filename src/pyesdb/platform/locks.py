@@ -4,8 +4,6 @@
 its descriptor instead of its process, and every lock is exclusive.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import struct

@@ -1,5 +1,7 @@
 """Options and limits of sockets."""
 
+from __future__ import annotations
+
 import os
 import socket
 import struct
@@ -34,7 +36,7 @@ def prepare_to_listen(listener: socket.socket) -> None:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
 
 
-def new_loop_for_drivers() -> "AbstractEventLoop":
+def new_loop_for_drivers() -> AbstractEventLoop:
     """Create an event loop. Avoid Windows' proactor if psycopg, which refuses it, is installed."""
     import asyncio
     from importlib.util import find_spec

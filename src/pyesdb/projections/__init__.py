@@ -21,6 +21,8 @@ position in the read model, in the same transaction as the handlers' changes. Th
 stores only through the public API (`import pyesdb`), like a user's program.
 """
 
+from __future__ import annotations
+
 from typing import TYPE_CHECKING
 from typing import Any as _Any
 

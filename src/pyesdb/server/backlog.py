@@ -10,8 +10,6 @@ Invariants:
   readable, and the event loop asks for connections until none is postponed.
 """
 
-from __future__ import annotations
-
 import socket
 from collections import deque
 from collections.abc import Callable

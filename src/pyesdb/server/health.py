@@ -4,8 +4,6 @@ Health requests need no token. Therefore the answer names no store, and the loca
 at most once per second.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncGenerator, Callable

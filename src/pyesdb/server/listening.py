@@ -5,8 +5,6 @@ unauthenticated, the oldest is closed. A client with a token authenticates withi
 connection flood displaces only its own connections. No connection needs a timer.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import time

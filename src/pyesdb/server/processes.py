@@ -7,8 +7,6 @@ Invariant: the processes end together. The kernel kills the children when proces
 process 0 stops when a child ends. Process 0 kills a child whose event loop hangs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -15,7 +15,7 @@ from inspect import isasyncgen, isawaitable
 from itertools import count
 from pprint import pformat
 from types import AsyncGeneratorType
-from typing import Any, Generic, Never, TypeVar
+from typing import Any, Never
 
 from pyesdb import Append, Decider, EventTypes, NewEvent, RecordedEvent, StreamState
 from pyesdb.model.durations import to_us
@@ -27,11 +27,8 @@ from pyesdb.model.state_images import describe_change, take_image
 from pyesdb.testing.clock import START
 from pyesdb.types.carried import resolve
 
-S = TypeVar("S")
-E = TypeVar("E", bound=BaseException)
 
-
-def given(decider: Decider[S], *events: object, types: EventTypes | None = None) -> "Given[S]":
+def given[S](decider: Decider[S], *events: object, types: EventTypes | None = None) -> Given[S]:
     """Fold events into a decider's state.
 
     Args:
@@ -59,13 +56,13 @@ def given(decider: Decider[S], *events: object, types: EventTypes | None = None)
     return Given(reduce(evolve, events, isolate(decider.initial)()), evolve)
 
 
-class Given(Generic[S]):
+class Given[S]:
     """The state built by `given`. Call `when` to run a decision on it."""
 
     def __init__(self, state: S, evolve: Callable[[S, object], S] | None = None) -> None:
         self.state, self._evolve = state, evolve
 
-    def when(self, decide: Callable[[S], object]) -> "When":
+    def when(self, decide: Callable[[S], object]) -> When:
         """Run a decision on the state. Any error is kept for `When.then` or `When.raises`.
 
         As in `Store.handle`, `evolve` gets the decided events, except for the events in an
@@ -95,7 +92,7 @@ class Given(Generic[S]):
         return When(decided, None)
 
 
-def _copy(value: S) -> S:
+def _copy[S](value: S) -> S:
     """Copy a value that `evolve` may change. One that cannot be copied, like a lock, is shared."""
     try:
         return deepcopy(value)
@@ -136,7 +133,7 @@ class When:
         __tracebackhide__ = True
         self.then()
 
-    def raises(self, error: type[E], match: str | None = None) -> E:
+    def raises[E: BaseException](self, error: type[E], match: str | None = None) -> E:
         """Check that the decision has raised an error.
 
         Args:
@@ -172,7 +169,7 @@ def _run_coroutine(result: Coroutine[object, None, object]) -> object:
 
 
 async def _await_decision(
-    result: "Awaitable[object] | AsyncGeneratorType[object, Never]",
+    result: Awaitable[object] | AsyncGeneratorType[object, Never],
 ) -> object:
     return [item async for item in result] if isasyncgen(result) else await result
 

@@ -99,7 +99,7 @@ class CsvRows:
         self._has_texts = bool(self._texts or (self._data and self._content_type))
         self.escapes = EscapeCheck(header.delimiter, has_texts=self._has_texts)
 
-    def reopen(self, layout: Layout) -> "CsvRows":
+    def reopen(self, layout: Layout) -> CsvRows:
         """Return the same table from its first row, with another layout."""
         lines = self.lines.input.open()
         next(islice(lines, self._header.line - 1, None))

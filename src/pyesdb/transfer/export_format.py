@@ -74,7 +74,7 @@ class Line(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     time: datetime | None = None
     content_type: str | None = None
     tags: list[str] = msgspec.field(default_factory=list[str])
-    metadata: JsonDict = msgspec.field(default_factory=JsonDict)
+    metadata: JsonDict = msgspec.field(default_factory=dict[str, Json])
     data: msgspec.Raw = _NOTHING
     data_base64: bytes | None = None
 

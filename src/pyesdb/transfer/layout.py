@@ -116,7 +116,7 @@ class Layout:
         for field, column in self.columns.items():
             self._fields.setdefault(normalise_name(column), []).append(field)
 
-    def extend(self, options: Mapping[str, Any]) -> "Layout":
+    def extend(self, options: Mapping[str, Any]) -> Layout:
         """Return this layout with more arguments."""
         columns: dict[str, str | list[str]] = {**self.columns}
         if self.stream_columns:
@@ -198,7 +198,7 @@ class Layout:
                     values[path] = value
         return values
 
-    def rewrite(self, raw: bytes, *, has_json_values: bool = False) -> "Rewritten":
+    def rewrite(self, raw: bytes, *, has_json_values: bool = False) -> Rewritten:
         """Divide a row. With `has_json_values`, its reader would take any string for a text."""
         fields: dict[str, Any] = {}
         metadata: dict[str, msgspec.Raw] = {}

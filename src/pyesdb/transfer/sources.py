@@ -7,7 +7,7 @@ from datetime import datetime
 from functools import partial
 from hashlib import blake2b
 from itertools import chain
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 from uuid import UUID
 
 import msgspec
@@ -19,7 +19,6 @@ from pyesdb.transfer.reading import LineReader
 from pyesdb.transfer.stream_records import StreamRecord, add_line, read_records
 from pyesdb.transfer.transforming import Transform, apply_transform
 
-T = TypeVar("T")
 _NEWER_EXPORT = "it was written by a newer version of pyesdb: upgrade pyesdb"
 _CACHED_STREAMS_MAX = 65_536
 
@@ -151,7 +150,7 @@ class ExportFile(EventSource):
             yield raw
         raise self.lines.truncated_error("its last line, which marks it as complete, is missing")
 
-    def _decode(self, decode: Callable[[bytes], T], raw: bytes) -> T:
+    def _decode[T](self, decode: Callable[[bytes], T], raw: bytes) -> T:
         try:
             raw.decode()  # the decoder does not check the encoding of data
             return decode(raw)

@@ -4,13 +4,11 @@ import sqlite3
 import tempfile
 from collections.abc import Generator
 from contextlib import contextmanager
-from typing import IO, Generic, TypeVar
+from typing import IO
 
 import pyesdb
 
 _MEMORY_BYTES = 1 << 20
-K = TypeVar("K", int, bytes)
-V = TypeVar("V", int, bytes)
 
 
 @contextmanager
@@ -34,7 +32,7 @@ def write_block(spool: IO[bytes], block: bytes | bytearray) -> int:
     return offset
 
 
-class SpillingMap(Generic[K, V]):
+class SpillingMap[K: (int, bytes), V: (int, bytes)]:
     """A mapping in bounded memory. It moves its entries to a temporary file when it is full."""
 
     def __init__(self, keys_in_memory: int) -> None:

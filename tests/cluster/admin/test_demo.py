@@ -1,7 +1,5 @@
 """`pyesdb demo --cluster`, on a small sample: a killed node loses no event, and none is doubled."""
 
-from __future__ import annotations
-
 import gzip
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A second node of one name does not start, and a node that has taken its place does."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A cluster on several machines, from `pyesdb cluster init` and one command for each node."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """`pyesdb cluster dev`: a cluster of real nodes on this machine."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

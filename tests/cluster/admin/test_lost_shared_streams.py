@@ -1,7 +1,5 @@
 """Seeded schedules for a lost shared stream, with silent nodes and replicas that apply late."""
 
-from __future__ import annotations
-
 import random
 from types import SimpleNamespace
 from typing import Any

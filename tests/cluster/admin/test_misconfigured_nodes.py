@@ -1,7 +1,5 @@
 """Nodes that do not fit to the others, and refuse to start."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from itertools import count

@@ -1,7 +1,5 @@
 """What the page about operating a cluster tells its reader to do."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

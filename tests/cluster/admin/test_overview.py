@@ -1,7 +1,5 @@
 """What an operator sees of a cluster: nodes that do not answer, copies that are late or differ."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from threading import Event, Thread

@@ -1,7 +1,5 @@
 """The settings that all nodes must share, and the backup status of a whole cluster."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """durability="os", which a cluster does not have."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

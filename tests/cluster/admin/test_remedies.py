@@ -1,7 +1,5 @@
 """Every remedy that `pyesdb cluster status` prints is followed in a test, and loses nothing."""
 
-from __future__ import annotations
-
 import ast
 import os
 import re

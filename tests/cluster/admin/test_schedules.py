@@ -1,7 +1,5 @@
 """Scheduled scavenges and backups in a cluster."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Continuous backup on three nodes."""
 
-from __future__ import annotations
-
 import signal
 from datetime import UTC, datetime
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Seeded schedules in which a log loses its end while a node is late."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Iterator
 from types import SimpleNamespace

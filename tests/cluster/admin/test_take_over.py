@@ -1,7 +1,5 @@
 """A new cluster that begins with the stores of an existing directory."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """TLS between the nodes of a cluster."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

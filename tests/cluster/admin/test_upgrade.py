@@ -1,7 +1,5 @@
 """Nodes that know different machine versions, and `pyesdb cluster upgrade`."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """A cluster of machine version 6 accepts the same calls, and its upgrade brings the new rules."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

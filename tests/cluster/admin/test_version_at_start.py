@@ -1,7 +1,5 @@
 """The machine version of a new cluster, and the raise of a cluster below `MIN_VERSION`."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 from collections.abc import Iterator

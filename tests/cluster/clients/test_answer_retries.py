@@ -1,7 +1,5 @@
 """A request goes to the same nodes again, because each has said to try again."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """examples/booking on three nodes, with a web process for each node."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from importlib import import_module
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A node that cannot follow the catalog serves no client, because it may have removed tokens."""
 
-from __future__ import annotations
-
 import os
 import urllib.error
 import urllib.request

@@ -1,7 +1,5 @@
 """Which calls take a barrier in a cluster, and what a node answers without one."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import threading

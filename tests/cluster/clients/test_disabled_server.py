@@ -1,7 +1,5 @@
 """A node whose nats-server is disabled by a full disk, and is then restarted."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack, closing
 from math import inf
 from pathlib import Path

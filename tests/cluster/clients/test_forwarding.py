@@ -1,7 +1,5 @@
 """Calls for a store whose copy on the client's node is missing or has stopped."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -1,7 +1,5 @@
 """A client of several nodes sends the calls of each store to its home, and finds back there."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import threading

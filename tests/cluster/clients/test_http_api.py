@@ -1,7 +1,5 @@
 """The HTTP API on three real nodes."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 

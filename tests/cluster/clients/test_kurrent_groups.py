@@ -1,7 +1,5 @@
 """A persistent subscription of KurrentDB's clients, consumed through several nodes."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 from itertools import islice

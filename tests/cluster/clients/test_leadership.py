@@ -1,7 +1,5 @@
 """Who leads while two nodes cannot reach each other. `make chaos` really separates them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Clients of all protocols have open connections through HAProxy to a node that then fails."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

@@ -1,7 +1,5 @@
 """The state of a lagging or halted replica does not pass for the current state."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """What a client sees on one node of what was written on another."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

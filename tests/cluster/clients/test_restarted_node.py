@@ -1,7 +1,5 @@
 """A restarted node never says that acknowledged events do not exist."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """A client of a node that does not keep its store, while that node or the others come and go."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """The handles of HTTP clients on the nodes of a cluster."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 

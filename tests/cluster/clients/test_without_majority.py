@@ -1,7 +1,5 @@
 """What clients see of real nodes while no majority has the logs."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from urllib.request import ProxyHandler, Request, build_opener
 

@@ -3,8 +3,6 @@
 With `-s`, the test prints its times. Its screenshots stay in its temporary folder.
 """
 
-from __future__ import annotations
-
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack

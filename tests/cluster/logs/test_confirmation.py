@@ -1,7 +1,5 @@
 """Which answers of the replicas confirm a stream."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

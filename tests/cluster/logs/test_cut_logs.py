@@ -1,7 +1,5 @@
 """Logs that have lost entries, which some nodes have applied."""
 
-from __future__ import annotations
-
 import os
 import signal
 from pathlib import Path

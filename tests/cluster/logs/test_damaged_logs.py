@@ -1,7 +1,5 @@
 """A replica of a log whose file has a flipped bit, or has lost its end."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """How a node answers roll calls from files whose reads the test blocks."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections import Counter

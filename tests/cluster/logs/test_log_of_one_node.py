@@ -1,7 +1,5 @@
 """The logs of a cluster of one node, which have no group of replicas."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from typing import Any
 

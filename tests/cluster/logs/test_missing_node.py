@@ -1,7 +1,5 @@
 """A majority of the nodes makes logs, and these get their other replicas later."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import closing, suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """What a node reports about itself before it accepts connections."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """New logs after a majority of the nodes has lost them, which only an operator begins."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from pathlib import Path

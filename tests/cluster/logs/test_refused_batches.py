@@ -1,7 +1,5 @@
 """Why the log of a store takes no batch: it is full, or its leader is the only replica."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 from contextlib import closing

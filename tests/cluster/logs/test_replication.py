@@ -1,7 +1,5 @@
 """How a node makes the logs of stores, when the servers do not answer at once."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

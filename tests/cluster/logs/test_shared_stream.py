@@ -1,7 +1,5 @@
 """Seeded schedules in which a shared stream changes its leader, or loses messages."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from functools import wraps

@@ -1,7 +1,5 @@
 """Three nodes with 20 ms and 100 Mbit/s between them store and send each batch about once."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """How the log of a store takes what a server sends, without a server."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Guests, joining nodes and the growth of a single node, in a simulated cluster."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

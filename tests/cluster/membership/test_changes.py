@@ -1,7 +1,5 @@
 """Which changes of the list of members are allowed, and what a refusal says."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyesdb import ConflictError, RequestError

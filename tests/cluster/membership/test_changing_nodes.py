@@ -1,7 +1,5 @@
 """Nodes that are added to a cluster, and that leave it."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """An erasure asks whether a node that is not a member may have the data."""
 
-from __future__ import annotations
-
 from unittest.mock import MagicMock
 
 import pytest

@@ -1,7 +1,5 @@
 """Which stopped servers leave the group, and which log replica leaves its server next."""
 
-from __future__ import annotations
-
 from pyesdb.cluster.nats.group import GroupState, NodeKnowledge, Server, find_removable
 from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.cluster.upkeep.moving_logs import pick_drained_server

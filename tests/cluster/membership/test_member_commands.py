@@ -1,7 +1,5 @@
 """`pyesdb cluster add` and `remove` with real nodes that start from their folders."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A cluster on several machines grows and shrinks by its commands, while clients append."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Real nodes that are added and removed, and nodes that the others do not list."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Removals in a simulated cluster: what is refused, what is waited for, and who may return."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Seeded schedules in which the members change under faults. `World` checks the invariants."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

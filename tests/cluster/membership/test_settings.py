@@ -1,7 +1,5 @@
 """The effect of a node's `--nodes`, and what the node remembers in members.json."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

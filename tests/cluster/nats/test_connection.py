@@ -1,7 +1,5 @@
 """Calls to nats-server end when they are cancelled, and reach a leader that was just elected."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

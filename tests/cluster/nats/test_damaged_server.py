@@ -1,7 +1,5 @@
 """A node replaces the data of a nats-server whose Raft state is damaged, if that is safe."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 from types import SimpleNamespace

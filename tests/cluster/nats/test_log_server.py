@@ -1,7 +1,5 @@
 """The nats-server of a node: found, started, found again, and never taken for another one."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """A log server that has lost all others holds no elections until one of them is back."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyesdb.cluster.nats.process import find_server_pid

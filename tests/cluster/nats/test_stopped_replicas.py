@@ -1,7 +1,5 @@
 """A nats-server whose replica has stopped is restarted, but not at the cost of the majority."""
 
-from __future__ import annotations
-
 import resource
 import sys
 from contextlib import ExitStack, closing, suppress

@@ -1,7 +1,5 @@
 """Erased data leaves every file of every node. The tests share one cluster of real processes."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A shared stream vanishes or loses messages. `tests/cluster/admin` has seeded schedules."""
 
-from __future__ import annotations
-
 import shutil
 import threading
 import time

@@ -1,7 +1,5 @@
 """A person's address is redacted on three real nodes, while appends continue and a node dies."""
 
-from __future__ import annotations
-
 import signal
 import sys
 import threading

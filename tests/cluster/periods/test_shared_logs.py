@@ -1,7 +1,5 @@
 """The reader and the sender of a shared stream, on real log servers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

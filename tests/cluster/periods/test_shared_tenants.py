@@ -3,8 +3,6 @@
 The large variant has the default settings. The small one asks for shared streams.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Stores that sleep and wake, on real log servers."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import threading

@@ -1,7 +1,5 @@
 """Stores whose replicas apply no entries leave their shared stream, and lose nothing."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from typing import Any

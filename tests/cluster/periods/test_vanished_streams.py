@@ -1,7 +1,5 @@
 """The log servers delete the stream of an open period, as they do after a failed creation."""
 
-from __future__ import annotations
-
 import threading
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Messages advise a restore only for a file that is not one of a cluster's replicas."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """How an empty node gets its catalog, which begins at a position that all nodes agree on."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Encrypted stores on real nodes, each with a folder of key files."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import subprocess

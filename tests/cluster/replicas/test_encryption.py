@@ -1,7 +1,5 @@
 """Encrypted stores on nodes of this process. `test_encrypted_nodes` has real nodes."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from contextlib import ExitStack

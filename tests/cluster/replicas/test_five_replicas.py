@@ -1,7 +1,5 @@
 """`--replicas 5` on five real nodes."""
 
-from __future__ import annotations
-
 import pytest
 
 import pyesdb

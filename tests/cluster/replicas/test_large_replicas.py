@@ -1,7 +1,5 @@
 """A node copies a replica with little free space, and the status says why a copy fails."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator

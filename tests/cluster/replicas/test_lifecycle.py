@@ -1,7 +1,5 @@
 """Stores that are removed on one node of a cluster and recovered on another."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Five real nodes in three zones, of which one is lost at once."""
 
-from __future__ import annotations
-
 import os
 import signal
 

@@ -1,7 +1,5 @@
 """For which replicas a starting node waits before it is ready."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """A node rebuilds a missing replica. Calls do not wait long, and never read an unfinished one."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from threading import Barrier, Event, current_thread

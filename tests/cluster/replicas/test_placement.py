@@ -1,7 +1,5 @@
 """Clusters of more nodes than a store has copies."""
 
-from __future__ import annotations
-
 import threading
 import time
 from functools import partial

@@ -1,7 +1,5 @@
 """Copies of stores: nodes that were away, lost a file or have a damaged one; short logs."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from pathlib import Path

@@ -3,8 +3,6 @@
 Until the change is in the log of the store, a node whose catalog is late accepts appends.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from pyesdb.embedded.database import node_of

@@ -1,7 +1,5 @@
 """A restore or a copy is sent again, to a node that finds it in the catalog."""
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The setting `replicas` of a store. `test_zones` changes it on five nodes."""
 
-from __future__ import annotations
-
 import time
 from contextlib import closing
 from pathlib import Path

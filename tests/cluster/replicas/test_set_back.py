@@ -1,7 +1,5 @@
 """In a cluster, a replacement is a removal and then a creation."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Stores in the trash keep their number of copies. The nodes are real processes."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Copies and logs that are spread over zones."""
 
-from __future__ import annotations
-
 import dataclasses
 import threading
 import time

@@ -1,7 +1,5 @@
 """Logs and their leaders spread over added nodes, against a model of JetStream."""
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import chain, repeat
 from random import Random

@@ -1,7 +1,5 @@
 """What nodes conclude from their heartbeats and disks. The test triggers each heartbeat."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections.abc import Iterator

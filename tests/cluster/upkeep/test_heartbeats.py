@@ -1,7 +1,5 @@
 """When a node sends which heartbeat. Heartbeats are counted, and none is late."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from types import SimpleNamespace

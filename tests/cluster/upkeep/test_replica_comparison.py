@@ -1,7 +1,5 @@
 """When a node has compared its replicas with their logs. Its store "shop" has entry 5."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Replicas in the trash, on one node with simulated logs."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from types import SimpleNamespace

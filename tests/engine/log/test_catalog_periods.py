@@ -1,7 +1,5 @@
 """The periods of the catalog's log, under seeded schedules (`support.replicated.catalog`)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Several stores on one simulated log."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Sequence
 from pathlib import Path

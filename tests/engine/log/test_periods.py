@@ -1,7 +1,5 @@
 """Seeded schedules of a store that sleeps and wakes, while nodes crash and lose power."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import closing

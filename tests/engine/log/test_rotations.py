@@ -1,7 +1,5 @@
 """Seeded schedules of stores that share streams, while streams retire and nodes lose power."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from itertools import count

@@ -1,7 +1,5 @@
 """Seeded schedules of a small cluster: whatever the log and the disks do, all copies end equal."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """The applier: gaps and repeats, rollback, marks, the clock of two writers, caches."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import apsw

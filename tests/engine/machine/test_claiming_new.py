@@ -1,7 +1,5 @@
 """`ClaimNew`: the machine claims an entry's own events, or leaves them to a poll."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

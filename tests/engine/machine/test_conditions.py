@@ -1,7 +1,5 @@
 """Conditions in the machine: what they find, up to the head before them, and how far they look."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyesdb import Selector, select

@@ -1,7 +1,5 @@
 """Configure, Seal, Adopt, RaiseMachine: what changes the rules for the commands behind it."""
 
-from __future__ import annotations
-
 import threading
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """One timer for the deadlines of a loop: it is never lost, whatever is raised into it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The machine's contract, 3 and 4: order of the checks, refusals, recorded outcomes, expiry."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyesdb import select

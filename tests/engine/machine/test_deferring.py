@@ -1,7 +1,5 @@
 """Many deferred events. The rules for single ones are in the scenarios `deferred*.txt`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """The records of erasures, and the times that tell a projection of them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

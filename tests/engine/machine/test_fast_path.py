@@ -1,7 +1,5 @@
 """The straight path decides as the general one: same outcomes, same chain, same file."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """Forget: names that nothing uses go; numbers and tombstones stay, in every order of commands."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

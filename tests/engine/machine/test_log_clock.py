@@ -1,7 +1,5 @@
 """The log's time: never back, and on at half speed behind a clock that was set back."""
 
-from __future__ import annotations
-
 from pyesdb.engine.log.clock import LogClock
 
 HOUR = 3_600_000_000

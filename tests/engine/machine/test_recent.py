@@ -1,7 +1,5 @@
 """Format 3: recent events, index runs, and the migration of a file that is in use."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from itertools import count

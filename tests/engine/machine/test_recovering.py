@@ -1,7 +1,5 @@
 """`RecoverStream`: scavenges that are partly done, retention, snapshots and deadlines."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """The replay itself: it passes what is equal and notices what is not."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Scavenge: reclaims what is hidden, in steps, and everything left can be verified."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Scenarios as text; `python -m tests.support.machine.scenario --rewrite` records the outcomes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Several files fed from one list of entries, unkindly: all end equal, whatever happened."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Sequence

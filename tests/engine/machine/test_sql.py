@@ -1,7 +1,5 @@
 """Statements use their intended indexes. tests/system/growth checks what operations cost."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Persistent subscriptions in the machine: who was given what, decided in the log."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

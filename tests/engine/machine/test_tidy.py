@@ -1,7 +1,5 @@
 """Large work is done in small entries, and everything is right in the meantime."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 from typing import Any

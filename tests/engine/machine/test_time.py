@@ -1,7 +1,5 @@
 """The log's clock, and retention by age: one wrong clock deletes nothing."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyesdb.model import commands as c

@@ -1,7 +1,5 @@
 """Machine version 4: keys of events, refusals by limits, and files that begin at this version."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Machine version 7: kept effect ids, marked event ids, and decisions on a deleted stream."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

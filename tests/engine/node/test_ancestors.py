@@ -1,7 +1,5 @@
 """The record of a restored store is bounded, survives its catalog, and trusts no file."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The catalog: verified, and made anew of the stores that are there."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

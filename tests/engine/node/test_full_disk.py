@@ -1,7 +1,5 @@
 """On a full disk everything works that frees space; the rest says that the disk is full."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

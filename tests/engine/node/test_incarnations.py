@@ -1,7 +1,5 @@
 """Cursors and tokens of one database do not fit a store of another one."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A read-only process meets another one that is just opening a store for writing."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A replacement in a directory: damaged stores, limits, and changes that come in between."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A summary equals its store, or is not given."""
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

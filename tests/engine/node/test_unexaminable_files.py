@@ -1,7 +1,5 @@
 """A file of a database that cannot be examined is never taken for a missing one."""
 
-from __future__ import annotations
-
 import errno
 import os
 from pathlib import Path

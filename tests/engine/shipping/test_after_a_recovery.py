@@ -1,7 +1,5 @@
 """After a recovery, the earlier folder restores the earlier times, until an operator deletes it."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

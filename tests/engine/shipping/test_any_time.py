@@ -1,7 +1,5 @@
 """Random commands of all kinds. A restore to any time has every row of that time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing, suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The audit log survives a lost disk, and takes nothing into the bucket that can be erased."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """How the bucket follows the catalog: changed ids, a rebuild, and many tokens."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Each green claim about the backup turns red when the bucket lacks something."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Continuous backup through the commands, while another process writes to the directory."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """A copy of a directory leaves the original's backup alone, and taking it back deletes nothing."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`restore_if_empty` follows the line of restores, and never starts empty by mistake."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import Callable, Iterator

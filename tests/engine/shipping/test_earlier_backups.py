@@ -1,7 +1,5 @@
 """An erasure is not confirmed while an earlier folder or a replaced store has the data."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """Erased data leaves the journal at once, and the bucket on request."""
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 

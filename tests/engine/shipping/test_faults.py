@@ -1,7 +1,5 @@
 """Killed shippers, second shippers, and missing or damaged objects."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable, Sequence
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The bucket of each release restores to the states that its stores had."""
 
-from __future__ import annotations
-
 import json
 import tarfile
 from datetime import datetime, timedelta

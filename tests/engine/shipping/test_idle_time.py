@@ -1,7 +1,5 @@
 """The times that a span covers: idle time before a gap or a loss, and times from a wrong clock."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import datetime, timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A bucket that lacks changes says so, and a lasting fault does not fill it."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from datetime import timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A restore from the bucket takes later erasures from the last states there."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from datetime import datetime
 from pathlib import Path

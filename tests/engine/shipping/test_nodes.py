@@ -1,7 +1,5 @@
 """How a view and a fold join the packs of several nodes."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

@@ -1,7 +1,5 @@
 """A restore of everything shows all stores at one moment."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from datetime import datetime
 from pathlib import Path

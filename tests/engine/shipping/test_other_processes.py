@@ -1,7 +1,5 @@
 """The shipper follows an id that another process gives to a new store."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

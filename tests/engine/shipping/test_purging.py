@@ -1,7 +1,5 @@
 """A purge reaches the bucket, fails until that is confirmed, and wins over a running restore."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import threading

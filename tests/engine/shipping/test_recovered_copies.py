@@ -1,7 +1,5 @@
 """A store that was recovered under another id shares no later erasure with its earlier id."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from datetime import datetime
 from pathlib import Path

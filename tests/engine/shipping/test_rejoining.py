@@ -1,7 +1,5 @@
 """A node whose directory was set back continues its backup, but a copy of the cluster does not."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Mapping
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Folders that a restore links to a database count in its erasures, and a split is reported."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """What a restore brings back, what it refuses, how it resumes, and its dry run."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from datetime import timedelta

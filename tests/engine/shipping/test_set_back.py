@@ -1,7 +1,5 @@
 """`restore_store(replace=True)` and `store restore --replace` set a store back to a time."""
 
-from __future__ import annotations
-
 import re
 from contextlib import closing
 from datetime import datetime

@@ -1,7 +1,5 @@
 """A store that comes from a bucket says which histories it continues."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pyesdb

@@ -1,7 +1,5 @@
 """Rounds, journals, windows and restores while nothing fails."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """An erasure reports the copies of its store under other ids."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

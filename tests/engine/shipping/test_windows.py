@@ -1,7 +1,5 @@
 """Only an explicit value shortens the window, with a warning and a day to correct it."""
 
-from __future__ import annotations
-
 import shutil
 from datetime import datetime, timedelta
 

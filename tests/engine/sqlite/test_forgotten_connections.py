@@ -1,7 +1,5 @@
 """A connection that nobody closes, as after Ctrl-C, is left to Python's garbage collector."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The look behind a log's end: no good store is called damaged."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

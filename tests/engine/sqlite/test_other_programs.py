@@ -1,7 +1,5 @@
 """Other SQLite programs at a store's file: what they do is repaired, and damage is still found."""
 
-from __future__ import annotations
-
 import logging
 import random
 import shutil

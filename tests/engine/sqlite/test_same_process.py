@@ -1,7 +1,5 @@
 """A store's file opened by other means in the process that uses the store: the log stays."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sqlite3

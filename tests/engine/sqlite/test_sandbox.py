@@ -1,7 +1,5 @@
 """What a user's statement can read. The sandbox runs in this process here, without its limits."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from collections.abc import Callable

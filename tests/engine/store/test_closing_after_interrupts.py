@@ -1,7 +1,5 @@
 """A database can be closed right after Ctrl-C, but not by a signal handler inside a commit."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

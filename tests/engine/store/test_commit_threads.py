@@ -1,7 +1,5 @@
 """The threads that run the COMMITs of a sweep."""
 
-from __future__ import annotations
-
 import threading
 from functools import partial
 from queue import SimpleQueue

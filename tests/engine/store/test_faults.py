@@ -1,7 +1,5 @@
 """Failing commits, full disks, damaged pages, defects of ours: typed, and the store goes on."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Small, fast proofs of single rules; most of them are what a mutant must break."""
 
-from __future__ import annotations
-
 import errno
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The leader of a write queue makes every transition that `Leader` lists, and no other."""
 
-from __future__ import annotations
-
 import inspect
 import re
 import sys

@@ -1,7 +1,5 @@
 """Whatever a file system calls it when there is no room: nothing is stored, the store goes on."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 from pathlib import Path

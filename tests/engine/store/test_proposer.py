@@ -1,7 +1,5 @@
 """The rules of the replicated path, each alone: batches, answers, deadlines, failures, barriers."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

@@ -1,7 +1,5 @@
 """A replica and its proposer make every transition of `TRANSITIONS`, each for its real cause."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path

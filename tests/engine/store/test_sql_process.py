@@ -1,7 +1,5 @@
 """One process serves a statement across stores, with the same limits for each store."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

@@ -1,7 +1,5 @@
 """A database that has had an access token never lets clients in without one again."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Pages of other sites cannot use a server through a browser, and secrets are shown nowhere."""
 
-from __future__ import annotations
-
 import io
 import logging
 import socket

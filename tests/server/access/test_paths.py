@@ -1,7 +1,5 @@
 """A client that does not administer the server gets no path of it, whatever goes wrong."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """The tenants that have had one store id cannot reach each other's events."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from datetime import datetime
 from pathlib import Path

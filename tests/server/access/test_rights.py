@@ -1,7 +1,5 @@
 """Everything that a client can send needs a right; what is new needs that of an administrator."""
 
-from __future__ import annotations
-
 from typing import Any, get_args
 
 import pytest

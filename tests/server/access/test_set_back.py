@@ -1,7 +1,5 @@
 """A token replaces only a store that it may manage, and only from a backup that it may restore."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

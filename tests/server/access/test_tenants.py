@@ -4,8 +4,6 @@ The stores of others are one that exists, one in the trash, one that never exist
 method of Database and Store is called for each of them, and the three answers must be the same.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack

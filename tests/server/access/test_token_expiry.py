@@ -1,7 +1,5 @@
 """Servers enforce the expiry of tokens, and operators see it coming."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import time

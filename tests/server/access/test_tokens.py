@@ -1,7 +1,5 @@
 """Access tokens: who gets in, and who does not any more."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Calls that arrive in one message are checked together, and each gets its own answer."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """How long a server keeps the answers to requests, for clients that repeat them."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyesdb.server.calls import requests

@@ -1,7 +1,5 @@
 """What `server.calls` does for any protocol: these clients have no socket."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

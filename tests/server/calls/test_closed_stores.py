@@ -1,7 +1,5 @@
 """A server keeps no runtime for a closed store, and its clients do not notice that."""
 
-from __future__ import annotations
-
 import gc
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A token that needs much of the server gives way to small calls of others, and still goes on."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """The order of a client's commands, when a node with a halted catalog passes them on."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Administrative requests whose id comes from an idempotency key."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Any

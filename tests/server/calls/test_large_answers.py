@@ -1,7 +1,5 @@
 """Answers have a limit, whatever is in them, and the rest is asked for."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The calls of a lone caller, which the thread of the event loop carries out itself."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A lone caller of `pyesdb serve`, whose calls the thread of the event loop commits."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import sqlite3

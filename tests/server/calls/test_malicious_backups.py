@@ -1,7 +1,5 @@
 """A backup that a client sends is a file of a stranger: nothing in it runs."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

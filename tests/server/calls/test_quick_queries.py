@@ -1,7 +1,5 @@
 """Short queries are answered without a thread, and all others with one."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import threading

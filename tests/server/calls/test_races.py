@@ -1,7 +1,5 @@
 """Threads of a server that meet its event loop at the worst moment."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

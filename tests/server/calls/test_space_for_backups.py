@@ -1,7 +1,5 @@
 """Backups that clients fetch and send leave the disk to the events of all."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The event loop whose thread leaves it for blocking work."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable

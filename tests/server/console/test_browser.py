@@ -1,7 +1,5 @@
 """The console in Chromium, under its real policy."""
 
-from __future__ import annotations
-
 import csv
 import math
 import threading

@@ -1,7 +1,5 @@
 """An operator's work in Chromium: in New York, behind a proxy, and with a clock that tests move."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """In Chromium: which events the list and the page for SQL show."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime
 

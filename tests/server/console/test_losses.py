@@ -1,7 +1,5 @@
 """Each kind of loss, caused for real, shows everywhere with a remedy that ends it."""
 
-from __future__ import annotations
-
 import shlex
 import sqlite3
 import sys

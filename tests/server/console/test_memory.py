@@ -1,7 +1,5 @@
 """A rendered page leaves its values to reference counting, and not to the garbage collector."""
 
-from __future__ import annotations
-
 import gc
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What the console, the HTTP API and the metrics show of workers and their projections."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator

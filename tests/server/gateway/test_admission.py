@@ -1,7 +1,5 @@
 """Which requests an overload starts, queues and refuses."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import Any

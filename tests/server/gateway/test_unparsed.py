@@ -1,7 +1,5 @@
 """In an overload, a small HTTP request waits before it is parsed. Clients cannot tell."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

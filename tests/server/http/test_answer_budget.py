@@ -1,7 +1,5 @@
 """The answers of queries count in a token's budget, on every route. `test_floods` measures it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Appends over HTTP: expected versions, keys, conditions, CloudEvents, and changes of streams."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 from uuid import UUID, uuid4

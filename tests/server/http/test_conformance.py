@@ -1,7 +1,5 @@
 """Schemathesis finds no difference between the OpenAPI document and a real server."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

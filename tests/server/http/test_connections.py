@@ -1,7 +1,5 @@
 """The limits on HTTP connections, request bodies and clients that do not read."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import socket

@@ -1,7 +1,5 @@
 """One tenant floods `pyesdb serve`. Its memory stays under a cap, and others are still answered."""
 
-from __future__ import annotations
-
 import selectors
 import socket
 import sys

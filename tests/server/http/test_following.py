@@ -1,7 +1,5 @@
 """Server-sent events: their order, their named messages, and how they resume and end."""
 
-from __future__ import annotations
-
 from itertools import islice, takewhile
 from pathlib import Path
 from threading import Thread

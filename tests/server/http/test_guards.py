@@ -1,7 +1,5 @@
 """No route and no MCP tool ignores an idempotency key, a precondition or an unknown argument."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Generator

@@ -1,7 +1,5 @@
 """HTTP requests share handles, which end with their token, their server, or a minute unused."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from functools import partial

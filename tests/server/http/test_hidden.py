@@ -1,7 +1,5 @@
 """Which routes return the events of a deleted stream."""
 
-from __future__ import annotations
-
 from itertools import takewhile
 from typing import Any
 

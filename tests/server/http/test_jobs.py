@@ -1,7 +1,5 @@
 """A verification or a scavenge while it runs: its progress, and a client that disconnects."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Runs the curl and JavaScript examples of the page about the HTTP API."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """`pyesdb mcp`, through the client of the MCP SDK."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -1,7 +1,5 @@
 """What proxies, serializers, editors and line readers do to ETags and JSON."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from codecs import BOM_UTF8

@@ -1,7 +1,5 @@
 """Reads over HTTP: pages and their cursors, filters, NDJSON, and values that come back as sent."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 from uuid import uuid4

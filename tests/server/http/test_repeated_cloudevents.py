@@ -1,7 +1,5 @@
 """CloudEvents that a sender or a broker delivers again, and the values of their headers."""
 
-from __future__ import annotations
-
 from typing import Any
 from uuid import UUID, uuid4
 

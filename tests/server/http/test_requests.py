@@ -1,7 +1,5 @@
 """What all routes share: strict input, problem documents, deadlines, and the OpenAPI document."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

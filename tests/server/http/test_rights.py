@@ -1,7 +1,5 @@
 """Rights and tenants, for every route of the table."""
 
-from __future__ import annotations
-
 import re
 from contextlib import ExitStack
 from typing import Any

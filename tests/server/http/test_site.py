@@ -1,7 +1,5 @@
 """How the HTTP API and the console are mounted: other origins, a path prefix, TLS, no libraries."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import subprocess

@@ -1,7 +1,5 @@
 """`pyesdb sql`. Each statement starts a process."""
 
-from __future__ import annotations
-
 import csv
 
 import pytest

@@ -1,7 +1,5 @@
 """SQL that runs or allocates without end, in a directory and in a server."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

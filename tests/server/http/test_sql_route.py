@@ -1,7 +1,5 @@
 """POST /stores/{store}/sql."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import httpx

@@ -1,7 +1,5 @@
 """Stores, their copies and contents, and the administration of a server through the HTTP API."""
 
-from __future__ import annotations
-
 import os
 from base64 import b64encode
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`pyesdb sub push`, against a receiver of the test's own on loopback."""
 
-from __future__ import annotations
-
 import hmac
 import json
 import os

@@ -1,7 +1,5 @@
 """Persistent subscriptions through the HTTP API."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket

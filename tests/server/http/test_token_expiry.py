@@ -1,7 +1,5 @@
 """Expiring tokens in the HTTP API, in event streams and in the console."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Traces across the HTTP API, webhooks, batches and imports."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

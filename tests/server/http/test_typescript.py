@@ -1,7 +1,5 @@
 """A TypeScript client that is generated from the OpenAPI document uses a real server."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from pathlib import Path

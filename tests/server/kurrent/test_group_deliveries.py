@@ -1,7 +1,5 @@
 """A group loses, parks and holds up no event that its consumers can handle."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Persistent subscriptions, through the official Python client."""
 
-from __future__ import annotations
-
 import signal
 from itertools import islice
 from pathlib import Path

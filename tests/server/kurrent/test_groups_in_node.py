@@ -1,7 +1,5 @@
 """Persistent subscriptions, through the official Node client."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

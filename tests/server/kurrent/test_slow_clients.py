@@ -1,7 +1,5 @@
 """The server waits for clients that read slowly, are busy, or announce their end."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """System streams that PyESDB lacks, and stream metadata as other clients write it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

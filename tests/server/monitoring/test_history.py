@@ -1,7 +1,5 @@
 """The rings that hold a server's figures over time."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyesdb.server.monitoring import history as module

@@ -1,7 +1,5 @@
 """Health and metrics of a server, as load balancers and Prometheus ask for them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """What `pyesdb serve` tells those who run it: a log, and its state for systemd."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

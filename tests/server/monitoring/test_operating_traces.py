@@ -1,7 +1,5 @@
 """Traces through a server, for applications that use OpenTelemetry."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The lists and totals that a server makes from its samples. The tests take the samples."""
 
-from __future__ import annotations
-
 import os
 import re
 import time

@@ -1,7 +1,5 @@
 """How a server merges the workers' reports: replacements, losses, and who sees an error's text."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Any
 

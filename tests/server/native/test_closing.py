@@ -1,7 +1,5 @@
 """The server ends a TLS connection whose client never confirms the close."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from collections.abc import Iterator

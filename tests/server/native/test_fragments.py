@@ -1,7 +1,5 @@
 """Messages that a proxy has divided into several frames keep their order."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Clients that break the rules are refused clearly, use bounded memory, and delay no others."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

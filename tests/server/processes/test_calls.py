@@ -1,7 +1,5 @@
 """A server with three processes answers and counts calls like a server with one."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """The parts of a server with several processes that need no second process."""
 
-from __future__ import annotations
-
 import ssl
 from contextlib import closing, suppress
 from pathlib import Path

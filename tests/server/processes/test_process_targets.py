@@ -1,7 +1,5 @@
 """The fixtures with three processes really reach the other processes, directly or forwarded."""
 
-from __future__ import annotations
-
 import os
 import sys
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A server chooses its processes, and says when they no longer suffice."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The processes of a server start, reload and end together."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """`make chaos`: a run of some minutes, with its seed and what it measured."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Two faults at once, on different nodes. Each function returns when all nodes run again."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable

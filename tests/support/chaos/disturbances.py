@@ -1,7 +1,5 @@
 """A kill, a pause or a partition that hits one step of a change of members."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Sequence
 from contextlib import ExitStack, contextmanager
 from random import Random

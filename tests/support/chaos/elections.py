@@ -5,8 +5,6 @@ each request for votes with its group and term. One term is one round, however m
 has. Times are those of `time.monotonic()`, which all processes share.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import sys

@@ -1,7 +1,5 @@
 """A program that erases texts all the time, and searches the nodes' files after each success."""
 
-from __future__ import annotations
-
 import os
 import threading
 import traceback

@@ -1,7 +1,5 @@
 """The faults. Each returns when all nodes run again."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import time

@@ -3,8 +3,6 @@
 Times are those of `time.monotonic()`. The checks raise `Broken` with the first thing that is wrong.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from itertools import pairwise
 from math import inf

@@ -1,7 +1,5 @@
 """The programs that use the cluster meanwhile, each a thread with a connection of its own."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -1,7 +1,5 @@
 """Damages a file of nats-server, and checks that the entries which this takes are reported lost."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

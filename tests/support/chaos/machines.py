@@ -5,8 +5,6 @@ connect to the nodes from outside. The addresses are of the range that is kept f
 disks are in memory.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -4,8 +4,6 @@ Meanwhile a program erases texts (`erasing`), and "all is well" is put to the te
 All choices depend only on the seed, so the same nodes are members after each change.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor

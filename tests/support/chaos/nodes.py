@@ -1,7 +1,5 @@
 """The nodes of a cluster, which can be killed, paused, cut off and started again."""
 
-from __future__ import annotations
-
 import json
 import os
 import selectors
@@ -17,7 +15,7 @@ from contextlib import contextmanager, suppress
 from itertools import product
 from pathlib import Path
 from signal import Signals
-from typing import Any, TypeVar
+from typing import Any
 
 import pyesdb
 from pyesdb.cluster.dev import NAME, LocalCluster, LocalNode
@@ -34,7 +32,6 @@ from tests.support.chaos.machines import Machines
 from tests.support.cluster.monitoring import monitor_of
 from tests.support.cluster.stalled_disk import stalled_disk
 
-T = TypeVar("T")
 START_S = 60.0
 _ASK = "import sys; from urllib.request import urlopen; print(urlopen(sys.argv[1]).read().decode())"
 
@@ -286,7 +283,7 @@ class Nodes:
         """What is wrong with a node's copy of the catalog."""
         return self._ask(name, VerifyCatalog()).problems
 
-    def _ask(self, name: str, request: Request[T]) -> T:
+    def _ask[T](self, name: str, request: Request[T]) -> T:
         with self.open(name) as db:
             return db._backend.administer(request)  # pyright: ignore[reportPrivateUsage]
 

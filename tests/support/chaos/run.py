@@ -1,7 +1,5 @@
 """One run: start the nodes and the programs, inject faults, stop, and check everything."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence

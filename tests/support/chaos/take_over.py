@@ -1,7 +1,5 @@
 """A cluster begins with a directory while programs write to it, and clients come at once."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from random import Random

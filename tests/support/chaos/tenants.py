@@ -1,7 +1,5 @@
 """Programs that append to many stores now and then, and note how long each store made them wait."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

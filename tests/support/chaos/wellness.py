@@ -1,7 +1,5 @@
 """Checks what "all is well" promises: all replicas are complete, and any one node may stop."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping

@@ -1,7 +1,5 @@
 """The names of all commands, and the documents that they print with --json."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import click

@@ -1,7 +1,5 @@
 """The command line under test: through click's runner, or as a process of its own."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

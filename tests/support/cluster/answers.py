@@ -1,7 +1,5 @@
 """A connection to nats-server that gives prepared answers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from typing import Any

@@ -1,7 +1,5 @@
 """An authority for tests, which signs certificates with openssl."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """HAProxy with the configuration of the manual."""
 
-from __future__ import annotations
-
 import csv
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """Runs the command line in another process."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Fills, damages and compares the replicas of a store."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

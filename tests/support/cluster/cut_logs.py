@@ -1,7 +1,5 @@
 """Cuts the end off the files of a log."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Encrypted stores on the nodes of a cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path

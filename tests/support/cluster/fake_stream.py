@@ -1,7 +1,5 @@
 """A stream of JetStream in memory, and a store that follows it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future

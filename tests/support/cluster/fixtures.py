@@ -3,8 +3,6 @@
 With `--require nats` that is a failure: so CI notices when they would not run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path

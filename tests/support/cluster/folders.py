@@ -1,7 +1,5 @@
 """Writes and checks the folder of `pyesdb cluster init`."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A cluster of one node, and a stand-in for the program nats-server."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from pyesdb.cluster.members import Member

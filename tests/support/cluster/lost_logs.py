@@ -1,7 +1,5 @@
 """A cluster of real nodes that loses its logs."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Moves logs between nodes without a nats-server."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import Mock
 

@@ -4,8 +4,6 @@ A machine is a network namespace with an IPv4 address, an IPv6 address and a sha
 It has no default route, and its commands inherit no variables.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

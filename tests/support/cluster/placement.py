@@ -1,7 +1,5 @@
 """Which nodes have a store."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from pyesdb.embedded.database import node_of

@@ -4,8 +4,6 @@ A node listens only when the others are there. Until then another process would 
 so these are not of the range from which `pyesdb.cluster.nats.ports` chooses.
 """
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 from functools import cache

@@ -4,8 +4,6 @@ Each function connects, and yields a time whenever it is served. A writer yields
 append. A follower yields the start of the append whose event it has received.
 """
 
-from __future__ import annotations
-
 import ssl
 import time
 from collections.abc import Callable, Generator

@@ -1,7 +1,5 @@
 """A store to restore or copy, as a fixture."""
 
-from __future__ import annotations
-
 from pyesdb import Database, NewEvent
 from pyesdb.model.calls import administration as a
 from tests.support.cluster.nodes import Nodes

@@ -1,7 +1,5 @@
 """A cluster without nodes, whose members change as a test says."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Servers for nodes of this process, which forward calls to each other."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Nodes on loopback, each as a `pyesdb serve` with options of the test."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -4,8 +4,6 @@ Not every kernel has `netem`, so a thread delays the packets. Each machine route
 the other machines through a TUN device, whose rate `tc` limits. Clients keep the fast bridge.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import socket

@@ -1,7 +1,5 @@
 """Measures the machine's stalls, so that a test does not blame the product."""
 
-from __future__ import annotations
-
 import os
 import threading
 import time

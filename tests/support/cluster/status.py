@@ -1,7 +1,5 @@
 """A server that answers `cluster status` for nodes of this process."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any

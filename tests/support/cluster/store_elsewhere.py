@@ -1,7 +1,5 @@
 """A store that some nodes do not have, as a fixture."""
 
-from __future__ import annotations
-
 import pyesdb
 from pyesdb import NewEvent
 from tests.support.cluster.placement import FIVE, having, hosts

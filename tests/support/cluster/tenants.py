@@ -1,7 +1,5 @@
 """Stores that share a stream, on nodes of this process."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any

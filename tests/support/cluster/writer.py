@@ -1,7 +1,5 @@
 """A client that appends while nodes change."""
 
-from __future__ import annotations
-
 import threading
 import time
 

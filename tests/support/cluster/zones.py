@@ -1,7 +1,5 @@
 """Placements with zones, and descriptions of logs."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from pyesdb.cluster.nats.replies import StreamInfo

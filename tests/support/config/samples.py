@@ -1,7 +1,5 @@
 """One value for each setting, found from the table: a new setting needs no line here."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

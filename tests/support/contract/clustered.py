@@ -1,7 +1,5 @@
 """A kind of target: three nodes of a cluster in this process, each with a server, and clients."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import ExitStack
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Takes events from a consumer."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

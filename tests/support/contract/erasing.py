@@ -1,7 +1,5 @@
 """Searches the files of a directory for bytes that must be gone."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 MARKER = "Marker-Ada"

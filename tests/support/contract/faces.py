@@ -5,8 +5,6 @@ thread, so that each contract test is written once. What only the asynchronous h
 read starts, cancellation, loops) is tested in the test_async_* files, without this adapter.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import threading

@@ -1,7 +1,5 @@
 """Takes events from a follower."""
 
-from __future__ import annotations
-
 from typing import Any
 
 SOON_S = 60.0

@@ -1,7 +1,5 @@
 """Moves the clock of leases forward."""
 
-from __future__ import annotations
-
 import time
 from types import SimpleNamespace
 from typing import Any

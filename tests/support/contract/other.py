@@ -5,8 +5,6 @@ python -m tests.support.contract.other DIRECTORY MODULE: each line is an express
 and the names of a module; the answer is a line: its repr, or the error's class.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A kind of target: `pyesdb serve --processes 3`, and clients in this process."""
 
-from __future__ import annotations
-
 import tempfile
 from contextlib import ExitStack
 from itertools import count

@@ -1,7 +1,5 @@
 """A kind of target: a server in this process, and clients that connect to it over loopback."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any, ClassVar

@@ -1,7 +1,5 @@
 """Settings that a store must refuse."""
 
-from __future__ import annotations
-
 from typing import Any
 
 BAD_SETTINGS: list[dict[str, Any]] = [

@@ -1,7 +1,5 @@
 """Classes of events of every kind, and a decider, at the top of a module: they can be pickled."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """The node behind a database, and what its catalog records of a store."""
 
-from __future__ import annotations
-
 from typing import Any
 
 

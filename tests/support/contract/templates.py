@@ -1,7 +1,5 @@
 """Reads all settings of a store."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pyesdb

@@ -1,7 +1,5 @@
 """Runs a call on another thread."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Small helpers that contract tests share."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

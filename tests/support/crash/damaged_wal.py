@@ -1,7 +1,5 @@
 """Leaves a store with a damaged WAL."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Faults put into a store's write connection, and groups made on purpose."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor

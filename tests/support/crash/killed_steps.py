@@ -1,7 +1,5 @@
 """Runs an operation in a process that is killed between two steps."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

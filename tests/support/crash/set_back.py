@@ -1,7 +1,5 @@
 """Appends to the store "shop" while it is replaced, and finds each acknowledged append again."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Iterator

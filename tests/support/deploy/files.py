@@ -1,7 +1,5 @@
 """Reads the files in deploy/, and finds their validators."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

@@ -5,8 +5,6 @@ its paths moved into a temporary folder. The last stage only provides the variab
 The nats-server of the tests stands in for the program in the image `nats`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """The commands that a page tells its reader to type."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path

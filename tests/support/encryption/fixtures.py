@@ -4,8 +4,6 @@ In another environment they are skipped, and say why; with `--require encryption
 is a failure instead, so `make check` runs them for certain.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Writes secrets into a store, and searches its files for them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pyesdb

@@ -1,7 +1,5 @@
 """Reads the events of an encrypted store."""
 
-from __future__ import annotations
-
 import pyesdb
 
 

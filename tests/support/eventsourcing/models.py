@@ -1,7 +1,5 @@
 """Aggregates, applications and a view that the tests use, in this and in other processes."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 from typing import Any, ClassVar
 from uuid import UUID

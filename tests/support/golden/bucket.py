@@ -5,8 +5,6 @@
 N is the machine version, because a restore replays that version's entries.
 """
 
-from __future__ import annotations
-
 import json
 import tarfile
 from contextlib import closing

@@ -24,8 +24,6 @@ the pid of nats-server, and the lock of the database. They also lack the reserve
 passwords in server.json are dummies. A test gives the nodes other ports.
 """
 
-from __future__ import annotations
-
 import json
 import tarfile
 from pathlib import Path

@@ -18,8 +18,6 @@ The archives of version 0.1.0 come from the commits 1a16b51, a22f5762 and 4356f4
 describe `shared-history-5.tar.xz`, which 0.3.0 and 0.4.0 have written in turns.
 """
 
-from __future__ import annotations
-
 import getpass
 import json
 import multiprocessing

@@ -1,7 +1,5 @@
 """Everything that the public surface says of a database, as JSON; and how its log goes on."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 from uuid import UUID

@@ -6,8 +6,6 @@ Refuses to replace what is there: files written by a landed version stay as they
 Linux.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import tarfile

@@ -5,8 +5,6 @@ It follows KurrentDB's documentation. Positions are byte offsets. Metadata is an
 has links and other system events, and has hidden events until a scavenge.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext

@@ -1,7 +1,5 @@
 """Tools for tests that consume persistent subscriptions with the official Python client."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import suppress
 from itertools import islice

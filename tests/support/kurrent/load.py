@@ -1,7 +1,5 @@
 """Writers and a subscriber that use the official client as an application would during failures."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from concurrent.futures import Future, wait

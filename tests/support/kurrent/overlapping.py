@@ -1,7 +1,5 @@
 """Senders that repeat their events in overlapping batches, as CloudEvents and as KurrentDB's."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor

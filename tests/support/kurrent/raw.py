@@ -1,7 +1,5 @@
 """A gRPC client that writes its own HTTP/2 frames, so that it can break every rule."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from collections.abc import Iterator

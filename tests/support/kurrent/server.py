@@ -1,7 +1,5 @@
 """`pyesdb serve --kurrent` in another process, and the official Python client for it."""
 
-from __future__ import annotations
-
 import itertools
 import signal
 import subprocess

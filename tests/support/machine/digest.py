@@ -1,7 +1,5 @@
 """What a store file says, whatever its pages look like: every table in a fixed order, hashed."""
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A lab for each test; scenarios can be rewritten."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A store file and the machine on it: commands in, outcomes out, the clock in the test's hand."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any

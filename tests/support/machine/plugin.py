@@ -11,8 +11,6 @@ be equal.
 1 in `make release-check`); 0: none.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -10,8 +10,6 @@ public classes must be admitted, too.
 Exit code 1 names the first entry of each run that differs.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 from collections.abc import Sequence

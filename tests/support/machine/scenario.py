@@ -18,8 +18,6 @@ A line is a command; the lines below it that start with "    " are what comes ou
     settle CONSUMER ACKED SKIPPED
 """
 
-from __future__ import annotations
-
 import shlex
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """A model of the catalog: one log with compare-and-set, and a replica of it on each node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 

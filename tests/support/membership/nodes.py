@@ -4,8 +4,6 @@ The process has the real `Membership`, `MemberAdmin`, `Growth`, `ServerGroup`, `
 `Placement`, connected as `join` connects them. It is their `Node`, `Peers` and `ClusterAdmin`.
 """
 
-from __future__ import annotations
-
 import types
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import ExitStack, suppress

@@ -1,7 +1,5 @@
 """An operator who changes the members at random, while machines and the network fail."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from pyesdb.engine.node.directory import MEMBERS_FILE

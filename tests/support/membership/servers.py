@@ -5,8 +5,6 @@ majority until it is removed. A leader knows only the names of servers that it h
 own start. A removed server's logs go to other servers, and it may join again after a while.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field

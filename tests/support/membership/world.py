@@ -11,8 +11,6 @@ Invariants, checked after every tick or at the step that could break them:
 - No erasure is confirmed while a node that is not a member, and was not removed, has a replica.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, closing, nullcontext, suppress
 from pathlib import Path

@@ -152,7 +152,7 @@ class Shop:
             Counter(sale["word"] for sale in sales.values()),
         )
 
-    def dump(self) -> "Dump":
+    def dump(self) -> Dump:
         """Read every table and view, with those of PyESDB."""
         if not self.kit.schema:
             query = "SELECT name, sql FROM sqlite_master WHERE type <> 'index'"

@@ -3,8 +3,6 @@
 With `--require postgresql` that is a failure: so CI notices when they would not run.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import signal

@@ -1,7 +1,5 @@
 """Projectors in processes to be killed, a producer beside them, and what must always hold."""
 
-from __future__ import annotations
-
 import os
 import random
 import select

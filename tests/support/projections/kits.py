@@ -4,8 +4,6 @@ A kit has a store, a target, and makes a projection that counts: events of type 
 `n` to a total of their stream and one to its count.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import time
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@ Arguments: the read model, and what the handler does at the last
 store's second event: `kill`, `fork-exits`, `fork-returns`, or `nothing`.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

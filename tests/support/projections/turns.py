@@ -1,7 +1,5 @@
 """Runs a worker's projection turns without a worker, so that a test chooses each batch."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack
 from dataclasses import replace

@@ -6,8 +6,6 @@ The first line names the directory; an empty line closes the database, and the n
 another directory.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

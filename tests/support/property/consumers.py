@@ -6,8 +6,6 @@ nor beside an event of its stream that was delivered meanwhile. The model knows 
 user knows: with whom it is, and whether it is done.
 """
 
-from __future__ import annotations
-
 import shutil
 import time
 from datetime import UTC, datetime, timedelta

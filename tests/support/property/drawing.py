@@ -1,7 +1,5 @@
 """What hypothesis draws: operations on few stores, streams, types and tags, so that they meet."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """What API "Stores" says of the life of stores, with dicts; and what a process sees of it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The state machines: every operation is done by the package and by the model."""
 
-from __future__ import annotations
-
 import copy
 import shutil
 import tarfile

@@ -1,7 +1,5 @@
 """The model: what API.md says, with dicts, lists and no thought of speed."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

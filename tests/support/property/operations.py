@@ -4,8 +4,6 @@ The same operations are performed on the model (tests/support/property/model.py)
 child process (tests/support/property/child.py); the answers must be equal.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 from uuid import UUID

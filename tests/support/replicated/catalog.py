@@ -4,8 +4,6 @@ The files, the write path and the rules of `log.catalog_periods` are the real on
 what they have not synced, and are replaced, while all of them end periods and delete streams.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 from pathlib import Path

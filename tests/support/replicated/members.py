@@ -3,8 +3,6 @@
 Calls are posted, so nothing blocks, and the same seed gives the same run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from random import Random

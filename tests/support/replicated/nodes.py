@@ -1,7 +1,5 @@
 """Databases whose stores are all replicated, `$system` included, each over a simulated log."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 from uuid import uuid4

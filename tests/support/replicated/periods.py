@@ -4,8 +4,6 @@ The product's code writes, follows, ends and deletes the periods. Streams, timer
 requests between nodes are simulated, so the same seed gives the same run.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Nodes with many stores on one shared stream, with the simulated JetStream of `short_logs`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from random import Random

@@ -4,8 +4,6 @@ The product's code follows, confirms and replaces the stream. JetStream, the net
 are simulated, so the same seed gives the same run.
 """
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 from collections.abc import Callable, Coroutine, Sequence

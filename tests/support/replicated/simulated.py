@@ -90,20 +90,20 @@ class SharedLog:
                 member.tell = True
             self._changed.notify_all()
 
-    def member(self) -> "SimulatedLog":
+    def member(self) -> SimulatedLog:
         """Add a member; returns its log."""
         with self._changed:
             made = SimulatedLog(self)
             self._members.append(made)
             return made
 
-    def remove(self, member: "SimulatedLog") -> None:
+    def remove(self, member: SimulatedLog) -> None:
         """Stop delivering to a member. Copies of its batches that are on their way stay."""
         with self._changed:
             self._members = [other for other in self._members if other is not member]
             self._changed.notify_all()
 
-    def send(self, batch: Batch, member: "SimulatedLog | None" = None) -> None:
+    def send(self, batch: Batch, member: SimulatedLog | None = None) -> None:
         """Send a copy of a batch. With `member` it is sent again until it is settled."""
         with self._changed:
             if member is not None:
@@ -207,7 +207,7 @@ class SharedLog:
 
     # -- entries to members
 
-    def _deliver(self, member: "SimulatedLog") -> None:
+    def _deliver(self, member: SimulatedLog) -> None:
         with self._changed:
             rates, deliver = self._rates, member.deliver
             if deliver is None:

@@ -1,7 +1,5 @@
 """A crowd: one database with many stores, made once for a module."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from pathlib import Path

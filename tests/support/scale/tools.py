@@ -1,7 +1,5 @@
 """What the tests of many stores look at."""
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

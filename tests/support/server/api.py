@@ -1,7 +1,5 @@
 """Fixtures for the HTTP API: one server in this process for a module, and a store for each test."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from collections.abc import Iterator

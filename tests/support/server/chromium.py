@@ -1,7 +1,5 @@
 """Headless Chromium for the tests of the console. A tab fails its test for any fault of a page."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import closing, contextmanager

@@ -1,7 +1,5 @@
 """A browser without scripts, for tests of the console: it follows links and sends forms."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field

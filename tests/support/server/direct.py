@@ -1,7 +1,5 @@
 """A client without a network: it passes encoded calls to a `Caller`, as a session does."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """A real `pyesdb serve` that starts quickly enough for each test, because `launcher` forks it."""
 
-from __future__ import annotations
-
 import atexit
 import os
 import pickle

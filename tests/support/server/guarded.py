@@ -1,7 +1,5 @@
 """Whether a server accepts clients without a token."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pyesdb

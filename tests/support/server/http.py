@@ -1,7 +1,5 @@
 """HTTP clients for a real server: in this process (`tools.serving`) or in another (`served`)."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager

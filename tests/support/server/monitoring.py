@@ -1,7 +1,5 @@
 """Reads the health checks and metrics of a server."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from prometheus_client.parser import text_string_to_metric_families

@@ -1,7 +1,5 @@
 """A clock for overloads that moves only when a test says so."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import patch
 

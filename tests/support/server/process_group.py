@@ -1,7 +1,5 @@
 """`pyesdb serve --processes N`, with access to its single processes."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Iterator

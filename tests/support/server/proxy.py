@@ -1,7 +1,5 @@
 """A proxy that loses, cuts and holds what a client and its server say to each other."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Iterator

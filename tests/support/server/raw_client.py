@@ -1,7 +1,5 @@
 """A WebSocket to a server, without the client of the package."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from websockets.sync.client import ClientConnection, connect

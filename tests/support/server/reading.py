@@ -1,7 +1,5 @@
 """Reads what a test has appended."""
 
-from __future__ import annotations
-
 from typing import Any
 
 SOON_S = 60.0

@@ -4,8 +4,6 @@ python -m tests.support.server.recorded records the present version. A recording
 clients and servers that are installed, so only the oldest supported release may write it.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import tempfile

@@ -1,7 +1,5 @@
 """A request for each route of the HTTP API. In this order, all of them succeed on a new store."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

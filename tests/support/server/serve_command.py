@@ -1,7 +1,5 @@
 """Runs `pyesdb serve` in another process."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -4,8 +4,6 @@ The test keeps its handle, and its patches still apply to HTTP and to all else t
 The other processes are forks of the test's process, so they have only the earlier patches.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 import threading

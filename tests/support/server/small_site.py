@@ -1,7 +1,5 @@
 """A site of a few routes on `server.gateway`, to test it without the HTTP API or the console."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """A server in this process, whose clients need tokens. With `--processes`, it is process 0."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

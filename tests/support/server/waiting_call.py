@@ -1,7 +1,5 @@
 """Makes a call on another thread, and keeps its result."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Any

@@ -5,8 +5,6 @@ events of `sys.setprofile`, and what a profile function raises is raised there. 
 interrupt every step of a call, one after the other, and nothing is left to chance.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections.abc import Callable
@@ -28,6 +26,8 @@ def at_step(step: int, happens: Callable[[], None], work: Callable[[], Any]) -> 
         nonlocal count, happened
         if event not in ("call", "c_return") or not (ours(frame) or ours(frame.f_back)):
             return
+        if event == "c_return" and arg.__name__ == "__enter__" != frame.f_code.co_name:
+            return  # Python runs no signal handler between a with statement's call and its block
         count += 1
         if count == step and not happened:
             happened = True

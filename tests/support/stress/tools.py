@@ -1,7 +1,5 @@
 """Other processes under control: started, spoken to by lines, ended by their own id."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

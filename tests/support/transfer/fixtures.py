@@ -1,7 +1,5 @@
 """Two stores to move events between, in a database that does not wait for the disk."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

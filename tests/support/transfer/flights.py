@@ -1,7 +1,5 @@
 """The flights as one file of events, all aircraft in strict order of time; counted twice."""
 
-from __future__ import annotations
-
 import heapq
 import subprocess
 import sys

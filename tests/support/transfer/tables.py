@@ -1,7 +1,5 @@
 """Random tables of events, their dumps, and a user who runs only the suggested command."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

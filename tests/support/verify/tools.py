@@ -1,7 +1,5 @@
 """A store with a little of everything, and ways to break its file."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

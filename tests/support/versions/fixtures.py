@@ -4,8 +4,6 @@ The release comes from the history of the repository, else its tests are skipped
 `--require history` that is a failure: so CI notices when they would not run.
 """
 
-from __future__ import annotations
-
 import ast
 import io
 import json

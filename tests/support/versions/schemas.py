@@ -5,8 +5,6 @@ fields. It may gain no enum value, because generated clients refuse one that the
 Any change of a request's pattern is reported, because patterns cannot be compared.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from math import inf
 from typing import Any

@@ -3,8 +3,6 @@
 A process of `child.py` imports it. The table has no key, so an event that is handled twice shows.
 """
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

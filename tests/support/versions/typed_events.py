@@ -3,8 +3,6 @@
 A process of either version imports this module, so it needs nothing but the package.
 """
 
-from __future__ import annotations
-
 import warnings
 from collections import OrderedDict
 from collections.abc import Iterator, Mapping, Sequence
@@ -15,7 +13,7 @@ from decimal import Decimal
 from enum import Enum, IntEnum, StrEnum
 from functools import cached_property
 from threading import Lock
-from typing import Annotated, Any, ClassVar, Generic, Literal, NamedTuple, NewType, TypeVar
+from typing import Annotated, Any, ClassVar, Literal, NamedTuple, NewType
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -26,7 +24,6 @@ import pydantic
 import pyesdb
 from pyesdb import EventTypes, NewEvent
 
-T = TypeVar("T")
 ID = UUID(int=7)
 ZURICH = ZoneInfo("Europe/Zurich")
 MOMENT = datetime(2024, 1, 1, tzinfo=UTC)
@@ -208,7 +205,7 @@ class Tree:
 
 
 @dataclass
-class Page(Generic[T]):
+class Page[T]:
     members: list[T]
 
 

@@ -3,8 +3,6 @@
 `handled` has a line for each call of the handler that has succeeded: store and position.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from datetime import UTC, datetime

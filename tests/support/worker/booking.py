@@ -1,7 +1,5 @@
 """Runs examples/booking as its page says, and uses it over HTTP."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """A deploy that changes a consumer, for a directory, a server and a cluster."""
 
-from __future__ import annotations
-
 from pyesdb import NewEvent, select
 from tests.support.worker.harness import Harness, result_of
 

@@ -1,7 +1,5 @@
 """Inspects the feeds in the process that owns a store."""
 
-from __future__ import annotations
-
 from math import inf
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Runs a worker of either half in the background, on a directory or a server."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import sqlite3

@@ -1,7 +1,5 @@
 """A worker whose projection fails at an invoice without a customer, for `pyesdb work`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from pyesdb import select

@@ -1,7 +1,5 @@
 """`pyesdb work` and `pyesdb serve` as processes of any version, which can be started again."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

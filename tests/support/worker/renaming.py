@@ -1,7 +1,5 @@
 """Two releases of an application, the second of which has renamed an event type."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

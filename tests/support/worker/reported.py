@@ -1,7 +1,5 @@
 """A worker that exists only in its node's registry, and reports what a test tells it to."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from datetime import UTC, datetime

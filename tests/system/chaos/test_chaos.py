@@ -1,7 +1,5 @@
 """Three faults, with all checks. `make chaos` has the others: each takes 10 s or more."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

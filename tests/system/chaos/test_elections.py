@@ -1,7 +1,5 @@
 """A pause passes only if nats-server has logged enough rounds for the store's group."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The checks notice wrong histories, and accept right ones."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.chaos.history import (

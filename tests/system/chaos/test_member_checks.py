@@ -1,7 +1,5 @@
 """The checks of `erased` and "all is well" notice untrue claims, and a seed repeats a plan."""
 
-from __future__ import annotations
-
 from itertools import islice
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """The history checker on three real nodes: default reads are never stale, and local reads are."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import Counter

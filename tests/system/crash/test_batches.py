@@ -1,7 +1,5 @@
 """kill -9 in the middle of a batch: all of it or nothing, and what was acknowledged is there."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """Producers, consumers and projectors that are killed lose nothing; and the checks would see it."""
 
-from __future__ import annotations
-
 import random
 import sqlite3
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Directories copied with `cp -r`: whole, or refused with advice; never with events missing."""
 
-from __future__ import annotations
-
 import errno
 import shutil
 from collections.abc import Iterator

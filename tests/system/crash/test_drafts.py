@@ -1,7 +1,5 @@
 """Killed at every step of restore and copy: the store is there and whole, or there is no trace."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

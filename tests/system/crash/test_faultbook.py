@@ -5,8 +5,6 @@ in tests/support/crash/reports/faults.json becomes docs/reference/faults.md, so 
 happens.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

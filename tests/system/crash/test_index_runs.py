@@ -1,7 +1,5 @@
 """A kill or a power cut at each operation on the files, through a migration and an index run."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import pickle

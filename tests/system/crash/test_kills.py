@@ -5,8 +5,6 @@ A failure names its seed. --seed=... repeats the same plan: which calls, which p
 moments; how processes and threads take turns is the machine's own.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The power goes while threads write: nothing that was acknowledged is lost (power/DESIGN.md)."""
 
-from __future__ import annotations
-
 import json
 import random
 import shutil

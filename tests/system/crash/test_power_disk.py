@@ -1,7 +1,5 @@
 """The simulated disk itself: what is synced stays, and the rest may go in every way it should."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 

@@ -1,7 +1,5 @@
 """An fsync fails once, the next one succeeds, the power goes: the disk never had those pages."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import subprocess

@@ -1,7 +1,5 @@
 """A kill or a power cut at each sync or write, while several stores are committed together."""
 
-from __future__ import annotations
-
 import itertools
 import pickle
 import shutil

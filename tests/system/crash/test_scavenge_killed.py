@@ -1,7 +1,5 @@
 """Killed anywhere in a scavenge: what is to stay is there, and the next one erases the rest."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

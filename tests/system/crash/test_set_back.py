@@ -1,7 +1,5 @@
 """A kill at each step of a replacement: every acknowledged append is in the store or the trash."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 from collections.abc import Iterator

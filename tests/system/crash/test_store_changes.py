@@ -1,7 +1,5 @@
 """Killed at every step of recover, expiry, freeze, update and templates: done or undone, whole."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Killed at every step of create, remove and purge: afterwards the catalog equals the disk."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Nothing acknowledged is lost, and all stores verify (`support/crash/power/check.py`).
 """
 
-from __future__ import annotations
-
 import json
 import random
 import shutil

@@ -1,7 +1,5 @@
 """Killed at any step of the upgrade of a directory: the next open finishes it, nothing is lost."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import tarfile

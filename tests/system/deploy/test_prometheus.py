@@ -1,7 +1,5 @@
 """A real Prometheus scrapes a cluster with TLS, evaluates the rules and answers the dashboard."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

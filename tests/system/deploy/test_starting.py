@@ -4,8 +4,6 @@ No systemd, container engine or Kubernetes runs. Each server gets a network name
 can use its real port.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

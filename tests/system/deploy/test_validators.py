@@ -1,7 +1,5 @@
 """Each file in deploy/ passes the validator of its format."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """The examples of the pages about clusters, run."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

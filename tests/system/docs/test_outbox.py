@@ -1,7 +1,5 @@
 """The manual's outbox publishes each event once to a real nats-server, although both are killed."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """The examples of the documentation run unchanged when a server has their databases."""
 
-from __future__ import annotations
-
 import gc
 import os
 import subprocess

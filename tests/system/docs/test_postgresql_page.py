@@ -1,7 +1,5 @@
 """Follows "Move your table" with a real PostgreSQL and psql. `--rows 1000000` has 500 tenants."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

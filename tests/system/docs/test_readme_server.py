@@ -1,7 +1,5 @@
 """The README's example runs through a server as the README says, except for the port."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """What the pages about running a server tell their reader to type, and which metrics they name."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from concurrent.futures import ThreadPoolExecutor

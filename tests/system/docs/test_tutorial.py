@@ -1,7 +1,5 @@
 """Both parts of the tutorial work as a reader follows them. Only the server's port differs."""
 
-from __future__ import annotations
-
 import os
 import pty
 import re

@@ -1,7 +1,5 @@
 """Persistent subscriptions against the model."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,8 +1,6 @@
 """The life of stores, drawn: created, removed, recovered, frozen, changed, here and in a process
 beside; all of it against a model of dicts."""
 
-from __future__ import annotations
-
 import ast
 import shutil
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """All operations of one process against the model."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis.stateful import run_state_machine_as_test
 

@@ -1,7 +1,5 @@
 """Two processes on one directory, in turns: both see what the model says, in both."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

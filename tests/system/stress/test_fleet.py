@@ -7,8 +7,6 @@ The limit on idle CPU time needs over 500 stores. Fewer are polled instead of wa
 which costs 1 to 2 % of a core (`commit_detector.ROTATION_MAX`).
 """
 
-from __future__ import annotations
-
 import json
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Forks at random moments, of a process whose threads write, read, back up and scavenge."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Ctrl-C in the thread that leads: only its caller sees it, and no call waits for ever."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """However many compete, one wins: creating a store, appending behind one version."""
 
-from __future__ import annotations
-
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Four processes with four threads each, on one stream of one store; killed and stopped ones."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import time

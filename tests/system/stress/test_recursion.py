@@ -1,7 +1,5 @@
 """A caller deep in recursion runs out of stack in a call: it alone is told, nobody hangs."""
 
-from __future__ import annotations
-
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A store is removed and made again while others write to it: nothing is lost in the trash."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 import time

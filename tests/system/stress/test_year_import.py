@@ -1,7 +1,5 @@
 """The whole year of flights into one store: killed five times anywhere, imported twice."""
 
-from __future__ import annotations
-
 import random
 import time
 from pathlib import Path

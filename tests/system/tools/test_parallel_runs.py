@@ -1,7 +1,5 @@
 """A worker that crashes costs its own test alone, and the run comes to its end."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -7,8 +7,6 @@ These commits wrote the files: c22b414e (0.2.0), efccb35e (0.3.0), 11d2fca5 (0.4
 (0.5.0). `tests/engine/shipping/test_golden.py` restores a bucket with every kind of entry.
 """
 
-from __future__ import annotations
-
 import json
 import tarfile
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Clients of the latest release use today's server, and today's clients use its server."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sqlite3

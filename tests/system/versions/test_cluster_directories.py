@@ -1,7 +1,5 @@
 """Nodes of the latest release and of the current code run side by side, on the same directories."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import time

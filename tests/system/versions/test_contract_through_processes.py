@@ -1,7 +1,5 @@
 """The latest release's contract and client, with today's server of three processes."""
 
-from __future__ import annotations
-
 import io
 import os
 import subprocess

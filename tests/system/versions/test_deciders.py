@@ -1,7 +1,5 @@
 """Deciders of the latest release and of today's code work on the same streams and snapshots."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A consumer of the latest release runs while today's code replaces its subscription."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

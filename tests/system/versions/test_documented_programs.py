@@ -4,8 +4,6 @@ A change that breaks one of them on purpose adds it to `BREAKS`. The program mus
 listed, and pass after its upgrade step. A release empties the list.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Consumers of both releases repeat each other's effects, and nothing is stored twice."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

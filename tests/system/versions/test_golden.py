@@ -1,7 +1,5 @@
 """Files written by any landed version open in this one (never regenerated here)."""
 
-from __future__ import annotations
-
 import json
 import tarfile
 from collections.abc import Iterator

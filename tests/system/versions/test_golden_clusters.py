@@ -3,8 +3,6 @@
 `tests/support/golden/cluster.py` describes the directories.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """What each release has left on a disk opens whole: `tests/support/golden/files.py` lists it."""
 
-from __future__ import annotations
-
 import json
 import pickle
 import shutil

@@ -1,7 +1,5 @@
 """The read models that any release has written continue from their checkpoints."""
 
-from __future__ import annotations
-
 import sqlite3
 import subprocess
 import sys

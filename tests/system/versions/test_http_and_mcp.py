@@ -1,7 +1,5 @@
 """The HTTP routes and the MCP tools of the latest release exist, and accept what they accepted."""
 
-from __future__ import annotations
-
 import json
 from copy import deepcopy
 from typing import Any

@@ -1,7 +1,5 @@
 """The latest release's server and today's give the same responses to its documented requests."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

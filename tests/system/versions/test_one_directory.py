@@ -1,7 +1,5 @@
 """Processes meet in one directory: during and after the upgrade of its format."""
 
-from __future__ import annotations
-
 import json
 import re
 import tarfile

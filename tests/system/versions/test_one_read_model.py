@@ -3,8 +3,6 @@
 The released worker must neither cause a false loss, nor erase a true one.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Objects that a program of the latest release pickled (a cache, a task queue) load today."""
 
-from __future__ import annotations
-
 import pickle
 
 import pytest

@@ -1,7 +1,5 @@
 """A released worker projects into the same read model as today's shared transactions."""
 
-from __future__ import annotations
-
 import pytest
 
 from pyesdb.projections.checkpoints.table import CREATE_TABLE

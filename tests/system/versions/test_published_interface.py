@@ -1,7 +1,5 @@
 """Nothing that the latest release published is gone. Additions are free."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

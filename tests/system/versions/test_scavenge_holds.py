@@ -1,7 +1,5 @@
 """A worker of the latest release holds today's scavenge."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

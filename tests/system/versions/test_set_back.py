@@ -1,7 +1,5 @@
 """A program of the latest release works beside a store that is set back."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

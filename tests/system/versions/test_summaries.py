@@ -1,7 +1,5 @@
 """Workers of the latest release and of today share the checkpoints that summaries advance."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Typed events that the latest release stored and read back are accepted today."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.versions.fixtures import LATEST, Start

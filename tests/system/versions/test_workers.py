@@ -3,8 +3,6 @@
 `tests/worker/test_seeded.py` runs a released worker beside one of today under all faults.
 """
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 

@@ -1,5 +1,7 @@
 """`AsyncEvents` and `AsyncLoaded`: the results of asynchronous reads."""
 
+from __future__ import annotations
+
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from types import TracebackType
@@ -21,7 +23,7 @@ class AsyncEvents(AsyncIterator[RecordedEvent]):
     """The events of a read, fetched page by page. The read starts when entered or iterated."""
 
     def __init__(
-        self, begin: "Callable[[], Awaitable[tuple[AsyncRead, list[RecordedEvent]]]]"
+        self, begin: Callable[[], Awaitable[tuple[AsyncRead, list[RecordedEvent]]]]
     ) -> None:
         """`begin` starts the backend's read, and returns it with its first page."""
         self._begin_read = begin
@@ -42,7 +44,7 @@ class AsyncEvents(AsyncIterator[RecordedEvent]):
         if self._read is None and not self._is_closed:
             self._read, self._page = await self._begin_read()
 
-    def _require_read(self) -> "AsyncRead":
+    def _require_read(self) -> AsyncRead:
         if self._read is None:
             raise RuntimeError(
                 "The read has not started: enter it with `async with`, or iterate over it."
@@ -106,10 +108,10 @@ class AsyncEvents(AsyncIterator[RecordedEvent]):
             self._page = await self._fetch_page(read)
         return bool(self._page)
 
-    def _has_more(self, read: "AsyncRead") -> bool:
+    def _has_more(self, read: AsyncRead) -> bool:
         return not read.is_done or self._pending_fetch is not None
 
-    async def _fetch_page(self, read: "AsyncRead") -> list[RecordedEvent]:
+    async def _fetch_page(self, read: AsyncRead) -> list[RecordedEvent]:
         """Fetch the next page, which may be empty. The next call resumes a cancelled fetch."""
         fetch = self._pending_fetch
         if fetch is None:

@@ -5,12 +5,12 @@ from collections.abc import Hashable
 from contextlib import suppress
 from inspect import isasyncgen
 
-from pyesdb.api.handling import DecisionRunner, S
+from pyesdb.api.handling import DecisionRunner
 from pyesdb.deciders.queueing import QueueTicket
 from pyesdb.runtime.concurrency.blocking import resolve
 
 
-class AsyncRunner(DecisionRunner[S, asyncio.Event]):
+class AsyncRunner[S](DecisionRunner[S, asyncio.Event]):
     """Awaits the store, and `decide` if it is a coroutine or an asynchronous generator."""
 
     async def _resolve_decision(self, answer: object) -> object:

@@ -8,7 +8,7 @@ Invariants:
 import threading
 import time
 from collections.abc import Callable, Generator, Sequence
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 from msgspec import UNSET, UnsetType
 
@@ -49,8 +49,7 @@ class Wait(NamedTuple):
 
 Step = Ask | Submit | Wait
 """The next operation that a consumer needs; see `run_steps`."""
-T = TypeVar("T")
-Steps = Generator[Step, Any, T]
+type Steps[T] = Generator[Step, Any, T]
 """A generator of steps that returns a T. Each step's query or command types its result."""
 Redelivery = tuple[int, int, str]
 """An event's position, its attempt, and the reason of its last failure."""
@@ -59,7 +58,7 @@ _EXPIRED_S = 150.0
 """If a command has no recorded outcome this long after its creation, it will never be stored."""
 
 
-async def run_steps(steps: Steps[T], store: RunningStore, waiter: SyncWaiter | AsyncWaiter) -> T:
+async def run_steps[T](steps: Steps[T], store: RunningStore, waiter: SyncWaiter | AsyncWaiter) -> T:
     """Run a consumer's steps on its sync or async store, and return their result."""
     backend = cast("StoreBackend | AsyncStoreBackend", store)
     try:

@@ -15,7 +15,7 @@ from threading import current_thread
 from types import TracebackType
 from typing import Literal, Protocol, Self
 
-from pyesdb.api.consuming.claims import Steps, T, run_steps
+from pyesdb.api.consuming.claims import Steps, run_steps
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.consuming.in_flight import Owner
 from pyesdb.api.handler_outage import KnownOutage, is_outage, measure_deploy_s
@@ -66,7 +66,7 @@ def _awaitable_error(handler: Handler) -> RequestError:
     )
 
 
-def _run_worker(consumer: "Consumer", handler: Handler) -> None:
+def _run_worker(consumer: Consumer, handler: Handler) -> None:
     for event in consumer:
         with consumer.handling(event):
             result = handler(event)
@@ -76,7 +76,7 @@ def _run_worker(consumer: "Consumer", handler: Handler) -> None:
                 raise _UnawaitedError
 
 
-def _run_workers(consumer: "Consumer", handler: Handler, count: int) -> None:
+def _run_workers(consumer: Consumer, handler: Handler, count: int) -> None:
     errors: list[BaseException] = []
 
     def work() -> None:
@@ -272,7 +272,7 @@ class Consumer(Iterator[DeliveredEvent]):
     def __repr__(self) -> str:
         return f"<Consumer of {self._steps.name!r} in {self._steps.store.store_id!r}>"
 
-    def _run_steps(self, steps: Steps[T], waiter: SyncWaiter) -> T:
+    def _run_steps[T](self, steps: Steps[T], waiter: SyncWaiter) -> T:
         return finish(run_steps(steps, self._steps.store, waiter))
 
     def _next_event(self, timeout_s: float | None) -> DeliveredEvent | None:

@@ -1,5 +1,7 @@
 """`pyesdb doctor`: checks a database and its environment for problems."""
 
+from __future__ import annotations
+
 from typing import TYPE_CHECKING
 
 import click
@@ -56,7 +58,7 @@ def doctor(directory: str | None, *, rebuild: bool) -> int:
     return _report_findings(diagnosis.findings)
 
 
-def _report_findings(findings: "Sequence[Finding]") -> int:
+def _report_findings(findings: Sequence[Finding]) -> int:
     for finding in findings:
         if current().json:
             show.line(finding)
@@ -67,7 +69,7 @@ def _report_findings(findings: "Sequence[Finding]") -> int:
     return exits.FAILED if any(f.level == "problem" for f in findings) else exits.OK
 
 
-def _rebuild_catalog(directory: str | None) -> "list[Finding]":
+def _rebuild_catalog(directory: str | None) -> list[Finding]:
     """Rebuild the catalog. An intact catalog is never replaced, and a damaged one is kept."""
     from pyesdb.operations import Finding, rebuild_catalog
 

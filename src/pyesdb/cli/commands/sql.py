@@ -121,7 +121,7 @@ def sql(
 
 
 def _run_in_each(
-    store_ids: list[str], run: Callable[[str], pyesdb.SqlResult], printer: "_Printer"
+    store_ids: list[str], run: Callable[[str], pyesdb.SqlResult], printer: _Printer
 ) -> int:
     failures = FailureReporter()
     for store_id in store_ids:

@@ -17,7 +17,7 @@ from pyesdb.cli.commands.sub_push import push
 from pyesdb.cli.default_store import store_to_read
 from pyesdb.cli.options.completion import complete_subscription_names, one_of
 from pyesdb.cli.options.selection import build_selector, selection_options
-from pyesdb.cli.options.settings import F, combine_options, common_options, current, database
+from pyesdb.cli.options.settings import combine_options, common_options, current, database
 from pyesdb.cli.options.values import DURATION, Start, split_object
 from pyesdb.cli.output import show
 from pyesdb.cli.output import text as formats
@@ -33,7 +33,7 @@ positions_argument = click.argument(
 yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 
 
-def _subscription_options(*, preset: bool) -> Callable[[F], F]:
+def _subscription_options[F: Callable[..., object]](*, preset: bool) -> Callable[[F], F]:
     """Add an option for each setting of a subscription. Omitted options are not passed on.
 
     With `preset`, the help shows the defaults. A test compares them with a real subscription.

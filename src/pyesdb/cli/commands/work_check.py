@@ -1,5 +1,7 @@
 """`pyesdb work --check`: prints the rows of a projection that differ from their events."""
 
+from __future__ import annotations
+
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -49,8 +51,8 @@ class StoreCheck(Document):
 
 
 def print_check(
-    loop: "CommandLoop",
-    worker: "Worker | AsyncWorker",
+    loop: CommandLoop,
+    worker: Worker | AsyncWorker,
     target: str | None,
     name: str,
     store_ids: Sequence[str],
@@ -58,7 +60,7 @@ def print_check(
     """Check these stores, or all stores if there are none. Returns the exit code."""
     results: list[CheckResult] = []
 
-    def on_result(result: "CheckResult") -> None:
+    def on_result(result: CheckResult) -> None:
         results.append(result)
         if current().json:
             examples = [DifferentRow.of(example) for example in result.examples]
@@ -87,7 +89,7 @@ def print_check(
     return exits.OK if all(result.ok for result in results) else exits.FAILED
 
 
-def _print_results(name: str, results: "list[CheckResult]", *, only_differing: bool) -> None:
+def _print_results(name: str, results: list[CheckResult], *, only_differing: bool) -> None:
     differing = [result for result in results if not result.ok]
     for result in differing if only_differing else results:
         click.echo(result.describe())
@@ -99,7 +101,7 @@ def _print_results(name: str, results: "list[CheckResult]", *, only_differing: b
         )
 
 
-def _summarize(name: str, results: "list[CheckResult]") -> str:
+def _summarize(name: str, results: list[CheckResult]) -> str:
     outcome = "no row differs"
     if count := sum(not result.ok for result in results):
         outcome = f"rows differ in {text.plural(count, 'store')}"

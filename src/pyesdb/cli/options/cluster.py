@@ -1,5 +1,7 @@
 """The options of `pyesdb serve` for a node of a cluster."""
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -7,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from pyesdb.cli.options.completion import complete_files
-from pyesdb.cli.options.settings import F, combine_options, require_extra
+from pyesdb.cli.options.settings import combine_options, require_extra
 from pyesdb.config.text import decode_file
 from pyesdb.model.errors import RequestError
 from pyesdb.platform import IS_WINDOWS
@@ -27,7 +29,7 @@ def _store_option(ctx: click.Context, param: click.Parameter, value: str | bool 
         ctx.meta.setdefault(_META_KEY, {})[param.name] = value
 
 
-def _option(name: str, **attributes: Any) -> Callable[[F], F]:
+def _option[F: Callable[..., object]](name: str, **attributes: Any) -> Callable[[F], F]:
     return click.option(name, expose_value=False, callback=_store_option, **attributes)
 
 
@@ -90,7 +92,7 @@ def refuse_nodes_on_windows() -> None:
         )
 
 
-def read_cluster_options(tls_cert: str | None, tls_key: str | None) -> "Cluster | None":
+def read_cluster_options(tls_cert: str | None, tls_key: str | None) -> Cluster | None:
     """Return the cluster to join, or None without --cluster. Raises RequestError, UsageError.
 
     With a certificate, the nodes use TLS between each other.

@@ -4,14 +4,11 @@ import importlib
 import os
 import sys
 from types import ModuleType
-from typing import TypeVar
 
 import click
 
-T = TypeVar("T")
 
-
-def import_object(name: str, example: str, *kinds: type[T]) -> T:
+def import_object[T](name: str, example: str, *kinds: type[T]) -> T:
     """Import an instance of one of `kinds`, also from the working directory."""
     module, _, attribute = name.partition(":")
     if not all(part.isidentifier() for part in (*module.split("."), attribute)):

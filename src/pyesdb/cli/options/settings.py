@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -20,7 +20,6 @@ from pyesdb.config.mistyped_addresses import check_not_an_address
 from pyesdb.config.settings import TABLE, Setting, check_settings
 from pyesdb.opening import is_address, resolve_target
 
-F = TypeVar("F", bound=Callable[..., object])
 WORDS = "pyesdb.words"
 """The key of the command line's words in the `meta` of click's context."""
 _JSON_WORDS = ("null", "true", "false")
@@ -90,7 +89,7 @@ def _check_one_target(context: click.Context) -> None:
         raise click.UsageError("Use --data (a directory) or --url (a server), not both.", context)
 
 
-def combine_options(*options: Callable[[Any], Any]) -> Callable[[F], F]:
+def combine_options[F: Callable[..., object]](*options: Callable[[Any], Any]) -> Callable[[F], F]:
     """Return one decorator that adds all these options. The help lists them in this order."""
 
     def add(command: F) -> F:
@@ -101,7 +100,7 @@ def combine_options(*options: Callable[[Any], Any]) -> Callable[[F], F]:
     return add
 
 
-def _option(*names: str, **attributes: Any) -> Callable[[F], F]:
+def _option[F: Callable[..., object]](*names: str, **attributes: Any) -> Callable[[F], F]:
     callback = {"--data": _on_data_option, "--url": _on_url_option}.get(names[0], _save_option)
     attributes.setdefault("callback", callback)
     return click.option(*names, expose_value=False, **attributes)
@@ -113,7 +112,7 @@ NEEDS_FILES = (
 NO_DATABASE = "it uses no database. Omit --url"
 
 
-def refuse_url(reason: str) -> Callable[[F], F]:
+def refuse_url[F: Callable[..., object]](reason: str) -> Callable[[F], F]:
     """Add a hidden --url that fails with `reason`, before or after the command's name."""
 
     def check(context: click.Context, _: click.Parameter, value: str | None) -> None:
@@ -123,7 +122,9 @@ def refuse_url(reason: str) -> Callable[[F], F]:
     return click.option("--url", hidden=True, expose_value=False, callback=check)
 
 
-def _data_option(text: str, *aliases: str, **attributes: object) -> Callable[[F], F]:
+def _data_option[F: Callable[..., object]](
+    text: str, *aliases: str, **attributes: object
+) -> Callable[[F], F]:
     return _option(
         "--data",
         *aliases,
@@ -232,7 +233,7 @@ _METAVAR: dict[text.Kind, str] = {
 }  # fmt: skip
 
 
-def setting_options(command: F) -> F:
+def setting_options[F: Callable[..., object]](command: F) -> F:
     """Add --set and an option per store setting. `read_setting_options` returns their values."""
     set_option = click.option(
         "--set",
@@ -257,7 +258,7 @@ def read_setting_options(*, clearing: bool = False) -> dict[str, Any]:
     return settings if clearing else {k: v for k, v in settings.items() if v is not None}
 
 
-def _setting_option(setting: Setting) -> Callable[[F], F]:
+def _setting_option[F: Callable[..., object]](setting: Setting) -> Callable[[F], F]:
     choices = text.list_choices(setting.name)
     return click.option(
         flag(setting.name),

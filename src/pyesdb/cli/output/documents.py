@@ -5,15 +5,14 @@ Every other document is declared beside its command. `pyesdb schema` generates t
 
 from collections.abc import Iterable, Mapping
 from datetime import datetime
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 from msgspec import UNSET, UnsetType
 
 import pyesdb
 from pyesdb.model.views import View, view_of
 
-T = TypeVar("T")
-OptionalField = T | UnsetType | None
+type OptionalField[T] = T | UnsetType | None
 """A field that only some documents of a command have."""
 
 

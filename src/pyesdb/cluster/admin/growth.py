@@ -8,8 +8,6 @@ Invariant: the old logs are deleted only after every replica has caught up with 
 synced all applied entries.
 """
 
-from __future__ import annotations
-
 import time
 from dataclasses import replace as copy_with
 

@@ -12,12 +12,9 @@ Invariants:
   node has synced the period's last entry.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from itertools import chain
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -37,7 +34,6 @@ from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.results import CopyState
 from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
-T = TypeVar("T")
 STORES_MAX = 200
 """One request covers at most this many stores."""
 TURN_ROUNDS = 3
@@ -143,7 +139,7 @@ class SharedStreamRecovery:
             self._losses[key].obstacle = str(obstacle)
             logger.error("The shared stream %s is lost, and stores wait for it: %s", key, obstacle)
 
-    def _ask_others(self, request: Request[T]) -> dict[str, T]:
+    def _ask_others[T](self, request: Request[T]) -> dict[str, T]:
         """Return the answers of all other nodes. Raises Unavailable."""
         answers = gather_answers(self._peers, self._peers.others(), request, _ASK_S)
         if silent := [member.name for member in self._peers.others() if member.name not in answers]:

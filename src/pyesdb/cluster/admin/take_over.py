@@ -15,8 +15,6 @@ take-over can be undone until the catalog's log is created (`undo_take_over`).
 Invariant: a log begins after an entry that is synced to disk.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

@@ -7,8 +7,6 @@ Invariant: a running node raises the catalog's version only at an operator's req
 node, see `engine.node.startup.cluster_version`.
 """
 
-from __future__ import annotations
-
 from pyesdb.api.sync.database import Database, backend_of
 from pyesdb.cluster.members import Cluster
 from pyesdb.cluster.peers import Peers, gather_answers

@@ -5,8 +5,6 @@ then either the catalog's log was lost, or that node is about to create the logs
 (`take_over`).
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from uuid import uuid4

@@ -6,8 +6,6 @@ instead elect a leader that lacks committed entries. Only the files of the store
 An entry is identified by its sequence number and the timestamp that the leader assigned.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from enum import Enum, auto
 from typing import NamedTuple

@@ -6,8 +6,6 @@ Invariants of the keys that `choose_stream_key` chooses:
   node may delete a stream that is not recorded (`upkeep.unused_streams`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

@@ -1,7 +1,5 @@
 """Asks the nodes for their stores and versions over NATS, even before they accept connections."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection
 from pathlib import Path

@@ -4,8 +4,6 @@ A republished message can be lost. A periodic check finds the missed entries, an
 have no majority.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Iterable

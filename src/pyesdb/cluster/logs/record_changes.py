@@ -1,7 +1,5 @@
 """Changes the catalog's records of logs, and blocks until the catalog has answered."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection, Mapping
 from contextlib import suppress

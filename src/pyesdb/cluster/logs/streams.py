@@ -1,7 +1,5 @@
 """Finds, describes, reads and deletes the JetStream streams that hold the logs."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Iterable, Mapping

@@ -8,8 +8,6 @@ Invariants:
 - The nodes that join a group together are too few to elect a leader among themselves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The file members.json, in which a node remembers the cluster's members for its next start."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 

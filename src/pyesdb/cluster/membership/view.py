@@ -11,8 +11,6 @@ Invariants:
 - Once a list is recorded, `--nodes` supplies only addresses. It adds and removes no member.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 import msgspec

@@ -5,8 +5,6 @@ log servers are not connected. It takes effect in memory at once. A thread then 
 the routes of the nats-server, and stops a node that was removed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -4,8 +4,6 @@ The connection uses only plain requests, publishing and subscriptions. It reads 
 JetStream's JSON API, because the client library's consumers do not detect a missing message.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections import deque
@@ -14,7 +12,7 @@ from concurrent.futures import CancelledError, Future
 from contextlib import asynccontextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from functools import wraps
-from typing import Any, NamedTuple, ParamSpec, TypeVar, TypeVarTuple
+from typing import Any, NamedTuple
 
 import msgspec
 import nats.errors
@@ -26,9 +24,6 @@ from pyesdb.model.errors import LeaderUnavailable, PyesdbError, Unavailable
 from pyesdb.runtime.concurrency.threads import spawn_thread
 from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
-T = TypeVar("T")
-P = ParamSpec("P")
-Ts = TypeVarTuple("Ts")
 API_S = 5.0
 """Timeout for a request to the JetStream API."""
 _LEADER_WAITS_S = 0.1, 0.3, 0.6
@@ -63,7 +58,7 @@ class StreamMessage(NamedTuple):
     body: bytes
 
 
-def _cancellable(
+def _cancellable[**P, T](
     method: Callable[P, Coroutine[object, None, T]],
 ) -> Callable[P, Coroutine[object, None, T]]:
     """Raise CancelledError if the task was cancelled during a call of the NATS client.
@@ -142,11 +137,11 @@ class NatsConnection:
 
     # -- from other threads
 
-    def start(self, work: Coroutine[object, None, T]) -> Future[T]:
+    def start[T](self, work: Coroutine[object, None, T]) -> Future[T]:
         """Start a coroutine on the connection's thread."""
         return asyncio.run_coroutine_threadsafe(work, self._loop)
 
-    def call(self, work: Coroutine[object, None, T], timeout_s: float) -> T:
+    def call[T](self, work: Coroutine[object, None, T], timeout_s: float) -> T:
         """Run a coroutine and return its result; raises Unavailable if it takes too long."""
         future = self.start(work)
         try:
@@ -157,7 +152,7 @@ class NatsConnection:
         except CancelledError:
             raise Unavailable("The node is shutting down: use another node.") from None
 
-    def call_soon(self, function: Callable[[*Ts], None], *args: *Ts) -> None:
+    def call_soon[*Ts](self, function: Callable[[*Ts], None], *args: *Ts) -> None:
         """Call a function on the connection's thread. It is a no-op after `close`.
 
         Consecutive calls wake the thread once, because each wake-up makes the caller yield the GIL.

@@ -1,7 +1,5 @@
 """Tracks the group of nats-servers, and changes it as nats-server's system user."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -7,8 +7,6 @@ a folder above it is named after a stream or Raft group that the monitoring port
 file is a leftover. If a layout does not fit this rule, an erasure is never confirmed.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection, Iterator
 from pathlib import Path

@@ -7,7 +7,7 @@ streams' metadata, because the nodes read them there.
 
 import http.client
 import json
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -16,7 +16,6 @@ from pyesdb.cluster.nats.replies import to_reply
 from pyesdb.model.access import Secret
 from pyesdb.model.errors import Unavailable
 
-R = TypeVar("R")
 TIMEOUT_S = 5.0
 _JSON_STATUSES = http.client.OK, http.client.SERVICE_UNAVAILABLE
 """/healthz reports its errors with the status SERVICE_UNAVAILABLE."""
@@ -43,7 +42,7 @@ class Monitor(NamedTuple):
         finally:
             connection.close()
 
-    def read(self, path: str, kind: type[R]) -> R | None:
+    def read[R](self, path: str, kind: type[R]) -> R | None:
         """Fetch a path as one of the `replies`. Return None if the server does not answer."""
         answer = self.ask(path)
         try:

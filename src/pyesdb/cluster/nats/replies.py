@@ -6,7 +6,6 @@ is required here only if its default would be mistaken for a fact, such as "the 
 
 from contextlib import suppress
 from functools import cached_property
-from typing import TypeVar
 
 import msgspec
 from msgspec import Struct, field
@@ -15,10 +14,8 @@ from pyesdb.model.errors import Unavailable
 from pyesdb.model.formats.encoding import is_array, is_object
 from pyesdb.runtime.telemetry.log import logger
 
-R = TypeVar("R")
 
-
-def to_reply(answer: object, kind: type[R]) -> R:
+def to_reply[R](answer: object, kind: type[R]) -> R:
     """Convert decoded JSON, where null means absent. Raises Unavailable."""
     with suppress(msgspec.ValidationError):  # nulls are rare, and a list of streams is long
         return msgspec.convert(answer, kind)

@@ -8,8 +8,6 @@ majority without this server. One error can affect all nodes at once, so each no
 its own time slot. A lock would depend on the failed logs.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from math import inf

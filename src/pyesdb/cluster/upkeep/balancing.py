@@ -9,8 +9,6 @@ Invariants:
 - A server may ignore a step, so a round that has improved nothing is followed by a long pause.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -8,8 +8,6 @@ A node that can reach neither the log nor another node cannot detect changes. It
 it serves only local reads, and it has no event that was stored after a removal that it has missed.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import shlex

@@ -6,8 +6,6 @@ the other nodes. This node counts as mismatched only if it differs from more tha
 nodes.
 """
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Callable, Iterable, Sequence

@@ -1,7 +1,5 @@
 """Builds the node's `NodeHealth` from its heartbeats, disk, replicas, clock and log server."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager, suppress

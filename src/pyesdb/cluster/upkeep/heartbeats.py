@@ -4,8 +4,6 @@ If a node's log server hangs or is partitioned, the node still answers its clien
 their events. `health_watch` derives the node's health from the count.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

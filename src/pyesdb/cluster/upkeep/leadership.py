@@ -5,8 +5,6 @@ JetStream has no pre-vote, so each election deposes the leader for several secon
 when a node that reaches both becomes the leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 from concurrent.futures import Future, wait
 from contextlib import AbstractContextManager

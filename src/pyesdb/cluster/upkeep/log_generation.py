@@ -6,8 +6,6 @@ same database identity are considered, so that a node of an earlier cluster with
 secret cannot cause the deletion of the current logs.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from contextlib import AbstractContextManager

@@ -7,8 +7,6 @@ stream is retired instead. The damaged replica is not replaced: that would leave
 for a while, no node needs the lost entries, and a read does not reveal which replica answered.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from contextlib import AbstractContextManager

@@ -15,8 +15,6 @@ Invariants:
 - The number of replicas changes only after this node has caught up with the catalog.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection
 from zlib import crc32

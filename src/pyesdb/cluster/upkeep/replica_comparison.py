@@ -9,8 +9,6 @@ has stopped. A replica that is ahead of its log stops only after it has warned t
 (`logs.stream_log`).
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 

@@ -4,8 +4,6 @@ Normal calls rarely read old events, so they do not detect damage there. Without
 could accumulate until no intact replica is left to repair the others.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

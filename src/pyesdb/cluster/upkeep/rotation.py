@@ -4,8 +4,6 @@ This replaces truncation, because the entries of a shared stream are counted fro
 `sleeping` closes the periods of a retired stream. Any node may run or repeat any step.
 """
 
-from __future__ import annotations
-
 import time
 
 from pyesdb.cluster.logs.new_streams import LIFE_US, parse_deadline

@@ -10,8 +10,6 @@ Invariant: an entry is removed only after a majority of the store's nodes has ap
 While the log is smaller than STUCK_BYTES, every running node of the store must have done so.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import AbstractContextManager, suppress
 

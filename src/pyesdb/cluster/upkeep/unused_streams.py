@@ -4,8 +4,6 @@ Invariant: an unused stream was once recorded, or its key has expired. After a c
 neither a period nor the list of shared streams names it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from pyesdb.cluster.logs.new_streams import parse_deadline

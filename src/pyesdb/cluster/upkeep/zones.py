@@ -4,8 +4,6 @@ A node is configured only with its own zone (`--zone`). All nodes read the zones
 so they agree on the placement of stores even during a rolling restart.
 """
 
-from __future__ import annotations
-
 from pyesdb.cluster.members import Cluster
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.node.context import Context

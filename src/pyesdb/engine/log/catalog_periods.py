@@ -12,8 +12,6 @@ Invariants:
 - A stream is deleted only if no required replica will read it, and no `Close` can still name it.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 from collections.abc import Callable, Iterable

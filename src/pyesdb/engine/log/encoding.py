@@ -7,8 +7,6 @@ Invariant: the only plain batch in the log of an encrypted store is a `Close`. A
 tenant data, and a node without the key must be able to send and recognize it.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from hashlib import blake2b

@@ -3,8 +3,6 @@
 Invariant: no message is encoded with a batch that is settled, or whose log is held.
 """
 
-from __future__ import annotations
-
 import secrets
 import threading
 from collections import OrderedDict

@@ -7,8 +7,6 @@ Invariant: the nth part of a period, counted from message 1, is the period's ent
 entry's timestamp is the message's timestamp.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections import OrderedDict
 from collections.abc import Sequence

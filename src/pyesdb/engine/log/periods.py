@@ -10,8 +10,6 @@ Invariants:
 - No delivery from a stream begins after the stream was abandoned.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 import time

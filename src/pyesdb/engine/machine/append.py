@@ -410,7 +410,7 @@ def _find_duplicate(
     stored_ids = [id_ for _, id_, _ in rows]
     sent_ids = [event[_ID] for event in part.events]
     is_same_id = is_stored_id if tx.meta["machine"] >= EFFECTS_SINCE else eq
-    if len(rows) != count or not all(map(is_same_id, stored_ids, sent_ids)):
+    if len(rows) != count or not all(map(is_same_id, stored_ids, sent_ids, strict=False)):
         return None
     contents = tx.all("stored_content", stream.id, start, start + count - 1)
     pairs = list(zip(part.events, [_Content(*columns) for _, *columns in contents], strict=True))

@@ -4,8 +4,6 @@ Invariant: the number of rows that a condition examines is bounded, and the boun
 the file. This limits how long an append can block the store.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from pyesdb.engine.machine.indexes import (

@@ -8,8 +8,6 @@ Invariants:
 - Repeating the command is harmless, so its outcome is not recorded.
 """
 
-from __future__ import annotations
-
 from pyesdb.engine.machine.deliveries import Deliveries
 from pyesdb.engine.machine.effects import record_consumer
 from pyesdb.engine.machine.refusals import refuse

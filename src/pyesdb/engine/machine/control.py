@@ -1,7 +1,5 @@
 """Settings, seals, identity and versions: commands that change the rules for later commands."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

@@ -11,8 +11,6 @@ Invariants: every event up to the cursor is either acknowledged or has a row in 
 of a command does not grow with the number of parked or waiting events.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import pairwise
 

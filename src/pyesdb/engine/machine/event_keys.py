@@ -6,8 +6,6 @@ Invariants:
   scavenge removes the event.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

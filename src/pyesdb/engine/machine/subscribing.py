@@ -1,7 +1,5 @@
 """Commands that create, change, reset and remove persistent subscriptions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -5,8 +5,6 @@ each reset increments. So acks for a claim from before a reset, or for an older 
 same name, have no effect. `machine.deliveries` tracks the undelivered and unacknowledged events.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import cache
 

@@ -13,8 +13,6 @@ Invariants: an index is used only when it has no pending task. A subscription de
 it has a pending task, or while deferred events of a deleted stream remain.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

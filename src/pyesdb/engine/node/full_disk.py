@@ -11,7 +11,6 @@ import os
 import time
 from collections.abc import Callable, Generator, Iterator
 from contextlib import closing, contextmanager, suppress
-from typing import TypeVar
 
 from pyesdb.engine.node.catalog.catalog import (
     ERASED,
@@ -34,7 +33,6 @@ from pyesdb.model.names import SYSTEM
 from pyesdb.platform.files import OPEN_OR_CREATE, allocate, get_free_bytes, remove_file
 from pyesdb.runtime.telemetry.log import store_logger as logger
 
-T = TypeVar("T")
 RESERVE_BYTES = 1 << 20
 RESERVE = ".pyesdb.reserve"
 _FREE_SPACE_FACTOR = 2
@@ -87,7 +85,7 @@ def use_reserve(layout: Layout) -> Generator[None]:
         _ensure_reserve(layout, refill=had_reserve)
 
 
-def retry_with_room(node: Context, runtime: StoreRuntime, action: Callable[[], T]) -> T:
+def retry_with_room[T](node: Context, runtime: StoreRuntime, action: Callable[[], T]) -> T:
     """Run an action that frees space, making room on a full disk. Raises DiskFull if that fails.
 
     The caller must be inside `use_reserve`. Retrying is safe, because DiskFull guarantees that

@@ -4,7 +4,6 @@ import _thread
 import threading
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.sqlite.locks import LockFile
@@ -14,11 +13,10 @@ from pyesdb.model.errors import Unavailable
 from pyesdb.platform.processes import describe_command
 from pyesdb.runtime.concurrency.threads import start_thread
 
-T = TypeVar("T")
 _POLL_S = 0.002
 
 
-def run_without_writers(
+def run_without_writers[T](
     node: Context, runtime: StoreRuntime, deadline: float, action: Callable[[], T]
 ) -> T:
     """Run `action` while writers wait, and return its result.
@@ -40,7 +38,7 @@ def run_without_writers(
     return run_locked(node, runtime.store_id, deadline, run_when_idle if node.exclusive else action)
 
 
-def run_locked(node: Context, store_id: str, deadline: float, action: Callable[[], T]) -> T:
+def run_locked[T](node: Context, store_id: str, deadline: float, action: Callable[[], T]) -> T:
     """Run `action` under a store's lock file. Raises Unavailable at `deadline` (monotonic)."""
     request = _LockRequest(node.lock_file(store_id))
     try:

@@ -18,8 +18,6 @@ Invariants: no file is created for a store that was ready before; only sealed di
 to the trash; data is deleted only after StoreErased is durable.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Generator, Mapping
 from contextlib import closing, contextmanager, suppress

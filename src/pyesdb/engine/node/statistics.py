@@ -5,8 +5,6 @@ read only when it has changed, so an idle store costs a few system calls. A clos
 only if it has no current summary (`summaries.cache`).
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import time

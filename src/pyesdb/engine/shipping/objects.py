@@ -5,7 +5,7 @@ import threading
 from collections.abc import Iterable, Iterator
 from compression import zstd
 from struct import Struct as Layout
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 from zlib import crc32
 
 import msgspec
@@ -16,7 +16,6 @@ from pyesdb.model.backup_folders import AuditEntry, Lineage
 from pyesdb.model.catalog_summary import CatalogSummary
 from pyesdb.model.errors import NewerFormat
 
-T = TypeVar("T")
 VERSION = 1
 AUDIT_MAX = 100_000
 """The index keeps this many entries of the audit log, because every reader loads it whole."""
@@ -211,7 +210,7 @@ def encode(value: Pack | Index) -> bytes:
     return to_frame(msgspec.msgpack.encode(value))
 
 
-def decode(name: str, data: bytes, kind: type[T]) -> T:
+def decode[T](name: str, data: bytes, kind: type[T]) -> T:
     """Decode the first frame of an object. Raises DamagedObjectError, NewerFormat."""
     content = decode_frame(name, data[: frame_size(data)])
     try:

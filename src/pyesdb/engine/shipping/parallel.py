@@ -9,16 +9,13 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import islice
-from typing import Generic, TypeVar
 
 from pyesdb.runtime.concurrency.threads import run_on_thread
 
-T = TypeVar("T")
-R = TypeVar("R")
 _SLICE_S = 0.2
 
 
-class _Call(Generic[R]):
+class _Call[R]:
     """A call that runs on a thread of its own."""
 
     def __init__(self, function: Callable[[], R]) -> None:
@@ -46,19 +43,19 @@ class _Call(Generic[R]):
         return self._results.pop()
 
 
-def call_on_thread(function: Callable[[], R]) -> R:
+def call_on_thread[R](function: Callable[[], R]) -> R:
     """Call a function on another thread, and wait for it."""
     return _Call(function).result()
 
 
-def call_interruptibly(function: Callable[[], R]) -> R:
+def call_interruptibly[R](function: Callable[[], R]) -> R:
     """Call a function that ignores signals. After Ctrl-C, it continues in the background."""
     if threading.current_thread() is threading.main_thread():
         return call_on_thread(function)
     return function()
 
 
-def map_ahead(function: Callable[[T], R], items: Iterable[T], width: int) -> Iterator[R]:
+def map_ahead[T, R](function: Callable[[T], R], items: Iterable[T], width: int) -> Iterator[R]:
     """Like `map`, but run the calls for the next `width` items concurrently.
 
     An error is raised only when all calls have ended, so that no upload follows a failure.

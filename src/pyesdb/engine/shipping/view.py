@@ -102,7 +102,7 @@ class BucketView:
         assert self._spool is not None
         return self._spool
 
-    def refresh(self) -> "BucketView":
+    def refresh(self) -> BucketView:
         """Apply the bucket's new indexes and packs. Raises Corrupt if the index is lost."""
         known_packs = sum(self.index.packs.values())  # includes the folded packs
         while True:
@@ -116,7 +116,7 @@ class BucketView:
             )
         return self
 
-    def read_index(self) -> "BucketView":
+    def read_index(self) -> BucketView:
         """Read the newest index, and none of the packs after it."""
         while True:
             with suppress(_FoldedError):

@@ -4,8 +4,6 @@ A connection must parse the schema, and its close takes longer the more connecti
 because apsw searches a list of all of them. So the connections here have no file, and are reused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 

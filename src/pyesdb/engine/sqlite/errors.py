@@ -1,7 +1,5 @@
 """Translates SQLite and OS errors into PyESDB errors."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Generator
 from contextlib import contextmanager

@@ -21,8 +21,6 @@ Invariants: the parent releases the threads' locks after a fork; a child never w
 its parent.
 """
 
-from __future__ import annotations
-
 import atexit
 import threading
 import time

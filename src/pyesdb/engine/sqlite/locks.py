@@ -7,8 +7,6 @@ belong to the process, so there is one `LockFile` per path and process, and no o
 and close the file.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import threading

@@ -15,7 +15,7 @@ from collections.abc import Collection, Mapping
 from contextlib import closing
 from functools import lru_cache
 from hashlib import blake2b
-from operator import mul
+from math import sumprod
 from pathlib import Path
 from typing import NamedTuple, cast
 
@@ -245,7 +245,7 @@ def _compute_checksum(content: bytes) -> tuple[int, int]:
     count = (len(content) - CHECKSUM_BYTES) // 4
     words = struct.unpack_from(f"<{count}I", content)
     first, second = _word_weights(count)
-    return sum(map(mul, words, first)) % _MODULUS, sum(map(mul, words, second)) % _MODULUS
+    return sumprod(words, first) % _MODULUS, sumprod(words, second) % _MODULUS
 
 
 def _is_one_byte_change(first: int, second: int) -> bool:

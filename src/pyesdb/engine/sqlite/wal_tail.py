@@ -13,8 +13,6 @@ looks like an interrupted write. So does a WAL that was not synced before a powe
 Invariant: a WAL is never reported as damaged because another process writes to it.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from collections.abc import Callable, Generator

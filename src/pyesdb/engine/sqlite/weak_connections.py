@@ -6,16 +6,11 @@ the collector runs then, which is possible since Python 3.12, it destroys the co
 time, and the process crashes. The references here have no callback.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
-from typing import Generic, TypeVar
 from weakref import ref
 
-T = TypeVar("T")
 
-
-class WeakConnections(Generic[T]):
+class WeakConnections[T]:
     """A thread-safe set of weakly referenced connections."""
 
     def __init__(self) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from math import inf
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from pyesdb.engine.machine.expiry import DUE_EXPIRY_SINCE, HAS_STREAM_LIMITS, find_next_expiry
 from pyesdb.engine.store.reader import Reader
@@ -23,7 +23,6 @@ from pyesdb.model.ids import uuid7_bytes
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import store_logger as logger
 
-T = TypeVar("T")
 Submit = Callable[[Command, float], Outcome]
 STEP = 1000
 """One entry visits at most this many events or streams."""
@@ -41,7 +40,7 @@ class _Store(Protocol):
     applier: Applier
     end_error: PyesdbError | None
 
-    def peek(self, question: Callable[[Reader], T], *, is_brief: bool = False) -> T: ...
+    def peek[T](self, question: Callable[[Reader], T], *, is_brief: bool = False) -> T: ...
 
 
 def expire_all_streams(

@@ -4,8 +4,6 @@ events that a subscription still needs.
 This module only reads. The machine checks each item again before erasing the item.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

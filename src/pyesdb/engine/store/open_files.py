@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from pyesdb.engine.sqlite.descriptor_locks import count_descriptors
 from pyesdb.engine.sqlite.errors import FAILURES, translate
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from pyesdb.engine.store.writing.proposer import Proposer
 
 
-T = TypeVar("T")
 _READER_KEPT_S = 10.0
 """How long a quiet store keeps a read connection after its write connection was busy."""
 
@@ -185,20 +184,20 @@ class OpenFiles:
         if not self._applier.is_open:
             self._applier.load()
 
-    def read_as_leader(self, question: Callable[[Reader], T]) -> T:
+    def read_as_leader[T](self, question: Callable[[Reader], T]) -> T:
         """Read with any connection that is open and free. Raises WouldBlockError otherwise."""
         with in_sqlite():
             if (reader := self._applier.file.borrow_reader()) is not None:
                 return question(reader)
         return self._readers.read_nowait(question, 1 << 20)
 
-    def lend(self, question: Callable[[Reader], T]) -> list[T]:
+    def lend[T](self, question: Callable[[Reader], T]) -> list[T]:
         """See `Lend`. A replica prefers a read connection, which never delays its entries."""
         if self._is_replica and self._readers.open_count:
             return []
         return self.read_with_writer(question)
 
-    def read_with_writer(self, question: Callable[[Reader], T]) -> list[T]:
+    def read_with_writer[T](self, question: Callable[[Reader], T]) -> list[T]:
         """Return [answer], or [] if the write connection is busy. Writes wait for the read.
 
         A second connection would nearly double a store's memory, and lose its cache at each commit.

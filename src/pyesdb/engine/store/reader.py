@@ -1,11 +1,8 @@
 """One read connection, and a cache of the names of streams and types."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Sequence
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from typing import TypeVar
 
 from pyesdb.engine.machine.erased import MARK, erased_name
 from pyesdb.engine.sqlite import files
@@ -15,7 +12,6 @@ from pyesdb.engine.sqlite.statements import ROWS, Row, repeat_rows, texts
 from pyesdb.engine.store.cache_sizes import LARGE
 from pyesdb.model.sql import SqlValue
 
-T = TypeVar("T")
 NAMES_MAX = 200_000
 """The maximum number of cached stream names."""
 
@@ -56,7 +52,7 @@ class Reader:
         """Whether a read may be inconsistent, because another process began to write."""
         return self.is_immutable and not files.is_unwritten(path)
 
-    def run_nowait(self, question: Callable[[Reader], T], value_bytes: int) -> T:
+    def run_nowait[T](self, question: Callable[[Reader], T], value_bytes: int) -> T:
         """Run a query without blocking. Fails on a lock, or on a value above `value_bytes`."""
         previous_limit = self.connection.set_nonblocking(value_bytes)
         try:

@@ -3,8 +3,6 @@
 The limits in the annotations are checked when a server decodes the request.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, NamedTuple
 
 import msgspec

@@ -4,8 +4,6 @@ The limits in the annotations are checked when a server decodes the request. A r
 any token that can read a store, so its texts are untrusted.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Annotated, Literal
 

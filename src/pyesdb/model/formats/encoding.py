@@ -4,14 +4,12 @@ Invariants: no value changes silently (NaN, or keys that collide in JSON), and e
 can be decoded again.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections import Counter, deque
 from collections.abc import Mapping
 from functools import lru_cache
-from typing import Any, TypeAlias, TypeGuard, TypeVar, cast, get_origin
+from typing import Any, TypeGuard, cast, get_origin
 
 import msgspec
 
@@ -28,11 +26,10 @@ from pyesdb.model.formats.pydantic_models import (
 )
 from pyesdb.model.refusals import over_limit
 
-Json: TypeAlias = Any
+type Json = Any
 """A decoded JSON value whose shape a user has chosen."""
-JsonDict: TypeAlias = dict[str, Json]
+type JsonDict = dict[str, Json]
 
-T = TypeVar("T")
 JSON = "application/json"
 OCTETS = "application/octet-stream"
 _SEE_BYTES = advice("; its bytes are in .data", "see_bytes")
@@ -262,7 +259,7 @@ def decode_hook(cls: Any, value: Any) -> Any:
     raise TypeError(f"a {cls.__name__} has no JSON representation")
 
 
-def decode_as(data: bytes, type_: type[T], what: str, of: object = None) -> T:
+def decode_as[T](data: bytes, type_: type[T], what: str, of: object = None) -> T:
     """Decode `data` as a pydantic or msgspec type. For `what` and `of`, see `decode_json`."""
     try:
         if is_model(type_):

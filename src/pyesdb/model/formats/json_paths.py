@@ -4,8 +4,6 @@ The machine uses this module, so its results must not depend on the interpreter.
 JSON decoder, whose limits for nesting and for long numbers differ between versions.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Sequence

@@ -4,8 +4,6 @@ Models are stored by field names, and read by names and aliases. Invariant: valu
 up when one field's alias equals another field's name.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections.abc import Callable, Iterator, Mapping

@@ -25,7 +25,7 @@ _READ = re.compile(r'\b(?:FROM|JOIN)\s+([\w."`]+)', re.IGNORECASE)
 
 
 class _ThreadState(threading.local):
-    watch: "AliasWatch | None" = None
+    watch: AliasWatch | None = None
 
 
 _thread = _ThreadState()

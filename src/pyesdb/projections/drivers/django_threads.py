@@ -14,9 +14,7 @@ import threading
 from collections.abc import Callable, Generator
 from contextlib import ExitStack, contextmanager, suppress
 from importlib import import_module
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 TURN_WAIT_S = 10.0
 """After this time, a thread continues without the mutex, because its holder may wait for it."""
@@ -60,7 +58,7 @@ def list_atomic_aliases() -> set[str]:
     return aliases
 
 
-def call_like_a_request(handler: Callable[[], T]) -> T:
+def call_like_a_request[T](handler: Callable[[], T]) -> T:
     """Call a handler. Before and after it, close or return the connections that are obsolete."""
     if (db := _find_django_db()) is None:
         return handler()
@@ -98,7 +96,7 @@ def _join_shared_cache(connection: Any, stack: ExitStack) -> None:
     stack.callback(connection.connection.close)  # Django never closes a database in memory
 
 
-def _execute_in_turn(execute: Callable[..., T], *arguments: object) -> T:
+def _execute_in_turn[T](execute: Callable[..., T], *arguments: object) -> T:
     shared_cache_turn.begin()
     return execute(*arguments)
 

@@ -85,7 +85,7 @@ def read_model(target: Target, *, is_async: bool, stays_open: bool = False) -> R
     return _model_from_driver_object(target, is_async=is_async)
 
 
-def _check_path(target: "str | os.PathLike[Any]") -> str:
+def _check_path(target: str | os.PathLike[Any]) -> str:
     path: object = os.fspath(target)
     if not isinstance(path, str) or not path or path == ":memory:" or "\0" in path:
         raise pyesdb.RequestError(

@@ -11,7 +11,6 @@ from collections import OrderedDict
 from collections.abc import Callable, Coroutine
 from contextlib import AsyncExitStack
 from math import inf
-from typing import TypeVar
 
 from pyesdb.platform.forks import leak
 from pyesdb.platform.resources import get_descriptor_limit, get_memory_limit, return_free_memory
@@ -25,7 +24,6 @@ from pyesdb.runtime.concurrency.shrinking_pool import ShrinkingPool
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 IDLE_S = 30.0
 """A read model is closed when it has had no transaction for this long."""
@@ -125,7 +123,7 @@ class ModelCache:
         leak(self)
         return True
 
-    async def use(
+    async def use[T](
         self,
         key: ModelKey,
         target: Target,
@@ -143,7 +141,7 @@ class ModelCache:
             if not self._is_forked() and (surplus := self._release(entry)) is not None:
                 await self._close(surplus)
 
-    async def _run(
+    async def _run[T](
         self, key: ModelKey, step: Coroutine[object, None, T], caller: Stoppable | None
     ) -> T:
         if not (self._is_async and key.dialect.is_file):
@@ -153,7 +151,7 @@ class ModelCache:
         steps.caller = caller
         return await steps(step)
 
-    async def _transact(
+    async def _transact[T](
         self, entry: _Entry, transaction: Callable[[OpenModel], Coroutine[object, None, T]]
     ) -> T:
         if not entry.mutex.acquire(timeout=sqlite.BUSY_S):  # only a path has several users

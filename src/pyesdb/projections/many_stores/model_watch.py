@@ -16,7 +16,7 @@ from pyesdb.projections.many_stores.store_progress import StoreProgress
 class ModelWatch:
     """The state of one read model. It outlives the connections."""
 
-    on_change: "Callable[[ModelWatch], None]"
+    on_change: Callable[[ModelWatch], None]
     """Makes the worker read all checkpoints again."""
     path: str = ""
     """The file, if the worker opens it itself."""

@@ -18,7 +18,7 @@ import pyesdb
 from pyesdb.platform.forks import leak, on_fork
 from pyesdb.projections.read_models.store_files import read_inode
 
-_connections: WeakSet["OwnConnection"] = WeakSet()
+_connections: WeakSet[OwnConnection] = WeakSet()
 _parent_files: set[tuple[int, ...]] = set()
 """The device and inode of each file that the parent had open."""
 _hooks: list[Callable[[], None]] = []

@@ -17,10 +17,10 @@ _TRY_LOCK, _UNLOCK = "SELECT pg_try_advisory_lock(%s)", "SELECT pg_advisory_unlo
 
 _mutex = threading.Lock()
 """Never held during a blocking call."""
-_sessions: dict[object, "LockSession"] = {}
+_sessions: dict[object, LockSession] = {}
 
 
-def get_session(database_key: object, connect: Callable[[], Awaitable[Any]]) -> "LockSession":
+def get_session(database_key: object, connect: Callable[[], Awaitable[Any]]) -> LockSession:
     """The session for one database, identified by `database_key`."""
     inherited.detect_fork()
     with _mutex:

@@ -5,13 +5,11 @@ from collections.abc import Coroutine
 from concurrent.futures import Executor
 from contextlib import suppress
 from contextvars import copy_context
-from typing import TypeVar
 
 from pyesdb.projections.declaration import Stoppable
 from pyesdb.runtime.concurrency.blocking import finish
 from pyesdb.runtime.concurrency.gil import run_in_executor
 
-T = TypeVar("T")
 SERVER_S = 10.0
 """How long a cancelled task waits for a server to end a transaction before it disconnects."""
 
@@ -26,11 +24,11 @@ class ShieldedSteps:
         self.caller: Stoppable | None = None
         self._timeout_s = timeout_s
 
-    def start(self, step: Coroutine[object, None, T]) -> "asyncio.Future[T]":
+    def start[T](self, step: Coroutine[object, None, T]) -> asyncio.Future[T]:
         """Start a step."""
         return asyncio.ensure_future(step)
 
-    async def __call__(self, step: Coroutine[object, None, T]) -> T:
+    async def __call__[T](self, step: Coroutine[object, None, T]) -> T:
         """Run a step to completion."""
         future = self.start(step)
         try:
@@ -41,7 +39,7 @@ class ShieldedSteps:
             await self._wait_until_done(future)
             raise
 
-    async def _wait_until_done(self, future: "asyncio.Future[T]") -> None:
+    async def _wait_until_done[T](self, future: asyncio.Future[T]) -> None:
         loop = asyncio.get_running_loop()
         deadline = None if self._timeout_s is None else loop.time() + self._timeout_s
         while not future.done():
@@ -62,7 +60,7 @@ class ThreadedSteps(ShieldedSteps):
         super().__init__()
         self._threads = threads
 
-    def start(self, step: Coroutine[object, None, T]) -> "asyncio.Future[T]":
+    def start[T](self, step: Coroutine[object, None, T]) -> asyncio.Future[T]:
         """See `ShieldedSteps.start`."""
         context = copy_context()  # the step stays in its caller's span
         return run_in_executor(

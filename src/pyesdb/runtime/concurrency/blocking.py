@@ -7,14 +7,13 @@ Invariant: `finish` is never given a coroutine that suspends.
 
 import inspect
 from collections.abc import Awaitable, Coroutine
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
-T = TypeVar("T")
-Answer = T | Awaitable[T]
+type Answer[T] = T | Awaitable[T]
 """The return value of a method that both the sync and the async API have."""
 
 
-def finish(step: Coroutine[object, None, T]) -> T:
+def finish[T](step: Coroutine[object, None, T]) -> T:
     """Run a coroutine that never suspends, on this thread."""
     try:
         step.send(None)
@@ -24,7 +23,7 @@ def finish(step: Coroutine[object, None, T]) -> T:
     raise RuntimeError("A blocking step waited for an event loop.")
 
 
-async def run_inline(step: Coroutine[object, None, T]) -> T:
+async def run_inline[T](step: Coroutine[object, None, T]) -> T:
     """Run a step directly; used where no other thread is needed."""
     return await step
 
@@ -34,7 +33,7 @@ async def resolve(answer: Any) -> Any:
     return await answer if inspect.isawaitable(answer) else answer
 
 
-async def result_of(answer: Answer[T]) -> T:
+async def result_of[T](answer: Answer[T]) -> T:
     """Like `resolve`, for a call of the sync or the async API, whose result has a known type."""
     return await cast("Awaitable[T]", answer) if hasattr(answer, "__await__") else cast(T, answer)
 

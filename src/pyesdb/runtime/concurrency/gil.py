@@ -9,14 +9,13 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
 
 if TYPE_CHECKING:  # a program without an event loop does not load asyncio
     from asyncio import AbstractEventLoop, Future
     from concurrent.futures import Executor
 
-T = TypeVar("T")
 
 CHECK_S = 0.005
 """The interval between checks. It equals the interval at which Python switches threads."""
@@ -36,13 +35,13 @@ class ThreadWaits:
         self._is_checking = False
         self._has_progressed = False
 
-    def add(self, loop: AbstractEventLoop, future: Future[T]) -> None:
+    def add[T](self, loop: AbstractEventLoop, future: Future[T]) -> None:
         """Start tracking a future."""
         self._future_ids.add(id(future))
         if not self._is_checking:
             self._check_later(loop)
 
-    def discard(self, future: Future[T]) -> None:
+    def discard[T](self, future: Future[T]) -> None:
         """Stop tracking a future."""
         self._future_ids.discard(id(future))
         if not future.cancelled():
@@ -72,7 +71,7 @@ def thread_waits(loop: AbstractEventLoop) -> ThreadWaits:
     return waits
 
 
-def run_in_executor(
+def run_in_executor[T](
     loop: AbstractEventLoop, executor: Executor | None, function: Callable[[], T]
 ) -> Future[T]:
     """Like `loop.run_in_executor`, but the function also progresses beside a busy loop."""

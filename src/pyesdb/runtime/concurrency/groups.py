@@ -10,8 +10,6 @@ Invariants:
 - A notification never raises an error in the thread that committed the change.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 import time

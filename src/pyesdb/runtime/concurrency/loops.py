@@ -1,8 +1,10 @@
 """Binds a database to an event loop, and runs blocking functions on other threads."""
 
+from __future__ import annotations
+
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from pyesdb.model.checks import check_progress
 from pyesdb.model.errors import Unavailable, WrongEventLoop
@@ -12,11 +14,8 @@ if TYPE_CHECKING:
     from concurrent.futures import Executor
 
 
-T = TypeVar("T")
-
-
-async def on_thread(
-    loop: asyncio.AbstractEventLoop, executor: "Executor | None", function: Callable[[], T]
+async def on_thread[T](
+    loop: asyncio.AbstractEventLoop, executor: Executor | None, function: Callable[[], T]
 ) -> T:
     """Run a blocking function on `executor`, or on the loop's default executor if that is None.
 
@@ -29,7 +28,7 @@ async def on_thread(
     return await future
 
 
-async def shield(future: "asyncio.Future[T]") -> T:
+async def shield[T](future: asyncio.Future[T]) -> T:
     """Await a future that continues if the caller is cancelled. A later call may await it again.
 
     Since Python 3.14, `asyncio.shield` logs such a future's error, even if a later call gets it.
@@ -41,7 +40,7 @@ async def shield(future: "asyncio.Future[T]") -> T:
     return future.result()
 
 
-def _retrieve_exception(future: "asyncio.Future[T]") -> None:
+def _retrieve_exception[T](future: asyncio.Future[T]) -> None:
     if not future.cancelled():
         future.exception()
 
@@ -82,11 +81,11 @@ class BoundLoop:
             )
         return running
 
-    async def run(self, executor: "Executor | None", function: Callable[[], T]) -> T:
+    async def run[T](self, executor: Executor | None, function: Callable[[], T]) -> T:
         """Run a blocking function on `executor`; None means the loop's default executor."""
         return await on_thread(self.check(), executor, function)
 
-    async def run_long(
+    async def run_long[T](
         self, work: Callable[[Cancellable], T], on_progress: Callable[[int, int], None] | None
     ) -> T:
         """Run long work on the default executor, as it would block a small pool for minutes."""

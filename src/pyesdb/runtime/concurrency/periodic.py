@@ -9,8 +9,6 @@ Invariants:
 - The threads hold no reference to a database, so that an unclosed database is collected and warns.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 import threading

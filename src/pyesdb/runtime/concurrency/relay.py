@@ -11,8 +11,6 @@ Invariants:
 - An idle relay has no thread.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 import time
@@ -21,14 +19,12 @@ from collections.abc import Callable, Iterable
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar, TypeVarTuple
+from typing import Any
 
 from pyesdb.runtime.concurrency.shrinking_pool import run_into_future
 from pyesdb.runtime.concurrency.threads import spawn_thread
 from pyesdb.runtime.telemetry.log import logger
 
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
 Job = Callable[[], object]
 
 PATIENCE_S = 0.02
@@ -57,7 +53,7 @@ class _CurrentRelay(threading.local):
 _current = _CurrentRelay()
 
 
-def gather(function: Callable[[list[T]], None], items: list[T]) -> None:
+def gather[T](function: Callable[[list[T]], None], items: list[T]) -> None:
     """Call `function(items)`, which must not block.
 
     In a relay's job, the call may be delayed and combined with the calls of the following jobs.
@@ -94,7 +90,7 @@ class Relay:
         self._is_delayed = False
         self._has_watcher = self._is_watched = self._is_shut_down = False
 
-    def submit(self, function: Callable[[*Ts], object], *args: *Ts) -> None:
+    def submit[*Ts](self, function: Callable[[*Ts], object], *args: *Ts) -> None:
         """Queue a job. Raises RuntimeError after `shutdown`, or if no thread can be started."""
         self.submit_all([partial(function, *args)])
 
@@ -111,13 +107,13 @@ class Relay:
                     self._add_thread()
                 self._jobs += jobs
 
-    def call(self, function: Callable[[*Ts], T], *args: *Ts) -> Future[T]:
+    def call[*Ts, T](self, function: Callable[[*Ts], T], *args: *Ts) -> Future[T]:
         """Like `submit`, for a job whose result or error is needed."""
         future: Future[T] = Future()
         self.submit(run_into_future, future, partial(function, *args))
         return future
 
-    def hold(self, function: Callable[[list[T]], None], items: list[T]) -> bool:
+    def hold[T](self, function: Callable[[list[T]], None], items: list[T]) -> bool:
         """Buffer items for `gather`. Return False if this thread does not have the turn."""
         with self._mutex:
             if self._turn_holder != threading.get_ident():

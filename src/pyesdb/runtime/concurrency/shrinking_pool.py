@@ -1,24 +1,19 @@
 """A thread pool whose idle threads exit, unlike `ThreadPoolExecutor`, which never shrinks."""
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from functools import partial
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from pyesdb.runtime.concurrency.threads import spawn_thread
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 IDLE_S = 3.0
 """How long a thread waits for a job before it ends."""
 
 
-def run_into_future(future: Future[T], function: Callable[[], T]) -> None:
+def run_into_future[T](future: Future[T], function: Callable[[], T]) -> None:
     """Call a function and set the future's result, unless the future is cancelled."""
     if future.set_running_or_notify_cancel():
         try:
@@ -40,7 +35,7 @@ class ShrinkingPool(Executor):
         """The idle threads. The last one is woken first, so a light load keeps one thread alive."""
         self._is_shut_down = False
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         """Queue a job. Raises RuntimeError after `shutdown`, or if no thread can be started."""
         future: Future[T] = Future()
         with self._mutex:

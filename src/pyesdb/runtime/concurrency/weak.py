@@ -1,15 +1,9 @@
 """Reads a weak dictionary while other threads change it."""
 
-from __future__ import annotations
-
-from typing import TypeVar
 from weakref import WeakValueDictionary
 
-K = TypeVar("K")
-V = TypeVar("V")
 
-
-def live_values(weak: WeakValueDictionary[K, V]) -> list[V]:
+def live_values[K, V](weak: WeakValueDictionary[K, V]) -> list[V]:
     """Return the values of a weak dictionary.
 
     Iterating over it may raise RuntimeError even under a lock, because the thread that drops the

@@ -12,7 +12,7 @@ import re
 import sys
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from functools import cache, partial, wraps
-from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 from pyesdb.model import commands as c
 from pyesdb.model.errors import PyesdbError
@@ -32,8 +32,6 @@ if TYPE_CHECKING:
 
     from opentelemetry.trace import Span, SpanContext, Tracer
 
-P = ParamSpec("P")
-T = TypeVar("T")
 SpanBlock = AbstractContextManager[None, bool | None]
 NO_SPAN: SpanBlock = nullcontext()
 JOIN_S = 3600
@@ -136,7 +134,7 @@ def is_change(request: object) -> bool:
     return getattr(request, "CHANGES", False) and not getattr(request, "IS_ROUTINE", False)
 
 
-def bookkeeping(
+def bookkeeping[**P, T](
     function: Callable[P, Coroutine[object, None, T]],
 ) -> Callable[P, Coroutine[object, None, T]]:
     """Decorate a coroutine whose own SQL statements must not start traces.

@@ -3,6 +3,8 @@
 A *trace context* is a traceparent, followed by a space and the tracestate if there is one.
 """
 
+from __future__ import annotations
+
 import sys
 from collections.abc import Generator
 from contextlib import contextmanager
@@ -46,7 +48,7 @@ class _IgnoredErrors:
 ignoring_errors = _IgnoredErrors()
 
 
-def current_span_context(*, even_if_ended: bool = False) -> "SpanContext | None":
+def current_span_context(*, even_if_ended: bool = False) -> SpanContext | None:
     """Return the `SpanContext` of the caller's span, or None.
 
     A span that has ended does not count: a task keeps the span of the request that started it.

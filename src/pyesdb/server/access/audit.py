@@ -4,8 +4,6 @@ The first refusal of a client is recorded at once. Later refusals are merged int
 after a pause that grows from a second to an hour. All unauthenticated clients count as one client.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -1,7 +1,5 @@
 """The one-time link that logs a terminal's user in to the console."""
 
-from __future__ import annotations
-
 import hmac
 import secrets
 import time

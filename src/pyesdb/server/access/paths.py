@@ -5,8 +5,6 @@ Paths are recognized by their directory, because errors of the system and of SQL
 paths. Any other private value is marked where its error is raised.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

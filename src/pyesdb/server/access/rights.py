@@ -1,7 +1,5 @@
 """Defines a client's identity and the rights that each call requires, for all protocols."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import datetime
 from typing import NamedTuple

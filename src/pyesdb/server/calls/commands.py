@@ -5,8 +5,6 @@ many clients share a commit. A command that needs a thread first, such as a larg
 overtaken by later commands.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from functools import partial

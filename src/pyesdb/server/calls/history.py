@@ -9,8 +9,6 @@ Invariants:
 - A node that merely lags is never mistaken for an older copy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

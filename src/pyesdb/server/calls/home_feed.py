@@ -8,8 +8,6 @@ Invariants:
 - A divided feed has no cursor, because the nodes share no clock. It begins with all stores.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable

@@ -5,8 +5,6 @@ has 16 bytes for the key and 16 for the content. A keyed request may be retried 
 catalog records it even if it was refused or changed nothing.
 """
 
-from __future__ import annotations
-
 from hashlib import blake2b
 
 from pyesdb.engine.node.catalog.catalog import append_to_catalog

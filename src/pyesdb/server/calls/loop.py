@@ -8,8 +8,6 @@ Invariants:
 - Callbacks never run inside the work, so they never see half-done work on their own thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 import threading

@@ -4,15 +4,13 @@ The feeds are in the processes of a server, or on the nodes of a cluster (`home_
 other stores, under the same consumer id, and the first one also keeps the worker's reports.
 """
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import partial
 from itertools import zip_longest
 from math import ceil
-from typing import Generic, TypeVar, cast
+from typing import cast
 
 from msgspec.structs import replace
 
@@ -30,11 +28,8 @@ from pyesdb.server.calls.siblings import Siblings
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 
-T = TypeVar("T")
-R = TypeVar("R")
 
-
-class MergedFeed(ABC, Generic[R]):
+class MergedFeed[R](ABC):
     """Answers the requests of one client's workers from several feeds, on the event loop."""
 
     def __init__(self, client: ClientState) -> None:
@@ -71,7 +66,7 @@ class MergedFeed(ABC, Generic[R]):
     async def _merge(self, call: ClientCall, request: R) -> object:
         """Ask the feeds, and return their joined answer."""
 
-    async def _run_own(self, function: Callable[[], T]) -> T:
+    async def _run_own[T](self, function: Callable[[], T]) -> T:
         return await asyncio.shield(self._client.share.blocking.submit(function))
 
     def close(self) -> None:
@@ -103,7 +98,7 @@ class ProcessFeed(MergedFeed[Pull | ChangedStores]):
         list_own = partial(visible.administer, client.shared, client.identity, on_progress=None)
         return _join_reports(await self._ask_all(call, [request] * count, list_own))
 
-    async def _ask_all(
+    async def _ask_all[T](
         self, call: ClientCall, parts: Sequence[Request[T]], run_own: Callable[..., object]
     ) -> list[T]:
         """Wait for all parts, so that no part of a failed request overtakes the next request."""
@@ -120,7 +115,7 @@ class ProcessFeed(MergedFeed[Pull | ChangedStores]):
         return cast("list[T]", [task.result() for task in tasks])
 
 
-async def ask_remote(connection: RemoteConnection, request: Request[T], timeout_s: float) -> T:
+async def ask_remote[T](connection: RemoteConnection, request: Request[T], timeout_s: float) -> T:
     """Send a request to another process or node."""
     outgoing = OutgoingCall("request", "", None, m.encode(request), max(0.001, timeout_s))
     body = (await call_async(connection, outgoing)).body

@@ -10,8 +10,6 @@ Invariants:
 - A token with at most `MODEST_CALLS` calls in flight is never refused, however slow the server is.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass
 from math import exp

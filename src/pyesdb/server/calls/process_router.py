@@ -7,8 +7,6 @@ Invariant: one process counts a call. That is the answering process for a comman
 because only it decodes the call, and otherwise the client's process.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

@@ -8,8 +8,6 @@ causes much more load than the others, its work is therefore split into steps. E
 small calls of other tokens, but only for a limited time, so that the work always makes progress.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time
@@ -17,7 +15,6 @@ from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from functools import partial
-from typing import TypeVar
 
 from pyesdb.model import limits
 from pyesdb.model.errors import RateLimited, Unavailable
@@ -67,7 +64,6 @@ RECENT_S = 0.5
 PAUSE_S = 0.0003
 """How often waiting work polls. A notification would slow down every small call."""
 
-T = TypeVar("T")
 Work = Callable[[], None]
 _start_thread = partial(spawn_thread, "pyesdb-job")
 
@@ -109,7 +105,7 @@ class _WorkQueue:
                 self._running -= 1
             raise
 
-    def submit(self, function: Callable[[], T]) -> asyncio.Future[T]:
+    def submit[T](self, function: Callable[[], T]) -> asyncio.Future[T]:
         """On the event loop: `put` a function. Cancelling the result drops it if it still waits."""
         future: Future[T] = Future()
         self.put(partial(run_into_future, future, function))

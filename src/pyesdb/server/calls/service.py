@@ -1,7 +1,5 @@
 """The entry point for all protocols: authenticates, connects and disconnects clients."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

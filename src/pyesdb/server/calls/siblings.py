@@ -6,12 +6,10 @@ concerns. So they need not poll, and any process may write to any store.
 Invariant: an announcement is repeated until it is confirmed.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -38,7 +36,6 @@ from pyesdb.runtime.telemetry.log import server_logger as logger
 from pyesdb.wire import codec
 from pyesdb.wire.processes import find_owner
 
-T = TypeVar("T")
 ANSWER_S = 4.0
 """A process counts as silent if it has not answered a short request within this time."""
 SILENT_S = 1.0
@@ -115,7 +112,7 @@ class Siblings:
         loop, addresses = BoundLoop(), self.table.addresses
         return {n: RemoteConnection(addresses[n], loop, loop.check()) for n in self._others}
 
-    def _begin(
+    def _begin[T](
         self, requests: Mapping[int, Request[T]], timeout_s: float = ANSWER_S
     ) -> Callable[[], dict[int, T]]:
         """Send requests by process. The result waits, and returns the answers that have arrived."""
@@ -142,7 +139,7 @@ class Siblings:
 
         return wait
 
-    def _to_all(self, request: Request[T]) -> dict[int, Request[T]]:
+    def _to_all[T](self, request: Request[T]) -> dict[int, Request[T]]:
         return dict.fromkeys(self._others, request)
 
     def _group_by_owner(self, store_ids: Iterable[str]) -> dict[int, set[str]]:

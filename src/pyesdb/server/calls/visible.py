@@ -3,8 +3,6 @@
 A hidden store is skipped before anything is read from it, so the response time does not reveal it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -6,8 +6,6 @@ because the watcher registers again before it reads the position.
 A watch with hashes reports other events late, because they only advance its followers' positions.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable

@@ -4,8 +4,6 @@ A scavenge or a purge must erase names, but leaves the audit intact. An entry th
 stream by the position of its last event, and to a subscription by its number.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from pyesdb.model.calls import browsing as b

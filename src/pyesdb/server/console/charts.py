@@ -1,7 +1,5 @@
 """Draws charts as inline SVG. Colours come from the style sheet, and sizes are attributes."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from itertools import groupby

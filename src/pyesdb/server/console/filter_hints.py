@@ -1,7 +1,5 @@
 """Suggests corrections for a filter line that misses events that the user probably wants."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

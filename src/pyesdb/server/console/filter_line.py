@@ -4,8 +4,6 @@ An event must match one of the types, one of the streams, and all tags, fields a
 text is literal: it may contain spaces and `*`, and a quoted data value is a string.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re

@@ -1,7 +1,5 @@
 """Formats names, numbers, sizes, durations and times for the pages."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta, tzinfo

@@ -1,7 +1,5 @@
 """Receives forms: checks their origin, reads their fields, and runs each submission once."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -1,7 +1,5 @@
 """Builds the frame of a page: the navigation, a flash message, and the heading of a store."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import NamedTuple
 

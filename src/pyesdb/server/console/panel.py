@@ -1,7 +1,5 @@
 """Loads the opened event, which `panel.html` shows beside a list or as a page."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 Every function accepts truncated data, and invalid data that is labelled as JSON.
 """
 
-from __future__ import annotations
-
 import codecs
 import json
 import re

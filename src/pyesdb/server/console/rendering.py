@@ -1,7 +1,5 @@
 """The Jinja environment, the static files, and the rendering of a page."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from functools import cache, partial

@@ -1,7 +1,5 @@
 """Converts the settings of stores and templates to inputs and back."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

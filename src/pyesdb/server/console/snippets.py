@@ -1,7 +1,5 @@
 """Generates the Python, `pyesdb` and curl snippets that reproduce a console page."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections.abc import Mapping

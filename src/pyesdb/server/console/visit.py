@@ -6,7 +6,7 @@ import re
 from collections.abc import Awaitable, Mapping
 from datetime import UTC, datetime, tzinfo
 from functools import cached_property
-from typing import TYPE_CHECKING, TypeVar, get_args
+from typing import TYPE_CHECKING, get_args
 from urllib.parse import quote, urlencode
 from zoneinfo import ZoneInfo
 
@@ -15,7 +15,6 @@ from pyesdb.model import limits
 from pyesdb.model.calls.monitoring import Period
 from pyesdb.model.errors import PyesdbError, RequestError, StoreRemoved, Unauthenticated
 
-Word = TypeVar("Word", bound=str)
 if TYPE_CHECKING:
     from starlette.requests import Request
 
@@ -27,7 +26,6 @@ if TYPE_CHECKING:
     from pyesdb.server.console.cookies import Cookies
     from pyesdb.server.gateway.handles import Handle
 
-T = TypeVar("T")
 PAGE_ROWS = 50
 THEMES = ("system", "light", "dark")
 ZONE_FIELD = "time_zone"
@@ -70,7 +68,7 @@ class InputValues:
             raise RequestError(f"The value of {name!r} must be a whole number, not {text!r:.60}.")
         return number
 
-    def choice(self, name: str, *allowed: Word) -> Word:
+    def choice[Word: str](self, name: str, *allowed: Word) -> Word:
         """Return one of the allowed words. The first word is the default."""
         text = self.text(name) or allowed[0]
         if text not in allowed:
@@ -112,7 +110,7 @@ def find_time_zone(name: str) -> tzinfo | None:
         return None
 
 
-async def attempt(call: Awaitable[T]) -> T | PyesdbError:
+async def attempt[T](call: Awaitable[T]) -> T | PyesdbError:
     """Return a call's result or its error, so that a page can show the error inline."""
     try:
         return await call
@@ -200,6 +198,6 @@ class Visit(InputValues):
         """The current store."""
         return self.handle.store(self.store_id)
 
-    async def ask(self, query: Query[T]) -> T:
+    async def ask[T](self, query: Query[T]) -> T:
         """Run a query on the current store."""
         return await self.handle.ask(self.store_id, query)

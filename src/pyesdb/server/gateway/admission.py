@@ -9,8 +9,6 @@ Invariants:
 - A ticket measures only the server's delay. It begins once the whole request has arrived.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict, defaultdict
 from collections.abc import Awaitable, Callable

@@ -3,8 +3,6 @@
 Get the request's handle first, so that the token is checked and charged for the body.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator
 

@@ -1,7 +1,5 @@
 """Connects the ordinary client to a `Session` of this process, without a network."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextvars import Context, copy_context

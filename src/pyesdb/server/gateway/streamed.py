@@ -1,7 +1,5 @@
 """A response whose parts are produced while the client reads them."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing
 

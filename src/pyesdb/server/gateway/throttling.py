@@ -1,12 +1,9 @@
 """Throttles the HTTP work that a token causes outside its database calls."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextvars import ContextVar
-from typing import TypeVar
 
 from pyesdb.model import limits
 from pyesdb.server.access.rights import Identity
@@ -20,7 +17,6 @@ JSON or protobuf that is converted."""
 WRITES_PER_TURN = 8
 """In an overload, this many writes start in one turn, so that they share a commit. The refusals
 lengthen each turn, and a write that starts alone would often be committed alone."""
-T = TypeVar("T")
 STEP_ITEMS = 20
 """Decoding this many events takes about as long as one step of a native client's call."""
 _SHARE: ContextVar[Share | None] = ContextVar("pyesdb.share", default=None)
@@ -110,7 +106,7 @@ class Traffic:
             await self.step()
 
 
-def run_in_steps(share: Share, work: Callable[[], T]) -> T:
+def run_in_steps[T](share: Share, work: Callable[[], T]) -> T:
     """Run `work` so that its `in_steps` loops yield to other tokens. Call on a worker thread."""
     share.yield_to_others()
     context_token = _SHARE.set(share)
@@ -120,13 +116,13 @@ def run_in_steps(share: Share, work: Callable[[], T]) -> T:
         _SHARE.reset(context_token)
 
 
-def in_steps(items: Iterable[T]) -> Iterable[T]:
+def in_steps[T](items: Iterable[T]) -> Iterable[T]:
     """Return the items. Within `run_in_steps`, iterating over them yields to other tokens."""
     share = _SHARE.get()
     return items if share is None else _iterate_in_steps(share, items)
 
 
-def _iterate_in_steps(share: Share, items: Iterable[T]) -> Iterator[T]:
+def _iterate_in_steps[T](share: Share, items: Iterable[T]) -> Iterator[T]:
     started_at = time.monotonic()
     for count, item in enumerate(items, 1):
         yield item

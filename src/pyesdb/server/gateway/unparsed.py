@@ -7,8 +7,6 @@ Invariants:
 - It takes only bytes that belong to one request, in a form that every parser reads alike.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Callable

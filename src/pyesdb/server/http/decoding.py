@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 from datetime import datetime
 from difflib import get_close_matches
 from functools import cache
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 from urllib.parse import parse_qsl
 
 import msgspec
@@ -21,7 +21,6 @@ from pyesdb.server.gateway.throttling import in_steps
 from pyesdb.server.http.events import Time
 from pyesdb.server.http.fields import CURSOR_PATTERN, NULL
 
-T = TypeVar("T")
 _PARAMETERS_MAX = 1000
 _INTEGER = re.compile(r"-?[0-9]{1,30}")
 _FLOAT = re.compile(r"-?[0-9]+(\.[0-9]+)?([eE][-+]?[0-9]+)?")
@@ -115,7 +114,7 @@ def _get_parameters(
     return {field.encode_name: (field, _build_parameter(field.type)) for field in fields}
 
 
-def _decode_struct(kind: type[T], pairs: Iterable[tuple[str, str]], noun: str) -> T:
+def _decode_struct[T](kind: type[T], pairs: Iterable[tuple[str, str]], noun: str) -> T:
     fields, values = _get_parameters(kind), dict[str, object]()
     texts_by_name: dict[str, list[str]] = {}
     for name, text in pairs:
@@ -132,7 +131,7 @@ def _decode_struct(kind: type[T], pairs: Iterable[tuple[str, str]], noun: str) -
     return kind(**values)
 
 
-def decode_query(kind: type[T], query: bytes) -> T:
+def decode_query[T](kind: type[T], query: bytes) -> T:
     """Decode a query string. Only list parameters may be repeated. Raises RequestError."""
     try:
         pairs = parse_qsl(
@@ -145,7 +144,7 @@ def decode_query(kind: type[T], query: bytes) -> T:
     return _decode_struct(kind, pairs, "parameter")
 
 
-def decode_headers(kind: type[T], headers: Iterable[tuple[bytes, bytes]]) -> T:
+def decode_headers[T](kind: type[T], headers: Iterable[tuple[bytes, bytes]]) -> T:
     """Decode the headers that are fields of `kind`. Raises RequestError."""
     names = {name.lower().encode(): name for name in _get_parameters(kind)}
     pairs = [(names[name], decode_header(value)) for name, value in headers if name in names]
@@ -193,10 +192,10 @@ _NOT_STRUCTURE = bytes(byte for byte in range(256) if byte not in b'[]{}"')
 class _JsonShape(NamedTuple):
     """The nesting of objects and arrays in a type. User-supplied JSON (`Raw`) is opaque."""
 
-    fields: "dict[str, _JsonShape | None] | None"
+    fields: dict[str, _JsonShape | None] | None
     """The shapes of the object's fields. None if the value cannot be an object."""
     is_array: bool
-    item: "_JsonShape | None"
+    item: _JsonShape | None
     omissible: frozenset[str]
     """The optional fields for which null is treated as omitted."""
 
@@ -327,7 +326,7 @@ def _list_known_fields(shape: _JsonShape | None, message: str) -> str:
     return f" Known are: {', '.join(shape.fields)}." if shape and shape.fields else ""
 
 
-def decode_body(kind: type[T], body: bytes, *, is_patch: bool = False) -> T:
+def decode_body[T](kind: type[T], body: bytes, *, is_patch: bool = False) -> T:
     """Decode a JSON body. Raises RequestError.
 
     Many serializers write null for an unset field, so null counts as omitted. In a patch, null

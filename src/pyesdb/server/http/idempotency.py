@@ -8,13 +8,12 @@ import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Hashable
 from hashlib import blake2b
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import msgspec
 
 from pyesdb.model.errors import CommandMismatch
 
-T = TypeVar("T")
 KEPT_S = 900.0
 BYTES_MAX = 32 << 20
 _OVERHEAD_BYTES = 2048
@@ -36,7 +35,7 @@ class ResultCache:
         self._running: dict[Hashable, asyncio.Event] = {}
         self._bytes = 0
 
-    async def run_once(
+    async def run_once[T](
         self,
         key: Hashable,
         content: object,

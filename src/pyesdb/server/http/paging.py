@@ -8,7 +8,7 @@ from base64 import b64decode, urlsafe_b64encode
 from collections.abc import Mapping
 from contextlib import suppress
 from hashlib import blake2b
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import msgspec
 from msgspec import Meta
@@ -16,7 +16,6 @@ from msgspec import Meta
 from pyesdb.model.errors import RequestError
 from pyesdb.server.http.fields import Parameters, Reading, doc
 
-T = TypeVar("T")
 PAGE_ITEMS = 100
 PAGE_ITEMS_MAX = 1000
 PAGE_BYTES_MAX = 4 << 20
@@ -45,7 +44,7 @@ def encode_cursor(read: object, state: object) -> str:
     return urlsafe_b64encode(_hash(read, encoded) + encoded).decode().rstrip("=")
 
 
-def try_decode_cursor(read: object, text: str, kind: type[T]) -> T | None:
+def try_decode_cursor[T](read: object, text: str, kind: type[T]) -> T | None:
     """Return the state in a cursor, or None unless the cursor belongs to the same `read`."""
     with suppress(ValueError, msgspec.DecodeError):
         cursor = b64decode(text + "=" * (-len(text) % 4), b"-_", validate=True)
@@ -54,7 +53,7 @@ def try_decode_cursor(read: object, text: str, kind: type[T]) -> T | None:
     return None
 
 
-def decode_cursor(read: object, text: str, kind: type[T]) -> T:
+def decode_cursor[T](read: object, text: str, kind: type[T]) -> T:
     """Return the state in a cursor. Raises RequestError unless the cursor is for this `read`."""
     state = try_decode_cursor(read, text, kind)
     if state is None:
@@ -85,7 +84,7 @@ class CursorCodec:
     def __init__(self, *read: object) -> None:
         self._read = read
 
-    def after(self, page: str | None, kind: type[T]) -> T | None:
+    def after[T](self, page: str | None, kind: type[T]) -> T | None:
         """Decode the cursor `page` into the key to resume after; None for the first page."""
         return None if page is None else decode_cursor(self._read, page, kind)
 
@@ -93,7 +92,7 @@ class CursorCodec:
         """Return the cursor that continues after a key; None if the key is None."""
         return None if key is None else encode_cursor(self._read, key)
 
-    def cut(self, items: Mapping[str, T], query: Listing) -> tuple[list[T], str | None]:
+    def cut[T](self, items: Mapping[str, T], query: Listing) -> tuple[list[T], str | None]:
         """Sort a complete list by key, and return one page and the cursor of the next page."""
         after = self.after(query.page, str) or ""
         keys = sorted(key for key in items if key > after)

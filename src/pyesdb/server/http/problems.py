@@ -1,6 +1,6 @@
 """Converts errors into statuses and problem documents (RFC 9457)."""
 
-from typing import Annotated, Any, Literal, TypeVar
+from typing import Annotated, Any, Literal
 
 import msgspec
 from msgspec import UNSET, UnsetType
@@ -14,7 +14,6 @@ from pyesdb.server.gateway import bodies
 from pyesdb.server.http import decoding
 from pyesdb.server.http.fields import doc
 
-E = TypeVar("E", bound=e.PyesdbError)
 PROBLEM = "application/problem+json"
 
 
@@ -102,7 +101,7 @@ def default_status(kind: type[e.PyesdbError]) -> int:
     return next(_STATUSES[base] for base in kind.__mro__ if base in _STATUSES)
 
 
-def set_status(error: E, status: int) -> E:
+def set_status[E: e.PyesdbError](error: E, status: int) -> E:
     """Override the usual status of an error, and return the error."""
     vars(error)["http_status"] = status
     return error

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from codecs import BOM_UTF8
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -31,7 +31,6 @@ if TYPE_CHECKING:
     from pyesdb.server.gateway.handles import Handle
     from pyesdb.server.http.idempotency import ResultCache
 
-T = TypeVar("T")
 STEP_EVENTS = 100
 """The number of events that are encoded before the request yields to other clients."""
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
@@ -70,7 +69,7 @@ class Request:
         """Return the store's incarnation. It may be outdated until a call has reached the store."""
         return (await self.handle.backend(self.store_id)).incarnation
 
-    async def ask(self, query: q.Query[T]) -> T:
+    async def ask[T](self, query: q.Query[T]) -> T:
         """Run a query on the store in the path."""
         return await self.handle.ask(self.store_id, query, self.timeout)
 
@@ -79,7 +78,7 @@ class Request:
         command = replace(command, id=self.command_id(step).bytes)
         return await self.handle.submit(self.store_id, command, self.timeout)
 
-    async def administer(
+    async def administer[T](
         self,
         change: a.Request[T],
         store_id: str = "",
@@ -101,7 +100,7 @@ class Request:
         )
         return await self.handle.administer_once(change, id_)
 
-    async def run_once(
+    async def run_once[T](
         self,
         content: object,
         run: Callable[[], Awaitable[T]],
@@ -117,7 +116,7 @@ class Request:
         key = self.handle.identity._replace(host=""), incarnation, self.command_id()
         return await self._results.run_once(key, content, run, valid_s)
 
-    async def in_steps(self, items: Iterable[T]) -> AsyncIterator[T]:
+    async def in_steps[T](self, items: Iterable[T]) -> AsyncIterator[T]:
         """Iterate over `items`, letting other clients run after every `STEP_EVENTS` items."""
         for count, item in enumerate(items, 1):
             yield item
@@ -155,7 +154,7 @@ class Request:
             )
             raise set_status(error, 415)
 
-    async def read(self, convert: Callable[[bytes], T]) -> T:
+    async def read[T](self, convert: Callable[[bytes], T]) -> T:
         """Read the body, and return `convert(body)`. A large body is converted on a thread."""
         body = await read_body(self.scope)
         if body.startswith(BOM_UTF8) and is_json(self.media_type):  # RFC 8259 allows ignoring a BOM

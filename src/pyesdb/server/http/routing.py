@@ -20,7 +20,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import reduce
 from types import NoneType, UnionType
-from typing import Annotated, Any, Literal, TypeVar, get_args, get_type_hints
+from typing import Annotated, Any, Literal, get_args, get_type_hints
 
 from starlette.responses import Response
 
@@ -39,7 +39,6 @@ Right = Literal["none", "any", "read", "write", "read and write", "manage", "adm
 """A route's right. "none" needs no token; "any" accepts every token, but filters the answer."""
 Failure = type[PyesdbError] | tuple[type[PyesdbError], int]
 """An error class, paired with a status if the route overrides it (`problems.set_status`)."""
-Handler = TypeVar("Handler", bound=Callable[..., Awaitable[object]])
 
 
 @dataclass(frozen=True)
@@ -95,7 +94,7 @@ class Routes(list[Route]):
         super().__init__()
         self._section = section
 
-    def add(
+    def add[Handler: Callable[..., Awaitable[object]]](
         self,
         method: Method,
         path: str,

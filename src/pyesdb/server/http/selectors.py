@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from functools import reduce
-from typing import Annotated, TypeVar, cast
+from typing import Annotated, cast
 
 from msgspec import Meta, defstruct, field
 
@@ -12,7 +12,6 @@ from pyesdb.model.formats.encoding import key_to_scalar
 from pyesdb.model.selectors import Query, QueryItem, Selector, any_stream, parse_filters, select
 from pyesdb.server.http.fields import Parameters, StreamName, Strict, Tag, TypeName, doc, rule
 
-P = TypeVar("P", bound=Parameters)
 _PARTS_MAX = 100
 """Maximum patterns or payload values per field, because combining them takes quadratic time."""
 _Pattern = Annotated[str, Meta(min_length=1, max_length=limits.STREAM_NAME_BYTES_MAX)]
@@ -95,7 +94,7 @@ _FILTER: dict[str, object] = {
 }
 
 
-def add_filter_fields(query: type[P]) -> type[P]:
+def add_filter_fields[P: Parameters](query: type[P]) -> type[P]:
     """Add the filter fields to a struct. Not a mixin, because a struct can have only one base."""
     fields = [(name, hint, ()) for name, hint in _FILTER.items()]
     return cast("type[P]", defstruct(query.__name__, fields, bases=(query,), kw_only=True))

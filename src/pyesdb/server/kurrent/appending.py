@@ -1,7 +1,5 @@
 """Appends to one stream: the methods Append and BatchAppend."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The methods Delete and Tombstone."""
 
-from __future__ import annotations
-
 from pyesdb.model import errors as e
 from pyesdb.model.states import ExpectedVersion, StreamState
 from pyesdb.server.kurrent import messages as m

@@ -1,7 +1,5 @@
 """The methods that clients call at startup: gossip, server features and projections."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress

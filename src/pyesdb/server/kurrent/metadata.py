@@ -1,7 +1,5 @@
 """The metadata of a stream, which clients read and write as the last event of `$$STREAM`."""
 
-from __future__ import annotations
-
 from pyesdb.model import errors as e
 from pyesdb.model.durations import SECONDS_MAX, to_us
 from pyesdb.model.events import NewEvent, RecordedEvent

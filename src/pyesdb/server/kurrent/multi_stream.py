@@ -1,7 +1,5 @@
 """Atomic appends to several streams: the methods AppendSession and AppendRecords."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable
 from itertools import groupby

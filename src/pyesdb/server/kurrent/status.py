@@ -4,8 +4,6 @@ The Python client recognizes an error by its text, and other clients by its trai
 words of each text, and the values of `exception`, are therefore part of the protocol.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 from google.protobuf.message import DecodeError, Message

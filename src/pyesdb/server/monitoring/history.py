@@ -4,8 +4,6 @@ A series is sampled at irregular times. A ring buffer holds its interpolated val
 boundary of each period. A series that has never changed needs no ring buffer.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterable

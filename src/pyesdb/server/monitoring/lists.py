@@ -4,8 +4,6 @@ Hidden stores are removed first, so they affect neither the content of an answer
 the request takes.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable

@@ -184,7 +184,7 @@ class CallMeter:
                 _add_calls(total.stores.setdefault(store_id, {}), calls)
             for operation, counts in part.latency.copy().items():
                 sums = total.latency.get(operation, [0] * len(counts))
-                total.latency[operation] = list(map(add, sums, counts))
+                total.latency[operation] = list(map(add, sums, counts, strict=False))
         return total
 
     def operations(self) -> list[OperationStatistics]:

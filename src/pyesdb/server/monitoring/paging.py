@@ -1,13 +1,10 @@
 """Searches and sorts a list in memory, and returns the page after a key."""
 
-from __future__ import annotations
-
 import heapq
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Iterable
 from contextlib import suppress
 from operator import itemgetter
-from typing import TypeVar
 
 import msgspec
 
@@ -16,7 +13,6 @@ from pyesdb.model.calls.monitoring import DescribeWorkers, ListStoreRows, ListSu
 from pyesdb.model.checks import check_int
 from pyesdb.model.errors import RequestError
 
-T = TypeVar("T")
 Key = tuple[float, str, str]
 """A sort value (0 to sort by name), followed by two names that make the key unique."""
 ListRequest = ListStoreRows | ListSubscriptionRows | DescribeWorkers
@@ -40,7 +36,7 @@ def has_all_words(words: list[str], *texts: str) -> bool:
     return all(word in text for word in words)
 
 
-def paginate(keyed: Iterable[tuple[Key, T]], request: ListRequest) -> tuple[list[T], str | None]:
+def paginate[T](keyed: Iterable[tuple[Key, T]], request: ListRequest) -> tuple[list[T], str | None]:
     """Return one page of items, and the `after` cursor for the next page.
 
     Items with equal sort values are always in ascending order of name. Only one page of

@@ -1,7 +1,5 @@
 """Counts the calls and connections that the server has not served, in all protocols."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from typing import Literal, get_args

@@ -1,7 +1,5 @@
 """The sampler's state of one store: its catalog record, its last sample, and its problems."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from datetime import datetime
 from math import inf

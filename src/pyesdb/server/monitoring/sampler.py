@@ -6,8 +6,6 @@ Invariants:
 - Sampling takes at most SHARE of a core, unless a client waits for stores that were never read.
 """
 
-from __future__ import annotations
-
 import math
 import shutil
 import threading

@@ -4,16 +4,11 @@ Invariant: the worst cases of each problem come first, so a limit silences no al
 take turns, or thousands of parked events would hide one consumer that has stopped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Mapping, Sequence
 from datetime import datetime
 from itertools import chain, islice, zip_longest
-from typing import TypeVar
 
 from pyesdb.model.results import StoreFigures, StoreStatus, SubscriptionFigures
-
-T = TypeVar("T")
 
 STORES_MAX, SUBSCRIPTIONS_MAX = 1000, 2000
 """At most this many stores and subscriptions get their own series."""
@@ -62,7 +57,7 @@ def _sort_used_first(stores: list[StoreFigures], used: Container[str]) -> list[S
     return sorted(stores, key=lambda store: (store.store_id not in used, store.store_id))
 
 
-def _choose(items: list[T], problems: Sequence[Callable[[T], float]], limit: int) -> list[T]:
+def _choose[T](items: list[T], problems: Sequence[Callable[[T], float]], limit: int) -> list[T]:
     """Choose `limit` items. Each of `problems` returns a severity: at most 0 if healthy."""
     if len(items) <= limit:
         return items

@@ -4,8 +4,6 @@ Hidden, frozen and removed stores are excluded before anything is counted. An er
 any store's data, so only administrators and the worker's own token get it.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping
 from datetime import datetime, timedelta

@@ -3,8 +3,6 @@
 Answers that become ready in one turn of the event loop are sent as one message.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable

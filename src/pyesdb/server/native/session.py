@@ -1,7 +1,5 @@
 """Serves the `pyesdb://` protocol on a WebSocket: handshakes, decodes and limits the input."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator

@@ -69,7 +69,7 @@ class FeedState:
         """Return an id by which the node recognizes this worker's own commands."""
         return with_mark(self._worker_id + urandom(16 - WORKER_ID_BYTES))
 
-    def mark_unsent(self, claims: "FedClaims") -> None:
+    def mark_unsent(self, claims: FedClaims) -> None:
         """Include a subscription in the next `Pull`. The caller holds the mutex."""
         self.unsent[claims] = None
         if self.unsent_since == inf:

@@ -35,9 +35,9 @@ class Tenant:
 
     store_id: str
     incarnation: int
-    consumers: "list[ConsumerJob]" = field(default_factory=list["ConsumerJob"])
+    consumers: list[ConsumerJob] = field(default_factory=list["ConsumerJob"])
     """The consumers' jobs, in the order of the feed's credits."""
-    projections: "list[ProjectionJob]" = field(default_factory=list["ProjectionJob"])
+    projections: list[ProjectionJob] = field(default_factory=list["ProjectionJob"])
     is_removed: bool = False
     entry: int = 0
     """In a cluster: the last log entry that was reported. A replica may not have the entry yet."""
@@ -54,7 +54,7 @@ class Tenant:
     """Whether the worker itself has used the store, and so must close its files."""
 
     @property
-    def jobs(self) -> "list[Job]":
+    def jobs(self) -> list[Job]:
         """The consumers and the projections."""
         return [*self.consumers, *self.projections]
 
@@ -119,7 +119,7 @@ class ConsumerJob(_BaseJob):
     """The results of calls that had lost their lease, by position, until the next delivery."""
     past_defers: dict[int, int] = field(default_factory=dict[int, int])
     """The number of consecutive deferrals to a past time, by the event's position."""
-    lanes: "tuple[ActiveTurn, ...]" = ()
+    lanes: tuple[ActiveTurn, ...] = ()
     batches: BatchHistory | None = None
     """The failed batches of a consumer with `batch`. Created at the first call."""
     next_tick: int | None = None

@@ -7,11 +7,9 @@ too. So threads are reserved in advance. The schedule's mutex guards this class.
 from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Hashable, Iterator, Mapping
 from itertools import islice
-from typing import Generic, TypeVar
 
 from pyesdb.worker.scheduling.rebuild_shares import Rebuild, RebuildShares
 
-J = TypeVar("J")
 Model = Hashable | None
 """Identifies a read model in which several stores can share a turn. With None or a `Rebuild`, a
 job works alone."""
@@ -91,7 +89,7 @@ class ThreadShares:
         return self._free_threads > reserved
 
 
-class FairQueue(Generic[J]):
+class FairQueue[J]:
     """FIFO queues of jobs. The plans take turns, and so do a plan's read models."""
 
     def __init__(self, names: list[str], shares: ThreadShares) -> None:

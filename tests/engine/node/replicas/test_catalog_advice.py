@@ -1,7 +1,5 @@
 """What a caller is told if the outcome of a change of the catalog is unknown."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import Mock, patch
 from uuid import uuid4

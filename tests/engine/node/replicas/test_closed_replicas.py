@@ -1,7 +1,5 @@
 """A replica that closes between its commands opens once for each command."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator

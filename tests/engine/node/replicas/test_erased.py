@@ -1,7 +1,5 @@
 """Without a confirmation from all nodes of a cluster, nothing reports data as erased."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

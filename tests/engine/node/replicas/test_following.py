@@ -1,7 +1,5 @@
 """A node brings its copies in line with the catalog, whatever happens to some of them."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from pathlib import Path

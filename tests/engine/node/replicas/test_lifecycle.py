@@ -1,7 +1,5 @@
 """The life of replicated stores on one node."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace

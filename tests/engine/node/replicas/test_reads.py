@@ -1,7 +1,5 @@
 """Reads of stores whose log is shared with other nodes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A backup is current, or it is reported as stale and displaces no better backup."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Iterator

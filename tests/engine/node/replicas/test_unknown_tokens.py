@@ -1,7 +1,5 @@
 """In a cluster, a token is refused as unknown only after a barrier of the catalog."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from importlib import import_module

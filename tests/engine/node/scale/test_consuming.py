@@ -1,7 +1,5 @@
 """A thousand idle subscriptions, and consumers that wait: what they cost, in counts."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from pathlib import Path

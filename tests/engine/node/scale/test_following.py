@@ -3,8 +3,6 @@
 Where a test needs a moment, it makes it: a commit between a look and a wait, a look of the poller.
 """
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

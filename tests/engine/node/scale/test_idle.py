@@ -1,7 +1,5 @@
 """Stores that nobody uses close their files, and nobody notices: many stores, few descriptors."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import threading

@@ -1,7 +1,5 @@
 """What a node does by itself: one thread, started when needed, ended with the node."""
 
-from __future__ import annotations
-
 import threading
 from pathlib import Path
 

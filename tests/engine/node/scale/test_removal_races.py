@@ -1,7 +1,5 @@
 """A store goes to the trash and comes back while others use it: each meets its own moment."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A store that opens its files looks at the catalog first, whatever happens at that moment."""
 
-from __future__ import annotations
-
 import shutil
 import threading
 from pathlib import Path

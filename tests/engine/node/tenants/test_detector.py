@@ -22,7 +22,7 @@ WRITTEN_S = 1_000_000_000
 class FakeStore:
     store_id, end_error, is_locked, is_watched = "shop", None, False, True
 
-    def __init__(self, lab: "Lab") -> None:
+    def __init__(self, lab: Lab) -> None:
         self.path, self.changes, self.files = lab.path, self, self
         self.may_be_written = lambda: self.is_locked
         self.poll = lambda: lab.queries.append(lab.now)

@@ -1,7 +1,5 @@
 """Azure accepts a batch of deletions as a whole, and gives each part its own status."""
 
-from __future__ import annotations
-
 import re
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """S3's own behaviour: large objects, conditional writes, deletions, outages and refusals."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

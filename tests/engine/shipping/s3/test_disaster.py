@@ -1,7 +1,5 @@
 """All disks are lost under a running application, and an operator follows the manual."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Servers that lack a feature, refuse a request or are slow, and programs that fork or stop."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

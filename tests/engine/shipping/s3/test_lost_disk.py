@@ -1,7 +1,5 @@
 """A server under load ends, its directory is lost, and one command restores it from S3."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 from concurrent.futures import ThreadPoolExecutor

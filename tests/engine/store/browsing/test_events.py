@@ -1,7 +1,5 @@
 """Previews, the bounded search, positions by time, and the chain of causes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

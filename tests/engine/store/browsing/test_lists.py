@@ -1,7 +1,5 @@
 """Pages of types, streams, snapshots, subscriptions and parked events."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

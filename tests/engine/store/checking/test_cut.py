@@ -1,7 +1,5 @@
 """A fork at any position verifies: of a store with a little of everything."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Each kind of damage is found and named, with advice; and nothing else is said to be broken."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Verifying while others write: bounds stand at the start, a scavenge meanwhile is no damage."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A power cut in a checkpoint tears pages of the file; the write-ahead log still has them whole."""
 
-from __future__ import annotations
-
 import shutil
 import sqlite3
 from contextlib import closing

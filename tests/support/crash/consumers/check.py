@@ -1,7 +1,5 @@
 """What is stored, what was said to be handled, and the read model: whether they agree."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections import defaultdict
 from collections.abc import Iterable

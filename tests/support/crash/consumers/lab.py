@@ -1,7 +1,5 @@
 """Processes that are started, killed with SIGKILL at random moments, and started again."""
 
-from __future__ import annotations
-
 import random
 import subprocess
 import sys

@@ -4,8 +4,6 @@ Each says what it does in its own file outside the database, a line in one write
 there when the process is killed.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import sqlite3

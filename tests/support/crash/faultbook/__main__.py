@@ -3,8 +3,6 @@
 python -m tests.support.crash.faultbook
 """
 
-from __future__ import annotations
-
 import json
 import tempfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The book of faults: one small entry each, run by `run`, listed in the docs."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import dataclass

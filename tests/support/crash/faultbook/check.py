@@ -1,7 +1,5 @@
 """After a fault, in a fresh process: every acknowledged event there exactly once, and no other."""
 
-from __future__ import annotations
-
 import json
 from itertools import pairwise
 from pathlib import Path

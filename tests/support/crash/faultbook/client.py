@@ -1,7 +1,5 @@
 """Asks the server of faults: one fault, then the check of what is left; and the report of them."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A clock that jumps: in a process, between processes. Time in a store never goes back."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator

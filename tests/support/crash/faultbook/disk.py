@@ -1,7 +1,5 @@
 """A disk with errors: each call of SQLite's that can fail does, once, three times, every time."""
 
-from __future__ import annotations
-
 import errno
 import os
 from contextlib import AbstractContextManager

@@ -3,8 +3,6 @@
 What is read afterwards is what was written, or an error that names the file and says what to do.
 """
 
-from __future__ import annotations
-
 import random
 import re
 import shutil

@@ -1,7 +1,5 @@
 """A bit flips in the write-ahead log: after a crash, and under a running process."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """What a process stands on goes away: directories, modes, descriptors, locks, memory."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

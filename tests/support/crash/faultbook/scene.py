@@ -5,8 +5,6 @@ said that nothing was stored) or unknown. `check.py` compares it with the databa
 process.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

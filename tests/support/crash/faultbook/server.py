@@ -4,8 +4,6 @@ Reads lines "run NAME DIRECTORY" and "check - DIRECTORY", and answers each with 
 fork has no database open yet, so it is as fresh as a new process.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import json
 import os

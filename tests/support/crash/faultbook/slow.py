@@ -1,7 +1,5 @@
 """A slow disk: an fsync that the test lets go on when it has seen enough."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import threading

@@ -1,7 +1,5 @@
 """No space: on the disk, in the log, in the directory; really, and from below SQLite."""
 
-from __future__ import annotations
-
 import errno
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Two faults at once: what the first one leaves is all that the second one finds."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sqlite3

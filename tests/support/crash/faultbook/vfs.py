@@ -6,8 +6,6 @@ a fault answers with a result code, as SQLite's own would, and no Python excepti
 is below the checksum VFS and below the cipher: bytes flipped here come from the disk, for both.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import signal

@@ -1,7 +1,5 @@
 """A fresh process looks at what is left: everything against the ledger."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Callable

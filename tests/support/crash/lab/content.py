@@ -1,7 +1,5 @@
 """What is stored: every event says which call it belongs to; everything else follows from that."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from hashlib import blake2b

@@ -1,7 +1,5 @@
 """The laboratory: rounds of load and a kill, each looked at by a fresh process; and its report."""
 
-from __future__ import annotations
-
 import json
 import random
 import shutil

@@ -6,8 +6,6 @@ Each line of input is a request in JSON, each line of output its answer. It has 
 database open, so a fork is as good as a new process, and takes a millisecond.
 """
 
-from __future__ import annotations
-
 import json
 import mmap
 import os

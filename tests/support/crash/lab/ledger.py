@@ -5,8 +5,6 @@ written. Times are of the monotonic clock that all processes share: a call that 
 began was answered before it.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import threading

@@ -1,7 +1,5 @@
 """What must be there of stores that come and go: the catalog, the disk, and their events."""
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from collections.abc import Iterable

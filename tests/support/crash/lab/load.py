@@ -1,7 +1,5 @@
 """The load: random calls, each said to the ledger before it is made and when it is answered."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable

@@ -5,8 +5,6 @@ https://sqlite.org/c3ref/vfs.html, xSetSystemCall), so shared memory stays what 
 processes can go on in the same file.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import signal

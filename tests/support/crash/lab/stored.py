@@ -1,7 +1,5 @@
 """What must be in a store that is never removed, by what the ledger says."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field

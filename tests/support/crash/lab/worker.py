@@ -1,7 +1,5 @@
 """A child under load: several threads on one database, until it is killed or told to stop."""
 
-from __future__ import annotations
-
 import mmap
 import random
 import threading

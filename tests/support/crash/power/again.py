@@ -3,8 +3,6 @@
 python -m tests.support.crash.power.again RECORDING
 """
 
-from __future__ import annotations
-
 import copy
 import pickle
 import sys

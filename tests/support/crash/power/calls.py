@@ -1,7 +1,5 @@
 """Calls as plain data: made by the child, done again by the check, told apart by command ids."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 It settles what was not answered, in `expected`, and says what is wrong: one line per problem.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from copy import deepcopy
 from pathlib import Path

@@ -3,8 +3,6 @@
 It imports the package and does nothing with it: each fork begins as a fresh process would.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

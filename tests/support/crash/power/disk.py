@@ -5,8 +5,6 @@ writes since its last sync; a folder its durable names and, in `changes`, what h
 since its last sync. What must never happen here: something synced that an image lacks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple

@@ -4,8 +4,6 @@ What was not answered may be there or not, but whole; `check.py` settles which, 
 is as certain as an answer: it may not go, or come back, with a later cut.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from copy import deepcopy
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ failing.py BASE RECORD killed|goes-on|after NUMBER: in the first two the fsync o
 of this number, or in the end, the power goes: the disk is in RECORD.
 """
 
-from __future__ import annotations
-
 import os
 import pickle
 import sys

@@ -5,8 +5,6 @@ there without the bytes. Names: a beginning of what happened (a file system with
 subset of it (one without).
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from pathlib import Path
 from random import Random

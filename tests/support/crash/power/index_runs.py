@@ -1,7 +1,5 @@
 """A short, fixed workload with a migration and an index run, and the check after a cut."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from uuid import UUID
 

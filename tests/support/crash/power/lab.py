@@ -3,8 +3,6 @@
 A life is a database over several cuts: each continues on an image of the one before.
 """
 
-from __future__ import annotations
-
 import copy
 import json
 import os

@@ -3,8 +3,6 @@
 A step of a phase is an operation on the disk, or the phase's start or end.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Generator
 from contextlib import contextmanager

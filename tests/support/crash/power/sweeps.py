@@ -1,7 +1,5 @@
 """A short, fixed workload whose stores are committed in sweeps, and the check after a cut."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import threading

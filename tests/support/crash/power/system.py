@@ -4,8 +4,6 @@ Content that Python writes, but for `pwrite`, is not seen; it is looked at when 
 file, opens it through the VFS, or when the power goes.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable

@@ -4,8 +4,6 @@ For a power cut they take turns, and pass the recorded disk along. For kills the
 one is killed, the other writes to all stores again, and then it is killed, too.
 """
 
-from __future__ import annotations
-
 import itertools
 import mmap
 import os

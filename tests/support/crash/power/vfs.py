@@ -6,8 +6,6 @@ of the plan does not happen (a write may have begun): the disk as it was promise
 file, and the process ends.
 """
 
-from __future__ import annotations
-
 import os
 import pickle
 import threading

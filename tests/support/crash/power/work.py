@@ -1,7 +1,5 @@
 """The seeded workload: writers on two stores, and one thread that makes and removes stores."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Deploys the bank's releases, and calls them like clients behind a load balancer."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

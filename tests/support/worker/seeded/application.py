@@ -11,8 +11,6 @@ An event's `plan` says what the first call of each handler does. Later calls suc
 `mails` runs in parallel batches, and a batch fails if one of its events has a plan left.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The file to which the workers and the test append what happens. It has one order for all."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

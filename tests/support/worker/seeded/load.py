@@ -1,7 +1,5 @@
 """Appends seeded events to all stores, in the background."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from random import Random

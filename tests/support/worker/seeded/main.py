@@ -1,7 +1,5 @@
 """The module for `pyesdb work`. The variables RELEASE, PROCESS and HALF configure its worker."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any

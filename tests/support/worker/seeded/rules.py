@@ -1,7 +1,5 @@
 """The promises of a worker, as checks of the journal. Each returns the violations that it finds."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from math import inf
 

@@ -5,8 +5,6 @@ after each round. Only some faults excuse repeats, and only their rounds have a 
 other rounds no lease expires on a busy machine, so a repeat shows that an ack was lost.
 """
 
-from __future__ import annotations
-
 import signal
 import sqlite3
 import time

@@ -1,7 +1,5 @@
 """What the workers connect to: a server, or three nodes."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 from pathlib import Path

@@ -46,7 +46,7 @@ class StoreSelection:
             raise click.UsageError("Specify either STORE_ID, or --prefix and --tag (one or both).")
 
     @classmethod
-    def of(cls, store_id: str | None, prefix: str | None, tags: Sequence[str]) -> "StoreSelection":
+    def of(cls, store_id: str | None, prefix: str | None, tags: Sequence[str]) -> StoreSelection:
         """Build a selection from the parameters that `store_or_filter` adds."""
         return cls(() if store_id is None else (store_id,), prefix, tags)
 

@@ -1,18 +1,14 @@
 """Identifies the user, host, process and program that change the catalog, for the audit."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Generator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from functools import lru_cache
-from typing import TypeVar
 
 from pyesdb.platform.processes import get_host_name, get_user_name
 
-T = TypeVar("T")
 _reason: ContextVar[str] = ContextVar("pyesdb_reason", default="")
 _client: ContextVar[dict[str, object] | None] = ContextVar("pyesdb_client", default=None)
 
@@ -46,7 +42,7 @@ def actor() -> Mapping[str, object]:
 
 
 @contextmanager
-def bind_variable(variable: ContextVar[T], value: T) -> Generator[None]:
+def bind_variable[T](variable: ContextVar[T], value: T) -> Generator[None]:
     """Set a context variable for the duration of a block."""
     token = variable.set(value)
     try:

@@ -7,8 +7,6 @@ Invariant: this is only a cache. A state is valid while the stamp of its file is
 saved states may be lost or damaged at any time.
 """
 
-from __future__ import annotations
-
 import threading
 import zlib
 from contextlib import suppress

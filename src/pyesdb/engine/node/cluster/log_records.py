@@ -5,8 +5,6 @@ shared stream contains a store's data, the store's record lists the stream in it
 unless the catalog no longer references the stream.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Collection
 from functools import partial

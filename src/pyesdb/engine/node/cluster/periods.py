@@ -1,7 +1,5 @@
 """Creates the logs for a node's stores, and ends their periods on request."""
 
-from __future__ import annotations
-
 import os
 import threading
 import time

@@ -68,7 +68,7 @@ class ReplicaKeys:
             return error
         return None
 
-    def of(self, record: Record) -> "ReplicaKey":
+    def of(self, record: Record) -> ReplicaKey:
         """Return the `cipher.Keys` of a store's replica."""
         return ReplicaKey(self, record)
 

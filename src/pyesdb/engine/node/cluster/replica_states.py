@@ -7,8 +7,6 @@ Invariants:
 - A replica has one task at a time, so a node never downloads two files for one store.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Generator

@@ -11,8 +11,6 @@ Invariant: a period is deleted only if this node's replica has synced all its en
 was erased, or this node neither has nor needs a replica.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable, Sequence

@@ -4,8 +4,6 @@ No method blocks. `on_done(None)` means only that the catalog has answered. If t
 asleep, its log retries.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from functools import partial

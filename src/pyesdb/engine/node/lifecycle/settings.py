@@ -4,8 +4,6 @@ A change is first appended to `$system`. Open stores then apply it, and record i
 A closed store applies it before its next command.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any

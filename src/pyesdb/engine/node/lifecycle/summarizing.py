@@ -1,7 +1,5 @@
 """Answers `SummarizeStores`. It omits each doubtful store, which the worker then visits."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Handles requests to abandon a vanished NATS stream, so that its periods can be ended."""
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 

@@ -9,8 +9,6 @@ In a new cluster, entry 1 sets the catalog's first position. No command can set 
 node writes this entry itself, and the log begins with entry 2.
 """
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 from pathlib import Path

@@ -9,8 +9,6 @@ Invariants:
 - Its chain is confirmed by a second node, unless the store sleeps and no other replica is reported.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from contextlib import suppress

@@ -8,8 +8,6 @@ records the raise with the first new entry.
 Invariant: a node opens no store, and proposes only barriers, until all members support the version.
 """
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 

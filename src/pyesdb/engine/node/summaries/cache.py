@@ -6,8 +6,6 @@ Invariants:
 - Nothing about an encrypted store is saved, and neither is the reason of a parked event.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path

@@ -5,8 +5,6 @@ Invariants:
 - The file is only a cache. It is never synced, and may be lost or damaged at any time.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

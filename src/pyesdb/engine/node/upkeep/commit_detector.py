@@ -14,15 +14,12 @@ when the process closes that file or exits.
 Invariant: a store is reported after each commit of another process has become visible.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import suppress
 from itertools import islice
 from os.path import dirname
 from pathlib import Path
-from typing import Generic, TypeVar
 
 from msgspec import Struct
 
@@ -32,8 +29,6 @@ from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.model.errors import PyesdbError
 from pyesdb.platform.inotify import DirectoryWatcher
 from pyesdb.runtime.telemetry.clock import now_us
-
-K = TypeVar("K", bound=Hashable)
 
 BUSY_S = 1.0
 """For this long after a change, an unsettled store is polled at each call."""
@@ -77,7 +72,7 @@ class _PollState(Struct):
         return is_due
 
 
-class CommitDetector(Generic[K]):
+class CommitDetector[K: Hashable]:
     """Watches store files for commits by other processes. Not thread-safe."""
 
     def __init__(self, linger_s: float = 0.0, notices_above: int = 0) -> None:

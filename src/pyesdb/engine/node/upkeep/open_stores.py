@@ -8,8 +8,6 @@ an error of one store is not raised in a call of another store; opening a store 
 on average, however many are open; a store that is open but not used costs `resize` nothing.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Generator, Iterable

@@ -4,8 +4,6 @@ Invariant: no other process has the file open. The caller holds the store's lock
 is not at the store's path.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import closing
 from pathlib import Path

@@ -61,7 +61,7 @@ class Erasures(msgspec.Struct):
         """Whether the events of a stream's record have left the file."""
         return (*record.key, record.reach) in self.removed
 
-    def add(self, other: "Erasures") -> None:
+    def add(self, other: Erasures) -> None:
         """Add the records of a later store."""
         self.records += other.records
         self.removed |= other.removed

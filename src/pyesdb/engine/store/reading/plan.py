@@ -5,8 +5,6 @@ Conditions without an index (patterns with a leading *, other payload paths) are
 checks them on the fetched rows.
 """
 
-from __future__ import annotations
-
 from msgspec.json import encode
 
 from pyesdb.engine.machine.indexes import (

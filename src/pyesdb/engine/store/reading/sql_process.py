@@ -194,7 +194,7 @@ def borrow_process(request: sandbox.SqlRequest) -> Generator[SqlProcess]:
     idle.put(process)
 
 
-def _spawn_child() -> "subprocess.Popen[bytes]":
+def _spawn_child() -> subprocess.Popen[bytes]:
     """Start the child with the code and the libraries of this process."""
     python = python_executable()
     package = Path(sandbox.__file__).parents[2]

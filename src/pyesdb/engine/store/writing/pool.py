@@ -18,7 +18,7 @@ from collections import deque
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.engine.store.writing.commit_threads import CommitThreads
@@ -49,7 +49,6 @@ can also seem slow because its thread waits for the GIL, so one fast sync resets
 FIRST_COMMIT_SYNCS = 3
 """The first COMMIT after an open also syncs the log's header and its directory."""
 
-T = TypeVar("T")
 Work = Callable[[], None]
 
 
@@ -326,7 +325,7 @@ def _run_logged(work: Work) -> None:
         logger.exception("Committing the calls of a store failed.")
 
 
-def _pop_first(items: deque[T]) -> T | None:
+def _pop_first[T](items: deque[T]) -> T | None:
     """Remove and return the first item. Several threads may take items without a lock."""
     try:
         return items.popleft()

@@ -1,7 +1,5 @@
 """Access tokens, connected clients and templates, with the actions that change them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from datetime import datetime

@@ -1,7 +1,5 @@
 """The form that appends an event. It stores the text of the data unchanged."""
 
-from __future__ import annotations
-
 from codecs import BOM_UTF8
 from uuid import uuid5
 

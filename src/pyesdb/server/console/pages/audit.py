@@ -1,7 +1,5 @@
 """The audit of the database or of one store, with the newest entry first."""
 
-from __future__ import annotations
-
 import re
 from datetime import datetime
 from typing import Any, NamedTuple

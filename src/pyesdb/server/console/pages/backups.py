@@ -1,7 +1,5 @@
 """The continuous backup of a store: its window, a restore to a time, and erasure."""
 
-from __future__ import annotations
-
 from pyesdb.api.aio.database import async_backend_of
 from pyesdb.api.erasing import count_erasures
 from pyesdb.model.calls import administration as a

@@ -1,7 +1,5 @@
 """The form that erases a person. It shows a preview first."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import msgspec

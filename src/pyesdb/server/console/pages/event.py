@@ -1,7 +1,5 @@
 """One event as a page, its chain of causes, and its data as a file."""
 
-from __future__ import annotations
-
 from starlette.responses import Response
 
 from pyesdb.model.calls import browsing as b

@@ -1,7 +1,5 @@
 """The events of a store: the chart, the list with its filter, subscriptions and types."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from datetime import date, datetime, timedelta

@@ -1,7 +1,5 @@
 """'Go to': finds a store, a stream, a position or an event's id."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 from uuid import UUID
 

@@ -1,7 +1,5 @@
 """Replays or discards parked events: one event, all with the same reason, or all."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Reports the progress of a long request, which a script identifies by the header `console-job`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
 

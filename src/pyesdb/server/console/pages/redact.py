@@ -1,7 +1,5 @@
 """The form that redacts an event, or all events of a filter. It shows a preview first."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import msgspec

@@ -1,7 +1,5 @@
 """The reference of the HTTP API, from its OpenAPI document, with a curl line for each route."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The load of the server. In a cluster: also its nodes and replicas, and the actions on them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

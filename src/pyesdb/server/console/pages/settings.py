@@ -1,7 +1,5 @@
 """The settings of a store, and the actions on a whole store."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from starlette.responses import Response

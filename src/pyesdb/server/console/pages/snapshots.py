@@ -1,7 +1,5 @@
 """The snapshots of a store: their list, one snapshot, and its deletion."""
 
-from __future__ import annotations
-
 from starlette.responses import Response
 
 from pyesdb.model.calls import browsing as b

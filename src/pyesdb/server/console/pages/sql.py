@@ -1,7 +1,5 @@
 """Read-only SQL on one store. Statements have no side effects, so short ones go in the URL."""
 
-from __future__ import annotations
-
 import re
 
 import msgspec

@@ -1,7 +1,5 @@
 """The start page with all stores, and the forms that create or restore a store."""
 
-from __future__ import annotations
-
 from typing import Any, get_args
 
 from pyesdb.config import text

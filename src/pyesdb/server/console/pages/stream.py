@@ -1,7 +1,5 @@
 """The page for one stream: a chart with a lane per event type, and a timeline."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import datetime, timedelta, tzinfo
 from itertools import groupby

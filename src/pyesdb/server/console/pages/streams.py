@@ -1,7 +1,5 @@
 """The list of a store's streams, and the actions that change a stream."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

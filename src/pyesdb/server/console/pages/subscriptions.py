@@ -1,7 +1,5 @@
 """The lists of subscriptions, the page of one subscription, and the actions that change it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from datetime import datetime

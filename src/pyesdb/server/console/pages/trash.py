@@ -1,7 +1,5 @@
 """The removed stores, and the actions that recover or erase them, or purge a whole tenant."""
 
-from __future__ import annotations
-
 from pyesdb.model.calls import administration as a
 from pyesdb.model.errors import ErasureUnconfirmed, StoreNotFound, StoreRemoved
 from pyesdb.model.results import StoreStats, TrashedStore

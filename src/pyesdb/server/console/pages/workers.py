@@ -1,7 +1,5 @@
 """The workers, and their projections in all stores."""
 
-from __future__ import annotations
-
 from typing import Literal, get_args
 
 from pyesdb.model.calls import monitoring as m

@@ -1,7 +1,5 @@
 """The module for `pyesdb work`: one projection, with a row for each event of each tenant."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

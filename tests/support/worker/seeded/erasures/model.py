@@ -4,8 +4,6 @@ Each event has a unique value, and an erasure names values. So a store always ha
 own history, without the values that its tenant has ever erased.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path

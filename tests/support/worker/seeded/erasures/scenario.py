@@ -4,8 +4,6 @@ After each step, the reads, the files and the worker's rows must be as `model` s
 the steps and their choices, but not the timing of the processes.
 """
 
-from __future__ import annotations
-
 import subprocess
 import time
 from collections.abc import Callable, Iterable, Sequence

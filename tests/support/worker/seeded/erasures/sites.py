@@ -1,7 +1,5 @@
 """A directory, a server or three nodes, each with a continuous backup and a running worker."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 from abc import ABC, abstractmethod

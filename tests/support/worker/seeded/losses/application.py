@@ -10,8 +10,6 @@ No key prevents an event from counting twice. An event's `plan` is "slow", or "f
 which stops the first process that handles the event, inside its transaction.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """What each read model must contain, computed only from the test's own appends and faults."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ The worker has all projections and short time limits. With the variable PLAIN, i
 `central`, and the limits of a real worker.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

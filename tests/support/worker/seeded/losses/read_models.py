@@ -1,7 +1,5 @@
 """What an operator or a migration tool does to a read model, without PyESDB."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

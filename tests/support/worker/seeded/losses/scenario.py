@@ -5,8 +5,6 @@ with the loss that it has suffered. A loss must outlast further events and resta
 the advised remedy. A seed repeats the events and the faults, but not the timing of the processes.
 """
 
-from __future__ import annotations
-
 import shutil
 import signal
 import threading

@@ -1,7 +1,5 @@
 """A server with continuous backup and access tokens, whose disk can be lost."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

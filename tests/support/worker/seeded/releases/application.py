@@ -8,8 +8,6 @@
 A *trap* is a file that names a step and a store. It kills the first process that reaches that step.
 """
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The module for `pyesdb work`. The variables PLACES, RELEASE and HALF configure its worker."""
 
-from __future__ import annotations
-
 import os
 
 import msgspec

@@ -5,8 +5,6 @@ events under the newest release, and have nothing of a purged tenant. A tenant's
 already be right when `behind` stops naming it. A seed repeats the choices, but not the timing.
 """
 
-from __future__ import annotations
-
 import signal
 import time
 from collections.abc import Iterator
