@@ -16,7 +16,6 @@ from pyesdb.cluster import node_folders
 from pyesdb.cluster.certificates import Tls, check_tls
 from pyesdb.cluster.members import parse_members
 from pyesdb.config.load import load
-from pyesdb.wire import certificates
 from tests.support.cli.command_tree import ANSWERS
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster.authority import Authority
@@ -24,12 +23,6 @@ from tests.support.cluster.folders import NODE_FILES, check_node, init, read_fil
 
 THREE = "a=A.example.com,b=192.0.2.2:3115:3116,c=[2001:db8::3]"
 FIVE = f"{THREE},d=d.example.com,e=e_1"
-
-
-@pytest.fixture(autouse=True)
-def strict(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Check certificates as Python 3.13 does."""
-    monkeypatch.setattr(certificates, "IS_STRICT", True)
 
 
 @pytest.fixture

@@ -85,7 +85,7 @@ def test_a_closing_client_skips_a_message_and_reads_the_close_frame(tmp_path: Pa
 
 @pytest.mark.parametrize("hangs_up", [False, True])
 def test_a_tls_transport_is_not_closed_twice(tmp_path: Path, *, hangs_up: bool) -> None:
-    """In early versions of Python 3.11, `abort` then raises, and hides why the connection ended."""
+    """After a second `close`, `abort` does nothing, so a silent peer would hold the connection."""
     repeated: list[bool] = []
 
     async def prepare(socket: WebSocket) -> None:

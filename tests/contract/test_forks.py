@@ -466,11 +466,7 @@ def leave(where):
     raise SystemExit(0)
 
 def at_end():
-    try:
-        print(ended(child(lambda: append("atexit"))), flush=True)
-    except RuntimeError:                 # Python 3.12.0 and 3.12.1 cannot fork here
-        append("atexit")
-        print([0], flush=True)
+    print(ended(child(lambda: append("atexit"))), flush=True)
 
 async def main():
     async with pyesdb.open_async(base) as db:

@@ -1,7 +1,7 @@
-"""The main thread has ended: from Python 3.12 on no thread can be started any more.
+"""The main thread has ended, so executors refuse work.
 
-Other threads may continue to run, and `atexit` calls the registered functions. If Python can still
-start threads then, the scripts here prevent it.
+Other threads may continue to run, and `atexit` calls the registered functions. The scripts here
+also prevent new threads, as the thread limit of a process does.
 """
 
 import _thread
@@ -35,7 +35,7 @@ def refuse(*arguments, **named):
     raise RuntimeError("can't create new thread at interpreter shutdown")
 
 def ended():
-    threading._start_new_thread = threading._start_joinable_thread = refuse
+    threading._start_joinable_thread = refuse
     _thread.start_new_thread = refuse
 
 logging.basicConfig(stream=sys.stdout)

@@ -79,7 +79,7 @@ def test_ctrl_c_at_any_line_leaves_no_lock_or_transaction(lite: Kit, own: bool) 
     assert lite.totals() == {"a": (count, count)}
     if not own:
         target.close()
-    gc.collect()  # of connections that were lost before anybody had them, Python 3.13 warns
+    gc.collect()  # of connections that were lost before anybody had them, Python warns
 
 
 def test_ctrl_c_right_after_the_lock_was_taken_releases_it(

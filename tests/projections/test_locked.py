@@ -174,22 +174,12 @@ def _begun(engine: Any, statement: str) -> Any:
     return engine
 
 
-class Always(sqlite3.Connection):
-    """As with `autocommit=True`, since Python 3.12: the driver neither commits nor rolls back."""
-
-    def commit(self) -> None:
-        """Nothing."""
-
-    def rollback(self) -> None:
-        """Nothing."""
-
-
 def engine_of(kit: Kit, way: str) -> Any:
     import sqlalchemy
 
     more: dict[str, Any] = {"timeout": 0, "isolation_level": None}
     if way == "autocommit":
-        more["factory"] = Always
+        more["autocommit"] = True
     engine = sqlalchemy.create_engine(f"sqlite:///{kit.file}", connect_args=more)
     kit.stack.callback(engine.dispose)
     return engine if way == "autocommit" else _begun(engine, way)

@@ -18,7 +18,7 @@ from tests.support.programs import library
 
 @pytest.fixture(autouse=True)
 def closed_at_the_end(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """Python 3.13 warns of connections that are left to the garbage collector."""
+    """Python warns of connections that are left to the garbage collector."""
     connect, made = sqlite3.connect, []
 
     def connected(*args: Any, **named: Any) -> sqlite3.Connection:

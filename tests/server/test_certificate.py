@@ -97,7 +97,7 @@ def test_a_certificate_that_is_not_valid_yet_is_refused(authority: Authority) ->
         ({"uses": "serverAuth", "days": 31}, ""),
         ({"days": 29}, "expires on"),
         ({"places": ""}, "no subjectAltName"),
-        ({"more": "authorityKeyIdentifier=none"}, "Python 3.13"),
+        ({"more": "authorityKeyIdentifier=none"}, "Python clients will refuse"),
     ],
 )
 def test_a_defect_that_only_some_clients_refuse_is_a_warning(
@@ -113,7 +113,7 @@ def test_an_authority_in_the_file_is_checked_too(tmp_path: Path) -> None:
     cert, key = authority.sign("server")
     cert.write_text(key.read_text() + cert.read_text() + authority.ca.read_text())
     (warning,) = check_for_clients(cert, cert).warnings
-    assert "Python 3.13" in warning
+    assert "Python clients will refuse" in warning
 
 
 def test_the_expiry_is_a_metric(authority: Authority, tmp_path: Path) -> None:

@@ -13,7 +13,6 @@ from pyesdb.client import reconnecting
 from pyesdb.client.handshake import HostPort
 from pyesdb.client.reconnecting import Calls, Reconnector
 from pyesdb.model.errors import Unavailable
-from pyesdb.wire import transports
 from pyesdb.wire.messages import Welcome
 
 PAUSE_S, PAUSE_MAX_S = 1.5, 30.0
@@ -124,7 +123,7 @@ class LinkMover:
             try:
                 return await self._reconnector.greet(socket, host[0], limit)
             finally:
-                transports.abort(socket.transport)
+                socket.transport.abort()
                 await socket.wait_closed()
         except Exception:  # noqa: BLE001  (from the network, library or server)
             return None

@@ -34,7 +34,6 @@ from pyesdb.model.errors import (
     Unavailable,
 )
 from pyesdb.wire import messages as m
-from pyesdb.wire import transports
 
 if TYPE_CHECKING:
     from websockets.http11 import Response
@@ -163,7 +162,7 @@ class Dialer:
             )
         except asyncio.CancelledError:
             for transport in connected:  # asyncio's orderly end of TLS may outlast the loop
-                transports.abort(transport)
+                transport.abort()
             raise
         except InvalidTarget as error:  # the CA file may reappear in a moment
             if "sock" in options:

@@ -20,7 +20,6 @@ from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.concurrency.threads import start_thread
 from pyesdb.runtime.telemetry.log import client_logger as logger
 from pyesdb.wire import messages as m
-from pyesdb.wire import transports
 from pyesdb.wire.errors import decode_error
 
 if TYPE_CHECKING:
@@ -57,7 +56,7 @@ class Socket(Protocol):
     """The part of `WebSocket` that a link uses. `WebSocket` documents these members."""
 
     @property
-    def transport(self) -> transports.Transport: ...  # noqa: D102
+    def transport(self) -> asyncio.Transport: ...  # noqa: D102
     @property
     def is_receiving(self) -> bool: ...  # noqa: D102
     def send_now(self, frames: list[bytes]) -> None: ...  # noqa: D102
@@ -145,7 +144,7 @@ class Reconnector:
         self._next_host = place
         self.last_error = cause or self.last_error
         self._skips_pause |= cause is None
-        transports.abort(self.socket.transport)
+        self.socket.transport.abort()
         return True
 
     def leave_server(self) -> None:
@@ -282,7 +281,7 @@ class Reconnector:
         finally:
             watchdog.cancel()
             if self.socket is None:  # the server has not answered, so do not wait for it
-                transports.abort(socket.transport)
+                socket.transport.abort()
             self.socket = None
             calls.detach()
             await socket.end()

@@ -13,7 +13,6 @@ from websockets.asyncio.client import ClientConnection
 from websockets.frames import CloseCode
 from websockets.protocol import Side, State
 
-from pyesdb.wire import transports
 from pyesdb.wire.websocket import OpenWebSocket
 
 BytesLike = bytes | bytearray | memoryview
@@ -108,7 +107,7 @@ class WebSocket(OpenWebSocket):
                 async with asyncio.timeout(_CLOSE_S):
                     await self.wait_closed()
         finally:  # the loop may end next, and would leave the socket open
-            transports.abort(self.transport)
+            self.transport.abort()
             await self.wait_closed()
 
     async def end_when_silent(
@@ -135,4 +134,4 @@ class WebSocket(OpenWebSocket):
             extra_ticks = min(bytes_ahead or 0, unanswered_bytes()) // TICK_BYTES
             if silent >= DEAD_TICKS + extra_ticks or urgent >= SILENT_TICKS + extra_ticks:
                 break
-        transports.abort(self.transport)
+        self.transport.abort()

@@ -1,7 +1,7 @@
 """The certificate authority of `pyesdb cluster init`, which signs the nodes' certificates.
 
-The certificates have every extension that VERIFY_X509_STRICT requires, which is the default from
-Python 3.13 on. Only this module of the package imports `cryptography`.
+The certificates have every extension that VERIFY_X509_STRICT requires, which is Python's
+default. Only this module of the package imports `cryptography`.
 """
 
 import re

@@ -8,7 +8,6 @@ program vouches for its code instead.
 """
 
 from collections.abc import Callable, Iterable, Mapping
-from types import UnionType
 from typing import Any, Protocol, Union, get_args, get_origin, get_type_hints
 
 import msgspec
@@ -209,7 +208,7 @@ def _find_state_classes(initial_state: object, evolve: Callable[..., object]) ->
         hint = get_type_hints(unwrap_function(evolve)).get("return")
     except NameError, TypeError, AttributeError:
         hint = None
-    members = get_args(hint) if get_origin(hint) in (Union, UnionType) else (hint,)
+    members = get_args(hint) if get_origin(hint) is Union else (hint,)
     kinds: dict[str, object] = {}
     for member in members:
         cls = get_origin(member) or member

@@ -5,7 +5,6 @@ attrs and pydantic are recognised by attributes of a class, without importing th
 
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
-from types import UnionType
 from typing import Any, Literal, Union, cast, get_args, get_origin
 
 import msgspec
@@ -34,7 +33,7 @@ def kind_of(cls: object) -> Kind | None:
 
 def split_union(item: object) -> tuple[object, ...]:
     """Return the classes of a union such as `A | B`. Any other value is returned alone."""
-    return get_args(item) if get_origin(item) in (UnionType, Union) else (item,)
+    return get_args(item) if get_origin(item) is Union else (item,)
 
 
 def name_of(cls: type) -> str:

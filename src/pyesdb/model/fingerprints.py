@@ -15,7 +15,7 @@ from decimal import Decimal
 from enum import Enum
 from functools import lru_cache, partial, singledispatchmethod
 from hashlib import blake2b
-from types import CodeType, FunctionType, MethodType, ModuleType, UnionType
+from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Annotated, Any, Literal, Union, cast, get_args, get_origin, get_type_hints
 from uuid import UUID
 
@@ -29,7 +29,7 @@ _CONTAINERS = (tuple, list, set, frozenset, dict)
 _POST_INIT = ("__post_init__", "__attrs_post_init__", "model_post_init")
 _VALIDATORS = ("validators", "field_validators", "root_validators", "model_validators")
 _DISPATCHING_METHOD: type = type(singledispatchmethod(repr).__get__(None))
-"""The class of a bound singledispatchmethod. Before Python 3.14 that is a plain function."""
+"""The class of a bound singledispatchmethod. It has no public name."""
 
 
 def digest(*texts: str) -> str:
@@ -151,10 +151,9 @@ class _Describer:
             return function.__qualname__
         self._seen_functions.add(id(function))
         self.modules.add(function.__module__ or "")
-        cells = _read_closure(function)
         if registry := _get_dispatch_registry(function):
-            owners = [cell for name, cell in cells.items() if name == "obj" and cell is not None]
-            return self._join([self.of(registry), *map(self._describe_object, owners)])
+            return self._join([self.of(registry)])
+        cells = _read_closure(function)
         inputs = [self.of(function.__defaults__), self.of(function.__kwdefaults__), self.of(cells)]
         if not self._code:
             return self._join([function.__qualname__, *inputs])
@@ -295,7 +294,7 @@ def describe_shape(hint: object, within: tuple[type, ...] = (), *, code: bool = 
         return describe_shape(parts[0], within, code=code)
     if origin is Literal:
         return f"Literal{sorted(map(repr, parts))}"
-    if origin in (Union, UnionType):
+    if origin is Union:
         return " | ".join(sorted({describe_shape(part, within, code=code) for part in parts}))
     if origin is not None:
         inner = ", ".join(describe_shape(part, within, code=code) for part in parts)

@@ -46,7 +46,7 @@ def _convert(value: object) -> object:
 
 def _is_dropped(name: str, value: object) -> bool:
     """True for a method, a property or a constant. A derived class does not get these."""
-    is_method = isfunction(value) and not name.startswith("__annotate")  # Python 3.14 adds that
+    is_method = isfunction(value) and not name.startswith("__annotate")  # Python adds that
     return is_method or not (name.startswith("__") or ismemberdescriptor(value))
 
 

@@ -22,7 +22,7 @@ import pyesdb
 from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.operations.environment import ForeignCpuUsage, detect_file_system, system
 from pyesdb.platform.files import flush_data
-from pyesdb.platform.resources import count_cores, get_cpu_name
+from pyesdb.platform.resources import get_cpu_name
 from pyesdb.platform.scratch import scratch_directory
 
 ROUNDS = 5
@@ -104,10 +104,11 @@ def measure(
         _check_space(base, WRITTEN_BYTES_PER_S * seconds)
         cases = _run_interleaved(_build_steps(stack, folder), base, seconds, on_progress)
     busy = foreign.cores()
+    cores = os.process_cpu_count() or 1
     return Bench(
-        str(base), detect_file_system(base), get_cpu_name(), count_cores(), system(),
+        str(base), detect_file_system(base), get_cpu_name(), cores, system(),
         platform.python_version(), pyesdb.__version__, busy, ROUNDS, seconds, cases,
-        verdict(cases, busy, count_cores()),
+        verdict(cases, busy, cores),
     )  # fmt: skip
 
 

@@ -220,7 +220,7 @@ def _is_content_type(field: str) -> bool:
 
 
 def _list_quoted(text: str, fields: list[str], *, is_spaced: bool) -> list[bool]:
-    """Tell which fields of a row were in quotes. Before Python 3.12, `csv` does not say that."""
+    """Tell which fields of a row were in quotes. `csv.QUOTE_NOTNULL` tells only for empty ones."""
     quoted: list[bool] = []
     offset = 0
     for field in fields:

@@ -88,7 +88,7 @@ class OpenWebSocket(asyncio.Protocol, ABC):
         if self.protocol.state is not State.CLOSED:
             self.protocol.receive_eof()
             self._unread.put_nowait(None)
-        if not self.transport.is_closing():  # `transports.abort` cannot end TLS after two closes
+        if not self.transport.is_closing():  # `abort` cannot end TLS after two closes
             self.transport.close()
 
     async def wait_closed(self) -> None:

@@ -12,7 +12,6 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.client.address import get_tls_context
 from pyesdb.cluster.certificates import (
     CertificateCopy,
     Tls,
@@ -25,7 +24,6 @@ from pyesdb.cluster.nats.process import find_server_pid
 from pyesdb.cluster.upkeep.checks import is_log_port_open
 from pyesdb.model.errors import InvalidConfig, RequestError
 from pyesdb.model.results import CertificateState
-from pyesdb.wire import certificates
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster.authority import Authority
 from tests.support.cluster.fixtures import SECRET, Make, three
@@ -80,22 +78,15 @@ def test_a_node_rejects_the_same_certificates_as_nats_server(
         (True, "authorityKeyIdentifier=none", "Missing Authority Key Identifier"),
     ],
 )
-def test_certificates_are_checked_strictly_only_on_a_strict_python(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_key_usage: bool, more: str, why: str
+def test_certificates_are_checked_strictly(
+    tmp_path: Path, has_key_usage: bool, more: str, why: str
 ) -> None:
     authority = Authority(tmp_path / "lax", has_key_usage=has_key_usage)
     tls = Tls(*authority.sign("a", more=more), authority.ca)
-    monkeypatch.setattr(certificates, "IS_STRICT", False)
-    (warning,) = check_tls(tls, "127.0.0.1").warnings
-    assert why in warning
-    monkeypatch.setattr(certificates, "IS_STRICT", True)
     with pytest.raises(RequestError, match=rf"{why}.*needs keyUsage=keyCertSign"):
         check_tls(tls, "127.0.0.1")
-    assert check_tls(tls, "127.0.0.1", is_alone=True).warnings == (warning,)
-
-
-def test_the_strictness_flag_matches_the_tls_default_of_this_python() -> None:
-    assert (ssl.VERIFY_X509_STRICT in get_tls_context(None).verify_flags) == certificates.IS_STRICT
+    (warning,) = check_tls(tls, "127.0.0.1", is_alone=True).warnings
+    assert why in warning
 
 
 def test_a_bundle_may_contain_an_authority_with_the_serial_number_zero(

@@ -17,7 +17,6 @@ from tests.support.clock import Clock
 from tests.support.golden.bucket import CONFIG, describe
 from tests.support.golden.look import HERE, backups, tokens
 from tests.support.golden.make import SOURCE_URL
-from tests.support.unpacking import unpack
 
 Golden = tuple[str, dict[str, Any]]
 VERSIONS = [
@@ -43,7 +42,7 @@ def _since(first: int) -> list[Any]:
 @pytest.fixture(params=_since(4))
 def golden(request: pytest.FixtureRequest, tmp_path: Path, clock: Clock) -> Golden:
     with tarfile.open(HERE / f"bucket-{request.param}.tar.xz") as tar:
-        unpack(tar, tmp_path)
+        tar.extractall(tmp_path)
     expected = json.loads((tmp_path / "expected.json").read_text())
     clock.move(seconds=(datetime.fromisoformat(expected["now"]) - clock.now).total_seconds())
     return (tmp_path / "bucket").as_uri(), expected

@@ -38,7 +38,7 @@ def test_forgotten_connections_do_not_crash_the_process(tmp_path: Path) -> None:
 
 
 def test_no_python_code_runs_while_a_connection_is_destroyed(tmp_path: Path) -> None:
-    """apsw's destructor is not safe against it (seen with apsw 3.54 on Python 3.12 and later)."""
+    """apsw's destructor is not safe against it (seen with apsw 3.54)."""
     connection = FileConnection(str(tmp_path / "a"))
     references = getweakrefs(connection)
     assert references

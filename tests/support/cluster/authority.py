@@ -18,7 +18,7 @@ class Authority:
         folder.mkdir()
         self._folder = folder
         self.ca, self._key = folder / "ca.pem", folder / "ca.key"
-        usage = ("-addext", "keyUsage=critical,keyCertSign,cRLSign")  # Python 3.13 asks for it
+        usage = ("-addext", "keyUsage=critical,keyCertSign,cRLSign")  # a strict check needs it
         _openssl(
             *("req", "-x509", *_new_key(P256), "-subj", "/CN=an authority of tests"),
             *(usage if has_key_usage else ()),

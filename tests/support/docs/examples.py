@@ -55,7 +55,7 @@ NEEDS = {
 
 
 _FORKS = "default:This process:DeprecationWarning:__main__"
-"""Python warns if a page forks beside the database's threads. Python 3.15 can raise this."""
+"""Python warns if a page forks beside the database's threads. It can raise this."""
 
 
 def run(script: Path, *arguments: str, **variables: str) -> str:

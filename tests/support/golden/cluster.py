@@ -31,13 +31,12 @@ from typing import Any
 
 import pyesdb
 from tests.support.golden import look
-from tests.support.unpacking import unpack
 
 
 def unpack_cluster(name: str, folder: Path) -> dict[str, Any]:
     """Unpack the nodes' directories into a folder, and return their expected content."""
     with tarfile.open(look.HERE / f"cluster-{name}.tar.xz") as tar:
-        unpack(tar, folder)
+        tar.extractall(folder)
     path = folder / "expected.json"
     expected = json.loads(path.read_text("utf-8"))
     path.unlink()  # tests search the folder for erased text

@@ -18,7 +18,6 @@ from tests.support.options import chosen
 from tests.support.property import drawing
 from tests.support.property.model import Model
 from tests.support.property.operations import Op, Performer
-from tests.support.unpacking import unpack
 from tests.support.verify.tools import told
 
 MINUTES = chosen.minutes
@@ -67,7 +66,7 @@ def new_directory() -> Path:
     folder = Path(tempfile.mkdtemp(prefix="pyesdb-property-"))
     (folder / "made.tar").write_bytes(empty_database())
     with tarfile.open(folder / "made.tar") as made:
-        unpack(made, folder / "data")
+        made.extractall(folder / "data")
     (folder / "data").chmod(0o700)
     return folder / "data"
 

@@ -21,7 +21,6 @@ import pytest
 
 import pyesdb
 from tests.support.options import absent
-from tests.support.unpacking import unpack
 
 ROOT = Path(__file__).parents[3]
 TODAY = Path(pyesdb.__file__).parents[1]
@@ -104,7 +103,7 @@ def sources(tmp_path_factory: pytest.TempPathFactory) -> Sources:
             absent("history", f"git cannot find commit {version} in this copy")
         folder = tmp_path_factory.mktemp(version)
         with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
-            unpack(tar, folder)
+            tar.extractall(folder)
         _declare_version(folder)
         return folder / "src"
 

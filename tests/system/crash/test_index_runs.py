@@ -16,7 +16,6 @@ from pyesdb.engine.machine import transaction
 from tests.support.crash.power import index_runs, lab
 from tests.support.crash.power.images import Least, materialise
 from tests.support.golden.look import HERE
-from tests.support.unpacking import unpack
 
 pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="looks at /proc and record locks"),
@@ -42,7 +41,7 @@ def test_a_power_cut_at_any_operation_leaves_the_index_correct(
     monkeypatch.setattr(transaction, "RUN", 1)  # the first append after a cut has an index run
     written, base, image = tmp_path / "written", tmp_path / "disk", tmp_path / "image"
     with tarfile.open(HERE / f"format-{release}.tar.xz") as tar:
-        unpack(tar, written)
+        tar.extractall(written)
     if kind != "any":  # only the store's own commits are left to be cut
         pyesdb.open(written / "data").close()
     journal, record = tmp_path / "journal", tmp_path / "record"

@@ -13,7 +13,6 @@ from pyesdb.engine.node.directory import FORMAT
 from pyesdb.operations import verify_catalog
 from tests.support.crash.killed_steps import dying
 from tests.support.golden.look import HERE
-from tests.support.unpacking import unpack
 
 pytestmark = pytest.mark.slow
 
@@ -24,7 +23,7 @@ HOOKS = ["catalog upgraded", "directory upgraded"]
 def written(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     """A directory of each release."""
     with tarfile.open(HERE / f"format-{request.param}.tar.xz") as tar:
-        unpack(tar, tmp_path)
+        tar.extractall(tmp_path)
     return tmp_path / "data"
 
 

@@ -21,7 +21,6 @@ from pyesdb.embedded.database import node_of
 from pyesdb.engine.shipping.shipper import Shipper
 from tests.support.clock import Clock
 from tests.support.golden.look import HERE
-from tests.support.unpacking import unpack
 from tests.support.versions.fixtures import LATEST, Raised, Start
 
 WORK = Path("/proc/self/cwd")
@@ -49,7 +48,7 @@ def shipped_at(
     if not WORK.exists():
         pytest.skip("the recorded URL of the bucket needs Linux")
     with tarfile.open(HERE / f"shipping-{request.param}.tar.xz") as tar:
-        unpack(tar, tmp_path)
+        tar.extractall(tmp_path)
     monkeypatch.chdir(tmp_path / folder)
     times = json.loads(Path("times.json").read_text("utf-8"))
     offset = datetime.fromisoformat(times["closed"]) - clock.now

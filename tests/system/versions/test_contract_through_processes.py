@@ -11,7 +11,6 @@ import pytest
 
 from tests.support.marks import long
 from tests.support.programs import FEW_PLUGINS
-from tests.support.unpacking import unpack
 from tests.support.versions.fixtures import LATEST, ROOT, TODAY, Sources
 
 PARTS = "test_[a-c]*.py", "test_[d-o]*.py", "test_[p-z]*.py"
@@ -38,7 +37,7 @@ def released_contract(sources: Sources, tmp_path_factory: pytest.TempPathFactory
     folder = tmp_path_factory.mktemp("contract")
     archive = subprocess.check_output(["git", "archive", LATEST, *FILES], cwd=ROOT)
     with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
-        unpack(tar, folder)
+        tar.extractall(folder)
     with (folder / "tests" / "contract" / "conftest.py").open("a", encoding="utf-8") as file:
         file.write(CONFTEST.format(sources=str(sources(LATEST))))
     return folder

@@ -19,7 +19,6 @@ from pyesdb.engine.store.checking.verify import verify_file
 from pyesdb.runtime.telemetry.clock import set_source
 from tests.support.golden.look import HERE, UNRELEASED, continued, look
 from tests.support.golden.make import append_keyed, append_with_context, numbered
-from tests.support.unpacking import unpack
 from tests.support.verify.tools import told
 
 FORMATS = [int(path.stem.removeprefix("format-")) for path in sorted(HERE.glob("format-*.json"))]
@@ -33,7 +32,7 @@ def test_every_released_format_has_a_fixture() -> None:
 def golden(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Path, dict[str, Any]]]:
     """A copy of the database and what was seen in it when it was written, at that time."""
     with tarfile.open(HERE / f"format-{request.param}.tar.xz") as tar:
-        unpack(tar, tmp_path)
+        tar.extractall(tmp_path)
         written_s = max(member.mtime for member in tar)
     seen = json.loads((HERE / f"format-{request.param}.json").read_text("utf-8"))
     set_source(lambda: int(written_s + 60) * 1_000_000_000)  # later, its trash would be erased

@@ -30,7 +30,6 @@ from tests.support.cluster.serving import Node, stop_together
 from tests.support.cluster.writer import Writer
 from tests.support.golden.cluster import describe_store, unpack_cluster
 from tests.support.golden.look import HERE, tokens
-from tests.support.unpacking import unpack
 from tests.support.versions.fixtures import LATEST, Sources
 from tests.support.waiting import equals, until
 from tests.system.versions.test_cluster_directories import Mixed, wait_for_appends
@@ -316,7 +315,7 @@ def test_a_cluster_takes_over_the_directory_of_each_format(
     cluster: Mixed, number: int, is_large: bool
 ) -> None:
     with tarfile.open(HERE / f"format-{number}.tar.xz") as tar:
-        unpack(tar, cluster.folder)
+        tar.extractall(cluster.folder)
     (cluster.folder / "data").rename(cluster.folder / "a")
     expected = json.loads((HERE / f"format-{number}.json").read_text("utf-8"))
     wrapper = [sys.executable, "-c", AS_LARGE] if is_large else []

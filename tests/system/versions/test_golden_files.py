@@ -24,7 +24,6 @@ from tests.support.contract.erasing import found
 from tests.support.golden import files
 from tests.support.golden.files import describe_database, describe_store, describe_visible
 from tests.support.golden.look import HERE, UNRELEASED
-from tests.support.unpacking import unpack
 
 ARCHIVES = [
     path.name.removeprefix("files-").removesuffix(".tar.xz")
@@ -61,7 +60,7 @@ def unpacked(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[str
     @cache
     def unpack_once(name: str) -> Path:
         with tarfile.open(HERE / f"{name}.tar.xz") as tar:
-            unpack(tar, root / name)
+            tar.extractall(root / name)
         return root / name
 
     yield unpack_once

@@ -19,7 +19,6 @@ from tests.support.golden.read_models import FAILED_STORE, PENDING, PROJECTED, S
 from tests.support.programs import library
 from tests.support.projections.django_databases import django_connection
 from tests.support.projections.fixtures import postgres  # noqa: F401  (a fixture)
-from tests.support.unpacking import unpack
 
 RELEASES = sorted(path.name.removesuffix(".tar.xz") for path in read_models.FOLDER.iterdir())
 WITH_VERSIONS, WITH_FAILURES, WITH_DJANGO = "0.2.0", "0.3.0", "0.5.0"
@@ -112,7 +111,7 @@ def golden(
 ) -> Iterator[Golden]:
     server = request.getfixturevalue("postgres") if kind == "postgres" else None
     with tarfile.open(read_models.FOLDER / f"{release}.tar.xz") as tar:
-        unpack(tar, tmp_path)
+        tar.extractall(tmp_path)
     with pyesdb.open(tmp_path / "data", durability="os") as db:
         yield Golden(release, tmp_path, db, server)
 

@@ -17,7 +17,6 @@ from pyesdb.engine.sqlite import formats
 from pyesdb.engine.sqlite.files import open_reader
 from pyesdb.operations import verify_catalog
 from tests.support.golden.look import HERE
-from tests.support.unpacking import unpack
 from tests.support.versions.fixtures import (
     LATEST,
     TODAY,
@@ -41,7 +40,7 @@ def marker(data_dir: Path) -> int:
 def old_directory(data_dir: Path) -> None:
     """Unpack a directory of an old format. Its default store has no stream `s`."""
     with tarfile.open(HERE / f"format-{OLD_FORMAT}.tar.xz") as tar:
-        unpack(tar, data_dir.parent)
+        tar.extractall(data_dir.parent)
 
 
 def files(data_dir: Path) -> dict[Path, bytes]:

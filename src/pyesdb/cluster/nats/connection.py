@@ -63,8 +63,8 @@ def _cancellable[**P, T](
 ) -> Callable[P, Coroutine[object, None, T]]:
     """Raise CancelledError if the task was cancelled during a call of the NATS client.
 
-    The client swallows a cancellation while it flushes, and so does `asyncio.wait_for` of Python
-    3.11 if the answer has just arrived. A log's check from before an election would then continue.
+    The client swallows a cancellation while it flushes. A log's check from before an election
+    would then continue.
     """
 
     @wraps(method)

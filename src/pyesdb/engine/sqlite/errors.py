@@ -4,7 +4,7 @@ import os
 from collections.abc import Generator
 from contextlib import contextmanager
 from enum import IntEnum
-from errno import EBADF, EDQUOT, EFBIG, ENOSPC
+from errno import EDQUOT, EFBIG, ENOSPC
 from pathlib import Path
 
 import apsw
@@ -46,10 +46,6 @@ def map_errors(path: Path | str) -> Generator[None]:
     except PyesdbError:  # some PyESDB errors are subclasses of OSError
         raise
     except FAILURES as error:
-        # After Ctrl-C, shutil.rmtree of Python 3.11 can close a descriptor twice.
-        interrupt = error.__context__
-        if isinstance(interrupt, KeyboardInterrupt) and getattr(error, "errno", 0) == EBADF:
-            raise interrupt from None
         raise translate(error, path) from error
 
 

@@ -2,8 +2,8 @@
 
 `WeakSet` cannot hold apsw's connections, because it gives its references a callback. The destructor
 of a connection calls the callbacks while the garbage collector can still find the connection. If
-the collector runs then, which is possible since Python 3.12, it destroys the connection a second
-time, and the process crashes. The references here have no callback.
+the collector runs then, it destroys the connection a second time, and the process crashes. The
+references here have no callback.
 """
 
 from collections.abc import Iterator

@@ -14,7 +14,6 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from functools import lru_cache
-from types import UnionType
 from typing import Annotated, Any, Literal, Union, get_args, get_origin, get_type_hints
 from uuid import UUID
 
@@ -121,7 +120,7 @@ def _may_omit(hint: Any, seen: set[type]) -> bool:
         return False
     if origin is Annotated:
         return _may_omit(arguments[0], seen)
-    if origin in (Union, UnionType) or (isinstance(origin, type) and kind_of(origin) is None):
+    if origin is Union or (isinstance(origin, type) and kind_of(origin) is None):
         return any(_may_omit(part, seen) for part in arguments)
     cls: Any = origin or hint
     if cls in (Any, object) or not inspect.isclass(cls):

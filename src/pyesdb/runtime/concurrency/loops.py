@@ -31,7 +31,7 @@ async def on_thread[T](
 async def shield[T](future: asyncio.Future[T]) -> T:
     """Await a future that continues if the caller is cancelled. A later call may await it again.
 
-    Since Python 3.14, `asyncio.shield` logs such a future's error, even if a later call gets it.
+    With `asyncio.shield`, asyncio would log the error of a future that nobody needs any more.
     """
     if not future.done():
         future.remove_done_callback(_retrieve_exception)

@@ -1,7 +1,7 @@
 """Starts threads, also from code that a signal handler may interrupt at any point.
 
-Since Python 3.12 no thread can be started after the main thread has ended, although other threads
-continue and `atexit` functions run. The caller then does the work itself.
+No thread can be started at the process's thread limit, or while the interpreter shuts down. The
+caller then does the work itself.
 
 Invariants:
 - Only `spawn_thread` and `run_in_background` wait for a lock or for another thread.

@@ -185,7 +185,7 @@ ITEMS_MAX = limits.APPEND_EVENTS_MAX
 _OBJECTS_MAX = 25_000
 """Maximum objects per body. An append needs one per stream, event and selector alternative."""
 _DEPTH_MAX = 1000
-"""Maximum JSON nesting. Enforced on all versions, because Python 3.11 cannot decode more."""
+"""Maximum JSON nesting. Without it, the limit would depend on the size of the thread's stack."""
 _NOT_STRUCTURE = bytes(byte for byte in range(256) if byte not in b'[]{}"')
 
 

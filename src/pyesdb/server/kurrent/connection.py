@@ -20,7 +20,6 @@ from pyesdb.model import limits
 from pyesdb.server.gateway.connection import HEAD_S
 from pyesdb.server.gateway.exchange import PART_BYTES
 from pyesdb.server.kurrent.call import WINDOW_BYTES, Call, Headers
-from pyesdb.wire import transports
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -375,7 +374,7 @@ class Http2Connection(asyncio.Protocol):
         if (data := self._h2.data_to_send()) and not self._transport.is_closing():
             self._transport.write(data)
             if self._transport.get_write_buffer_size() > UNSENT_BYTES_MAX:
-                transports.abort(self._transport)
+                self._transport.abort()
 
     def pause_writing(self) -> None:
         """Record that the send buffer is full."""
@@ -401,7 +400,7 @@ class Http2Connection(asyncio.Protocol):
         stuck_s = now - min(self._received_at, self._paused_at or now)
         is_busy = bool(self.calls) and self._is_admitted
         if stuck_s > limits.CLIENT_READ_MAX_S or self._transport.is_closing():
-            transports.abort(self._transport)
+            self._transport.abort()
         elif self._last_stream_id is not None and not is_busy:
             self.close()
         elif not is_busy and now > self._used_at + self._unused_max_s:
@@ -440,4 +439,4 @@ class Http2Connection(asyncio.Protocol):
 
     def abort(self) -> None:
         """Close the connection, even if the client does not read."""
-        transports.abort(self._transport)
+        self._transport.abort()

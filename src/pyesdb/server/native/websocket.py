@@ -17,7 +17,6 @@ from pyesdb.platform.sockets import count_queued_bytes
 from pyesdb.server.asgi import Application, Message, Receive, Scope, Send
 from pyesdb.server.listening import Listener
 from pyesdb.server.native.sending import DIRECT
-from pyesdb.wire import transports
 from pyesdb.wire.websocket import OpenWebSocket
 
 TRANSPORT: ContextVar[Callable[[], asyncio.Transport | None]] = ContextVar("pyesdb.transport")
@@ -161,7 +160,7 @@ class WebSocketTakeover:
                 await self._application(scope, receive_message, send_message)
         finally:
             # A stalled client must not keep the connection open.
-            asyncio.get_running_loop().call_later(_LINGER_S, transports.abort, transport)
+            asyncio.get_running_loop().call_later(_LINGER_S, transport.abort)
         if socket is not None and disconnect is not None:
             await socket.linger()
             # uvicorn closes the transport when this call returns. After a second close, a TLS

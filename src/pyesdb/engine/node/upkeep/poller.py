@@ -159,9 +159,7 @@ class StorePoller:
         with self._mutex:
             if not self._is_stopped and not self._added:
                 self._changed.wait(max(0.0, wait_s))
-            # Keep running after the main thread ends, when starting a new thread may fail.
-            is_needed = self._watched or not threading.main_thread().is_alive()
-            keeps_running = bool(is_needed) and not self._is_stopped
+            keeps_running = bool(self._watched) and not self._is_stopped
             if not keeps_running:
                 self._detector.close()
             self._running = keeps_running
