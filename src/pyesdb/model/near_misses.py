@@ -9,7 +9,7 @@ import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from itertools import chain, islice, product
+from itertools import batched, chain, product
 
 from msgspec.structs import replace
 
@@ -168,8 +168,7 @@ class Comparison:
         return misses[:_WARNINGS_MAX], absent_paths[:_WARNINGS_MAX]
 
     def _search_all(self, clauses: list[Clause]) -> Iterator[RecordedEvent]:
-        remaining = iter(dict.fromkeys(clauses))
-        while batch := tuple(islice(remaining, _CLAUSES_PER_SEARCH)):
+        for batch in batched(dict.fromkeys(clauses), _CLAUSES_PER_SEARCH, strict=False):
             yield from self._search(Selector(batch))
 
     def _widen_names(self, clause: Clause) -> Clause:

@@ -3,6 +3,7 @@
 from bisect import bisect_left
 from contextlib import suppress
 from datetime import datetime
+from itertools import batched
 
 from pyesdb.api.empty_selections import FAR, explain_far_start, warn_of_no_stores
 from pyesdb.api.for_workers import EitherDatabase, EitherStore, get_watched_backend, store_backend
@@ -103,8 +104,7 @@ async def list_next_ticks(
     states = await list_states(declaration, database)
     running = [store_id for store_id, state in states.items() if state == "running"]
     times: dict[str, datetime] = {}
-    for start in range(0, len(running), PAGE_STORES):
-        page = running[start : start + PAGE_STORES]
+    for page in batched(running, PAGE_STORES, strict=False):
         for id_, summary in (await fetch_summaries(get_watched_backend(database), page)).items():
             subscription = find_as_declared(plan, summary)
             if subscription and subscription.due and not subscription.pending:

@@ -15,6 +15,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
+from itertools import batched
 from math import inf
 from os import urandom
 from typing import NamedTuple
@@ -357,8 +358,8 @@ class FedClaims:
         self, holder: _Holder, positions: list[int]
     ) -> list[tuple[tuple[int, ...], tuple[c.Nack, ...]]]:
         batches: list[tuple[tuple[int, ...], tuple[c.Nack, ...]]] = []
-        for start in range(0, len(positions), BATCH_MAX):
-            items = [(p, self._unstored[holder, p]) for p in positions[start : start + BATCH_MAX]]
+        for batch in batched(positions, BATCH_MAX, strict=False):
+            items = [(position, self._unstored[holder, position]) for position in batch]
             acks = tuple([position for position, nack in items if nack is None])
             batches.append((acks, tuple([nack for _, nack in items if nack is not None])))
         return batches

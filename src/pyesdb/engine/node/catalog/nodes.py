@@ -8,7 +8,6 @@ A node without these streams accepts stores and has no zone.
 """
 
 from collections.abc import Mapping
-from types import MappingProxyType
 from typing import NamedTuple
 
 import msgspec
@@ -62,11 +61,11 @@ class PlacementRules(NamedTuple):
 
     drained: frozenset[str] = frozenset()
     """The nodes on which no stores are placed."""
-    zones: Mapping[str, str] = MappingProxyType({})
+    zones: Mapping[str, str] = frozendict()
     """The zone of each node that has one."""
-    replicas: Mapping[int, int] = MappingProxyType({})
+    replicas: Mapping[int, int] = frozendict()
     """The setting `replicas` of each store that sets it, by incarnation."""
-    raft_groups: Mapping[int, str] = MappingProxyType({})
+    raft_groups: Mapping[int, str] = frozendict()
     """Each store's `raft_group`. The catalog updates this in place, so do not iterate over it."""
     members: MemberList | None = None
     """The recorded members; None until the first list is recorded."""
