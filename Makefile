@@ -1,9 +1,9 @@
-# Every target installs what it needs. The machine needs only Python >= 3.11, pip and make.
+# Every target installs what it needs. The machine needs only Python >= 3.15, pip and make.
+# The checks also need Node.js >= 26.
 # Marks select the tests of each check; tests/README.md explains them.
 
-PYTHON  ?= $(or $(shell tools/find-python.sh),$(error No Python >= 3.11 found: set PYTHON=/path/to/python3))
+PYTHON  ?= $(or $(shell tools/find-python.sh),$(error No Python >= 3.15 found: set PYTHON=/path/to/python3))
 MINUTES ?= 10
-NEWEST  := 3.15
 VENV    := .venv
 BIN     := $(VENV)/bin
 PIP      = -m pip --disable-pip-version-check --no-input
@@ -24,7 +24,7 @@ MAKEFLAGS += --no-print-directory
 	installed nats minio s3-servers java
 
 help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z0-9.%-]+:.*## /{printf "  make %-16s %s\n", $$1, $$2}' Makefile
+	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## /{printf "  make %-16s %s\n", $$1, $$2}' Makefile
 
 demo: $(VENV)/.demo ## run the demo on a whole year of New York flights
 	$(BIN)/pyesdb demo --year
@@ -54,23 +54,22 @@ test: $(VENV)/.test ## run the quick tests
 ci: installed ## the second step of .ci/run: also lint, the async and remote contract, and the smoke tests
 	$(MAKE) -k -j2 lint suite MARKS='$(UP_TO_SMOKE)'
 
-check: installed $(VENV)/.demo .venv-$(NEWEST)/.made ## also the slow tests, the manual, the wheel and encryption
+check: installed $(VENV)/.demo ## also the slow tests, the manual, the wheel and encryption
 	$(MAKE) -k -j2 lint docs wheel
 	$(MAKE) backends MARKS='smoke and $(UP_TO_SLOW)'
 	$(MAKE) -k encryption suite
 
-release-check: installed $(VENV)/.demo .venv-$(NEWEST)/.made .venv-deploy/.made s3-servers java ## every test, every backend, the oldest libraries and the newest Python
+release-check: installed $(VENV)/.demo .venv-deploy/.made s3-servers java ## every test, every backend, and the oldest libraries
 	$(MAKE) -k -j2 lint docs wheel
 	$(BIN)/python tools/try_encryption.py
 	$(MAKE) -k suite encryption backends MARKS='$(UP_TO_LONG)' OPTIONS='--require=deploy --require=java --replay=1'
 	$(MAKE) combinations MARKS='smoke and $(UP_TO_SLOW)'
 	$(PYTEST) -m timed -n 0
-	$(MAKE) -k lowest python-$(NEWEST) MARKS='$(UP_TO_SMOKE)'
+	$(MAKE) lowest
 	$(MAKE) -k windows stress MINUTES=1 ON_WINDOWS=tests/system/windows
 
-matrix: ## all mutants, the other Pythons, Wine, and the remaining combinations; takes hours
-	$(MAKE) -k python-3.12 python-3.13 python-3.14 MARKS='$(UP_TO_SMOKE)'
-	$(MAKE) -k python-$(NEWEST) combinations windows mutants
+matrix: ## all mutants, Wine, and the remaining combinations; takes hours
+	$(MAKE) -k combinations windows mutants
 
 lint: $(VENV)/.check ## check the style, the imports between packages, and the types
 	$(BIN)/ruff check .
@@ -102,11 +101,6 @@ lowest: installed .venv-lowest/.made ## test with the oldest libraries that pypr
 	.venv-lowest/bin/python $(PIP) check
 	.venv-lowest/bin/python $(CHECKED) -m '$(UP_TO_SLOW)' --target=sync --target=async \
 		$(addprefix tests/,cli client cluster/logs contract eventsourcing projections server transfer)
-
-# The async target also calls the synchronous code, and depends more on the version of Python.
-python-%: installed .venv-%/.made ## test with another Python, for example python-3.14
-	.venv-$*/bin/python $(CHECKED) --target=async -m '$(MARKS)' --ignore=tests/contract
-	.venv-$*/bin/python $(CHECKED) --target=async -m '$(UP_TO_LONG)' tests/contract
 
 deploy: installed .venv-deploy/.made ## validate the files in deploy/, and start servers from them
 	$(PYTEST) --require=deploy -m '$(UP_TO_LONG)' tests/system/deploy
@@ -160,7 +154,7 @@ lock: $(VENV)/.lock ## regenerate requirements/*.txt; UPGRADE=--upgrade selects 
 	UV=$(BIN)/uv UPGRADE=$(UPGRADE) tools/lock.sh
 
 clean: ## remove environments and build output
-	rm -rf .venv .venv-test .venv-bench .venv-deploy .venv-windows .venv-encryption .venv-lowest .venv-pythons .venv-3.* build dist
+	rm -rf .venv .venv-test .venv-bench .venv-deploy .venv-windows .venv-encryption .venv-lowest build dist
 
 # --- environments ----------------------------------------------------------------------------
 # Their stamp files depend on the lock files, so the next target installs a changed lock file.
@@ -240,20 +234,14 @@ $(VENV)/.lock: $(VENV)/.made requirements/lock.txt
 	tools/install-windows.sh $(BIN)/python
 	@touch $@
 
-# The wheel is installed as on Windows, with pyesdb.exe. Wine's Python needs pipes as its streams.
+# The wheel is installed as on Windows, with pyesdb.exe. Wine's Python needs pipes as its streams,
+# and may be older than the wheel allows (tools/install-windows.sh).
 .venv-windows/.wheel: private SHELL = bash -o pipefail
 .venv-windows/.wheel: .venv-windows/.made tests/support/windows/sitecustomize.py $(shell find src -type f ! -name '*.pyc')
 	rm -rf .venv-windows/wheel
 	$(BIN)/python $(PIP) wheel --quiet --no-deps --no-build-isolation --wheel-dir .venv-windows/wheel .
 	cp tests/support/windows/sitecustomize.py .venv-windows/python/Lib/site-packages
-	: | tools/wine-python.sh .venv-windows/pip/pip install --quiet --no-index --no-deps --force-reinstall .venv-windows/wheel/*.whl 2>&1 | cat
-	@touch $@
-
-.PRECIOUS: .venv-3.%/.made
-.venv-3.%/.made: requirements/test.txt requirements/kurrent.txt pyproject.toml
-	python=$$(tools/other-python.sh 3.$*) && tools/make-venv.sh "$$python" $(@D)
-	$(@D)/bin/python $(LAZY) -r requirements/test.txt -r requirements/kurrent.txt
-	$(@D)/bin/python $(EDITABLE)
+	: | tools/wine-python.sh -m pip install --quiet --no-index --no-deps --force-reinstall --ignore-requires-python .venv-windows/wheel/*.whl 2>&1 | cat
 	@touch $@
 
 nats: $(VENV)/.run ## install nats-server into .venv, unless a recent enough release is installed

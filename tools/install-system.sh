@@ -3,8 +3,15 @@
 set -eu
 cd "$(dirname "$0")/.."
 
+# Debian's Node.js is too old, so this script does not install it.
+major=$(node --print 'parseInt(process.versions.node)' 2>/dev/null || echo 0)
+if [ "$major" -lt 26 ] || ! command -v npm >/dev/null; then
+    echo "The checks need Node.js 26 or newer, with npm. Install it from https://nodejs.org, and put it into PATH." >&2
+    exit 1
+fi
+
 missing=""
-for program in git openssl curl jq npm chromium strace caddy redis-server; do
+for program in git openssl curl jq chromium strace caddy redis-server; do
     command -v $program >/dev/null || missing="$missing $program"
 done
 command -v haproxy >/dev/null || [ -x /usr/sbin/haproxy ] || missing="$missing haproxy"

@@ -16,13 +16,16 @@ jobs:
     runs-on: ubuntu-latest
     # The checks install Debian's packages, and use network namespaces and mounts.
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       options: --init --privileged --shm-size=8g
     steps:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0 # the tests extract the releases from the history
       - run: git config --system --add safe.directory '*'
+      - uses: actions/setup-node@v4
+        with:
+          node-version: "26"
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
@@ -38,7 +41,7 @@ jobs:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.11"
+          python-version: "3.15"
       - run: make test
 
   windows:
@@ -47,7 +50,7 @@ jobs:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.11"
+          python-version: "3.15"
       - run: python -m pip install --no-deps --require-hashes -r requirements/windows.txt
       - run: python -m pip install --no-deps .
       # The other folders need forks, signals or several processes on one directory.

@@ -10,7 +10,7 @@ import pytest
 import pyesdb
 from pyesdb.model import commands as c
 from tests.support.machine.lab import Lab, event
-from tests.support.machine.plugin import Recorder, other_pythons, recording, replay
+from tests.support.machine.plugin import Recorder, recording, replay
 
 
 @pytest.fixture
@@ -42,37 +42,6 @@ def test_equal_replays_pass(recorded: Path) -> None:
     done = replay(recorded)
     assert done.returncode == 0, done.stderr
     assert "2 runs replayed, 0 differ" in done.stdout
-
-
-@pytest.mark.skipif(not other_pythons(), reason="`make check` installs another Python")
-def test_chains_are_equal_on_other_versions_of_python(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Names whose `repr` differs between them, in every kind of refusal."""
-    folder = tmp_path / "recording"
-    folder.mkdir()
-    recorder = Recorder(folder)
-    with monkeypatch.context() as patch:
-        recording(recorder, patch)
-        lab = Lab(tmp_path / "store.db")
-        for letter in ("\u0378", "\U0001fae8", "\U0001cc00", "\U000323b0", "\u200b", "é"):
-            name = f"s{letter}"
-            lab.append(name, [event(f"T{letter}", tags=[letter], data=b'{"a":1e22,"b":0.1}')], 5)
-            lab.append(name, [event(f"T{letter}", tags=[letter], data=b'{"a":1e22,"b":0.1}')])
-            lab.append(name, 1, 7, tracking=(letter, 1))
-            lab.append(name, 1, tracking=(letter, 1))
-            lab.append(name, 1, tracking=(letter, 1))
-            lab.do(c.SaveSubscription, letter, (), 0, {})
-            lab.do(c.SaveSubscription, letter, (), 1, {"window": 5})
-            lab.do(c.RecordSnapshot, letter, name, 99, b"", "text/plain", b"")
-            lab.do(c.DeleteSnapshot, letter, name, None)
-        lab.configure(indexed_payload=["a", "b"])
-        lab.close()
-    assert recorder.write() == 1
-    for python in other_pythons():
-        done = replay(folder, python)
-        assert done.returncode == 0, done.stdout + done.stderr
-        assert "1 runs replayed, 0 differ" in done.stdout
 
 
 @pytest.mark.slow

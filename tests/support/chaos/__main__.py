@@ -3,7 +3,6 @@
 import argparse
 import os
 import shutil
-import subprocess
 import sys
 import tempfile
 import time
@@ -13,7 +12,7 @@ from random import SystemRandom
 from string import ascii_lowercase
 
 from tests.support.chaos.combined import COMBINED, stall_and_kill
-from tests.support.chaos.faults import APART, FAULTS, change_python
+from tests.support.chaos.faults import APART, FAULTS
 from tests.support.chaos.history import Broken
 from tests.support.chaos.machines import Machines, missing
 from tests.support.chaos.members import CHANGES, SPARES
@@ -21,18 +20,8 @@ from tests.support.chaos.run import run
 from tests.support.chaos.take_over import TAKE_OVER
 from tests.support.chaos.tenants import STORES
 from tests.support.cluster.stalled_disk import can_stall_disks
-from tests.support.machine.plugin import other_pythons
 
-PYTHONS = "3.11", "3.12", "3.13", "3.14", "3.15"
 MEMBERS = "members"
-
-
-def _has_other_pythons() -> bool:
-    """Make the environments of the other Python versions; False if there is none."""
-    others = [one for one in PYTHONS if one != "{}.{}".format(*sys.version_info)]
-    environments = [f".venv-{version}/.made" for version in others]
-    subprocess.run(["make", "-k", *environments], cwd=Path(__file__).parents[3], check=False)
-    return bool(other_pythons())
 
 
 def main() -> int:
@@ -64,9 +53,6 @@ def main() -> int:
     if lacking:
         faults = [name for name in faults if FAULTS.get(name) not in APART]
         print(f"no node is cut off or has a full disk: {lacking}")
-    if change_python.__name__ in faults and not _has_other_pythons():
-        faults.remove(change_python.__name__)
-        print(f"all nodes have the same Python: this machine has no other of {', '.join(PYTHONS)}")
     if stall_and_kill.__name__ in faults and not can_stall_disks():
         faults.remove(stall_and_kill.__name__)
         print("no disk stalls: that needs strace, and the right to attach it")

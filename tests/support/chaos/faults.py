@@ -15,7 +15,6 @@ from tests.support.chaos.history import Broken
 from tests.support.chaos.load import SHARED
 from tests.support.chaos.log_damage import blocks, damage, is_of_shared_stream, period_of
 from tests.support.chaos.nodes import START_S, Nodes
-from tests.support.machine.plugin import other_pythons
 
 Fault = Callable[[Nodes, Random], str]
 """Does something bad, and returns what."""
@@ -138,15 +137,6 @@ def restart_all(nodes: Nodes, random: Random) -> str:
         nodes.end(name)
         nodes.begin([name])
     return f"restarted {', '.join(names)}, one after the other"
-
-
-def change_python(nodes: Nodes, random: Random) -> str:
-    """A node goes on with another version of Python."""
-    name, python = random.choice(nodes.names), random.choice(other_pythons())
-    nodes.end(name)
-    nodes.change_python(name, python)
-    nodes.begin([name])
-    return f"restarted {name} with the Python of {Path(python).parents[1].name}"
 
 
 def shorten_logs(nodes: Nodes, random: Random) -> str:
@@ -274,7 +264,7 @@ def fill_disk(nodes: Nodes, random: Random) -> str:
 APART = cut_off, separate, fill_disk
 """They need a network and disks for the nodes (machines.py)."""
 KILLS = kill_node, kill_log, kill_leader, kill_follower, kill_two, kill_all, kill_copying
-RESTARTS = restart_all, restart_two_logs, change_python, shorten_logs
+RESTARTS = restart_all, restart_two_logs, shorten_logs
 DAMAGES = damage_store, damage_log, cut_log, damage_entries, damage_shared_stream, delete_log
 FAULTS: dict[str, Fault] = {
     fault.__name__: fault for fault in (*KILLS, pause, *RESTARTS, *DAMAGES, *APART)

@@ -42,7 +42,6 @@ class Wrapped(LocalCluster):
     def __init__(self, folder: Path, count: int, machines: Machines | None, spares: int) -> None:
         super().__init__(folder, count + spares)
         self.machines = machines
-        self.pythons: dict[str, str] = {}
         self.hurried: defaultdict[str, set[str]] = defaultdict(set)
         """The arguments of hasty_node.py, by node."""
         self.taking_over: set[str] = set()
@@ -66,11 +65,9 @@ class Wrapped(LocalCluster):
         wrapper = [] if self.machines is None else self.machines.wrapper(name)
         if name in self.taking_over:
             wrapper += ["sh", "-c", 'exec "$@" --take-over', "sh"]
-        python = self.pythons.get(name, sys.executable)
         if self.hurried[name]:
-            wrapper += [python, str(Path(__file__).with_name("hasty_node.py")), *self.hurried[name]]
-        elif name in self.pythons:
-            wrapper += ["sh", "-c", 'shift; exec "$0" "$@"', python]
+            program = Path(__file__).with_name("hasty_node.py")
+            wrapper += [sys.executable, str(program), *self.hurried[name]]
         return LocalNode(cluster, self.folder, wrapper)
 
 
@@ -359,10 +356,6 @@ class Nodes:
     def read_last_log_line(self, name: str) -> str:
         """The last line that a node has logged."""
         return self._node(name).read_last_log_line()
-
-    def change_python(self, name: str, python: str) -> None:
-        """From its next start on, a node runs with this interpreter."""
-        self._cluster.pythons[name] = python
 
     def hurry(self, name: str, what: str) -> None:
         """From its next start on, a node does something all the time (hasty_node.py)."""

@@ -10,6 +10,8 @@ import os
 import re
 import shutil
 import subprocess
+import sys
+import sysconfig
 from pathlib import Path
 from typing import NamedTuple
 
@@ -37,10 +39,9 @@ def build_image(folder: Path) -> Image:
     """Run the build stage, which installs the package from its index like any user."""
     instructions, installation = read_instructions(), folder / "pyesdb"
     _, first, last = [number for number, (name, _) in enumerate(instructions) if name == "FROM"]
-    (version,) = re.findall(r"^python:(3\.\d+)", instructions[first][1])
-    python = subprocess.check_output([ROOT / "tools" / "other-python.sh", version], text=True)
+    assert instructions[first][1].startswith(f"python:{sysconfig.get_python_version()}-")
     (folder / "bin").mkdir()
-    (folder / "bin" / "python").write_text(f'#!/bin/sh\nexec "{python.strip()}" "$@"\n')
+    (folder / "bin" / "python").write_text(f'#!/bin/sh\nexec "{sys.executable}" "$@"\n')
     (folder / "bin" / "python").chmod(0o755)
     environment = {**os.environ, "PATH": f"{folder / 'bin'}:{os.environ['PATH']}"}
     environment.pop("PYTHONPATH", None)

@@ -3,9 +3,8 @@
 Loaded by tests/conftest.py. Nothing in the package changes: `apply` is wrapped where the applier
 calls it, and the end state of a file is taken when its write connection closes. The entries form a
 tree whose nodes are named by the chain behind them, because tests copy databases. The replay runs
-once per worker, in another process (tests/support/machine/replay.py): other version of Python, hash
-seed, page size, cache size, batch size, and no caches kept between entries. Chains and digests must
-be equal.
+once per worker, in another process (tests/support/machine/replay.py): other hash seed, page size,
+cache size, batch size, and no caches kept between entries. Chains and digests must be equal.
 
 --replay=N: of N files that end one is replayed, another choice in each run (16 by default;
 1 in `make release-check`); 0: none.
@@ -26,7 +25,6 @@ from tests.support.machine.digest import logical_digest
 from tests.support.options import chosen
 
 ROOT = b"\0" * 16
-ROOT_FOLDER = Path(__file__).parents[3]
 BYTES_MAX = 256 << 20
 """What one worker records at most; beyond it nothing is added, and the replay says so."""
 
@@ -133,28 +131,14 @@ class Recorder:
         return len(runs)
 
 
-def other_pythons() -> list[str]:
-    """Interpreters of other versions, with an environment that `make check` has made."""
-    own = "{}.{}".format(*sys.version_info)
-    found = sorted(ROOT_FOLDER.glob(".venv-3.*/.made"))
-    return [str(made.parent / "bin" / "python") for made in found if own not in made.parent.name]
-
-
-def chosen_python() -> str:
-    """The workers of a run take turns, so each version replays a part of the tests."""
-    pythons = [*other_pythons(), sys.executable]
-    worker = os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")
-    return pythons[int(worker) % len(pythons)]
-
-
-def replay(folder: Path, python: str = sys.executable) -> subprocess.CompletedProcess[str]:
+def replay(folder: Path) -> subprocess.CompletedProcess[str]:
     """Replay a recording in another process, in which as much as possible is different."""
     seed = "4711" if os.environ.get("PYTHONHASHSEED") != "4711" else "4712"
     import pyesdb
 
     source = str(Path(pyesdb.__file__).parents[1])
     return subprocess.run(
-        [python, str(Path(__file__).with_name("replay.py")), str(folder)],
+        [sys.executable, str(Path(__file__).with_name("replay.py")), str(folder)],
         env={
             **os.environ,
             "PYTHONHASHSEED": seed,
@@ -221,7 +205,7 @@ def replayed(pytestconfig: pytest.Config) -> Iterator[Recorder]:
             pytestconfig.hook.pytest_timeout_cancel_timer(item=last)
         if OF and recorder.write():
             try:
-                done = replay(recorder.folder, chosen_python())
+                done = replay(recorder.folder)
             except subprocess.TimeoutExpired:
                 pytest.fail(f"the replay did not end within {LONGEST_REPLAY_S} s")
             report = f"{done.stdout}{done.stderr}, {recorder.dropped} entries not recorded"

@@ -165,8 +165,7 @@ def main(recording: Path) -> int:
             problem = check(run, entries, Path(name), templates[number % len(templates)])
             if problem:
                 problems.append(f"{run['test']}: {problem}")
-    version = sys.version.partition(" ")[0]
-    print(f"{len(runs)} runs replayed, {len(problems)} differ (Python {version})")
+    print(f"{len(runs)} runs replayed, {len(problems)} differ")
     for problem in problems[:5]:
         print(problem)
     return 1 if problems else 0
