@@ -21,6 +21,8 @@ import bank_rules.interest
 from bank import limits
 from bank_library import ROUNDING
 from .fees import FEE
+lazy import bank.bonus
+lazy from .discounts import DISCOUNT
 
 class Account:
     def apply(self):
@@ -32,6 +34,8 @@ def evolve(balance: int, event) -> int:
 """,
     "bank/fees.py": "from bank.taxes import *\nFEE = 1\n",
     "bank/taxes.py": "import bank.fees\nTAX = 1\n",
+    "bank/bonus.py": "BONUS = 1\n",
+    "bank/discounts.py": "DISCOUNT = 1\n",
     "bank/late.py": "RATE = 1\ndef compute(): from . import native\n",
     f"bank/native{EXTENSION_SUFFIXES[0]}": "1",
     "bank/limits.py": "try:\n    import absent_module\nexcept ImportError:\n    LIMIT = 1\n",
@@ -77,6 +81,7 @@ def source_of(module) -> str:
     "changed",
     [
         *(f"bank/{name}.py" for name in ("account", "fees", "taxes", "late", "limits")),
+        *(f"bank/{name}.py" for name in ("bonus", "discounts")),
         f"bank/native{EXTENSION_SUFFIXES[0]}",
         "bank_rules/interest.py",
         "site-packages/library-0.dist-info/RECORD",

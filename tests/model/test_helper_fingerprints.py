@@ -9,6 +9,7 @@ from pyesdb.model.fingerprints import describe_with_helpers
 
 MONEY = """
 RATE = 1
+FEES = frozendict(card=5)
 def convert(amount): return amount + 2
 def unused(): return 3
 class Price:
@@ -32,6 +33,11 @@ def describe(monkeypatch: pytest.MonkeyPatch, money: str, imports: str, expressi
         ("import shop_money", "shop_money.convert(amount)", "2"),
         ("from shop_money import convert", "convert(amount)", "2"),
         ("from shop_money import Price", "Price.parse(amount)", "4"),
+        ("import shop_money", "shop_money.FEES[amount]", "5"),
+        ("from shop_money import FEES", "FEES[amount]", "5"),
+        ("lazy import shop_money", "shop_money.convert(amount)", "2"),
+        ("lazy from shop_money import convert", "convert(amount)", "2"),
+        ("lazy from shop_money import RATE", "amount * RATE", "1"),
     ],
 )
 def test_only_a_used_helper_changes_the_description(
@@ -40,6 +46,10 @@ def test_only_a_used_helper_changes_the_description(
     original = describe(monkeypatch, MONEY, imports, expression)
     assert describe(monkeypatch, MONEY.replace("3", "9"), imports, expression) == original
     assert describe(monkeypatch, MONEY.replace(digit, "9"), imports, expression) != original
+
+
+def test_a_lazy_import_may_be_missing(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert "handle" in describe(monkeypatch, MONEY, "lazy import shop_absent", "shop_absent.RATE")
 
 
 def test_libraries_are_not_followed(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -27,6 +27,8 @@ from pyesdb.model.formats.encoding import is_array
 from pyesdb.model.results import Snapshot
 
 _NAME_MAX = 120
+_UNION_NAMES = "typing.Union", "types.UnionType"
+"""The class of `A | B`, and its name in the snapshots that older Pythons have stored."""
 _ANNOTATE = (
     "Annotate each field with the type of its values (tuple, not Sequence), and evolve with its "
     "return type."
@@ -78,11 +80,12 @@ class SnapshotCodec[S]:
             classes = [get_origin(kind) or kind for kind in self._kinds.values()]
             parts.append(describe_code(evolve, *classes))
         self._base_digest = digest(*parts)
+        self._previous_base_digest = digest(parts[0].replace(*_UNION_NAMES), *parts[1:])
         self._shapes: Mapping[str, str] = {} if types is None else types.shapes(code=code)
         self.prefix = name[-_NAME_MAX:]
         """The start of the sources of all versions of this decider."""
         self._name = self.prefix + ("" if version is None else f"@{version}")
-        self.source = f"{self._name}/{self._compute_digest(self._shapes)}"
+        self.source = f"{self._name}/{self._compute_digest(self._base_digest, self._shapes)}"
 
     def _check_initial_state(self, state: S) -> None:
         """Raise if it is read back unequal. With lesser changes, old snapshots must still load."""
@@ -97,18 +100,17 @@ class SnapshotCodec[S]:
         text, other = (encoding.encode([state], "the initial state") for state in (first, second))
         return text.decode() if text == other else ""
 
-    def _compute_digest(self, types: Iterable[str]) -> str:
+    def _compute_digest(self, base: str, types: Iterable[str]) -> str:
         """Return a digest of everything that determines a state folded from these event types."""
-        return digest(
-            self._base_digest, *(f"{name} {self._shapes.get(name)}" for name in sorted(types))
-        )
+        return digest(base, *(f"{name} {self._shapes.get(name)}" for name in sorted(types)))
 
     # -- matching snapshots
 
     def metadata(self, types: Iterable[str], first_version: int) -> dict[str, object]:
         """Return the metadata of a state that was folded from these types, from this version on."""
         names = sorted(types)
-        metadata: dict[str, object] = {"types": names, "made_by": self._compute_digest(names)}
+        made_by = self._compute_digest(self._base_digest, names)
+        metadata: dict[str, object] = {"types": names, "made_by": made_by}
         if first_version:
             metadata["first_version"] = first_version
         return metadata
@@ -122,9 +124,16 @@ class SnapshotCodec[S]:
         """Return True if the snapshot's events would produce the same state today."""
         if snapshot.source == self.source:
             return True
-        if not snapshot.source.startswith(f"{self._name}/"):
+        if not self.has_same_version(snapshot):
             return False
-        return snapshot.metadata.get("made_by") == self._compute_digest(self.get_types(snapshot))
+        types = self.get_types(snapshot)
+        bases = self._base_digest, self._previous_base_digest
+        made_by = snapshot.metadata.get("made_by")
+        return any(made_by == self._compute_digest(base, types) for base in bases)
+
+    def has_same_version(self, snapshot: Snapshot) -> bool:
+        """Return True if a decider with this name and version created the snapshot."""
+        return snapshot.source.startswith(f"{self._name}/")
 
     def is_namesake(self, snapshot: Snapshot) -> bool:
         """Return True if any version of a decider with this name created the snapshot."""

@@ -12,6 +12,10 @@ _GO_BACK = (
     "Their snapshot was stored with another version, state class or event class. To use it, go "
     "back to that declaration."
 )
+_COPY = (
+    "If only the version of Python or of a library has changed, copy the snapshot to the source "
+    "{!r} with record_snapshot."
+)
 _KEEP_READABLE = (
     "Their snapshot was stored without a version, and does not decode as this decider's state. "
     "Make the state's class accept the snapshot's fields."
@@ -46,6 +50,8 @@ class Substitutes[S]:
         codec = self._codec
         if codec.version in (None, 1) and any(map(codec.is_unversioned, self._snapshots)):
             return _ADOPT if codec.version is None else _KEEP_READABLE
+        if any(map(codec.has_same_version, self._snapshots)):
+            return f"{_GO_BACK} {_COPY.format(codec.source)}"
         return _GO_BACK if self._snapshots else ""
 
     def _can_decode(self, snapshot: Snapshot) -> bool:

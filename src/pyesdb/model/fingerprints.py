@@ -2,8 +2,8 @@
 
 A snapshot's name and a projection's checkpoint have a digest of these descriptions.
 
-Invariant: `describe_value` and `describe_shape` give the same text in every release, and on every
-version of Python and of the libraries. A snapshot with a `version=` may be a stream's only record.
+Invariant: `describe_value` and `describe_shape` give the same text in every release. A snapshot
+with a `version=` may be a stream's only record.
 """
 
 import dis
@@ -15,7 +15,7 @@ from decimal import Decimal
 from enum import Enum
 from functools import lru_cache, partial, singledispatchmethod
 from hashlib import blake2b
-from types import CodeType, FunctionType, MethodType, ModuleType
+from types import CodeType, FunctionType, LazyImportType, MethodType, ModuleType
 from typing import Annotated, Any, Literal, Union, cast, get_args, get_origin, get_type_hints
 from uuid import UUID
 
@@ -26,6 +26,7 @@ from pyesdb.model.module_sources import describe_modules, is_library
 
 _SCALARS = (str, bytes, int, float, complex, Decimal, date, time, timedelta, UUID)
 _CONTAINERS = (tuple, list, set, frozenset, dict)
+_CONSTANTS = (*_SCALARS, *_CONTAINERS, frozendict)
 _POST_INIT = ("__post_init__", "__attrs_post_init__", "model_post_init")
 _VALIDATORS = ("validators", "field_validators", "root_validators", "model_validators")
 _DISPATCHING_METHOD: type = type(singledispatchmethod(repr).__get__(None))
@@ -164,9 +165,9 @@ class _Describer:
     def _describe_constants(self, function: FunctionType) -> Iterator[str]:
         """Describe the module-level constants that a function reads, also through its helpers."""
         for name in _list_global_names(function.__code__):
-            value = function.__globals__.get(name)
+            value = _look_up(function.__globals__, name)
             is_local = isinstance(value, FunctionType) and value.__module__ == function.__module__
-            is_constant = isinstance(value, (*_SCALARS, *_CONTAINERS, Enum))
+            is_constant = isinstance(value, (*_CONSTANTS, Enum))
             if (is_local or is_constant) and name[:2] != "__":
                 yield f"{name}: {self.of(value)}"
 
@@ -186,7 +187,7 @@ class _HelperDescriber(_Describer):
     def _describe_constants(self, function: FunctionType) -> Iterator[str]:
         yield from super()._describe_constants(function)
         for name in _list_global_names(function.__code__):
-            value = function.__globals__.get(name)
+            value = _look_up(function.__globals__, name)
             if not (isinstance(value, FunctionType | ModuleType | type) and self._is_own(value)):
                 continue
             if isinstance(value, FunctionType):
@@ -204,11 +205,21 @@ class _HelperDescriber(_Describer):
         return self._join(texts)
 
     def _describe_members(self, owner: object, names: Iterable[str]) -> Iterator[str]:
-        for member in map(vars(owner).get, names):
+        for name in names:
+            member = _look_up(vars(owner), name)
             if isinstance(member, (staticmethod, classmethod)):
                 yield self.of(cast("Any", member).__func__)
-            elif isinstance(member, (FunctionType, *_SCALARS, *_CONTAINERS)):
+            elif isinstance(member, (FunctionType, *_CONSTANTS)):
                 yield self.of(member)
+
+
+def _look_up(namespace: Mapping[str, object], name: str) -> object:
+    """Return a name's value, whether or not its lazy import has run. None if it is missing."""
+    value = namespace.get(name)
+    try:
+        return value.resolve() if isinstance(value, LazyImportType) else value
+    except ImportError:
+        return None
 
 
 def _read_closure(function: FunctionType) -> dict[str, object]:

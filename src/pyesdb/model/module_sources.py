@@ -22,7 +22,7 @@ from uuid import uuid4
 
 _IMPORT = re.compile(r"import\b(?=([ \t]*\((?:#.*|[^)#])*+\)|[^\n#;]*))")
 """Finds the keyword and the names after it. Parsing a whole file would take far longer."""
-_BEFORE_IMPORT = re.compile(r"(?:^|[:;])\s*(from\b[\w.\s]+)?$")
+_BEFORE_IMPORT = re.compile(r"(?:^|[:;])\s*(?:lazy\s+)?(from\b[\w.\s]+)?$")
 
 
 class _Module:
