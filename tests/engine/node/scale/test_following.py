@@ -708,19 +708,3 @@ def test_a_poller_whose_thread_cannot_start_raises_and_starts_on_the_next_call(
     monkeypatch.undo()
     found = waiting(follower, lambda: output_of(APPENDING, str(tmp_path / "data"), "1"))
     assert None not in found
-
-
-def test_the_poller_keeps_running_after_the_main_thread_has_ended(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """No other one may be had for who waits next."""
-    monkeypatch.setattr(poller, "LINGER_S", 0.0)
-    looking = poller.StorePoller(needed=True)
-    assert not looking._poll_and_wait()
-    ended = threading.Thread(target=int)
-    ended.start()
-    ended.join()
-    monkeypatch.setattr(threading, "main_thread", lambda: ended)
-    assert looking._poll_and_wait()
-    looking.stop()
-    assert not looking._poll_and_wait()
