@@ -55,9 +55,13 @@ class OrdersConfig(AppConfig):
 settings.configure(
     ALLOWED_HOSTS=["127.0.0.1", "testserver"],
     DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "site.db"}},
-    EMAIL_BACKEND="django.core.mail.backends.filebased.EmailBackend",
-    EMAIL_FILE_PATH="mails",
     INSTALLED_APPS=[f"{__name__}.OrdersConfig"],
+    MAILERS={
+        "default": {
+            "BACKEND": "django.core.mail.backends.filebased.EmailBackend",
+            "OPTIONS": {"file_path": "mails"},
+        }
+    },
     MIDDLEWARE=[f"{__name__}.StoreErrors"],
     ROOT_URLCONF=__name__,
     USE_TZ=True,

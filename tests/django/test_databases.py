@@ -64,7 +64,7 @@ def test_a_temporary_database_is_empty_and_has_the_types(app: Any, tmp_path: Pat
 
 @pytest.mark.parametrize(
     "overrides",
-    [{}, {"ALLOWED_HOSTS": [".example.com"]}, {"ALLOWED_HOSTS": ["*"], "EMAIL_BACKEND": "other"}],
+    [{}, {"ALLOWED_HOSTS": [".example.com"]}, {"ALLOWED_HOSTS": ["*"], "MAILERS": {}}],
     ids=["plain", "hosts", "hosts-and-mail"],
 )
 def test_a_test_cannot_reach_the_real_stores_by_mistake(
@@ -88,7 +88,8 @@ def test_a_test_cannot_reach_the_real_stores_by_mistake(
 
 
 def test_a_program_that_keeps_its_mails_in_memory_is_no_test(project: Project) -> None:
-    project.configure("EMAIL_BACKEND = 'django.core.mail.backends.locmem.EmailBackend'")
+    backend = "django.core.mail.backends.locmem.EmailBackend"
+    project.configure(f"MAILERS = {{'default': {{'BACKEND': {backend!r}}}}}")
     project.shell("""
 from django.core import mail
 from django.template import Template

@@ -28,4 +28,4 @@ WSGI_APPLICATION = "shop.wsgi.application"
 ALLOWED_HOSTS = ["127.0.0.1", "localhost"]
 SECRET_KEY = "only-for-development"
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
-EMAIL_BACKEND = "django.core.mail.backends.console.EmailBackend"
+MAILERS = {"default": {"BACKEND": "django.core.mail.backends.console.EmailBackend"}}
