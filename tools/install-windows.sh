@@ -4,7 +4,6 @@
 set -eu
 cd "$(dirname "$0")/.."
 home=$PWD/.venv-windows
-version=3.11 # as in lock.sh; later ones call functions that Wine 8 lacks, such as CopyFile2
 
 if ! command -v micromamba >/dev/null; then
     echo "Install micromamba, which fetches Python for Windows." >&2
@@ -13,13 +12,14 @@ fi
 command -v wine >/dev/null || tools/install-debian.sh wine wine64
 command -v x86_64-w64-mingw32-ld >/dev/null || tools/install-debian.sh binutils-mingw-w64-x86-64
 rm -rf "$home"
+# This gets 3.15 once conda-forge has it for Windows. Until then the tests run on 3.14, which PyESDB
+# does not support: tests/support/windows/sitecustomize.py adds a stand-in for frozendict.
 micromamba create --quiet --yes --prefix "$home/python" --platform win-64 \
-    --override-channels --channel conda-forge "python=$version" pip
-# micromamba puts pip where Linux would have it, and Windows takes `lib` for `Lib`.
-mv "$home/python/lib/python$version/site-packages" "$home/pip"
-rm -r "$home/python/lib"
+    --override-channels --channel conda-forge "python>=3.14,<3.16" python-gil pip
+version=$(basename "$home"/python/conda-meta/python-3.*.json | cut -d- -f2)
+echo "The tests under Wine run on Python $version."
 "$1" -m pip --disable-pip-version-check install --quiet --no-compile --no-deps --require-hashes \
-    --platform win_amd64 --python-version $version --only-binary :all: \
+    --platform win_amd64 --python-version "$version" --only-binary :all: \
     --target "$home/python/Lib/site-packages" -r requirements/windows.txt
 # Wine 8 lacks the library from which Rust gets random bytes, so pydantic could not be imported.
 # This one only forwards that function to its older equivalent.

@@ -1,13 +1,16 @@
 """Makes Wine as strict as Windows: a directory that contains an open file cannot be renamed.
 
 `make windows` installs this module, so every Python process of the tests loads it. Wine itself
-refuses to rename or delete an open file.
+refuses to rename or delete an open file. The last lines supply what Wine and its Python lack.
 """
 
+import _winapi
+import builtins
 import ctypes
 import os
 import sys
 from ctypes import wintypes
+from types import MappingProxyType
 
 _GENERIC_READ, _OPEN_EXISTING = 0x80000000, 3
 _ACCESS_DENIED, _SHARING_VIOLATION = 5, 32
@@ -37,3 +40,10 @@ def _refuse_renames(event: str, arguments: tuple) -> None:
 
 
 sys.addaudithook(_refuse_renames)
+# Wine 8 lacks this function, and ends a process that calls it. Without it, shutil copies in Python.
+del _winapi.CopyFile2
+# The same happens when `platform` asks WMI. Without this module, it uses older calls.
+sys.modules["_wmi"] = None
+# Delete this once tools/install-windows.sh gets Python 3.15. PyESDB makes only empty frozendicts.
+if not hasattr(builtins, "frozendict"):
+    builtins.frozendict = lambda: MappingProxyType({})

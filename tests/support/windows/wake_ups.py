@@ -14,11 +14,11 @@ def _wake(loop: asyncio.AbstractEventLoop) -> None:
     loop.call_later(EVERY_S, _wake, loop)
 
 
-class WakingPolicy(asyncio.DefaultEventLoopPolicy):
-    def new_event_loop(self) -> asyncio.AbstractEventLoop:
-        loop = super().new_event_loop()
-        _wake(loop)
-        return loop
+def _new_waking_loop() -> asyncio.AbstractEventLoop:
+    loop = asyncio.EventLoop()
+    _wake(loop)
+    return loop
 
 
-asyncio.set_event_loop_policy(WakingPolicy())
+# `asyncio.run` and `asyncio.Runner` use the second name. Event loop policies are deprecated.
+asyncio.new_event_loop = asyncio.events.new_event_loop = _new_waking_loop
