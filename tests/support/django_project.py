@@ -90,8 +90,7 @@ class Project:
 @pytest.fixture
 def project(request: pytest.FixtureRequest, tmp_path: Path) -> Project:
     """The example on SQLite, or on the variant of `POSTGRES` that the parameter names."""
-    if library("django").VERSION < (5, 2):
-        pytest.skip("the app needs Django 5.2")
+    library("django")
     copy, kind = Project(tmp_path / "project"), getattr(request, "param", "sqlite")
     if kind != "sqlite":
         url, name = request.getfixturevalue("postgres").url("public"), f"shop_{uuid4().hex}"

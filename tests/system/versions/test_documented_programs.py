@@ -127,8 +127,7 @@ def run_booking(release: Path, _: pytest.FixtureRequest) -> None:
 
 
 def run_django_shop(release: Path, _: pytest.FixtureRequest) -> None:
-    if library("django").VERSION < (5, 2):
-        pytest.skip("the app needs Django 5.2")
+    library("django")
     assert "Ran 6 tests" in run(release / "examples/django_shop/manage.py", "test")
 
 

@@ -133,8 +133,7 @@ def test_a_worker_continues_the_read_model_of_many_stores(golden: Golden) -> Non
 @pytest.mark.slow
 def test_a_django_project_migrates_and_continues_the_read_model(golden: Golden) -> None:
     """A project that has no migrations of the app yet adopts the table of a worker."""
-    if library("django").VERSION < (5, 2):
-        pytest.skip("the app needs Django 5.2")
+    library("django")
     golden.load("django" if golden.release >= WITH_DJANGO else "many")
     golden.check_behind()
     with django_connection(golden.target) as connection:
