@@ -89,7 +89,10 @@ def test_a_test_cannot_reach_the_real_stores_by_mistake(
 
 def test_a_program_that_keeps_its_mails_in_memory_is_no_test(project: Project) -> None:
     backend = "django.core.mail.backends.locmem.EmailBackend"
-    project.configure(f"MAILERS = {{'default': {{'BACKEND': {backend!r}}}}}")
+    if library("django").VERSION < (6, 1):  # it would ignore MAILERS, and use SMTP
+        project.configure(f"EMAIL_BACKEND = {backend!r}")
+    else:
+        project.configure(f"MAILERS = {{'default': {{'BACKEND': {backend!r}}}}}")
     project.shell("""
 from django.core import mail
 from django.template import Template
