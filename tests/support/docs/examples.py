@@ -58,10 +58,10 @@ _FORKS = "default:This process:DeprecationWarning:__main__"
 """Python warns if a page forks beside the database's threads. It can raise this."""
 
 
-def run(script: Path, *arguments: str, **variables: str) -> str:
+def run(script: Path, *arguments: str, allowed: str = _FORKS, **variables: str) -> str:
     """Run a page, in a session of its own: what it started ends with it, also when it hangs."""
     process = subprocess.Popen(
-        [sys.executable, "-W", "error", "-W", _FORKS, str(script), *arguments],
+        [sys.executable, "-W", "error", "-W", _FORKS, "-W", allowed, str(script), *arguments],
         cwd=script.parent, text=True,
         stdout=subprocess.PIPE, stderr=subprocess.STDOUT, start_new_session=True,
         env={k: v for k, v in os.environ.items() if not k.startswith("PYESDB_")}

@@ -66,6 +66,10 @@ COMMAND_OUTPUT = re.compile(r"(^```sh\npyesdb [^`]*```\n\n```text\n)[^`]*", re.M
 """Only the fields under `--json` are promised, and not the text that a command prints."""
 
 
+OLD_MAIL_SETTINGS = "default:The EMAIL_"
+"""Django has deprecated these settings of the release's examples since."""
+
+
 def run_code(code: str, *arguments: str, **variables: str) -> str:
     script = Path("the-program.py").absolute()
     script.write_text(code, "utf-8")
@@ -87,7 +91,7 @@ def run_page(page: str, release: Path, _: pytest.FixtureRequest) -> None:
     Path("shop.py").write_text(code, "utf-8")
     shutil.copy(check.with_name("waiting.py"), ".")
     Path(check.name).write_text(PRIVATE_CHECK.sub("", check.read_text("utf-8")), "utf-8")
-    run(Path(check.name).absolute(), SHOPS=str(shops))
+    run(Path(check.name).absolute(), allowed=OLD_MAIL_SETTINGS, SHOPS=str(shops))
 
 
 def follow_tutorial(page: str, release: Path, request: pytest.FixtureRequest) -> None:
@@ -128,7 +132,8 @@ def run_booking(release: Path, _: pytest.FixtureRequest) -> None:
 
 def run_django_shop(release: Path, _: pytest.FixtureRequest) -> None:
     library("django")
-    assert "Ran 6 tests" in run(release / "examples/django_shop/manage.py", "test")
+    manage = release / "examples/django_shop/manage.py"
+    assert "Ran 6 tests" in run(manage, "test", allowed=OLD_MAIL_SETTINGS)
 
 
 def run_shops(release: Path, request: pytest.FixtureRequest) -> None:
