@@ -146,7 +146,7 @@ def test_reads_that_wait_for_the_log_delay_no_others(
                     )
                     for _ in range(count)
                 ]
-                await asyncio.to_thread(until, lambda: len(queue._queued) == count)
+                await asyncio.to_thread(until, lambda: queue._queued_callers == count)
                 assert len(await store.read("s", consistency="local").to_list()) == 1
             before = queue._applier.known.last_entry
             queue.follow()

@@ -24,7 +24,10 @@ PROGRAM = Path(support.__file__).with_name("client.mjs")
 def command(server: KurrentServer, store: str, scenario: str) -> list[Any]:
     trust = f"?tlsCAFile={server.certificate}" if server.certificate else ""
     package = node_package("@kurrent/kurrentdb-client")
-    return [program("node"), PROGRAM, package, server.address(store) + trust, scenario]
+    address = server.address(store).replace(
+        "@127.0.0.1", "@localhost"
+    )  # for TLS, Node needs a name
+    return [program("node"), PROGRAM, package, address + trust, scenario]
 
 
 @pytest.mark.smoke
