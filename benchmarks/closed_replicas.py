@@ -30,6 +30,7 @@ def start(folder: Path, options: argparse.Namespace) -> Generator[Application]:
         application = Application(stack, folder)
         application.environment |= {"PYTHONPATH": str(options.source), "JOURNEY_WAIT_S": "0"}
         if options.postgres:
+            folder.chmod(0o755)  # as root, PostgreSQL runs under its own account
             application.start_postgres(READ_MODEL)
         cluster = stack.enter_context(nodes(folder, options.source, options.descriptors))
         pids = [pid for node in cluster.nodes for pid in (node.process.pid, *node.log_servers())]

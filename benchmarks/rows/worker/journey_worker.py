@@ -1,5 +1,6 @@
 """The worker of the journey, for `pyesdb work`: a consumer and a projection for each store."""
 
+import atexit
 import os
 import time
 from typing import Any
@@ -52,6 +53,8 @@ def count(tx: Any, event: RecordedEvent) -> None:
 if _POSTGRES:
     from psycopg_pool import ConnectionPool
 
-    worker.projection(orders, into=ConnectionPool(_POSTGRES, open=True))
+    _pool = ConnectionPool(_POSTGRES, open=True)
+    atexit.register(_pool.close)  # its destructor would run too late to join its threads
+    worker.projection(orders, into=_pool)
 else:
     worker.projection(orders, into=ledger.read_model_of)
