@@ -52,11 +52,18 @@ class Calls(Protocol):
     def end(self, error: PyesdbError) -> None: ...  # noqa: D102
 
 
+class Transport(Protocol):
+    """The part of `asyncio.Transport` that a link uses."""
+
+    def close(self) -> None: ...  # noqa: D102
+    def abort(self) -> None: ...  # noqa: D102
+
+
 class Socket(Protocol):
     """The part of `WebSocket` that a link uses. `WebSocket` documents these members."""
 
     @property
-    def transport(self) -> asyncio.Transport: ...  # noqa: D102
+    def transport(self) -> Transport: ...  # noqa: D102
     @property
     def is_receiving(self) -> bool: ...  # noqa: D102
     def send_now(self, frames: list[bytes]) -> None: ...  # noqa: D102

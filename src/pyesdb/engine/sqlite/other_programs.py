@@ -245,7 +245,7 @@ def _compute_checksum(content: bytes) -> tuple[int, int]:
     count = (len(content) - CHECKSUM_BYTES) // 4
     words = struct.unpack_from(f"<{count}I", content)
     first, second = _word_weights(count)
-    return sumprod(words, first) % _MODULUS, sumprod(words, second) % _MODULUS
+    return int(sumprod(words, first)) % _MODULUS, int(sumprod(words, second)) % _MODULUS
 
 
 def _is_one_byte_change(first: int, second: int) -> bool:
