@@ -1,5 +1,6 @@
 """What the figures were measured on: enough to compare, no names of machines or people."""
 
+import os
 import platform
 import statistics
 import sys
@@ -12,7 +13,7 @@ from benchmarks.contestants import bare
 from benchmarks.contestants.peers import message_db, postgres
 from benchmarks.measuring.releases import ROOT
 from pyesdb.operations.environment import ForeignCpuUsage, system
-from pyesdb.platform.resources import count_cores, get_cpu_name
+from pyesdb.platform.resources import get_cpu_name
 
 __all__ = ["PACKAGES", "ForeignCpuUsage", "describe", "read_version", "versions"]
 
@@ -41,7 +42,7 @@ def describe(folder: Path) -> dict[str, object]:
     """The machine, with what one 4 KiB append and fdatasync costs in `folder`."""
     return {
         "cpu": get_cpu_name(),
-        "cores": count_cores(),
+        "cores": os.process_cpu_count() or 1,
         "system": system(),
         "python": platform.python_version(),
         "fdatasync_us": _fdatasync_us(folder),
