@@ -11,7 +11,7 @@ PORTABLE = {
     "os": """
         DirEntry F_OK PathLike R_OK SEEK_END W_OK X_OK access close curdir devnull dup2 environ
         fdopen fsdecode fsencode fspath fstat fsync ftruncate getcwd getpid listdir lseek open path
-        read scandir stat stat_result times truncate urandom utime write
+        process_cpu_count read scandir stat stat_result times truncate urandom utime write
     """,
     "signal": "SIGINT SIG_DFL SIG_IGN Signals default_int_handler getsignal signal",
     "shutil": "copy copyfileobj disk_usage get_terminal_size which",
