@@ -1,5 +1,6 @@
 """A restore or a recovery repeats what was erased later, unless the caller undoes that."""
 
+import re
 from pathlib import Path
 from typing import Any
 
@@ -61,7 +62,8 @@ def test_a_set_back_undoes_a_deletion_but_no_erasure(db: Any, backup: Path) -> N
     assert (b"ada@x.org" in content, b"customer-ada" in content) == (False, False)
     (creation,) = [event for event in db.audit(store_id="shop") if "erasures" in event.json()]
     assert creation.json()["erasures"] == {"repeated": 2, "undone": 0}
-    assert not any(b"ada" in event.data for event in db.audit(store_id="shop"))
+    audit = [re.sub(rb"[0-9a-f-]{16,}", b"", event.data) for event in db.audit(store_id="shop")]
+    assert not any(b"ada" in data for data in audit)  # a random hexadecimal id may have "ada"
 
 
 def test_the_newest_store_has_the_records_of_all_earlier_ones(db: Any, backup: Path) -> None:
