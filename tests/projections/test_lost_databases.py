@@ -89,10 +89,10 @@ def test_a_pool_of_broken_connections_recovers(
     kit = kit_of("psycopg-pool", tmp_path, request)
     made = kit.projection()
     kit.append("a", 1)
-    held = [kit.target.getconn() for _ in range(3)]
+    held = [kit.target.getconn() for _ in range(kit.target.max_size)]
     for connection in held:
         kit.target.putconn(connection)
-    kit.change(CUT)
+    kit.change(CUT_AND_WAIT)
     assert kit.catch_up(made).position == 1
     kit.close()
 
