@@ -26,7 +26,8 @@ class SqliteStrays:
         self._is_check = is_check
         self._rows = rows
         self._model = rows.model
-        self._tables = [t for t in rows.tables if not t.info.is_virtual]
+        self._tables: list[OwnedTable] = []
+        """The tables that have triggers."""
         self._triggers: list[str] = []
         self.with_assigned_keys: list[OwnedTable] = []
         """After `finish`: the tables in which SQLite has assigned a primary key. Only a check
@@ -35,15 +36,15 @@ class SqliteStrays:
     async def start(self) -> None:
         """Call this before the replay."""
         model = self._model
-        await model.execute(_CREATE_STATE)
-        await model.execute(_CREATE_SUSPECTS)
+        triggers = {table: self._choose_triggers(table) for table in self._rows.tables}
+        self._tables = [table for table in triggers if triggers[table]]
+        if self._tables:
+            await model.execute(_CREATE_STATE)
+            await model.execute(_CREATE_SUSPECTS)
         for table in self._tables:
             insert = "INSERT INTO pyesdb_owned (number, value) VALUES (:number, :value)"
             await model.execute(insert, number=table.number, value=table.value)
-            triggers = _list_triggers(table) if table.column is not None else []
-            if self._is_check or any(ref.parent is table for ref in self._rows.references):
-                triggers += _list_key_triggers(table)
-            for time, condition, action in triggers:
+            for time, condition, action in triggers[table]:
                 name = f"pyesdb_stray_{len(self._triggers)}"
                 self._triggers.append(name)
                 await model.execute(
@@ -51,8 +52,18 @@ class SqliteStrays:
                     f"BEGIN {action}; END"
                 )
 
+    def _choose_triggers(self, table: OwnedTable) -> list[tuple[str, str, str]]:
+        if table.info.is_virtual:
+            return []
+        triggers = _list_triggers(table) if table.column is not None else []
+        if self._is_check or any(ref.parent is table for ref in self._rows.references):
+            triggers += _list_key_triggers(table)
+        return triggers
+
     async def finish(self) -> OwnedTable | None:
         """Return a table with stray rows. After an error, the rollback removes the triggers."""
+        if not self._tables:
+            return None
         model = self._model
         strays = [table for table in self._tables if table.column and await self._has_strays(table)]
         assigned = await model.fetch_all("SELECT number FROM pyesdb_owned WHERE has_assigned_key")
