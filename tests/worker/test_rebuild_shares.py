@@ -1,5 +1,6 @@
 """The schedule admits only as many rebuilds as leave room for other work."""
 
+from dataclasses import replace
 from math import inf
 from typing import Any
 
@@ -86,6 +87,15 @@ def test_rebuilds_leave_connections_of_their_own_read_model() -> None:
     assert len(jobs.request(Rebuild("pool", 4, is_large=True, is_urgent=True), 8)) == 1
     assert len(jobs.request(Rebuild("pool", 4, is_large=False, is_urgent=True), 8)) == 2
     assert len(jobs.request(Rebuild("file", 1, is_large=False, is_urgent=True), 8)) == 1
+
+
+def test_two_small_stores_without_new_events_are_rebuilt_into_sqlite_at_once() -> None:
+    jobs = Jobs(16)
+    running = jobs.request(replace(QUIET, is_sqlite=True), 8)
+    others = replace(LARGE, is_sqlite=True), replace(URGENT, is_sqlite=True), QUIET
+    assert [len(running), *(len(jobs.request(kind, 3)) for kind in others)] == [2, 3, 3, 3]
+    jobs.end(running[0])
+    assert len(jobs.take_all()) == 1
 
 
 @pytest.mark.parametrize("threads", [1, 2, 3, 8])

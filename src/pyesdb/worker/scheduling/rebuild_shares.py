@@ -9,6 +9,11 @@ from dataclasses import dataclass
 
 LARGE_EVENTS = 2_000
 """The rebuild of a store with more events is large. A smaller one usually takes under a second."""
+SQLITE_MAX = 2
+"""At most this many small stores without new events are rebuilt into SQLite files at once.
+
+Their threads hand over the GIL at each statement. With six at once, a deploy took 50 % more CPU
+time, and was no faster."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,6 +27,12 @@ class Rebuild:
     is_large: bool
     is_urgent: bool
     """Whether the store has new events, which wait for the rebuild."""
+    is_sqlite: bool = False
+
+    @property
+    def is_quiet_sqlite(self) -> bool:
+        """Whether `SQLITE_MAX` applies."""
+        return self.is_sqlite and not (self.is_large or self.is_urgent)
 
 
 class _Running:
@@ -59,10 +70,13 @@ class RebuildShares:
         self._threads = threads
         self._all = _Running()
         self._by_model: dict[Hashable, _Running] = {}
+        self._quiet_sqlite_count = 0
 
     def add(self, rebuild: Rebuild, turns: int) -> None:
         """Record that a turn has begun (1) or ended (-1)."""
         self._all.add(rebuild, turns)
+        if rebuild.is_quiet_sqlite:
+            self._quiet_sqlite_count += turns
         running = self._by_model.setdefault(rebuild.model, _Running())
         running.add(rebuild, turns)
         if not running.large and not running.small:
@@ -71,6 +85,8 @@ class RebuildShares:
     def allows(self, rebuild: Rebuild) -> bool:
         """Whether another rebuild may begin. The first one always may."""
         if not self._all.allows(rebuild, self._threads):
+            return False
+        if rebuild.is_quiet_sqlite and self._quiet_sqlite_count >= SQLITE_MAX:
             return False
         running = self._by_model.get(rebuild.model)
         if running is None or rebuild.connections is None:
