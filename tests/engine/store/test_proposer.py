@@ -8,11 +8,15 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import msgspec
 import pytest
 
 from pyesdb.engine.log.contract import Batch, LogStatus, State
+from pyesdb.engine.machine.state import MACHINE_VERSION
+from pyesdb.engine.store.open_files import OpenFiles
+from pyesdb.engine.store.reading.progress import head
 from pyesdb.engine.store.writing import applier as applier_module
 from pyesdb.engine.store.writing import proposer
 from pyesdb.engine.store.writing.pending import RemoteCall
@@ -563,6 +567,21 @@ def test_an_action_has_exclusive_use_of_the_file_while_nothing_is_in_flight(
         assert alone.result(60)
         assert isinstance(own.result(60), Appended)
     assert member.applied == [1, 2]
+
+
+def test_a_replica_lends_its_connection_but_stays_open_while_a_call_is_in_flight(
+    cluster: Cluster,
+) -> None:
+    member = cluster.members[0]
+    files = OpenFiles(member.proposer, member.applier, Mock(open_count=0), None)
+    member.applier.min_machine_version = MACHINE_VERSION  # a file of format 1 is never lent
+    member.post(appending(1))
+    cluster.log.settle()
+    member.post(appending(2))
+    assert files.lend(head) == [1]
+    assert not files.close_if_idle()
+    cluster.log.settle()
+    assert files.lend(head) == [2]
 
 
 def test_a_duplicate_that_arrives_much_later_changes_nothing(cluster: Cluster) -> None:

@@ -172,6 +172,39 @@ def test_a_query_on_a_thread_waits_for_a_small_stores_only_connection(
         assert (reads[0].result().events, is_waiting.is_set()) == (1, True)
 
 
+def test_a_query_that_opens_a_small_store_waits_for_a_commit_that_overtakes_it(
+    database: Any, token: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node_of(database).open_stores.budget.memory = 15 << 20
+    database.create_store("a").append("s", NewEvent("E"))
+    runtime = runtime_of(database.store("a"))
+    is_busy, may_end = threading.Event(), threading.Event()
+    monkeypatch.setattr(Sampler, "_run", lambda _: None)
+    monkeypatch.setattr(queries, "COMMIT_WAIT_S", 3600)
+    monkeypatch.setattr(queries, "sleep", lambda _: may_end.set())
+
+    def commit_slowly() -> None:
+        until(lambda: runtime.queue.run_if_idle(lambda: (is_busy.set(), may_end.wait(60))))
+
+    def open_and_commit() -> None:
+        StoreRuntime.open(runtime)
+        pool.submit(commit_slowly)
+        assert is_busy.wait(60)
+
+    with (
+        serving(database) as server,
+        pyesdb.open(server.url(token)) as db,
+        ThreadPoolExecutor(1) as pool,
+    ):
+        wait_until_closed(database, "a")
+        opens = record_opens(monkeypatch)
+        monkeypatch.setattr(runtime, "open", open_and_commit)
+        try:
+            assert (db.store("a").stats().events, opens) == (1, ["a"])
+        finally:
+            may_end.set()
+
+
 def test_queries_on_an_open_store_do_not_queue_behind_opens(
     database: Any, server: Serving, token: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -84,6 +84,31 @@ def test_a_long_stream_is_read_on_a_thread(store: pyesdb.Store, on_threads: list
     assert len(on_threads) == 1
 
 
+def test_a_follower_is_answered_on_the_event_loop_only_near_the_end(
+    store: pyesdb.Store, on_threads: list[object]
+) -> None:
+    store.append("long", [NewEvent("E", number) for number in range(100)])
+    backend = store._store()
+    near = backend.ask(q.Examine(103 - queries.TAIL_EVENTS, None, system=False, page=1000))
+    assert (len(near.events), on_threads) == (queries.TAIL_EVENTS, [])
+    far = backend.ask(q.Examine(102 - queries.TAIL_EVENTS, None, system=False, page=1000))
+    assert (len(far.events), len(on_threads)) == (queries.TAIL_EVENTS + 1, 1)
+
+
+def test_a_consumer_is_answered_on_the_event_loop_only_near_the_end(
+    store: pyesdb.Store, on_threads: list[object]
+) -> None:
+    store.append("long", [NewEvent("E", number) for number in range(100)])
+    store.save_subscription("mails", pyesdb.select.everything)
+    backend = store._store()
+    number = backend.ask(q.SubscriptionToConsume("mails")).number
+    on_threads.clear()
+    near = backend.ask(q.Poll(number, b"c", None, most=200, settling=0, cursor=0, scanned=100))
+    assert (len(near.events), on_threads) == (3, [])
+    far = backend.ask(q.Poll(number, b"c", None, most=200, settling=0, cursor=0, scanned=0))
+    assert (len(far.events), len(on_threads)) == (103, 1)
+
+
 def test_large_events_errors_and_historical_reads_are_handled_on_threads(
     store: pyesdb.Store, on_threads: list[object]
 ) -> None:

@@ -81,10 +81,11 @@ class OpenFiles:
 
     @property
     def is_writer_busy(self) -> bool:
-        """Whether a brief read would have to open a second connection at this moment."""
+        """Whether another thread is opening, using or closing the write connection."""
         queue = self._queue
-        is_lender = self.sizes is SMALL and not self._readers.open_count
-        return is_lender and isinstance(queue, WriteQueue) and not queue.is_idle
+        if isinstance(queue, WriteQueue):
+            return not queue.is_idle
+        return queue.follower.file_user is not None
 
     def may_be_written(self) -> bool:
         """Whether another process may be in the middle of a commit; True if that is unknown."""
@@ -220,7 +221,10 @@ class OpenFiles:
                     errors.append(error)
                 file.must_reopen = bool(reader.connection.txn_state())
 
-        self._queue.run_if_idle(read)
+        if isinstance(self._queue, WriteQueue):
+            self._queue.run_if_idle(read)
+        else:  # a call in flight does not use the file until its entry arrives
+            self._queue.run_between_entries(read)
         if not errors:
             if not results:
                 self._last_collision_at = time.monotonic()
