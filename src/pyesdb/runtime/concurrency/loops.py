@@ -31,7 +31,7 @@ async def on_thread[T](
 async def shield[T](future: asyncio.Future[T]) -> T:
     """Await a future that continues if the caller is cancelled. A later call may await it again.
 
-    With `asyncio.shield`, asyncio would log the error of a future that nobody needs any more.
+    With `asyncio.shield`, asyncio would log the future's error after its caller has left.
     """
     if not future.done():
         future.remove_done_callback(_retrieve_exception)
