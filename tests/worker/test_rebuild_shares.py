@@ -13,9 +13,9 @@ from pyesdb.worker import Worker
 from pyesdb.worker.scheduling.rebuild_shares import Rebuild
 from pyesdb.worker.scheduling.schedule import Schedule
 
-LARGE = Rebuild(None, None, is_large=True, is_urgent=True)
-QUIET = Rebuild(None, None, is_large=False, is_urgent=False)
-URGENT = Rebuild(None, None, is_large=False, is_urgent=True)
+LARGE = Rebuild(None, None, is_large=True, is_urgent=True, is_sqlite=False)
+QUIET = Rebuild(None, None, is_large=False, is_urgent=False, is_sqlite=False)
+URGENT = Rebuild(None, None, is_large=False, is_urgent=True, is_sqlite=False)
 
 
 class Jobs:
@@ -84,16 +84,16 @@ def test_rebuilds_leave_threads_for_other_work() -> None:
 
 def test_rebuilds_leave_connections_of_their_own_read_model() -> None:
     jobs = Jobs(8)
-    assert len(jobs.request(Rebuild("pool", 4, is_large=True, is_urgent=True), 8)) == 1
-    assert len(jobs.request(Rebuild("pool", 4, is_large=False, is_urgent=True), 8)) == 2
-    assert len(jobs.request(Rebuild("file", 1, is_large=False, is_urgent=True), 8)) == 1
+    assert len(jobs.request(replace(LARGE, model="pool", connections=4), 8)) == 1
+    assert len(jobs.request(replace(URGENT, model="pool", connections=4), 8)) == 2
+    assert len(jobs.request(replace(URGENT, model="file", connections=1), 8)) == 1
 
 
-def test_two_small_stores_without_new_events_are_rebuilt_into_sqlite_at_once() -> None:
+def test_small_stores_without_new_events_get_a_quarter_of_the_threads_in_sqlite() -> None:
     jobs = Jobs(16)
     running = jobs.request(replace(QUIET, is_sqlite=True), 8)
     others = replace(LARGE, is_sqlite=True), replace(URGENT, is_sqlite=True), QUIET
-    assert [len(running), *(len(jobs.request(kind, 3)) for kind in others)] == [2, 3, 3, 3]
+    assert [len(running), *(len(jobs.request(kind, 3)) for kind in others)] == [4, 3, 3, 3]
     jobs.end(running[0])
     assert len(jobs.take_all()) == 1
 

@@ -9,11 +9,6 @@ from dataclasses import dataclass
 
 LARGE_EVENTS = 2_000
 """The rebuild of a store with more events is large. A smaller one usually takes under a second."""
-SQLITE_MAX = 2
-"""At most this many small stores without new events are rebuilt into SQLite files at once.
-
-Their threads hand over the GIL at each statement. With six at once, a deploy took 50 % more CPU
-time, and was no faster."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,11 +22,12 @@ class Rebuild:
     is_large: bool
     is_urgent: bool
     """Whether the store has new events, which wait for the rebuild."""
-    is_sqlite: bool = False
+    is_sqlite: bool
+    """Whether the read model is a SQLite file."""
 
     @property
     def is_quiet_sqlite(self) -> bool:
-        """Whether `SQLITE_MAX` applies."""
+        """Whether a small store without new events is rebuilt into a SQLite file."""
         return self.is_sqlite and not (self.is_large or self.is_urgent)
 
 
@@ -71,6 +67,7 @@ class RebuildShares:
         self._all = _Running()
         self._by_model: dict[Hashable, _Running] = {}
         self._quiet_sqlite_count = 0
+        self._quiet_sqlite_max = max(2, threads // 4)
 
     def add(self, rebuild: Rebuild, turns: int) -> None:
         """Record that a turn has begun (1) or ended (-1)."""
@@ -86,7 +83,7 @@ class RebuildShares:
         """Whether another rebuild may begin. The first one always may."""
         if not self._all.allows(rebuild, self._threads):
             return False
-        if rebuild.is_quiet_sqlite and self._quiet_sqlite_count >= SQLITE_MAX:
+        if rebuild.is_quiet_sqlite and self._quiet_sqlite_count >= self._quiet_sqlite_max:
             return False
         running = self._by_model.get(rebuild.model)
         if running is None or rebuild.connections is None:
