@@ -70,7 +70,7 @@ def no_quick_queries(monkeypatch: pytest.MonkeyPatch) -> None:
     """Threads answer all queries of a server. For tests that count them there, and those that call
     the server in the middle of a query, which would wait for its own event loop.
     """
-    monkeypatch.setattr("pyesdb.server.calls.queries.is_quick", lambda *_: False)
+    monkeypatch.setattr("pyesdb.server.calls.queries.is_quick", lambda _: False)
 
 
 MEMORY = Path("/dev/shm")

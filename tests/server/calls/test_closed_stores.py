@@ -205,6 +205,21 @@ def test_a_query_that_opens_a_small_store_waits_for_a_commit_that_overtakes_it(
             may_end.set()
 
 
+def test_a_query_does_not_wait_for_a_connection_that_is_idle_but_cannot_be_lent(
+    database: Any, token: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node_of(database).open_stores.budget.memory = 15 << 20
+    database.create_store("a").append("s", NewEvent("E"))
+    runtime = runtime_of(database.store("a"))
+    monkeypatch.setattr(runtime.applier.file, "borrow_reader", lambda: None)  # as in format 1
+    monkeypatch.setattr(Sampler, "_run", lambda _: None)
+    monkeypatch.setattr(queries, "COMMIT_WAIT_S", 3600)
+    with serving(database) as server, pyesdb.open(server.url(token), timeout=20) as db:
+        wait_until_closed(database, "a")
+        assert db.store("a").version("s") == 0
+        assert runtime.readers.open_count == 1
+
+
 def test_queries_on_an_open_store_do_not_queue_behind_opens(
     database: Any, server: Serving, token: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -107,6 +107,12 @@ def test_a_consumer_is_answered_on_the_event_loop_only_near_the_end(
     assert (len(near.events), on_threads) == (3, [])
     far = backend.ask(q.Poll(number, b"c", None, most=200, settling=0, cursor=0, scanned=0))
     assert (len(far.events), len(on_threads)) == (103, 1)
+    reset = backend.ask(q.Poll(number, b"c", None, most=200, settling=0, cursor=99, scanned=100))
+    assert (len(reset.events), len(on_threads)) == (103, 2)
+    store.update_subscription("mails", window=5000)
+    on_threads.clear()
+    wide = backend.ask(q.Poll(number, b"c", None, most=200, settling=0, cursor=0, scanned=100))
+    assert (len(wide.events), len(on_threads)) == (3, 1)
 
 
 def test_large_events_errors_and_historical_reads_are_handled_on_threads(

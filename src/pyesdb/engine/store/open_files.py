@@ -80,8 +80,8 @@ class OpenFiles:
         )
 
     @property
-    def is_writer_busy(self) -> bool:
-        """Whether another thread is opening, using or closing the write connection."""
+    def _is_writer_busy(self) -> bool:
+        """Whether a thread is opening, using or closing the write connection."""
         queue = self._queue
         if isinstance(queue, WriteQueue):
             return not queue.is_idle
@@ -192,21 +192,21 @@ class OpenFiles:
                 return question(reader)
         return self._readers.read_nowait(question, 1 << 20)
 
-    def lend[T](self, question: Callable[[Reader], T]) -> list[T]:
+    def lend[T](self, question: Callable[[Reader], T]) -> list[T] | None:
         """See `Lend`. A replica prefers a read connection, which never delays its entries."""
         if self._is_replica and self._readers.open_count:
             return []
         return self.read_with_writer(question)
 
-    def read_with_writer[T](self, question: Callable[[Reader], T]) -> list[T]:
-        """Return [answer], or [] if the write connection is busy. Writes wait for the read.
+    def read_with_writer[T](self, question: Callable[[Reader], T]) -> list[T] | None:
+        """Like `lend`, also beside a read connection. Writes wait for the read.
 
         A second connection would nearly double a store's memory, and lose its cache at each commit.
         The read runs as the write queue's leader, so no transaction is open before or after it.
         """
         file = self._applier.file
         if file.connection is None:
-            return []
+            return None if self._is_writer_busy else []
         results: list[T] = []
         errors: list[BaseException] = []
 
@@ -222,13 +222,13 @@ class OpenFiles:
                 file.must_reopen = bool(reader.connection.txn_state())
 
         if isinstance(self._queue, WriteQueue):
-            self._queue.run_if_idle(read)
+            has_run = self._queue.run_if_idle(read)
         else:  # a call in flight does not use the file until its entry arrives
-            self._queue.run_between_entries(read)
+            has_run = self._queue.run_between_entries(read)
         if not errors:
             if not results:
                 self._last_collision_at = time.monotonic()
-            return results
+            return results if has_run else None
         if isinstance(errors[0], PyesdbError):
             raise errors.pop()
         raise translate(errors[0], file.path) from errors.pop()

@@ -107,7 +107,7 @@ def test_a_read_does_not_overtake_an_entry_that_waits_for_the_file(
     applying = threading.Thread(target=lambda: follower.run_exclusively(list, wait=True))
     try:
         until(lambda: runtime.files.lend(start_applying))
-        assert runtime.files.lend(lambda _: None) == []
+        assert runtime.files.lend(lambda _: None) is None
     finally:
         may_wake.set()
         applying.join()

@@ -47,7 +47,7 @@ def poll(reader: Reader, source: Source, clock: LogClock, query: q.Poll) -> q.Po
         next_deferred = reader.all("next_deferred", row_id)[0][0] if free_slots > 0 else None
         is_deferred_due = next_deferred is not None and next_deferred <= now  # a claim queues it
         can_claim = free_slots > 0 and _can_claim_any(rows, query, rules, in_flight)
-        scanned = max(cursor, query.scanned) if cursor == query.cursor else cursor
+        scanned = _choose_start(cursor, query)
         events: list[RecordedEvent] = []
         has_more = False
         if free_slots > 0 and query.most > 0 and scanned < last_state.position:
@@ -83,6 +83,22 @@ def poll(reader: Reader, source: Source, clock: LogClock, query: q.Poll) -> q.Po
         wait_s=clock.wait_us(now, min(times)) / 1_000_000 if times else None,
         deferred_until=deferred_until,
     )
+
+
+def is_short_poll(reader: Reader, query: q.Poll, events_max: int) -> bool:
+    """Whether a poll examines at most `events_max` events, and at most one claim's deliveries."""
+    rows = reader.all("subscription_at", query.number % GENERATION)
+    if not rows:
+        return True
+    _, _, rules, cursor, *_ = rows[0]
+    if decode_rules(rules).window > CLAIM_EVENTS_MAX:
+        return False
+    return state(reader).position <= _choose_start(cursor, query) + events_max
+
+
+def _choose_start(cursor: int, query: q.Poll) -> int:
+    """A consumer's own progress counts only while the stored cursor is the one that it knows."""
+    return max(cursor, query.scanned) if cursor == query.cursor else cursor
 
 
 def _read_after(reader: Reader, position: int, query: q.Poll) -> q.ReadAll:

@@ -96,11 +96,6 @@ class KnownState:
         tx = self.tx
         return tx is not None and tx.state.position == position
 
-    def ends_by(self, position: int) -> bool:
-        """Whether the file is open, and this process knows of no event past `position`."""
-        tx = self.tx
-        return tx is not None and tx.state.position <= position
-
     def get_chain_at(self, entry: int) -> bytes:
         """Return the chain if `entry` is the last one, else b"". Call this between entries."""
         state = self._get_state()
