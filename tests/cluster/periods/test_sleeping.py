@@ -109,6 +109,22 @@ def test_a_missing_file_is_a_failure_only_after_the_first_write(drowsy: Nodes) -
     assert "copies it from another node" in reason
 
 
+def test_a_copy_runs_while_its_last_replica_is_on_the_way(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, late, _ = nodes.databases
+    first.create_store("shop").append("s", NewEvent("E"))
+    node: Any = node_of(late)
+    node.reconciler.stop()  # it would fetch the file
+    first.copy_store("shop", "copy")
+    node.system.catch_up(60)
+    assert status_of(node, node.catalog.get("copy")) == (StoreStatus.RUNNING, "")
+    assert not node.layout.file("copy").exists()
+
+    monkeypatch.setattr(replica_files, "REPLICAS_S", 0.0)
+    assert status_of(node, node.catalog.get("copy"))[0] is StoreStatus.FAILED
+
+
 def test_the_stores_that_have_been_idle_longest_go_to_sleep_and_drop_their_runtimes(
     drowsy: Nodes,
 ) -> None:
