@@ -95,9 +95,8 @@ class ErasureCounts(msgspec.Struct, frozen=True):
         """Return a sentence for a summary; "" if nothing was erased."""
         if not (self.repeated or self.undone):
             return ""
-        return (
-            f"Later erasures of streams and events: {self.repeated:,} kept, {self.undone:,} undone."
-        )
+        counts = f"{self.repeated:,} repeated, {self.undone:,} undone"
+        return f"Later erasures of streams and events: {counts}."
 
 
 def check_undo(value: object) -> Undo:

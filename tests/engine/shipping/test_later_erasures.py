@@ -144,11 +144,11 @@ def test_the_commands_count_and_undo_erasures(site: Site, before: datetime) -> N
     site.shipper.ship()
     shell = Shell(site.data)
     restore = "store", "restore", "--store", "acme", "--at", before.isoformat(), "--replace"
-    assert "1 kept, 0 undone" in shell(*restore, "--dry-run").out
+    assert "1 repeated, 0 undone" in shell(*restore, "--dry-run").out
     plan = shell(*restore, "--dry-run", "--undo-erasures", "--json").documents[0]
     assert plan["erasures"] == {"repeated": 0, "undone": 1}
     assert shell(*restore, "--json").documents[0]["erasures"] == {"repeated": 1, "undone": 0}
-    assert "0 kept, 1 undone" in shell(*restore, "--undo-erasure-of", "ada").out
+    assert "0 repeated, 1 undone" in shell(*restore, "--undo-erasure-of", "ada").out
     erase_ada(site)
     shell("store", "recover", "acme", "--as", "kept")
     assert texts_in(site.db.store("kept")) == ["bob"]

@@ -111,7 +111,7 @@ def test_a_restore_undoes_a_later_redaction_only_on_request(site: Site, operator
     site.clock.move(seconds=10)
     site.db.store("acme").redact(1, whole_data=b"***", reason="ticket 7", elsewhere_ok=True)
     page = operator.act(f"{TAB}/restore", at=before.isoformat())
-    assert "1 kept, 0 undone" in page.one(".sheet").text
+    assert "1 repeated, 0 undone" in page.one(".sheet").text
     assert texts_in(site.db.store("acme-before")) == ["***"]
     operator.act(f"{TAB}/restore", at=before.isoformat(), id="undone", undo_erasures="on")
     assert texts_in(site.db.store("undone")) == ["first"]

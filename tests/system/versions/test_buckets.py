@@ -96,6 +96,20 @@ def test_a_redaction_after_the_upgrade_refuses_no_time_before_it(
     assert restore(URL, shipped_at) == ["base", "entry"]
 
 
+@pytest.mark.parametrize("shipped_at", ["0.5.0"], indirect=True)
+def test_a_restore_to_before_the_upgrade_says_which_redactions_it_repeats(
+    shipped_at: datetime, clock: Clock
+) -> None:
+    with pyesdb.open("./data", durability="os") as db:
+        db.update_store("shop", allow_redaction=True)
+        db.store("shop").append("other", NewEvent("E", {"name": "Ada"}))
+        db.store("shop").redact([4], data={"name": ""}, reason="asked")
+        operations.ship(db, URL)
+    with pyesdb.open(":memory:") as db:
+        [warning] = operations.restore_store(db, "shop", at=shipped_at, url=URL).warnings
+    assert "The restore repeats the erasures since the upgrade" in warning
+
+
 @pytest.mark.parametrize("folder", ["folded"])
 def test_folded_objects_of_a_release_are_restored_and_continued(shipped_at: datetime) -> None:
     texts = ["base", "entry", "journal", "x", "y"]
