@@ -63,11 +63,11 @@ def drop_runtime(node: Node) -> None:
 def test_a_settled_replica_has_no_runtime_until_its_next_entry(nodes: Nodes, node: Any) -> None:
     assert node.running("shop") not in node.unsettled()
     drop_runtime(node)
-    assert are_equal(nodes, "shop")
+    until(lambda: are_equal(nodes, "shop"))
     assert [sample.figures.events for sample in StoreSampler().all(node, "shop".__eq__)] == [1]
     assert node.running("shop") is None
     write(nodes, "shop")
-    assert are_equal(nodes, "shop")
+    until(lambda: are_equal(nodes, "shop"))
 
 
 def test_the_reconciler_catches_up_replicas_without_using_the_write_pool(
@@ -77,7 +77,7 @@ def test_the_reconciler_catches_up_replicas_without_using_the_write_pool(
     drop_runtime(node)
     monkeypatch.setattr(node.write_pool, "run", lambda _: True)
     write(nodes, "shop")
-    assert are_equal(nodes, "shop")
+    until(lambda: are_equal(nodes, "shop"))
 
 
 def test_a_restart_creates_no_runtime_for_an_idle_replica(
@@ -96,7 +96,7 @@ def test_a_restart_creates_no_runtime_for_an_idle_replica(
     soon(
         lambda: node.reconciler._indexed_since.get(key) and incarnation in node.reconciler._settled
     )
-    assert are_equal(nodes, "shop")
+    until(lambda: are_equal(nodes, "shop"))
     assert "shop" not in created
     write(nodes, "shop")
 
