@@ -89,7 +89,17 @@ def import_as_advised(words: list[str], answers: dict[str, list[str]], data: Pat
         if "command" in error:
             assert attempt == 0, f"A suggested command has failed: {answer.err}"
             words = shlex.split(error["command"])[1:]
+        if "--no-escaped" in error["message"]:
+            words = [word for word in words if word != "--escaped"]
         words += [word for key in answers if key in error["message"] for word in answers[key]]
+
+
+def test_a_suggestion_names_the_other_reading_of_a_text_that_looks_escaped(tmp_path: Path) -> None:
+    file, data = tmp_path / "dump", tmp_path / "data"
+    file.write_text("id,aggregate_id,event_type,note\n1,s-1,Paid,\\N\n", "utf-8")
+    import_as_advised(["import", str(file), "--create", "--data", str(data), "--json"], PLAIN, data)
+    with pyesdb.open(data, read_only=True) as db:
+        assert [event.json() for event in db.store().read_all()] == [{"note": "\\N"}]
 
 
 @pytest.mark.parametrize(

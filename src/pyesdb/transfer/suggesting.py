@@ -20,6 +20,10 @@ ESCAPES_CHOICE = (
     "If MySQL or PostgreSQL's COPY wrote the file as escaped text, add --escaped (escaped=True). "
     "If it is plain CSV, add --no-escaped (escaped=False)."
 )
+_PROBABLY_ESCAPED = (
+    "The values are probably escaped, as MySQL and PostgreSQL's COPY write them. If the file is "
+    "plain CSV, use --no-escaped (escaped=False) instead."
+)
 
 
 def to_null_choice(layout: Layout) -> str:
@@ -79,7 +83,7 @@ class Sample:
         texts: list[str] = []
         if is_escaped:
             options["escaped"] = True
-            texts.append("The values are escaped, as MySQL and PostgreSQL's COPY write them.")
+            texts.append(_PROBABLY_ESCAPED)
         obstacles = self.find_obstacles(layout.extend(options))
         options |= obstacles.options
         if not is_escaped and may_be_escaped(obstacles.layout):

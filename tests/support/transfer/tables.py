@@ -95,6 +95,7 @@ def find_command(file: Path, data: Path, *, is_escaped: bool) -> list[str]:
     error = json.loads(run_here("import", str(file), "--create", "--data", str(data), "--json").err)
     words = shlex.split(error["command"])[1:]
     if "--no-escaped" in error["message"]:
+        words = [word for word in words if word != "--escaped"]
         words.append("--escaped" if is_escaped else "--no-escaped")
     return words
 
